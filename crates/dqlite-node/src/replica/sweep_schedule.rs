@@ -36,7 +36,7 @@ impl SweepSchedule {
         now >= self.next || (is_urgent && !self.has_failed)
     }
 
-    /// Records a sweep that has kept pages of this size.
+    /// Records a sweep. `kept_bytes` is the size of the data, plus the deleted data that stays.
     ///
     /// Deleted data counts until a sweep has really freed it. After a VACUUM, for example, a reader
     /// can still hold the old pages. The sweep after that reader must be urgent, too.

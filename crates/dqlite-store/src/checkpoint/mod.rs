@@ -117,10 +117,20 @@ impl Store {
         Ok(root)
     }
 
-    /// Frees the slots that no state and no root reaches. Returns the size of the pages that stay,
-    /// which includes deleted data that a reader or an older root still needs.
+    /// Frees the slots that no state and no root reaches. Returns the size of the data, plus that
+    /// of the deleted data that a checkpoint, a reader or an older root still keeps.
     pub fn sweep(&self) -> io::Result<u64> {
-        let kept = self.page_file.sweep()?;
+        // Copies of a database share their slots, but each counts in full, as in `Self::bytes`.
+        let mut current_trees = Vec::new();
+        let mut current_pages = 0;
+        for (_, state) in self.snapshot().databases() {
+            // A database that has shrunk keeps its whole base until the next checkpoint.
+            let base_pages = state.base().map_or(0, |base| base.page_count());
+            current_pages += u64::from(base_pages.max(state.page_count()));
+            current_trees.extend(state.base().cloned());
+        }
+
+        let kept = self.page_file.sweep(&current_trees)?;
 
         // The sweep has read the roots, so it corrects what `checkpoint` has only expected.
         let mut newest_first = kept
@@ -135,7 +145,7 @@ impl Store {
         let older = newest_first.reduce(|one, other| Some(one?.max(other?)));
         *lock(&self.root_bytes) = [older.unwrap_or(newest), newest];
 
-        Ok(kept.pages * PAGE_BYTES as u64)
+        Ok((current_pages + kept.outdated_pages) * PAGE_BYTES as u64)
     }
 
     /// Reads a snapshot of format 1. Large data goes to the page file as it arrives.

@@ -21,12 +21,12 @@
 //! | 2. A sweep keeps the trees in memory, and those of all roots on disk. | `PageFile::sweep` |
 //! | 3. A tree exists only after its blocks are synced. | `PageFile::write` |
 //! | 4. Each block is checked against its link before anything uses it. | `Blocks::read_copy` |
-//! | 5. Raft's event loop never touches the file, nor a lock held during its I/O. | `check_access` |
+//! | 5. Raft's event loop never touches the file, nor a lock held in its I/O. | `check_access` |
 //! | 6. A sweep that meets an error frees nothing. | `PageFile::sweep` |
 //!
 //! A repair is the one exception to 1, and restores the same content. Invariant 4 is about bytes
-//! from the disk, so a breach is an error for the caller, and not an assertion. Raft's thread does use
-//! the file outside its loop: at the start, and to install the snapshot of a leader.
+//! from the disk, so a breach is an error for the caller, and not an assertion. Raft's thread does
+//! use the file outside its loop: at the start, and to install the snapshot of a leader.
 //!
 //! Files that are updated in place would need an undo store for readers, and checksums that survive
 //! a crash together with their pages. With `mmap`, an I/O error would be a signal, and the kernel

@@ -34,8 +34,8 @@ type Snapshots = BTreeSet<SnapshotName>;
 pub(crate) struct Kept {
     /// The root of each snapshot in the directory; `None` for a snapshot of format 1.
     pub(crate) roots: Vec<Option<Root>>,
-    /// The slots with pages of databases.
-    pub(crate) pages: u64,
+    /// The pages that no current tree has, and that stay for a reader or a root.
+    pub(crate) outdated_pages: u64,
 }
 
 /// Walks trees, and takes their slots out of the garbage.
@@ -68,7 +68,8 @@ impl PageFile {
         self.sweep_budget.load(Ordering::Relaxed) == 0
     }
 
-    pub(crate) fn sweep(&self) -> io::Result<Kept> {
+    /// `current` has the bases of the committed states. The other trees in memory are kept, too.
+    pub(crate) fn sweep(&self, current: &[Arc<Tree>]) -> io::Result<Kept> {
         check_access();
         let mut swept = lock(&self.swept);
 
@@ -88,7 +89,7 @@ impl PageFile {
             kept_pages: 0,
             seen: HashSet::new(),
         };
-        let (snapshots, roots) = match self.mark_all(&mut marker, &trees) {
+        let (snapshots, roots) = match self.mark_all(&mut marker, current, &trees) {
             Ok(found) => found,
             Err(reason) => {
                 // Invariant 6: the pages below an unreadable inner node still look like garbage.
@@ -108,7 +109,7 @@ impl PageFile {
 
         Ok(Kept {
             roots,
-            pages: marker.kept_pages,
+            outdated_pages: marker.kept_pages,
         })
     }
 
@@ -126,8 +127,15 @@ impl PageFile {
     fn mark_all(
         &self,
         marker: &mut Marker<'_>,
+        current: &[Arc<Tree>],
         trees: &[Arc<Tree>],
     ) -> io::Result<(Snapshots, Vec<Option<Root>>)> {
+        // A slot counts at its first visit. So after the current trees, only outdated pages count.
+        for tree in current {
+            marker.mark(tree.top(), tree.page_count())?;
+        }
+        marker.kept_pages = 0;
+
         // The trees were collected before the directory is listed. A checkpoint holds its trees
         // until its root has a name, so one of the two lists has them. In the other order, a root
         // could get its name after the listing, and lose its trees before they are collected.

@@ -8,10 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use dqlite_log::names::PAGES;
 use dqlite_log::snapshot::{self, Description};
 use dqlite_log::{Directory, File, Member, Metadata, Position, Role, SimulatedDirectory};
-use dqlite_store::{BlockRequest, CheckPosition, Error, PAGE_BYTES, Snapshot};
+use dqlite_store::{BlockRequest, CheckPosition, Error, IfExists, PAGE_BYTES, Snapshot, Transfer};
 use fastrand::Rng;
 
 use crate::node::{NAME, Node, file_bytes, insert_pages, snapshot_bytes};
+use crate::whole_databases::target;
 
 const SUM: &str = "SELECT total(length(a)) FROM t";
 
@@ -238,6 +239,32 @@ fn sweep_during_a_checkpoint_sees_that_the_oldest_root_keeps_deleted_data() {
     snapshot::remove_old_files(&directory, 3).unwrap();
     node.store.sweep().unwrap();
     assert!(used_slots(&directory) < 1100 && !node.store.wants_checkpoint());
+}
+
+#[test]
+fn sweep_reports_deleted_data_also_beside_copies_that_share_their_pages() {
+    let directory = SimulatedDirectory::new(0);
+    let node = with_pages(&directory, 300);
+    checkpoint(&node, &directory, 1).unwrap();
+    for name in ["first", "second"] {
+        let copied = target(&node, name).copy(NAME, IfExists::Fail, Transfer::Reference);
+        copied.unwrap();
+    }
+    node.writer().script(&insert_pages(200));
+    checkpoint(&node, &directory, 2).unwrap();
+
+    node.writer()
+        .script("DELETE FROM t WHERE rowid > 100; VACUUM");
+    let deleted_bytes = node
+        .store
+        .sweep()
+        .unwrap()
+        .saturating_sub(node.store.bytes());
+    assert!(deleted_bytes >= 400 * PAGE_BYTES as u64, "{deleted_bytes}");
+
+    checkpoint(&node, &directory, 3).unwrap();
+    checkpoint(&node, &directory, 4).unwrap();
+    assert_eq!(node.store.sweep().unwrap(), node.store.bytes());
 }
 
 /// A directory in which a checkpoint removes the oldest root right after the next listing.

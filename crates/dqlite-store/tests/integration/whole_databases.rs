@@ -12,7 +12,7 @@ use crate::node::{NAME, Node, Switch, TIMEOUT, insert_pages, snapshot_bytes, wai
 const BOTH: [Transfer; 2] = [Transfer::Entry, Transfer::Reference];
 const OLD: &str = "CREATE TABLE t (a); INSERT INTO t VALUES ('old')";
 
-fn target<'a>(node: &'a Node, name: &'a str) -> TargetDatabase<'a> {
+pub(crate) fn target<'a>(node: &'a Node, name: &'a str) -> TargetDatabase<'a> {
     TargetDatabase {
         store: &node.store,
         name,
