@@ -123,6 +123,14 @@ def test_lost_commit_is_an_unknown_outcome_if_it_changes_data(gap, tmp_path, com
     assert done.returncode == status
 
 
+def test_import_that_has_sent_no_write_has_no_unknown_outcome(gap, tmp_path):
+    (tmp_path / "rows.csv").write_text("a,b\n1,2\n")
+    gap.mark, gap.cuts = b"foreign_keys = OFF", 1 << 30
+    done = run(tmp_path, "import", "rows.csv", gap.address, "app", "--patience", "1ms")
+    assert gap.marks > 0
+    assert done.returncode == 1
+
+
 @pytest.mark.parametrize("source", ["any", "leader"])
 def test_backup_fails_unless_the_leader_confirms_that_it_leads(gap, tmp_path, source):
     # A leader runs this statement only while it holds the lease.

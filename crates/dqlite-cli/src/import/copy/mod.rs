@@ -133,7 +133,9 @@ impl ClusterCopy<'_> {
         let mut connection = Connection::open(self.config)?;
         if self.appended.is_none() {
             // Rows may come before those that they refer to.
-            connection.execute("PRAGMA foreign_keys = OFF", ())?;
+            let set = connection.execute("PRAGMA foreign_keys = OFF", ());
+            // The setting ends with the session, so a lost reply leaves nothing to check.
+            set.map_err(|error| Failure::from(error).without_effect())?;
         }
         Ok(connection)
     }
