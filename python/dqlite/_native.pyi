@@ -66,6 +66,7 @@ __all__ = [
     "needs_fence",
     "parameters",
     "parse_cluster_yaml",
+    "parse_duration",
     "period_columns",
     "pragma_substitute",
     "proves_open",

@@ -150,11 +150,14 @@ def _texts(value: str | Sequence[str]) -> list[str]:
 def _seconds(text: str) -> float | None:
     if text.lower() == "none":
         return None
+
+    # Released versions took each of Python's numbers here, as in `1_000 ms` and `infs`.
     try:
-        return float(text)
+        if text.endswith("ms"):
+            return float(text[:-2]) / 1000
+        return float(text.removesuffix("s"))
     except ValueError:
-        # These URLs also take Python's forms of the number, as in `1_000 ms`.
-        return _native.parse_duration(text.replace("_", "").replace(" ", ""))
+        return _native.parse_duration(text)
 
 
 def _boolean(text: str) -> bool:
