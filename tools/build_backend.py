@@ -141,7 +141,8 @@ def _own_executable_aside() -> Generator[None]:
     That executable may have an unpinned library, and the wheel's may not run here.
     """
     # The folder lies outside the package: without git, maturin packs ignored files, too.
-    with tempfile.TemporaryDirectory(dir=ROOT) as folder:
+    # A build that is killed leaves the executable there, so git ignores this name.
+    with tempfile.TemporaryDirectory(prefix=".bin-aside-", dir=ROOT) as folder:
         kept = shutil.move(BIN, folder) if BIN.exists() else None
         try:
             yield
