@@ -26,6 +26,8 @@ class Gap:
         """The first `cuts` of the connections with the mark are cut; `marks` counts them all."""
         self.after_delivery = None
         """If it is set, the request arrives, and this is called instead of passing the answer."""
+        self.lost_answer = None
+        """The first answer with these bytes is lost, together with its connection."""
         self.threads = [threading.Thread(target=self.accept)]
         self.threads[0].start()
 
@@ -48,6 +50,9 @@ class Gap:
         with suppress(OSError), client, socket.create_connection((host, port)) as node:
             while data := (source := select.select([client, node], [], [])[0][0]).recv(1 << 16):
                 if source is node:
+                    if self.lost_answer and self.lost_answer in data:
+                        self.lost_answer = None
+                        return
                     client.sendall(data)
                     continue
                 is_marked = self.mark not in heard and self.mark in heard + data
@@ -129,6 +134,15 @@ def test_import_that_has_sent_no_write_has_no_unknown_outcome(gap, tmp_path):
     done = run(tmp_path, "import", "rows.csv", gap.address, "app", "--patience", "1ms")
     assert gap.marks > 0
     assert done.returncode == 1
+
+
+def test_export_does_not_repeat_a_write_whose_answer_is_lost(gap, tmp_path):
+    gap.lost_answer = b"EXPORTED"
+    query = "INSERT INTO t VALUES ('exported') RETURNING upper(v) AS v"
+    done = run(tmp_path, "export", gap.address, "app", "--query", query, "-o", "rows.csv")
+    assert execute(gap, "SELECT v FROM t") == ["old", "exported"]
+    assert done.returncode == 4
+    assert not (tmp_path / "rows.csv").exists()
 
 
 @pytest.mark.parametrize("source", ["any", "leader"])

@@ -15,7 +15,8 @@ use dqlite_client::{Behavior, Config};
 use dqlite_proto::ValueRef;
 
 use self::row_writer::{ExportFormat, Exported, RowWriter};
-use crate::cli::failure::Result;
+use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, Unit};
 use crate::cli::retry::Patience;
 use crate::file::output;
@@ -38,7 +39,7 @@ pub(crate) struct Export<'a> {
 }
 
 impl Export<'_> {
-    /// Writes a file, and begins again if the connection is lost.
+    /// Writes a file, and begins again if the connection is lost without a write.
     pub(crate) fn to_file(&self, path: &Path, progress: &mut Progress) -> Result<Exported> {
         output::check(path, self.overwrites)?;
         let directory = PartialDirectory::beside(path)?;
@@ -52,6 +53,11 @@ impl Export<'_> {
             };
             if error.client_error.is_none() {
                 return Err(error.context(format_args!("cannot write {}", path.display())));
+            }
+
+            // The query may be a write. A second `DELETE ... RETURNING` would export no rows.
+            if error.status == ExitStatus::OutcomeUnknown {
+                return Err(error);
             }
             if !error.is_transient() || !patience.pause(&error.message, progress) {
                 return Err(error);
@@ -68,7 +74,11 @@ impl Export<'_> {
         progress.begin("exporting", Unit::Rows, 0);
         let mut writer = RowWriter::new(self.format, self.keeps_formulas);
         match self.table {
-            Some(table) => write_table(&mut connection, table, &mut writer, out, progress)?,
+            Some(table) => {
+                // This only reads, although the client takes its PRAGMAs for writes.
+                let written = write_table(&mut connection, table, &mut writer, out, progress);
+                written.map_err(Failure::without_effect)?;
+            }
             None => {
                 for row in connection.query_stream(self.query, ())? {
                     writer.row(&Record::of(&row?), out)?;
