@@ -21,7 +21,8 @@ impl SweepSchedule {
         Self {
             next: now,
             has_failed: false,
-            peak_bytes: 0,
+            // Only the first sweep can tell how much was deleted before the start.
+            peak_bytes: u64::MAX,
         }
     }
 
@@ -78,6 +79,16 @@ mod tests {
         schedule.succeeded(now, SECOND, 500);
         assert!(!schedule.is_due(now, 500, false));
         assert!(schedule.is_due(now + 100 * SECOND, 500, false));
+    }
+
+    #[test]
+    fn data_that_was_deleted_before_the_start_keeps_sweeps_urgent() {
+        let now = Instant::now();
+        let mut schedule = SweepSchedule::new(now);
+        assert!(schedule.is_due(now, 100, false));
+
+        schedule.succeeded(now, SECOND, 1000);
+        assert!(schedule.is_due(now, 100, false));
     }
 
     #[test]
