@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use dqlite_client::blocking::Connection;
 use dqlite_client::{Behavior, Config};
-use dqlite_proto::ValueRef;
+use dqlite_proto::{ValueRef, sql};
 
 use self::row_writer::{ExportFormat, Exported, RowWriter};
 use crate::cli::exit_status::ExitStatus;
@@ -70,15 +70,27 @@ impl Export<'_> {
 
     /// Writes all rows.
     pub(crate) fn write(&self, out: &mut dyn Write, progress: &mut Progress) -> Result<Exported> {
+        let written = self.write_rows(out, progress);
+        if self.is_safe_to_repeat() {
+            written.map_err(Failure::without_effect)
+        } else {
+            written
+        }
+    }
+
+    /// The client takes each PRAGMA with an argument for a write, also `table_info(t)`. But no
+    /// PRAGMA changes rows, and the export of a table only reads.
+    fn is_safe_to_repeat(&self) -> bool {
+        let is_pragma = |statement: sql::Statement<'_>| statement.pragma.is_some();
+        self.table.is_some() || sql::statements(self.query).all(is_pragma)
+    }
+
+    fn write_rows(&self, out: &mut dyn Write, progress: &mut Progress) -> Result<Exported> {
         let mut connection = Connection::open(self.config)?;
         progress.begin("exporting", Unit::Rows, 0);
         let mut writer = RowWriter::new(self.format, self.keeps_formulas);
         match self.table {
-            Some(table) => {
-                // This only reads, although the client takes its PRAGMAs for writes.
-                let written = write_table(&mut connection, table, &mut writer, out, progress);
-                written.map_err(Failure::without_effect)?;
-            }
+            Some(table) => write_table(&mut connection, table, &mut writer, out, progress)?,
             None => {
                 for row in connection.query_stream(self.query, ())? {
                     writer.row(&Record::of(&row?), out)?;
