@@ -26,6 +26,8 @@ class Gap:
         """The first `cuts` of the connections with the mark are cut; `marks` counts them all."""
         self.after_delivery = None
         """If it is set, the request arrives, and this is called instead of passing the answer."""
+        self.last_request = None
+        """If it is set, the cut waits for these bytes behind the mark."""
         self.lost_answer = None
         """The first answer with these bytes is lost, together with its connection."""
         self.threads = [threading.Thread(target=self.accept)]
@@ -44,6 +46,10 @@ class Gap:
                 self.threads.append(threading.Thread(target=self.serve, args=[client]))
                 self.threads[-1].start()
 
+    def is_due(self, heard):
+        position = heard.find(self.mark)
+        return position >= 0 and (self.last_request or b"") in heard[position:]
+
     def serve(self, client):
         host, _, port = self.node.rpartition(":")
         heard = b""
@@ -55,7 +61,7 @@ class Gap:
                         return
                     client.sendall(data)
                     continue
-                is_marked = self.mark not in heard and self.mark in heard + data
+                is_marked = not self.is_due(heard) and self.is_due(heard + data)
                 heard += data
                 self.marks += is_marked
                 if is_marked and self.marks <= self.cuts:
@@ -143,6 +149,32 @@ def test_export_does_not_repeat_a_write_whose_answer_is_lost(gap, tmp_path):
     assert execute(gap, "SELECT v FROM t") == ["old", "exported"]
     assert done.returncode == 4
     assert not (tmp_path / "rows.csv").exists()
+
+
+def test_export_repeats_a_pragma_whose_answer_is_lost(gap, tmp_path):
+    execute(gap, "CREATE TABLE described (remarkable)")
+    gap.lost_answer = b"remarkable"
+    query = "PRAGMA table_info(described)"
+    done = run(tmp_path, "export", gap.address, "app", "--query", query, "-o", "rows.csv")
+    assert (done.returncode, gap.lost_answer) == (0, None), done.stderr
+    assert "remarkable" in (tmp_path / "rows.csv").read_text()
+
+
+def test_import_whose_last_commit_is_lost_does_not_advise_a_second_run(gap, tmp_path):
+    (tmp_path / "rows.csv").write_text("v\nnew\n")
+
+    def cut_all_later_connections():
+        gap.mark, gap.cuts, gap.after_delivery = b"_dqlite_import", 1 << 30, None
+        gap.last_request = None
+
+    gap.mark, gap.cuts = b"DROP TABLE _dqlite_import", 1
+    gap.last_request, gap.after_delivery = b"COMMIT", cut_all_later_connections
+    done = run(tmp_path, "import", "rows.csv", gap.address, "app", "--table", "t", "--patience=1s")
+    assert execute(gap, "SELECT v FROM t") == ["old", "new"]
+    assert execute(gap, "SELECT count(*) FROM sqlite_schema") == [1]
+    assert done.returncode == 4, done.stderr
+    assert "only if" in done.stderr
+    assert "the same command continues" not in done.stderr
 
 
 @pytest.mark.parametrize("source", ["any", "leader"])

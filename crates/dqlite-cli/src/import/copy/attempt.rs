@@ -8,6 +8,7 @@ use dqlite_client::blocking::{Connection, Transaction};
 use super::steps::{Position, Step};
 use super::target::stored_position;
 use super::{ClusterCopy, Existing, STATEMENT_TIMEOUT};
+use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::Progress;
 use crate::file::database::Database;
@@ -31,6 +32,8 @@ pub(super) struct Attempt<'a> {
     pub(super) refused: Vec<(i64, String)>,
     /// The time of the last commit.
     pub(super) advanced: Instant,
+    /// True while it is unknown whether the last step has removed the stored position.
+    pub(super) may_have_ended: bool,
 }
 
 impl Attempt<'_> {
@@ -42,6 +45,8 @@ impl Attempt<'_> {
             // The last step removes the position; its answer was lost.
             return Ok(());
         };
+        self.may_have_ended = false;
+
         let passed = usize::try_from(at.step).unwrap_or(0);
         let finished = self
             .steps
@@ -239,7 +244,31 @@ impl Attempt<'_> {
         if others == 0 {
             transaction.execute(&format!("DROP TABLE {STATE_TABLE}"), ())?;
         }
-        self.commit(transaction)
+
+        let committed = self.commit(transaction);
+        if let Err(failure) = &committed {
+            self.may_have_ended = failure.status == ExitStatus::OutcomeUnknown;
+        }
+        committed
+    }
+
+    /// Says how to go on after a failure that ends the command.
+    pub(super) fn explain(&self, failure: Failure) -> Failure {
+        // Without the position, a second run would add all rows to an existing table again.
+        if self.may_have_ended {
+            let text = format!(
+                "{failure}\nAll rows were copied, but the outcome of the last commit is unknown. \
+                 Run the command again only if the table {STATE_TABLE} still has the row of this \
+                 import, with the source {}",
+                self.copy.id
+            );
+            return Failure::new(ExitStatus::OutcomeUnknown, text);
+        }
+
+        if self.continued.is_some() {
+            return failure.followed_by("What was copied is kept; the same command continues");
+        }
+        failure
     }
 }
 

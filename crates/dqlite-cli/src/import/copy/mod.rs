@@ -109,13 +109,11 @@ impl ClusterCopy<'_> {
             continued: None,
             refused: Vec::new(),
             advanced: Instant::now(),
+            may_have_ended: false,
         };
         while let Err(error) = attempt.run(&mut connection) {
             let again = self.reconnect(error, attempt.advanced);
-            connection = again.map_err(|error| match attempt.continued {
-                Some(_) => error.followed_by("What was copied is kept; the same command continues"),
-                None => error,
-            })?;
+            connection = again.map_err(|error| attempt.explain(error))?;
         }
         let continued = attempt.continued.unwrap_or_default();
         let refused = attempt.refused;
