@@ -160,21 +160,70 @@ def test_export_repeats_a_pragma_whose_answer_is_lost(gap, tmp_path):
     assert "remarkable" in (tmp_path / "rows.csv").read_text()
 
 
+APPEND = ("import", "rows.csv", "--table", "u", "--patience=1s")
+LAST_STEP, APPENDING_STEP = b"DROP TABLE _dqlite_import", b'DROP TABLE "_dqlite_rows'
+
+
+def lose_commit(gap, directory, step, *, then):
+    """Prepare an import into the table u. The answer to the commit of a step will be lost."""
+    execute(gap, "CREATE TABLE u (v CHECK (v <> 'bad'))")
+    (directory / "rows.csv").write_text("v\nnew\n")
+    gap.mark, gap.cuts, gap.last_request, gap.after_delivery = step, 1, b"COMMIT", then
+
+
+def cut_later_imports(gap):
+    gap.mark, gap.cuts = b"_dqlite_import", 1 << 30
+    gap.last_request = gap.after_delivery = None
+
+
 def test_import_whose_last_commit_is_lost_does_not_advise_a_second_run(gap, tmp_path):
-    (tmp_path / "rows.csv").write_text("v\nnew\n")
-
-    def cut_all_later_connections():
-        gap.mark, gap.cuts, gap.after_delivery = b"_dqlite_import", 1 << 30, None
-        gap.last_request = None
-
-    gap.mark, gap.cuts = b"DROP TABLE _dqlite_import", 1
-    gap.last_request, gap.after_delivery = b"COMMIT", cut_all_later_connections
-    done = run(tmp_path, "import", "rows.csv", gap.address, "app", "--table", "t", "--patience=1s")
-    assert execute(gap, "SELECT v FROM t") == ["old", "new"]
-    assert execute(gap, "SELECT count(*) FROM sqlite_schema") == [1]
+    lose_commit(gap, tmp_path, LAST_STEP, then=lambda: cut_later_imports(gap))
+    done = run(tmp_path, *APPEND, gap.address, "app")
+    assert execute(gap, "SELECT v FROM u") == ["new"]
+    assert execute(gap, "SELECT name FROM sqlite_schema") == ["t", "u"]
     assert done.returncode == 4, done.stderr
     assert "only if" in done.stderr
     assert "the same command continues" not in done.stderr
+
+
+def test_import_that_is_stopped_in_its_last_commit_does_not_advise_a_second_run(gap, tmp_path):
+    def stop():
+        process.terminate()
+        process.wait(30)
+
+    lose_commit(gap, tmp_path, LAST_STEP, then=stop)
+    command = [executable(), *APPEND, gap.address, "app"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, cwd=tmp_path) as process:
+        _, said = process.communicate(timeout=50)
+    assert execute(gap, "SELECT v FROM u") == ["new"]
+    assert "only if" in said
+    assert "the same command continues" not in said
+
+
+def test_restart_of_an_import_does_not_add_its_rows_again(gap, tmp_path):
+    lose_commit(gap, tmp_path, APPENDING_STEP, then=lambda: cut_later_imports(gap))
+    assert "same command continues" in run(tmp_path, *APPEND, gap.address, "app").stderr
+    gap.cuts = 0
+    assert run(tmp_path, *APPEND, "--restart", gap.address, "app").returncode == 0
+    assert execute(gap, "SELECT v FROM u") == ["new"]
+
+
+def test_import_reports_skipped_rows_although_an_answer_is_lost(gap, tmp_path):
+    lose_commit(gap, tmp_path, APPENDING_STEP, then=lambda: None)
+    (tmp_path / "rows.csv").write_text("v\nnew\nbad\n")
+    skip = ("--on-bad-row", "skip", "--rejects", "rejects.csv", "--patience=1m")
+    done = run(tmp_path, *APPEND[:-1], *skip, gap.address, "app")
+    assert (done.returncode, gap.marks) == (0, 1), done.stderr
+    assert "bad" in (tmp_path / "rejects.csv").read_text()
+
+
+def test_refused_import_names_its_line_and_leaves_nothing_if_an_answer_is_lost(gap, tmp_path):
+    lose_commit(gap, tmp_path, APPENDING_STEP, then=lambda: cut_later_imports(gap))
+    (tmp_path / "rows.csv").write_text("v\nnew\nbad\n")
+    done = run(tmp_path, *APPEND[:-1], "--patience=1ms", gap.address, "app")
+    assert "line 3" in done.stderr
+    assert "All rows were copied" not in done.stderr
+    assert execute(gap, "SELECT name FROM sqlite_schema") == ["t", "u"]
 
 
 @pytest.mark.parametrize("source", ["any", "leader"])

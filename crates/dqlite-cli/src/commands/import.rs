@@ -17,7 +17,8 @@ Examples:
   dqlite import dump.sql localhost:9001 copy                    SQL text of .dump
   dqlite import people.csv localhost:9001 app --table people    rows of a spreadsheet
 
-After Ctrl-C or a failure, run the same command again. It keeps the rows that were copied.";
+After Ctrl-C or a failure, the last message says whether to run the same command again.
+A second run keeps the rows that were copied.";
 
 /// Options of `dqlite import`.
 #[derive(Debug, clap::Args)]

@@ -12,6 +12,7 @@ use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::Progress;
 use crate::file::database::Database;
+use crate::file::partial;
 use crate::file::schema::{STATE_TABLE, Table, quoted};
 use crate::import::batch::Batch;
 use crate::import::compare;
@@ -39,7 +40,7 @@ pub(super) struct Attempt<'a> {
 impl Attempt<'_> {
     pub(super) fn run(&mut self, connection: &mut Connection) -> Result<()> {
         if self.continued.is_none() {
-            self.continued = Some(self.copy.start(connection)?);
+            self.continued = Some(self.copy.start(connection, self.steps.len())?);
         }
         let Some(mut at) = stored_position(connection, self.copy.id)? else {
             // The last step removes the position; its answer was lost.
@@ -127,24 +128,30 @@ impl Attempt<'_> {
                 .map_or(String::new(), |failure| failure.message.clone());
             if !to.skips {
                 transaction.rollback()?;
-                self.abandon(connection, &staging)?;
                 let text = format!("line {until}: {reason}. Nothing was imported");
+                self.abandon(connection, &staging).context(&text)?;
                 return Err(Failure::failed(text));
             }
             refused.push((until, reason));
             after = until;
         }
         transaction.execute(&format!("DROP TABLE {staging}"), ())?;
-        self.commit(transaction)?;
+
+        // If only the answer to the commit is lost, the next attempt skips this step.
         self.refused = refused;
-        Ok(())
+        self.commit(transaction)
     }
 
     /// Removes all traces of a copy whose rows are refused.
     fn abandon(&mut self, connection: &mut Connection, staging: &str) -> Result<()> {
-        connection.execute(&format!("DROP TABLE {staging}"), ())?;
         self.continued = None;
-        self.end(connection)
+
+        // Both go at once. A position without its staging table could never continue.
+        let mut transaction = connection.transaction()?;
+        transaction.within(STATEMENT_TIMEOUT);
+        transaction.execute(&format!("DROP TABLE {staging}"), ())?;
+        self.remove_position(&mut transaction)?;
+        self.commit(transaction)
     }
 
     /// Runs statements in one transaction.
@@ -235,16 +242,28 @@ impl Attempt<'_> {
     }
 
     /// Removes the position, and its table if no other copy needs it.
-    fn end(&mut self, connection: &mut Connection) -> Result<()> {
-        let mut transaction = connection.transaction()?;
+    fn remove_position(&self, transaction: &mut Transaction<'_>) -> Result<()> {
         let sql = format!("DELETE FROM {STATE_TABLE} WHERE source = ?");
         transaction.execute(&sql, (self.copy.id,))?;
+
         let others: i64 =
             transaction.query_scalar(&format!("SELECT count(*) FROM {STATE_TABLE}"), ())?;
         if others == 0 {
             transaction.execute(&format!("DROP TABLE {STATE_TABLE}"), ())?;
         }
+        Ok(())
+    }
 
+    /// Ends a copy that has all its rows.
+    fn end(&mut self, connection: &mut Connection) -> Result<()> {
+        let mut transaction = connection.transaction()?;
+        self.remove_position(&mut transaction)?;
+
+        // After this commit, the same command would begin anew.
+        partial::say_at_signals(
+            ". All rows were copied. Run the command again only if the table _dqlite_import still \
+             has the row of this import",
+        );
         let committed = self.commit(transaction);
         if let Err(failure) = &committed {
             self.may_have_ended = failure.status == ExitStatus::OutcomeUnknown;
@@ -259,8 +278,7 @@ impl Attempt<'_> {
             let text = format!(
                 "{failure}\nAll rows were copied, but the outcome of the last commit is unknown. \
                  Run the command again only if the table {STATE_TABLE} still has the row of this \
-                 import, with the source {}",
-                self.copy.id
+                 import"
             );
             return Failure::new(ExitStatus::OutcomeUnknown, text);
         }

@@ -166,19 +166,26 @@ impl ClusterCopy<'_> {
     }
 
     /// Records the copy in the cluster, unless it was begun earlier. Returns true if it was.
-    fn start(&self, connection: &mut Connection) -> Result<bool> {
+    fn start(&self, connection: &mut Connection, step_count: usize) -> Result<bool> {
         let mut transaction = connection.transaction()?;
         let create = format!(
             "CREATE TABLE IF NOT EXISTS {STATE_TABLE} \
              (source TEXT PRIMARY KEY, step INTEGER, rows INTEGER) WITHOUT ROWID"
         );
         transaction.execute(&create, ())?;
-        let sql = format!("SELECT count(*) FROM {STATE_TABLE} WHERE source = ?");
-        let is_known = transaction.query_scalar::<i64>(&sql, (self.id,))? > 0;
-        if is_known && !self.options.restart {
+
+        let sql = format!("SELECT step FROM {STATE_TABLE} WHERE source = ?");
+        let stored = transaction.query_opt_as::<(i64,)>(&sql, (self.id,))?;
+        let is_known = stored.is_some();
+
+        // A restart cannot take rows out of an existing table, and would add them a second time.
+        let has_all_steps = stored.is_some_and(|(step,)| usize::try_from(step) == Ok(step_count));
+        let has_appended = self.appended.is_some() && has_all_steps;
+        if is_known && (!self.options.restart || has_appended) {
             transaction.rollback()?;
             return Ok(true);
         }
+
         if self.options.existing == Existing::Replace {
             drop_objects(&mut transaction, |_| true)?;
         } else if is_known {
