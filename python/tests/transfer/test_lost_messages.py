@@ -204,7 +204,13 @@ def test_restart_of_an_import_does_not_add_its_rows_again(gap, tmp_path):
     lose_commit(gap, tmp_path, APPENDING_STEP, then=lambda: cut_later_imports(gap))
     assert "same command continues" in run(tmp_path, *APPEND, gap.address, "app").stderr
     gap.cuts = 0
-    assert run(tmp_path, *APPEND, "--restart", gap.address, "app").returncode == 0
+
+    restarted = run(tmp_path, *APPEND, "--restart", gap.address, "app")
+    assert restarted.returncode == 1
+    assert "without --restart" in restarted.stderr
+
+    continued = run(tmp_path, *APPEND, gap.address, "app")
+    assert continued.returncode == 0
     assert execute(gap, "SELECT v FROM u") == ["new"]
 
 
@@ -215,6 +221,16 @@ def test_import_reports_skipped_rows_although_an_answer_is_lost(gap, tmp_path):
     done = run(tmp_path, *APPEND[:-1], *skip, gap.address, "app")
     assert (done.returncode, gap.marks) == (0, 1), done.stderr
     assert "bad" in (tmp_path / "rejects.csv").read_text()
+
+
+def test_continued_import_says_that_an_earlier_run_may_have_skipped_rows(gap, tmp_path):
+    lose_commit(gap, tmp_path, APPENDING_STEP, then=lambda: cut_later_imports(gap))
+    (tmp_path / "rows.csv").write_text("v\nnew\nbad\n")
+    command = (*APPEND, "--on-bad-row", "skip", gap.address, "app")
+    assert run(tmp_path, *command).returncode != 0
+    gap.cuts = 0
+    assert "may have left out" in run(tmp_path, *command).stderr
+    assert execute(gap, "SELECT v FROM u") == ["new"]
 
 
 def test_refused_import_names_its_line_and_leaves_nothing_if_an_answer_is_lost(gap, tmp_path):

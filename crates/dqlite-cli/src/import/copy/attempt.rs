@@ -58,6 +58,21 @@ impl Attempt<'_> {
                 _ => None,
             });
         self.progress.reach(finished.sum::<u64>() + at.rows());
+
+        // Only the process that has added the rows knows which lines the table has refused.
+        let has_appended = passed == self.steps.len();
+        if let Some(appended) = self.copy.appended
+            && appended.skips
+            && has_appended
+            && self.refused.is_empty()
+            && self.continued == Some(true)
+        {
+            self.progress.note(
+                "an earlier run has added the rows, and may have left out some that the table has \
+                 refused; this run cannot list them, and counts them as copied",
+            );
+        }
+
         for step in self.steps.iter().skip(passed) {
             match step {
                 Step::Script(what, statements) => {

@@ -178,12 +178,21 @@ impl ClusterCopy<'_> {
         let stored = transaction.query_opt_as::<(i64,)>(&sql, (self.id,))?;
         let is_known = stored.is_some();
 
-        // A restart cannot take rows out of an existing table, and would add them a second time.
-        let has_all_steps = stored.is_some_and(|(step,)| usize::try_from(step) == Ok(step_count));
-        let has_appended = self.appended.is_some() && has_all_steps;
-        if is_known && (!self.options.restart || has_appended) {
+        if is_known && !self.options.restart {
             transaction.rollback()?;
             return Ok(true);
+        }
+
+        // A restart cannot take rows out of an existing table, and would add them a second time.
+        let has_all_steps = stored.is_some_and(|(step,)| usize::try_from(step) == Ok(step_count));
+        if let Some(appended) = self.appended
+            && has_all_steps
+        {
+            return Err(Failure::failed(format!(
+                "cannot start over: an earlier run has added all rows to the table {}. Nothing was \
+                 changed. Run the command without --restart to finish that import",
+                appended.table
+            )));
         }
 
         if self.options.existing == Existing::Replace {
