@@ -51,7 +51,8 @@ impl<'a> Batch<'a> {
     }
 
     /// Commits all statements or none. If one fails, the reply is empty: the client then runs the
-    /// transaction itself, and so learns which one it is.
+    /// transaction itself, and so learns which one it is. A lost leadership, a busy lock, an
+    /// interrupt and a failed rollback are errors instead.
     pub(super) fn run<'c>(
         &self,
         executor: &Executor<'c>,

@@ -9,8 +9,8 @@
 //! What commits is an ordinary transaction under the lock, and its client has seen exactly its
 //! replies. So it is serializable, and constraints, triggers and the feed need no change.
 //!
-//! A transaction that only reads never needs the write lock. Otherwise the transaction takes the
-//! lock at the first of these:
+//! Valid queries alone never take the write lock. The transaction takes the lock at the first of
+//! these:
 //!
 //! 1. A statement of a kind that cannot run on private pages: COMMIT after a write, a change of the
 //!    schema, or the request for the lock. See [`route`].

@@ -9,7 +9,8 @@
 //! commits of a statement as one.
 //!
 //! The schema says which tables are tracked. The store refuses the first write under a schema that
-//! the session has not read, so a database without tracking has no hook and runs no query.
+//! the session has not read, so a database without tracking has no hook, and its sessions read the
+//! schema only when it has changed.
 
 mod changed_rows;
 mod log;
@@ -285,7 +286,8 @@ impl<'a> Feed<'a> {
             return failure;
         }
 
-        // The end of the session rolls back for certain, and no client can overlook it.
+        // The end of the session rolls back for certain, and no client can overlook it. Only a
+        // batch survives this failure: it rolls back itself, and its client repeats the statements.
         let why = failure.message;
         Failure::ending_session(format_args!("the change feed cannot be written: {why}"))
     }

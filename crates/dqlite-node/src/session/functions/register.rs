@@ -133,7 +133,8 @@ impl ToSql for Returned {
     }
 }
 
-/// SQLite keeps the code of a function's error only if the error has no text.
+/// An error keeps its code only if it has no text. Rusqlite sets the text after the code, and that
+/// resets the code.
 fn sqlite_error(failure: Failure) -> Error {
     match failure.code {
         Code::TOOBIG => Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_TOOBIG), None),

@@ -9,7 +9,8 @@ thread_local! {
     static IS_EXPECTED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Installs the panic hook, which also hides the panic of rusqlite after a refused allocation.
+/// Installs the panic hook. It also hides each panic of a statement that has exceeded a limit,
+/// because rusqlite panics after a refused allocation.
 pub(crate) fn hide() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {

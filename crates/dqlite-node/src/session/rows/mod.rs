@@ -43,7 +43,7 @@ pub(super) struct RowsWriter<'a> {
 }
 
 /// Runs a statement, encodes its rows into `out`, which is empty, and returns their number.
-/// `when_full` is called before each row that a message of the usual size would not take.
+/// `when_full` is called before the next row, once the message has reached [`MESSAGE_BYTES`].
 pub(super) fn encode_rows(
     statement: &mut Statement<'_>,
     out: &mut Vec<u8>,
@@ -135,7 +135,7 @@ impl<'a> RowsWriter<'a> {
         put_u64(self.out, statement.column_count() as u64);
 
         self.columns.clear();
-        // Rusqlite has only this way to the names, and it panics if one is not UTF-8.
+        // Rusqlite panics if a name or a declared type is not UTF-8.
         let put = expected_panic::catch(|| {
             for column in statement.columns() {
                 put_text(self.out, column.name().as_bytes());
