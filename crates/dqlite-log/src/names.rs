@@ -9,6 +9,7 @@
 //! snapshot-T-I-MS.meta   its description
 //! checksum-T-I-MS        its checksum, if it is not compressed
 //! pages                  the pages to which snapshots of format 2 refer
+//! tmp-reserve            space for the next snapshot, in case that the disk fills up
 //! tmp-*                  spare segments and unfinished files, which each start removes
 //! corrupt-NS-*           damaged files that were set aside at the time NS
 //! ```
@@ -28,6 +29,8 @@ pub const PAGES: &str = "pages";
 pub const ASIDE_PREFIX: &str = "corrupt-";
 /// The names of files that each start removes begin with this.
 pub const TEMPORARY_PREFIX: &str = "tmp-";
+/// The only temporary file that a start keeps. Older versions remove it.
+pub const RESERVE: &str = "tmp-reserve";
 const SNAPSHOT_PREFIX: &str = "snapshot-";
 const CHECKSUM_PREFIX: &str = "checksum-";
 const OPEN_PREFIX: &str = "open-";

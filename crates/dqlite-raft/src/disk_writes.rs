@@ -14,7 +14,8 @@ pub struct DiskWrites {
     pub failed_snapshot_bytes: Option<u64>,
     /// True while snapshots fail, and the log has no room for more entries.
     pub is_log_full: bool,
-    /// While this node leads: the voters that cannot write, if no majority is left without them.
+    /// While this node leads: the voters that cannot write or have a full log, if no majority is
+    /// left without them.
     pub blocking_voters: Vec<String>,
     /// The size of all writes since the start.
     pub total_bytes: u64,

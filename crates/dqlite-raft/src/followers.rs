@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_log::message::{AppendResult, MAX_DATA_BYTES};
 
+use crate::disk_room::DiskRoom;
 use crate::follower_lease::FollowerLease;
 
 /// A node drops messages with more entries.
@@ -23,7 +24,8 @@ const ANSWER_FACTOR: u32 = 4;
 /// The log is not kept for a follower that gets no further for so long.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Flags in the answers of our followers. Upstream nodes send none, and ignore them.
+/// Flags in the answers of our followers. Upstream nodes send none, and ignore them. The bits 8 to
+/// 30 have a [`DiskRoom`].
 pub(crate) mod features {
     /// The follower returns the leader's stamps, in the bits above this flag.
     pub(crate) const STAMPS: u64 = 1 << 39;
@@ -44,6 +46,8 @@ pub(crate) mod features {
     pub(crate) const PAGED_TICKETS: u64 = 1 << 38;
     /// The follower wants no more entries until it has written its snapshot or its log.
     pub(crate) const PAUSED: u64 = 1 << 31;
+    /// The follower is paused because its snapshots fail, so waiting does not help.
+    pub(crate) const LOG_FULL: u64 = 1 << 7;
 }
 
 /// How many of the missing entries, given by term and size, form the next message. `None` if they
@@ -194,6 +198,15 @@ impl Follower {
 
     pub(crate) fn is_paused(&self) -> bool {
         self.has_feature(features::PAUSED)
+    }
+
+    pub(crate) fn has_full_log(&self) -> bool {
+        self.has_feature(features::LOG_FULL)
+    }
+
+    /// `None` while the follower has not answered.
+    pub(crate) fn disk_room(&self) -> Option<DiskRoom> {
+        self.features.map(DiskRoom::decode)
     }
 
     /// Returns true if so much waits for the stream that all further messages are dropped.

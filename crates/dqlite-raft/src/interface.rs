@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 pub use dqlite_log::snapshot::Content;
 
 use crate::compaction::Compaction;
+use crate::disk_room::DiskRoom;
 use crate::disk_writes::DiskFitness;
 use crate::status::{Peer, Role, View};
 
@@ -70,6 +71,11 @@ pub trait Snapshot: Content + Any {
     fn checkpoint(&self) -> io::Result<Option<Vec<u8>>> {
         Ok(None)
     }
+    /// Runs `write`, which does the checkpoint and writes the snapshot file. A state machine that
+    /// can free space does that here, and may call `write` again.
+    fn store(&self, write: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+        write()
+    }
     /// Makes this the state of its state machine.
     fn install(&self);
 }
@@ -108,6 +114,10 @@ pub trait StateMachine: Send + Sync {
     }
     /// When to take a snapshot, and how much of the log to keep.
     fn compaction(&self) -> Compaction;
+    /// How large a transaction the disk can take. This must be fast.
+    fn disk_room(&self) -> DiskRoom {
+        DiskRoom::UNLIMITED
+    }
 }
 
 /// Names a snapshot that a leader holds for a member; see [`Raft::offered`](crate::Raft::offered).

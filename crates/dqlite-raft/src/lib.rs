@@ -20,6 +20,7 @@
 
 mod boot_clock;
 mod compaction;
+mod disk_room;
 mod disk_writes;
 mod driver;
 mod error;
@@ -42,6 +43,7 @@ mod waker;
 
 pub use boot_clock::boot_time;
 pub use compaction::Compaction;
+pub use disk_room::DiskRoom;
 pub use disk_writes::{DiskFitness, DiskWrites, PendingWrite, WriteFailure};
 pub use dqlite_raft_sys::{HEADER, UNPINNED_LIBDQLITE, VERSION};
 pub use error::Error;

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 pub use dqlite_log::{Member, Role};
 
+use crate::disk_room::DiskRoom;
+
 /// A node of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Peer {
@@ -62,6 +64,10 @@ pub struct Status {
     pub is_restored: bool,
     /// True while a snapshot is being written, or the size of the log has made one due.
     pub has_pending_snapshot: bool,
+    /// The size of the applied entries that the newest snapshot lacks.
+    pub backlog_bytes: u64,
+    /// While this node leads: the room on the disks of the followers that a majority needs.
+    pub followers_room: DiskRoom,
     /// No other leader is elected before this [`boot_time`](crate::boot_time).
     pub lease_end: Option<Duration>,
     /// From this time on, [`Raft::use_lease`](crate::Raft::use_lease) asks for a renewal.

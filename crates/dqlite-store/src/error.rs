@@ -1,6 +1,6 @@
 //! Why a connection could not be opened, or why a statement did not take effect.
 
-use std::{fmt, io};
+use std::io;
 
 /// A failure that SQLite's own result code does not tell.
 #[derive(Debug, thiserror::Error)]
@@ -20,6 +20,16 @@ pub enum Error {
     /// Explains `SQLITE_FULL`: see [`Host::may_grow`](crate::Host::may_grow).
     #[error("databases may not grow now, and the transaction was rolled back; delete data")]
     GrowthForbidden,
+    /// Explains `SQLITE_FULL`: see [`Host::claim_disk_space`](crate::Host::claim_disk_space).
+    #[error("a disk lacks the space for the transaction, which was rolled back")]
+    LacksDiskSpace {
+        /// True if the disk is that of this node, and not that of a follower.
+        is_own: bool,
+        /// True if the transaction makes its database larger.
+        grows: bool,
+        /// The largest such transaction that would fit.
+        room_bytes: u64,
+    },
     /// The database was deleted after the connection was opened.
     #[error("the database was dropped")]
     Dropped,
@@ -51,7 +61,7 @@ pub enum Error {
 }
 
 /// Adds the name of a database to the reason why one of its pages cannot be read.
-pub fn in_database(name: &[u8], reason: &dyn fmt::Display) -> io::Error {
+pub fn in_database(name: &[u8], reason: &io::Error) -> io::Error {
     let name = String::from_utf8_lossy(name);
-    io::Error::other(format!("the database {name:?}: {reason}"))
+    io::Error::new(reason.kind(), format!("the database {name:?}: {reason}"))
 }

@@ -1,6 +1,10 @@
 //! What the store asks of the program around it.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+use crate::error::Error;
 
 /// The node that runs the store. No method is called while the store holds a shared lock.
 pub trait Host: Send + Sync + 'static {
@@ -19,6 +23,72 @@ pub trait Host: Send + Sync + 'static {
     /// session may not have that much. A smaller grant is never refused.
     fn resize_grant(&self, _old_bytes: u64, _new_bytes: u64) -> bool {
         true
+    }
+
+    /// Lets the claim of a transaction grow to `bytes`, if the disks have room for its entry and
+    /// its checkpoint. The store asks for each written page, so the usual call must be cheap.
+    fn claim_disk_space(
+        &self,
+        _claim: &mut DiskClaim,
+        _bytes: u64,
+        _grows: bool,
+    ) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Measures the disk, and returns how many more bytes the page file can take.
+    fn measure_page_file_room(&self) -> u64 {
+        u64::MAX
+    }
+
+    /// Returns true if so many bytes can move to the page file, and the data can still grow there.
+    /// Raft's thread asks too, so the call must not touch the disk.
+    fn may_begin_page_file(&self, _bytes: u64) -> bool {
+        true
+    }
+
+    /// While this is true, the page file keeps no free slots for later checkpoints.
+    fn lacks_disk_space(&self) -> bool {
+        false
+    }
+}
+
+/// The size of a transaction that has not reached the log yet. It counts in a sum until it is
+/// dropped, so that two transactions are not admitted to the same free space.
+#[derive(Debug, Default)]
+pub struct DiskClaim {
+    sum: Option<Arc<AtomicU64>>,
+    bytes: u64,
+}
+
+impl DiskClaim {
+    /// The size of this claim.
+    pub const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Raises the claim to at least `bytes`. All claims of a store must use the same sum.
+    pub fn raise(&mut self, sum: &Arc<AtomicU64>, bytes: u64) {
+        let sum = self.sum.get_or_insert_with(|| Arc::clone(sum));
+        let added = bytes.saturating_sub(self.bytes);
+        sum.fetch_add(added, Ordering::Relaxed);
+        self.bytes += added;
+    }
+
+    /// Takes over the claim of a transaction that joins the same entry.
+    pub(crate) fn merge(&mut self, mut other: Self) {
+        if let Some(sum) = other.sum.take() {
+            self.sum = Some(sum);
+            self.bytes += other.bytes;
+        }
+    }
+}
+
+impl Drop for DiskClaim {
+    fn drop(&mut self) {
+        if let Some(sum) = &self.sum {
+            sum.fetch_sub(self.bytes, Ordering::Relaxed);
+        }
     }
 }
 

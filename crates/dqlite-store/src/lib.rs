@@ -33,7 +33,7 @@
 //! | `store` | all databases, as raft's state machine |
 //! | `checkpoint` | writing, loading, fetching and repairing checkpoints |
 //! | `sqlite` | all that SQLite calls: the file system, limits and functions |
-//! | `whole` | drop, copy and restore of a whole database |
+//! | `whole` | drop, copy and restore of a whole database, and rewriting its lost pages |
 //! | `connection` | what a session calls |
 //!
 //! # Locks
@@ -69,7 +69,7 @@ pub use rusqlite;
 
 pub use crate::checkpoint::catch_up::{BlockRequest, FetchBlocks, MAX_REQUESTED_BLOCKS};
 pub use crate::checkpoint::inspect_snapshot;
-pub use crate::checkpoint::repair::{CheckPosition, Damage};
+pub use crate::checkpoint::repair::{CheckPosition, Damage, Repair};
 pub use crate::commit::database::Watch;
 pub use crate::commit::pending::PendingCommit;
 pub use crate::commit::transaction::MAX_TRANSACTION_BYTES;
@@ -85,7 +85,7 @@ pub use crate::error::{Error, in_database};
 pub use crate::format::FormatError;
 pub use crate::format::entry::{Entry, check_entry, is_portable};
 pub use crate::format::snapshot::Snapshot;
-pub use crate::host::{Host, Interrupt};
+pub use crate::host::{DiskClaim, Host, Interrupt};
 pub use crate::page::pool::{
     PAGE_BYTES, Page, PageBuffer, prepare_chunks_with, release_free_pages,
 };
@@ -104,6 +104,7 @@ pub use crate::sqlite::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};
 pub use crate::state::State;
 pub use crate::store::{Access, Settings, Statistics, Store};
 pub use crate::whole::exclusive::{IfExists, TargetDatabase, Transfer};
+pub use crate::whole::rewrite::Rewrite;
 pub use crate::whole::upload::Upload;
 
 /// The version of the linked SQLite, such as `3.53.4`.

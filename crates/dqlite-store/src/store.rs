@@ -1,6 +1,7 @@
 //! All databases of a node: raft's state machine.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -67,6 +68,8 @@ pub struct Store {
     /// The size of the data in the two newest snapshot files, the older one first; `None` for one
     /// that is no root.
     pub(crate) root_bytes: Mutex<[Option<u64>; 2]>,
+    /// True if a sweep or a repair has found a reason for a checkpoint.
+    pub(crate) has_outdated_root: AtomicBool,
     /// What a failed attempt to catch up has fetched.
     pub(crate) partial_copy: Mutex<Option<Snapshot>>,
 }
@@ -120,6 +123,7 @@ impl Store {
             shared: Arc::new(shared),
             page_file,
             root_bytes: Mutex::default(),
+            has_outdated_root: AtomicBool::new(false),
             partial_copy: Mutex::default(),
         }
     }
@@ -286,6 +290,10 @@ impl Store {
 
     /// Replaces all databases. Readers keep their states.
     pub fn restore(&self, snapshot: &Snapshot) {
+        if snapshot.has_stored_pages() {
+            self.page_file.mark_used();
+        }
+
         // The new databases are held until the end. Otherwise `Shared::close` could remove one that
         // has no pages yet from the catalog, and the loop would miss it.
         let mut catalog = lock(&self.shared.catalog);

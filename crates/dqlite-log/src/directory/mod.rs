@@ -24,6 +24,8 @@ pub trait Directory: Debug + Send + Sync {
     fn list(&self) -> io::Result<BTreeSet<String>>;
     /// Opens a file for reading.
     fn open(&self, name: &str) -> io::Result<Box<dyn File>>;
+    /// Opens a file for reads that reach the disk, even if the system has the bytes in its cache.
+    fn open_uncached(&self, name: &str) -> io::Result<Box<dyn File>>;
     /// Opens a file for changes in place.
     fn edit(&self, name: &str) -> io::Result<Box<dyn File>>;
     /// Creates an empty file, or empties one. Writes to the file bypass the page cache, so they
@@ -37,12 +39,16 @@ pub trait Directory: Debug + Send + Sync {
     fn sync(&self) -> io::Result<()>;
     /// The size of a block: a power of two, and at least a sector.
     fn block_bytes(&self) -> usize;
+    /// The free space of the disk; `None` if the file system does not tell.
+    fn free_bytes(&self) -> Option<u64>;
 }
 
 /// An open file. A change is durable only after [`sync`](Self::sync).
 pub trait File: Debug + Send + Sync {
     /// The size in bytes.
     fn size(&self) -> io::Result<u64>;
+    /// The space that the file takes on the disk. Holes take none.
+    fn used_bytes(&self) -> io::Result<u64>;
     /// Fills the whole buffer.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
     /// Writes all bytes. After an error, any of their sectors may be written.
@@ -66,6 +72,14 @@ pub fn read_start(directory: &dyn Directory, name: &str, limit: usize) -> io::Re
     let mut bytes = vec![0; length];
     file.read_at(&mut bytes, 0)?;
     Ok(bytes)
+}
+
+/// Returns true if the disk or the quota is full.
+pub fn is_lack_of_space(reason: &io::Error) -> bool {
+    matches!(
+        reason.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
 }
 
 /// Adds what was tried to an error, and keeps the kind of the error.

@@ -15,6 +15,9 @@ use crate::encoding::to_usize;
 /// The share of its sectors that an interrupted write leaves on the disk is one of these.
 const WRITTEN_SHARES: [f64; 4] = [0.0, 0.5, 0.9, 1.0];
 
+/// A hole has a multiple of this size.
+const HOLE_BYTES: usize = 4096;
+
 /// A directory in memory. Clones share the files.
 #[derive(Clone)]
 pub struct SimulatedDirectory {
@@ -36,7 +39,7 @@ struct Disk {
     changes: u64,
     /// The numbers of the calls that fail, counted from 0.
     failing: Range<u64>,
-    /// The limit on the sum of the sizes of all files.
+    /// The limit on the space that all files take.
     capacity: Option<usize>,
 }
 
@@ -46,6 +49,8 @@ struct Content {
     bytes: Vec<u8>,
     /// The bytes at the last sync of the file.
     synced: Vec<u8>,
+    /// The numbers of the blocks of [`HOLE_BYTES`] that take no space.
+    holes: BTreeSet<usize>,
 }
 
 struct SimulatedFile {
@@ -133,6 +138,7 @@ impl SimulatedDirectory {
         *inode.lock() = Content {
             bytes: bytes.to_vec(),
             synced: bytes.to_vec(),
+            holes: BTreeSet::new(),
         };
 
         // Only the name of this file becomes durable.
@@ -173,7 +179,7 @@ impl Disk {
     }
 
     fn used_bytes(&self) -> usize {
-        self.names.values().map(|it| it.lock().bytes.len()).sum()
+        self.names.values().map(|it| it.lock().used_bytes()).sum()
     }
 
     fn inode(&self, name: &str) -> io::Result<Inode> {
@@ -188,23 +194,35 @@ impl Disk {
         self.unsynced_names.push((inode, name));
     }
 
-    /// Extends a shorter file with zeros to this size, if the disk has the space.
-    fn grow(&self, inode: &Inode, size: usize) -> io::Result<()> {
-        let added = size.saturating_sub(inode.lock().bytes.len());
-        if added == 0 {
-            return Ok(());
+    /// Gives these bytes of a file their space, if the disk has it. A gap before them is a hole.
+    fn take_space(&self, inode: &Inode, bytes: Range<usize>) -> io::Result<()> {
+        // `used_bytes` locks each file, so this file is not locked yet.
+        let capacity = self.capacity.map(|it| it.saturating_sub(self.used_bytes()));
+
+        let mut content = inode.lock();
+        let (old_size, old_used) = (content.bytes.len(), content.used_bytes());
+        let old_holes = content.holes.clone();
+
+        let touched = bytes.start / HOLE_BYTES..bytes.end.div_ceil(HOLE_BYTES);
+        let is_hole = |block: &usize| *block < old_size / HOLE_BYTES && !touched.contains(block);
+        content.holes.retain(is_hole);
+        content.holes.extend(whole_blocks(old_size..bytes.start));
+        if bytes.end > old_size {
+            content.bytes.append(&mut vec![0; bytes.end - old_size]);
         }
 
-        // `used_bytes` locks each file, so this file is not locked here.
-        if let Some(capacity) = self.capacity
-            && self.used_bytes() + added > capacity
-        {
+        if capacity.is_some_and(|free| content.used_bytes() > old_used + free) {
+            content.bytes.truncate(old_size);
+            content.holes = old_holes;
             return Err(ErrorKind::StorageFull.into());
         }
-
-        inode.lock().bytes.append(&mut vec![0; added]);
         Ok(())
     }
+}
+
+/// The numbers of the blocks of [`HOLE_BYTES`] that lie within these bytes.
+const fn whole_blocks(bytes: Range<usize>) -> Range<usize> {
+    bytes.start.div_ceil(HOLE_BYTES)..bytes.end / HOLE_BYTES
 }
 
 /// Removes the old name of a file, and gives it the new one, if there is one.
@@ -216,6 +234,11 @@ fn set_name(names: &mut BTreeMap<String, Inode>, inode: Inode, name: Option<Stri
 }
 
 impl Content {
+    fn used_bytes(&self) -> usize {
+        let holes = self.holes.range(..self.bytes.len() / HOLE_BYTES).count();
+        self.bytes.len() - holes * HOLE_BYTES
+    }
+
     /// Keeps the old or the new size, and the old or the new content of each sector.
     fn lose_unsynced(&mut self, random: &mut Rng) {
         if self.bytes == self.synced {
@@ -253,6 +276,10 @@ impl Directory for SimulatedDirectory {
         Ok(self.file(inode))
     }
 
+    fn open_uncached(&self, name: &str) -> io::Result<Box<dyn File>> {
+        self.open(name)
+    }
+
     fn edit(&self, name: &str) -> io::Result<Box<dyn File>> {
         self.open(name)
     }
@@ -288,11 +315,20 @@ impl Directory for SimulatedDirectory {
     fn block_bytes(&self) -> usize {
         2 * SECTOR_BYTES
     }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let disk = self.disk.lock();
+        Some(disk.capacity?.saturating_sub(disk.used_bytes()) as u64)
+    }
 }
 
 impl File for SimulatedFile {
     fn size(&self) -> io::Result<u64> {
         Ok(self.inode.lock().bytes.len() as u64)
+    }
+
+    fn used_bytes(&self) -> io::Result<u64> {
+        Ok(self.inode.lock().used_bytes() as u64)
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
@@ -318,11 +354,11 @@ impl File for SimulatedFile {
         let result = disk.count_change();
 
         if result.is_ok() {
-            disk.grow(&self.inode, end)?;
+            disk.take_space(&self.inode, start..end)?;
             self.inode.lock().bytes[start..end].copy_from_slice(bytes);
         } else if disk.is_first_failure() {
             // A failed write may have written any of its sectors.
-            disk.grow(&self.inode, end)?;
+            disk.take_space(&self.inode, start..end)?;
             let mut content = self.inode.lock();
             copy_some_sectors(bytes, &mut content.bytes[start..end], &mut disk.random);
         }
@@ -331,7 +367,7 @@ impl File for SimulatedFile {
 
     fn allocate(&self, size: u64) -> io::Result<()> {
         let disk = self.directory.begin_change()?;
-        disk.grow(&self.inode, to_usize(size))
+        disk.take_space(&self.inode, 0..to_usize(size))
     }
 
     fn truncate(&self, size: u64) -> io::Result<()> {
@@ -347,6 +383,7 @@ impl File for SimulatedFile {
         let end = to_usize(bytes.end).min(content.bytes.len());
         let start = to_usize(bytes.start).min(end);
         content.bytes[start..end].fill(0);
+        content.holes.extend(whole_blocks(start..end));
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
@@ -12,6 +12,7 @@ use nix::fcntl::{
     FallocateFlags, FcntlArg, OFlag, PosixFadviseAdvice, fallocate, fcntl, posix_fadvise,
     posix_fallocate,
 };
+use nix::sys::statvfs::fstatvfs;
 
 use super::{Directory, File, SECTOR_BYTES, context};
 
@@ -32,6 +33,8 @@ struct SystemFile {
     file: fs::File,
     /// The name with which the file was opened.
     name: String,
+    /// True for a file of [`Directory::open_uncached`].
+    is_uncached: bool,
 }
 
 impl SystemDirectory {
@@ -77,6 +80,7 @@ impl SystemDirectory {
             Ok(file) => Ok(Box::new(SystemFile {
                 file,
                 name: name.to_owned(),
+                is_uncached: false,
             })),
             Err(reason) => Err(context(format_args!("open {name}"), &reason)),
         }
@@ -101,6 +105,15 @@ impl Directory for SystemDirectory {
 
     fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
         Ok(self.open_file(name, OpenOptions::new().read(true))?)
+    }
+
+    fn open_uncached(&self, name: &str) -> io::Result<Box<dyn File>> {
+        let mut opened = self.open_file(name, OpenOptions::new().read(true))?;
+        opened.is_uncached = true;
+
+        // A file system without direct I/O refuses the flag, and uses the page cache.
+        let _ = fcntl(&opened.file, FcntlArg::F_SETFL(OFlag::O_DIRECT));
+        Ok(opened)
     }
 
     fn edit(&self, name: &str) -> io::Result<Box<dyn File>> {
@@ -139,6 +152,12 @@ impl Directory for SystemDirectory {
     fn block_bytes(&self) -> usize {
         self.block_bytes
     }
+
+    fn free_bytes(&self) -> Option<u64> {
+        let disk = fstatvfs(&self.handle).ok()?;
+        let has_size = disk.blocks() > 0;
+        has_size.then(|| disk.blocks_available().saturating_mul(disk.fragment_size()))
+    }
 }
 
 impl SystemFile {
@@ -150,6 +169,25 @@ impl SystemFile {
     /// Turns direct I/O off for this file.
     fn use_page_cache(&self) -> io::Result<()> {
         fcntl(&self.file, FcntlArg::F_SETFL(OFlag::empty()))?;
+        Ok(())
+    }
+
+    /// Direct I/O needs memory that is aligned to a block, so the bytes pass through a buffer.
+    fn read_uncached_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let mut memory = vec![0; buffer.len() + BLOCK_BYTES];
+        let start = memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+        let aligned = &mut memory[start..start + buffer.len()];
+
+        match self.file.read_exact_at(aligned, offset) {
+            // Direct I/O needs larger blocks on this disk.
+            Err(reason) if reason.kind() == ErrorKind::InvalidInput => {
+                self.use_page_cache()?;
+                self.file.read_exact_at(aligned, offset)?;
+            }
+            read => read?,
+        }
+
+        buffer.copy_from_slice(aligned);
         Ok(())
     }
 
@@ -171,10 +209,18 @@ impl File for SystemFile {
         Ok(metadata.len())
     }
 
+    fn used_bytes(&self) -> io::Result<u64> {
+        let metadata = self.named("read the size of", self.file.metadata())?;
+        Ok(metadata.len().min(metadata.blocks() * SECTOR_BYTES as u64))
+    }
+
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file
-            .read_exact_at(buffer, offset)
-            .map_err(|it| context(format_args!("read {} at byte {offset}", self.name), &it))
+        let read = if self.is_uncached {
+            self.read_uncached_at(buffer, offset)
+        } else {
+            self.file.read_exact_at(buffer, offset)
+        };
+        read.map_err(|it| context(format_args!("read {} at byte {offset}", self.name), &it))
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -14,7 +14,7 @@ use crate::directory::{Directory, File};
 use crate::encoding::to_usize;
 use crate::entry::{Entry, EntryKind};
 use crate::members::{self, Member};
-use crate::names::{ASIDE_PREFIX, SegmentName, TEMPORARY_PREFIX};
+use crate::names::{ASIDE_PREFIX, RESERVE, SegmentName, TEMPORARY_PREFIX};
 use crate::segment::{self, Tail};
 
 /// A file system needs up to a second to free a gigabyte, so a thread frees larger files.
@@ -205,7 +205,8 @@ fn close(directory: &dyn Directory, placed: &PlacedSegment) -> io::Result<()> {
 /// Removes spare segments and unfinished files. A file that stays does no harm.
 fn remove_temporary_files(directory: &dyn Directory) -> io::Result<()> {
     for name in directory.list()? {
-        if !name.starts_with(TEMPORARY_PREFIX) {
+        // On a full disk, another program could take the space of the reserve at once.
+        if !name.starts_with(TEMPORARY_PREFIX) || name == RESERVE {
             continue;
         }
 

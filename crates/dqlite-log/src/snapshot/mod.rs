@@ -152,6 +152,39 @@ pub fn remove_old_files(directory: &dyn Directory, first_kept: u64) -> io::Resul
     Ok(())
 }
 
+/// Removes the snapshots and the segments that are only of use if the newest snapshot is damaged.
+///
+/// No snapshot may be written meanwhile. It could pass for the newest one, and then fail.
+pub fn remove_fallback(directory: &dyn Directory) -> io::Result<()> {
+    let names = directory.list()?;
+    let mut older = names::snapshots(&names);
+    let Some(newest) = older.pop_last() else {
+        return Ok(());
+    };
+
+    // The segment with the last entry of the snapshot stays, for libdqlite's loader.
+    let mut covered = names::segments(&names);
+    covered
+        .retain(|name| matches!(name, SegmentName::Closed(_, last) if *last < newest.last.index));
+    if older.is_empty() && covered.is_empty() {
+        return Ok(());
+    }
+
+    if let Err(damage) = read(directory, newest, &|_, _| Ok(()))? {
+        return Err(io::Error::other(damage.to_string()));
+    }
+    // A process that was killed may have written the newest snapshot without making it durable.
+    directory.sync()?;
+
+    for name in older {
+        remove(directory, name)?;
+    }
+    for name in covered {
+        directory.remove(&name.to_string())?;
+    }
+    Ok(())
+}
+
 /// Reads and checks a snapshot. The outer error is one of the disk.
 pub fn read<T>(
     directory: &dyn Directory,

@@ -190,9 +190,12 @@ impl Writer {
     /// Returns true if a segment is open, and takes so many more bytes.
     fn has_room(&self, needed_bytes: u64) -> bool {
         match &self.state {
-            // The limit is the usual size, not that of the file. So a segment that has grown for
-            // one batch takes no other, and a snapshot can free it.
-            State::Open(open) => open.synced_bytes + needed_bytes <= self.spares.segment_bytes,
+            // The limit is at most the usual size. So a segment that has grown for one batch takes
+            // no other, and a snapshot can free it.
+            State::Open(open) => {
+                let limit = open.file_bytes.min(self.spares.segment_bytes);
+                open.synced_bytes + needed_bytes <= limit
+            }
             State::Closed | State::Broken => false,
         }
     }

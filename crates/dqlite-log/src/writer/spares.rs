@@ -8,13 +8,15 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::block_writer::{BlockWriter, Buffer};
-use crate::directory::{Directory, File};
+use crate::directory::{Directory, File, is_lack_of_space};
 use crate::encoding::WORD;
 use crate::names::TEMPORARY_PREFIX;
 use crate::segment;
 
 /// So many segments are kept ready.
 const SPARES: usize = 2;
+/// On a full disk, a segment has only this part of the usual size.
+const SMALL_PARTS: u64 = 32;
 
 /// The spare segments of a [`Writer`](super::Writer). Another thread can prepare them.
 #[derive(Debug)]
@@ -77,7 +79,7 @@ impl Spares {
         let ready = self.pool.lock().ready.pop_front();
         let mut spare = match ready {
             Some(spare) => spare,
-            None => self.create()?,
+            None => self.create_now()?,
         };
 
         if size > spare.size {
@@ -111,14 +113,26 @@ impl Spares {
 
     fn refill(&self) -> io::Result<()> {
         while self.pool.lock().ready.len() < SPARES {
-            let spare = self.create()?;
+            let spare = self.create(self.segment_bytes)?;
             self.pool.lock().ready.push_back(spare);
         }
         Ok(())
     }
 
-    /// Creates a spare of the usual size. Its name need not be durable, because it has no entry.
-    fn create(&self) -> io::Result<Spare> {
+    /// Creates the segment that the writer waits for. A small one will do on a full disk: the entry
+    /// that drops a database must fit into any space that is left.
+    fn create_now(&self) -> io::Result<Spare> {
+        match self.create(self.segment_bytes) {
+            Err(reason) if is_lack_of_space(&reason) => {
+                let block_bytes = self.directory.block_bytes() as u64;
+                self.create((self.segment_bytes / SMALL_PARTS).next_multiple_of(block_bytes))
+            }
+            created => created,
+        }
+    }
+
+    /// Creates a spare. Its name need not be durable, because it has no entry.
+    fn create(&self, size: u64) -> io::Result<Spare> {
         let name = {
             let mut pool = self.pool.lock();
             pool.created += 1;
@@ -126,18 +140,14 @@ impl Spares {
         };
 
         let empty = self.directory.create(&name)?;
-        let file = self.remove_if_failed(&name, self.initialize(empty))?;
+        let file = self.remove_if_failed(&name, self.initialize(empty, size))?;
 
-        Ok(Spare {
-            name,
-            file,
-            size: self.segment_bytes,
-        })
+        Ok(Spare { name, file, size })
     }
 
     /// Gives an empty file the size and the format of a segment, durably.
-    fn initialize(&self, file: Box<dyn File>) -> io::Result<Box<dyn File>> {
-        file.allocate(self.segment_bytes)?;
+    fn initialize(&self, file: Box<dyn File>, size: u64) -> io::Result<Box<dyn File>> {
+        file.allocate(size)?;
 
         // The format is synced before any batch. Otherwise a crash could lose the first sector of
         // the first batch and keep the second. Libdqlite refuses such a file for its format 0.

@@ -22,7 +22,16 @@ pub(crate) fn record_recovery(store: &Store) -> Result<(), Error> {
     }
     let sql =
         "CREATE TABLE IF NOT EXISTS recoveries (id); INSERT INTO recoveries VALUES (random())";
-    internal_database::commit(store, sql)
+    match internal_database::commit(store, sql) {
+        // No peer is left to mend it, and the users' databases must not depend on it. The cluster
+        // then stores its id again, and begins a new timeline as well.
+        Err(Error::Damaged(reason)) => {
+            tracing::warn!("{reason}; it is created anew, so revoke credentials again");
+            internal_database::target(store, INTERNAL_DATABASE).drop_database()?;
+            internal_database::commit(store, sql)
+        }
+        committed => committed,
+    }
 }
 
 /// Marks the committed entries as captured. Returns the lineage, and the position of the capture.

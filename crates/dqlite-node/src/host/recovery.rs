@@ -37,6 +37,9 @@ pub(crate) fn may_auto_recover(config: &NodeConfig, members: &[NodeInfo]) -> boo
 
 /// Refuses a directory that is marked as damaged. Its files may look intact.
 pub(crate) fn check(dir: &DataDir) -> Result<(), HostError> {
+    // The mark has no effect here, but it would stop the older version after a downgrade.
+    let _ = std::fs::remove_file(dir.path().join(damaged_data::LOST_TABLE));
+
     damaged_data::marked(dir.path()).map_or(Ok(()), |damage| {
         let reason = dqlite_raft::Error::Damaged(damage.to_string());
         Err(HostError::start(dir.path(), &reason))

@@ -79,12 +79,7 @@ impl<'a> RunningNode<'a> {
         ));
         tasks.spawn(async move { memory_limit::run(&own.replica.memory, &own.state).await });
         let (replica, state) = (Arc::clone(&node.replica), Arc::clone(&node.state));
-        tasks.spawn(Maintenance::run(
-            replica,
-            state,
-            Arc::clone(&node.dir),
-            node.config.on_damage,
-        ));
+        tasks.spawn(Maintenance::run(replica, state, Arc::clone(&node.dir)));
         let membership =
             tokio::spawn(MembershipLoop::new(Arc::clone(&node), seen, known).run(joining));
         let (verdict, verdicts) = mpsc::channel(1);

@@ -25,6 +25,8 @@ use crate::tls::Security;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The pause after a transfer from a disk that still works. Writes wait during each attempt.
 const TRANSFER_DELAY: Duration = Duration::from_secs(5);
+/// The successor of a leader whose disk is almost full has room for a transaction of this size.
+const MIN_ROOM_BYTES: u64 = 2 * dqlite_log::SEGMENT_BYTES;
 
 /// Runs as long as the node.
 pub(crate) async fn run(node: Arc<NodeContext>) {
@@ -65,9 +67,9 @@ async fn find_successor(node: &NodeContext, problem: &Problem) -> Option<NodeInf
     let limit = MAX_TEST_TIME + node.replica.times.election / 2;
     let mut asked = JoinSet::new();
     for NodeInfo { id, address, .. } in others.iter().cloned() {
-        let security = node.security.clone();
+        let (security, problem) = (node.security.clone(), problem.clone());
         asked.spawn(async move {
-            let answer = timeout(limit, ask(&security, &address, limit)).await;
+            let answer = timeout(limit, ask(&security, &address, &problem, limit)).await;
             (
                 id,
                 answer.ok().and_then(Result::ok).unwrap_or(Report::Unfit),
@@ -79,18 +81,30 @@ async fn find_successor(node: &NodeContext, problem: &Problem) -> Option<NodeInf
 }
 
 /// Lets a voter test its disk.
-async fn ask(security: &Security, address: &str, limit: Duration) -> Result<Report, PeerError> {
+async fn ask(
+    security: &Security,
+    address: &str,
+    problem: &Problem,
+    limit: Duration,
+) -> Result<Report, PeerError> {
     let mut peer = PeerClient::connect(security, address, limit).await?;
     let status = peer.status(MAX_TEST_TIME).await?;
-    Ok(status.as_ref().map_or(Report::Unknown, report))
+    Ok(status
+        .as_ref()
+        .map_or(Report::Unknown, |it| report(it, problem)))
 }
 
-fn report(status: &Value) -> Report {
+fn report(status: &Value, problem: &Problem) -> Report {
+    // Full disks are `ok` for a moment after each snapshot. Leadership would go round among them.
+    let room_bytes = status["disk"]["room_bytes"].as_u64().unwrap_or(u64::MAX);
+    let is_no_better = matches!(problem, Problem::AlmostFull(_)) && room_bytes < MIN_ROOM_BYTES;
+
     let has_passed = status["disk_test"]["took_ms"].is_number();
     match (
         status["disk"]["state"].as_str(),
         status["raft"]["stored"].as_u64(),
     ) {
+        (Some("ok"), _) if is_no_better => Report::Full,
         (Some("ok"), Some(stored)) if has_passed => Report::Sound(stored),
         (Some("full"), _) => Report::Full,
         _ => Report::Unfit,

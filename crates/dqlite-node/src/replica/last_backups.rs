@@ -4,12 +4,12 @@
 //! the node shows an older time or none, and an alert errs on the safe side.
 
 use std::collections::BTreeMap;
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
+
+use crate::storage::data_dir::write_unsynced;
 
 /// Seconds since 1970, by the name of the database.
 type Times = BTreeMap<String, u64>;
@@ -49,19 +49,9 @@ impl LastBackups {
 
     fn save(&self) {
         let file = self.file.lock();
-        let times = self.times.lock().clone();
-        if let Err(error) = write(&file, &times) {
+        let text = serde_json::to_vec(&*self.times.lock()).expect("a map of strings");
+        if let Err(error) = write_unsynced(&file, &text) {
             tracing::warn!("cannot write {}: {error}", file.display());
         }
     }
-}
-
-fn write(file: &Path, times: &Times) -> io::Result<()> {
-    let temporary = file.with_file_name(".last-backups.new");
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    options
-        .open(&temporary)?
-        .write_all(&serde_json::to_vec(times)?)?;
-    fs::rename(temporary, file)
 }

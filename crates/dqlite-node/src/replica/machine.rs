@@ -3,15 +3,17 @@
 use std::any::Any;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use dqlite_log::Directory;
+use dqlite_log::{Directory, is_lack_of_space};
 use dqlite_raft::{
-    Compaction, Content, Raft, Snapshot, SnapshotTicket, StateMachine, memory_advice,
+    Compaction, Content, DiskRoom, Raft, Snapshot, SnapshotTicket, StateMachine, memory_advice,
 };
-use dqlite_store::{FetchBlocks, PageFile, Settings, Store};
+use dqlite_store::{DiskClaim, Error, FetchBlocks, PageFile, Settings, Store};
 use parking_lot::Mutex;
 
+use super::disk_space::DiskSpace;
+use super::repairs::DamagedDatabases;
 use super::sizes::Sizes;
 use crate::config::NodeConfig;
 use crate::resources::disk_health::DiskHealth;
@@ -21,8 +23,6 @@ use crate::storage::format_mark;
 /// A commit copies its pages into an entry and into the buffer for the disk. A follower also keeps
 /// the message, and it has as much memory as its leader.
 const COPIES: u64 = 3;
-/// A transaction that lacks memory waits at most so long for a snapshot.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Machine {
     pub(crate) store: Arc<Store>,
@@ -35,7 +35,8 @@ pub(crate) struct StoreHost {
     raft: Raft,
     pub(super) memory: Arc<MemoryBudget>,
     pub(super) disk: Arc<DiskHealth>,
-    page_file: Arc<PageFile>,
+    pub(crate) space: DiskSpace,
+    pub(crate) damage: DamagedDatabases,
     sizes: Sizes,
 }
 
@@ -50,11 +51,20 @@ impl Machine {
         dqlite_store::prepare_chunks_with(memory_advice::use_huge_page);
         let page_file = Arc::new(PageFile::new(Arc::clone(&directory), sizes.cache_bytes));
         memory.set_page_file(&page_file);
+        let disk = Arc::new(DiskHealth::new(raft.clone()));
+        let space = DiskSpace::new(
+            Arc::clone(&directory),
+            Arc::clone(&page_file),
+            Arc::clone(&disk),
+            raft.clone(),
+            sizes,
+        );
         let host = Arc::new(StoreHost {
-            disk: Arc::new(DiskHealth::new(raft.clone())),
             raft,
             memory,
-            page_file: Arc::clone(&page_file),
+            disk,
+            space,
+            damage: DamagedDatabases::default(),
             sizes,
         });
         let settings = Settings {
@@ -79,7 +89,11 @@ impl Machine {
         root: &[u8],
         fetch: FetchBlocks<'_>,
     ) -> io::Result<Arc<dyn Snapshot>> {
-        Ok(self.wrap(self.store.catch_up(root, fetch)?))
+        let copied = self.store.catch_up(root, fetch);
+        if copied.as_ref().is_err_and(is_lack_of_space) {
+            self.host.space.free_for_catching_up(&self.store);
+        }
+        Ok(self.wrap(copied?))
     }
 
     fn wrap(&self, snapshot: dqlite_store::Snapshot) -> Arc<dyn Snapshot> {
@@ -87,7 +101,9 @@ impl Machine {
             size: snapshot.size(),
             data_bytes: snapshot.bytes(),
             snapshot: Mutex::new(snapshot),
+            storing: Mutex::default(),
             store: Arc::clone(&self.store),
+            host: Arc::clone(&self.host),
             directory: Arc::clone(&self.directory),
         })
     }
@@ -143,27 +159,19 @@ impl StateMachine for Machine {
     }
 
     fn compaction(&self) -> Compaction {
-        let mut limits = self.host.sizes.compaction(self.store.bytes());
+        let data_bytes = self.store.bytes();
+        let mut limits = self.host.sizes.compaction(data_bytes);
+        limits.after_bytes = limits
+            .after_bytes
+            .min(self.host.space.log_limit(data_bytes));
         if self.store.wants_checkpoint() {
             limits.after_bytes = 0;
         }
         limits
     }
-}
 
-impl StoreHost {
-    /// Returns true if the disk has room for so many more bytes in the page file.
-    pub(crate) fn has_disk_space(&self, bytes: u64) -> bool {
-        let free = self
-            .disk
-            .free_bytes()
-            .saturating_add(self.page_file.reusable_bytes());
-        free >= self.sizes.disk_reserve_bytes().saturating_add(bytes)
-    }
-
-    /// Returns true while the disk keeps databases from growing.
-    pub(crate) fn lacks_disk_space(&self) -> bool {
-        self.page_file.is_used() && !self.has_disk_space(0)
+    fn disk_room(&self) -> DiskRoom {
+        self.host.space.room()
     }
 }
 
@@ -173,7 +181,7 @@ impl dqlite_store::Host for StoreHost {
     }
 
     fn may_grow(&self) -> bool {
-        self.memory.may_grow() && !self.lacks_disk_space()
+        self.memory.may_grow()
     }
 
     fn resize_grant(&self, old_bytes: u64, new_bytes: u64) -> bool {
@@ -185,19 +193,43 @@ impl dqlite_store::Host for StoreHost {
         let has_room = || self.memory.has_room(bytes * COPIES, need);
         // A snapshot frees the log in memory, so a writer waits for it before it is refused.
         has_room() || {
-            let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
+            let deadline = Instant::now() + self.sizes.snapshot_timeout;
             self.raft.wait_for(deadline, |it| !it.has_pending_snapshot);
             has_room()
         }
+    }
+
+    fn claim_disk_space(
+        &self,
+        claim: &mut DiskClaim,
+        bytes: u64,
+        grows: bool,
+    ) -> Result<(), Error> {
+        self.space.claim(claim, bytes, grows)
+    }
+
+    fn measure_page_file_room(&self) -> u64 {
+        self.space.measure()
+    }
+
+    fn may_begin_page_file(&self, bytes: u64) -> bool {
+        self.space.fits_page_file(bytes)
+    }
+
+    fn lacks_disk_space(&self) -> bool {
+        self.space.is_short()
     }
 }
 
 struct StoreSnapshot {
     /// A checkpoint replaces the snapshot by an equal one that holds no pages in memory.
     snapshot: Mutex<dqlite_store::Snapshot>,
+    /// Held while the pages are stored. A second caller would store them again.
+    storing: Mutex<()>,
     size: u64,
     data_bytes: u64,
     store: Arc<Store>,
+    host: Arc<StoreHost>,
     directory: Arc<dyn Directory>,
 }
 
@@ -206,6 +238,7 @@ impl StoreSnapshot {
         &self,
         store: fn(&Store, &mut dqlite_store::Snapshot) -> io::Result<Vec<u8>>,
     ) -> io::Result<(dqlite_store::Snapshot, Vec<u8>)> {
+        let _storing = self.storing.lock();
         let mut snapshot = self.get();
         let root = store(&self.store, &mut snapshot)?;
         let _unstored = std::mem::replace(&mut *self.snapshot.lock(), snapshot.clone());
@@ -229,7 +262,8 @@ impl Content for StoreSnapshot {
 
 impl Snapshot for StoreSnapshot {
     fn is_paged(&self) -> bool {
-        self.store.is_paged(self.data_bytes)
+        // A fetched snapshot has taken its space in the page file already.
+        self.store.is_paged(self.data_bytes) || self.snapshot.lock().has_stored_pages()
     }
 
     fn unstored_bytes(&self) -> u64 {
@@ -243,6 +277,11 @@ impl Snapshot for StoreSnapshot {
         let (_, root) = self.store_with(Store::checkpoint)?;
         format_mark::set(&*self.directory)?;
         Ok(Some(root))
+    }
+
+    fn store(&self, write: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+        let space = &self.host.space;
+        space.store_snapshot(&self.store, self.data_bytes, write)
     }
 
     fn install(&self) {

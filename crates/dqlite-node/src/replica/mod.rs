@@ -7,14 +7,17 @@
 pub(crate) mod clock;
 pub(crate) mod cluster_id_file;
 mod dialer;
+pub(crate) mod disk_space;
 mod download_progress;
 mod environment;
 pub(crate) mod freshness;
 pub(crate) mod internal_database;
 mod last_backups;
 pub(crate) mod machine;
+mod page_check;
 pub(crate) mod page_maintenance;
 pub(crate) mod page_transfer;
+pub(crate) mod repairs;
 pub(crate) mod sizes;
 pub(crate) mod snapshot_transfer;
 mod sweep_schedule;
@@ -184,6 +187,13 @@ impl Replica {
     /// The members in this node's log.
     pub(crate) fn members(&self) -> Vec<NodeInfo> {
         self.view().members
+    }
+
+    /// The other members that get the log.
+    fn replicating_peers(&self) -> Vec<Peer> {
+        let mut members = self.raft.view().members;
+        members.retain(|it| it.role != dqlite_raft::Role::Spare && it.id != self.own.id);
+        members.iter().map(Peer::from).collect()
     }
 
     /// The leader and the members. Like an upstream node, only a voter names a leader: the others

@@ -7,23 +7,32 @@
 //! peer:    a piece with these blocks; and so on
 //! ```
 //!
-//! Index 0 asks for the peer's committed state, and gets no root. Pieces are those of
-//! [`snapshot_transfer`](super::snapshot_transfer). An empty one is a refusal.
+//! Pieces are those of [`snapshot_transfer`](super::snapshot_transfer). An empty one is a refusal.
+//! Three indexes name no ticket, and get no root:
+//!
+//! | index | the peer answers each request with |
+//! | --- | --- |
+//! | [`ANY_STATE`] | pages of its committed state |
+//! | [`STATE_AT_POSITION`] | the same, once it has applied the position in place of the size |
+//! | [`REWRITE`] | u64 position of the entry in which it has rewritten the pages as leader, or 0 |
+//!
+//! Earlier versions know only the first, and refuse the others as unknown tickets.
 
 use std::io;
 use std::sync::Arc;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use dqlite_raft::{Peer, Raft, Snapshot, SnapshotTicket};
 use dqlite_store::{BlockRequest, MAX_REQUESTED_BLOCKS, PAGE_BYTES};
 use tokio::io::AsyncWriteExt as _;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use super::Replica;
 use super::dialer::Dialer;
 use super::download_progress::Progress;
 use super::machine::{Machine, store_offer};
 use super::snapshot_transfer::{STEP_TIMEOUT, check_leader, connect, read_piece, write_piece};
+use super::{Replica, internal_database};
 use crate::channel::{Socket, Wait};
 use crate::peer::client::Stream;
 
@@ -32,34 +41,127 @@ pub(crate) const SCHEMA: u8 = 3;
 const MAX_ROOT_BYTES: usize = 64 << 20;
 const MAX_NAME_BYTES: u32 = 1024;
 /// A member stores its own changes before its first request, and may limit its speed.
-const REQUEST_TIMEOUT: std::time::Duration = std::time::Duration::from_mins(5);
+/// The leader stores its changes before it sends the root.
+const REQUEST_TIMEOUT: Duration = Duration::from_mins(5);
+/// The time for a peer to reach a position. The leader holds a write lock meanwhile.
+const POSITION_TIMEOUT: Duration = Duration::from_secs(1);
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+const ANY_STATE: u64 = 0;
+const STATE_AT_POSITION: u64 = u64::MAX;
+const REWRITE: u64 = u64::MAX - 1;
 
 /// Answers the requests of a member that has introduced itself, until it closes the connection.
 pub(crate) fn serve(replica: &Replica, member: u64, socket: &mut Socket) -> io::Result<()> {
     let mut words = [[0; 8]; 2];
     socket.read_exact(words.as_flattened_mut(), Wait::within(Some(STEP_TIMEOUT)))?;
     let [index, bytes] = words.map(u64::from_le_bytes);
+
+    match index {
+        ANY_STATE => {
+            let snapshot = replica.store.snapshot();
+            answer_requests(socket, |request| snapshot.read_blocks(request))
+        }
+        STATE_AT_POSITION => {
+            let (raft, position) = (&replica.raft, bytes);
+            raft.want_commits();
+            let deadline = Instant::now() + POSITION_TIMEOUT;
+            if raft
+                .wait_for(deadline, |it| it.applied >= position)
+                .is_none()
+            {
+                return write_piece(socket, &[]);
+            }
+
+            let snapshot = replica.store.snapshot();
+            answer_requests(socket, |request| snapshot.read_blocks_or_marks(request))
+        }
+        REWRITE => answer_requests(socket, |request| {
+            let position = rewrite(replica, member, request)?;
+            Ok(position.unwrap_or(0).to_le_bytes().to_vec())
+        }),
+        _ => serve_offer(replica, member, index, bytes, socket),
+    }
+}
+
+fn serve_offer(
+    replica: &Replica,
+    member: u64,
+    index: u64,
+    bytes: u64,
+    socket: &mut Socket,
+) -> io::Result<()> {
     let ticket = SnapshotTicket {
         index,
         bytes,
         is_paged: true,
     };
-    let snapshot = if index == 0 {
-        replica.store.snapshot()
-    } else if let Some(offer) = replica.raft.offered(member, ticket) {
-        let (snapshot, root) = store_offer(&*offer).inspect_err(|reason| {
-            tracing::error!("store the snapshot for node {member}: {reason}");
-        })?;
-        write_piece(socket, &root)?;
-        snapshot
-    } else {
+    let Some(offer) = replica.raft.offered(member, ticket) else {
         return write_piece(socket, &[]);
     };
+
+    let (snapshot, root) = store_offer(&*offer).inspect_err(|reason| {
+        tracing::error!("store the snapshot for node {member}: {reason}");
+    })?;
+    write_piece(socket, &root)?;
+
+    let damage = &replica.resources.damage;
+    answer_requests(socket, |request| {
+        damage.read_offered_blocks(&snapshot, request)
+    })
+}
+
+/// Ends with the first error, which the member sees as a refusal.
+fn answer_requests(
+    socket: &mut Socket,
+    answer: impl Fn(&BlockRequest) -> io::Result<Vec<u8>>,
+) -> io::Result<()> {
     loop {
-        let blocks = snapshot.read_blocks(&read_request(socket)?);
-        write_piece(socket, blocks.as_deref().unwrap_or_default())?;
-        blocks?;
+        let piece = answer(&read_request(socket)?);
+        write_piece(socket, piece.as_deref().unwrap_or_default())?;
+        piece?;
     }
+}
+
+/// Rewrites pages as the leader, for the member that has lost them. Returns a position at or behind
+/// the entry; `None` if no member has any of the pages.
+fn rewrite(replica: &Replica, member: u64, request: &BlockRequest) -> io::Result<Option<u64>> {
+    let name = str::from_utf8(&request.database).map_err(io::Error::other)?;
+    let indexes = request.indexes.iter();
+    let numbers: Vec<u32> = indexes.map(|index| index.wrapping_add(1)).collect();
+
+    // This runs under the write lock, so the position covers all changes of the lacking pages.
+    let ask_peers = |lacking: BlockRequest| {
+        let position = replica.raft.status().committed;
+        let mut peers = replica.replicating_peers();
+        peers.retain(|peer| peer.id != member);
+        peers.into_iter().filter_map(move |peer| {
+            let words = [STATE_AT_POSITION, position];
+            let client = Client::connect(dialer(replica).ok()?, &peer, words, PEER_TIMEOUT);
+            client.ok()?.blocks(&lacking).ok()
+        })
+    };
+
+    let target = internal_database::target(&replica.store, name);
+    let Some(entry) = target
+        .rewrite(&numbers, ask_peers)
+        .map_err(io::Error::other)?
+    else {
+        return Ok(None);
+    };
+
+    // The wait has a deadline, because the caller may be the thread that frees disk space.
+    let deadline = Instant::now() + STEP_TIMEOUT;
+    if replica
+        .raft
+        .wait_for(deadline, |_| entry.is_decided())
+        .is_none()
+    {
+        return Err(io::ErrorKind::TimedOut.into());
+    }
+    entry.wait().map_err(io::Error::other)?;
+    Ok(Some(replica.raft.status().committed))
 }
 
 /// Fetches the pages of a ticket that this node lacks. Raft repeats the ticket after a failure.
@@ -70,8 +172,8 @@ pub(super) fn fetch(
     leader: &Peer,
     ticket: SnapshotTicket,
 ) -> io::Result<Arc<dyn Snapshot>> {
-    let mut client = Client::connect(dialer, leader, [ticket.index, ticket.bytes])?;
-    let root = client.exchange(&[], MAX_ROOT_BYTES)?;
+    let mut client = Client::connect(dialer, leader, [ticket.index, ticket.bytes], STEP_TIMEOUT)?;
+    let root = client.root(raft, leader)?;
     let state = &dialer.network.state;
     let mut progress = Progress::new(
         state,
@@ -91,21 +193,76 @@ pub(super) fn fetch(
 }
 
 /// Asks a member for pages of its committed state.
-pub(super) fn ask(dialer: &Dialer, peer: &Peer, request: &BlockRequest) -> io::Result<Vec<u8>> {
-    Client::connect(dialer, peer, [0, 0])?.blocks(request)
+pub(super) fn ask(replica: &Replica, peer: &Peer, request: &BlockRequest) -> io::Result<Vec<u8>> {
+    Client::connect(dialer(replica)?, peer, [ANY_STATE, 0], PEER_TIMEOUT)?.blocks(request)
+}
+
+/// Lets the leader rewrite pages that this node has lost. Returns the result of [`rewrite`].
+pub(super) fn request_rewrite(
+    replica: &Replica,
+    request: &BlockRequest,
+) -> io::Result<Option<u64>> {
+    let Some(leader) = replica.raft.view().leader else {
+        return Err(io::Error::other("no leader is known"));
+    };
+    if leader.id == replica.own.id {
+        return rewrite(replica, leader.id, request);
+    }
+
+    let mut client = Client::connect(dialer(replica)?, &leader, [REWRITE, 0], STEP_TIMEOUT)?;
+    let answer = client.exchange(&encode_request(request), size_of::<u64>())?;
+    let position = answer.try_into().or(Err(io::ErrorKind::InvalidData))?;
+    Ok(Some(u64::from_le_bytes(position)).filter(|position| *position > 0))
+}
+
+fn dialer(replica: &Replica) -> io::Result<&Dialer> {
+    let dialer = replica.dialer.as_deref();
+    dialer.ok_or_else(|| io::ErrorKind::NotConnected.into())
 }
 
 struct Client<'a> {
     dialer: &'a Dialer,
     stream: Box<dyn Stream>,
+    /// The time for the connection, and for each request.
+    step_timeout: Duration,
 }
 
 impl<'a> Client<'a> {
-    fn connect(dialer: &'a Dialer, peer: &Peer, request: [u64; 2]) -> io::Result<Self> {
+    fn connect(
+        dialer: &'a Dialer,
+        peer: &Peer,
+        request: [u64; 2],
+        step_timeout: Duration,
+    ) -> io::Result<Self> {
         let connected =
-            async { timeout(STEP_TIMEOUT, connect(dialer, peer, SCHEMA, &request)).await? };
+            async { timeout(step_timeout, connect(dialer, peer, SCHEMA, &request)).await? };
         let stream = dialer.network.runtime.block_on(connected)?;
-        Ok(Self { dialer, stream })
+        Ok(Self {
+            dialer,
+            stream,
+            step_timeout,
+        })
+    }
+
+    /// Waits for the root while that node leads. A new request would only make it store again.
+    fn root(&mut self, raft: &Raft, leader: &Peer) -> io::Result<Vec<u8>> {
+        let mut root = Vec::new();
+        let leadership_ends = async {
+            while check_leader(raft, leader).is_ok() {
+                sleep(LEADER_CHECK_INTERVAL).await;
+            }
+            Err(io::Error::other("the other node no longer leads"))
+        };
+        let received = async {
+            let read = read_piece(&mut *self.stream, MAX_ROOT_BYTES, &mut root);
+            tokio::select! {
+                read = timeout(REQUEST_TIMEOUT, read) => read?,
+                ended = leadership_ends => ended,
+            }
+        };
+
+        self.dialer.network.runtime.block_on(received)?;
+        unless_refused(root)
     }
 
     fn blocks(&mut self, request: &BlockRequest) -> io::Result<Vec<u8>> {
@@ -122,12 +279,16 @@ impl<'a> Client<'a> {
         self.dialer
             .network
             .runtime
-            .block_on(async { timeout(STEP_TIMEOUT, exchange).await? })?;
-        if piece.is_empty() {
-            return Err(io::Error::other("the other node cannot send it"));
-        }
-        Ok(piece)
+            .block_on(async { timeout(self.step_timeout, exchange).await? })?;
+        unless_refused(piece)
     }
+}
+
+fn unless_refused(piece: Vec<u8>) -> io::Result<Vec<u8>> {
+    if piece.is_empty() {
+        return Err(io::Error::other("the other node cannot send it"));
+    }
+    Ok(piece)
 }
 
 fn encode_request(request: &BlockRequest) -> Vec<u8> {

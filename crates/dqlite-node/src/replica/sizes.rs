@@ -3,6 +3,8 @@
 //! Raft holds the log in memory, and the store holds the pages that the log has changed. Each takes
 //! the part that a checkpoint is writing, and up to `pause_bytes` behind that part.
 
+use std::time::Duration;
+
 use dqlite_raft::Compaction;
 
 use crate::config::{ExtraConfig, NodeConfig, TrailingStrategy};
@@ -20,11 +22,18 @@ const LOG_PARTS: u64 = 16;
 const MAX_PAUSE_BYTES: u64 = 64 * MIB;
 /// The disk keeps so much for the log, in addition to the room for two checkpoints.
 const LOG_RESERVE_BYTES: u64 = 64 * MIB;
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sizes {
     pub(crate) threshold_bytes: u64,
     pub(crate) cache_bytes: u64,
+    pub(crate) segment_bytes: u64,
+    /// Databases in the page file do not grow into the last so many bytes of the disk. Deleting
+    /// needs log and checkpoints, too.
+    pub(crate) disk_reserve_bytes: u64,
+    /// A transaction that lacks memory or disk space waits at most so long for a snapshot.
+    pub(crate) snapshot_timeout: Duration,
     log: Compaction,
     strategy: TrailingStrategy,
 }
@@ -34,7 +43,11 @@ impl Sizes {
         let data_bytes = memory_limit.map(|limit| limit / DATA_PARTS);
         let default_threshold = data_bytes.unwrap_or(u64::MAX).min(DEFAULT_THRESHOLD_BYTES);
         let log_bytes = (memory_limit.unwrap_or(u64::MAX) / LOG_PARTS).max(MIB);
+        let pause_bytes = (log_bytes / 2).min(MAX_PAUSE_BYTES);
         Self {
+            segment_bytes: dqlite_log::SEGMENT_BYTES,
+            disk_reserve_bytes: LOG_RESERVE_BYTES + 4 * pause_bytes,
+            snapshot_timeout: SNAPSHOT_TIMEOUT,
             threshold_bytes: extra.page_file_threshold_bytes.unwrap_or(default_threshold),
             cache_bytes: (extra.page_cache_bytes.or(data_bytes)).unwrap_or(UNLIMITED_CACHE_BYTES),
             log: Compaction {
@@ -42,7 +55,7 @@ impl Sizes {
                 after_bytes: log_bytes.min(LOG_BYTES),
                 keep_entries: config.snapshot_trailing,
                 keep_bytes: log_bytes.min(LOG_BYTES),
-                pause_bytes: (log_bytes / 2).min(MAX_PAUSE_BYTES),
+                pause_bytes,
             },
             strategy: config.snapshot_trailing_strategy,
         }
@@ -59,10 +72,14 @@ impl Sizes {
         }
     }
 
-    /// Databases in the page file do not grow into the last so many bytes of the disk. Deleting
-    /// needs log and checkpoints, too.
-    pub(super) const fn disk_reserve_bytes(self) -> u64 {
-        LOG_RESERVE_BYTES + 4 * self.log.pause_bytes
+    /// A checkpoint is due after so much log.
+    pub(super) const fn checkpoint_log_bytes(self) -> u64 {
+        self.log.after_bytes
+    }
+
+    /// An entry of this size fits into the segments that the log has prepared.
+    pub(super) const fn small_entry_bytes(self) -> u64 {
+        self.segment_bytes / 8
     }
 
     /// The sizes of a simulated node, whose writers pause after a few pages.

@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 /// Sweeps that are not urgent take at most this part of the time.
 const TIME_PARTS: u32 = 100;
+/// Urgent sweeps that fail take at most this part.
+const FAILED_TIME_PARTS: u32 = 5;
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 /// A sweep is urgent while the deleted data exceeds this part of the remaining data.
 const DELETED_PARTS: u64 = 8;
@@ -11,7 +13,8 @@ const DELETED_PARTS: u64 = 8;
 pub(super) struct SweepSchedule {
     /// When the next sweep runs, unless one is urgent.
     next: Instant,
-    has_failed: bool,
+    /// After a failure, even an urgent sweep waits until then.
+    retry: Option<Instant>,
     /// The largest size that the data has had, less the deleted data that sweeps have freed.
     peak_bytes: u64,
 }
@@ -20,7 +23,7 @@ impl SweepSchedule {
     pub(super) const fn new(now: Instant) -> Self {
         Self {
             next: now,
-            has_failed: false,
+            retry: None,
             // Only the first sweep can tell how much was deleted before the start.
             peak_bytes: u64::MAX,
         }
@@ -34,7 +37,7 @@ impl SweepSchedule {
         let is_urgent = needs_space || deleted_bytes > data_bytes / DELETED_PARTS;
 
         // A failed sweep leaves the urgency as it is, so a damaged file would be swept endlessly.
-        now >= self.next || (is_urgent && !self.has_failed)
+        now >= self.next || (is_urgent && self.retry.is_none_or(|retry| now >= retry))
     }
 
     /// Records a sweep. `kept_bytes` is the size of the data, plus the deleted data that stays.
@@ -43,13 +46,18 @@ impl SweepSchedule {
     /// can still hold the old pages. The sweep after that reader must be urgent, too.
     pub(super) fn succeeded(&mut self, now: Instant, took: Duration, kept_bytes: u64) {
         self.peak_bytes = self.peak_bytes.min(kept_bytes);
-        self.has_failed = false;
+        self.retry = None;
         self.pause(now, took);
     }
 
+    /// Records a sweep that has met damage. Such a sweep still frees the space of other databases.
     pub(super) fn failed(&mut self, now: Instant, took: Duration) {
-        self.has_failed = true;
+        self.retry = Some(now + (took * FAILED_TIME_PARTS).max(MIN_PAUSE));
         self.pause(now, took);
+    }
+
+    pub(super) const fn has_failed(&self) -> bool {
+        self.retry.is_some()
     }
 
     fn pause(&mut self, now: Instant, took: Duration) {
@@ -98,5 +106,8 @@ mod tests {
         schedule.failed(now, Duration::ZERO);
         assert!(!schedule.is_due(now, 1000, true));
         assert!(schedule.is_due(now + MIN_PAUSE, 1000, true));
+
+        schedule.failed(now, SECOND);
+        assert!(schedule.is_due(now + 5 * SECOND, 1000, true));
     }
 }

@@ -10,7 +10,7 @@ use crate::channel::{Channel, ClientState, Closed, Request};
 use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
 use crate::session::failures::{
-    check_disks, check_members, failure, not_leader, of_store, refused,
+    check_disk_for_drop, check_disks, check_members, failure, not_leader, of_store, refused,
 };
 
 /// The pages of one RESTORE. Two pages of `max_frame_bytes` are left for its other fields.
@@ -99,7 +99,9 @@ struct Leader<'a> {
 
 impl Leader<'_> {
     fn drop_database(&self, name: &str) -> Result<Response, Stop> {
-        self.target(name)?.drop_database()?;
+        let target = self.target(name)?;
+        check_disk_for_drop(self.replica)?;
+        target.drop_database()?;
         self.replica.backups.forget(name);
         tracing::info!("the database {name:?} was dropped");
         Ok(Response::Empty)
@@ -110,6 +112,7 @@ impl Leader<'_> {
             return Err(refused("a database cannot be copied to itself").into());
         }
         let target = self.target(name)?;
+        check_disks(self.replica)?;
         let state = self.replica.store.stored_state(source);
         let bytes = state.ok_or(Error::NoDatabase)?.bytes();
         let transfer = Transfer::choose(bytes, || check_members(self.replica))?;
@@ -120,6 +123,7 @@ impl Leader<'_> {
 
     fn restore(&self, name: &str, bytes: u64, existing: IfExists) -> Result<Response, Stop> {
         let target = self.target(name)?;
+        check_disks(self.replica)?;
         self.check_disk_space(bytes)?;
         let transfer = Transfer::choose(bytes, || check_members(self.replica))?;
         let mut upload = Upload::begin(target, bytes, existing, transfer)?;
@@ -154,7 +158,6 @@ impl Leader<'_> {
         if !self.replica.affiliation.is_sound() || !self.replica.wait_for_lease() {
             return Err(not_leader());
         }
-        check_disks(self.replica)?;
         Ok(TargetDatabase {
             store: &self.replica.store,
             name,
@@ -168,7 +171,8 @@ impl Leader<'_> {
         let Replica {
             store, resources, ..
         } = self.replica;
-        if store.is_paged(store.bytes().saturating_add(bytes)) && !resources.has_disk_space(bytes) {
+        let is_paged = store.is_paged(store.bytes().saturating_add(bytes));
+        if is_paged && !resources.space.fits_page_file(bytes) {
             let message = format!(
                 "refused: the disk of {} lacks the space for {} MiB beside its present databases; \
                  drop one first, or free some space",

@@ -55,7 +55,7 @@ const PUBLIC_FIELDS: [(&str, &[&str]); 3] = [
             "extensions",
         ],
     ),
-    ("disk", &["state", "ready", "free_bytes"]),
+    ("disk", &["state", "ready", "free_bytes", "damaged_count"]),
     ("process", &["rss", "memory_limit"]),
 ];
 
@@ -124,6 +124,14 @@ fn disk(state: &NodeState, replica: Option<&Replica>) -> Value {
         disk["state"] = problem.map_or("ok", Problem::state).into();
         disk["detail"] = problem.map(Problem::detail).into();
         disk["ready"] = problem.is_none_or(Problem::allows_readiness).into();
+        let room_bytes = replica.resources.space.room().change_bytes;
+        disk["room_bytes"] = (room_bytes < u64::MAX).then_some(room_bytes).into();
+
+        // Clients without the rights of an administrator see only the number.
+        let mut damaged = replica.resources.damage.names();
+        disk["damaged_count"] = damaged.len().into();
+        damaged.truncate(MAX_NAMES);
+        disk["damaged"] = damaged.into();
     }
     disk
 }

@@ -49,18 +49,7 @@ fn ends_leadership(failure: &Failure) -> bool {
 
 /// Refuses a statement that writes, if the disks would not let it commit.
 pub(crate) fn check_disks(replica: &Replica) -> Result<(), Failure> {
-    if let Some(problem) = replica.disk.problem().filter(Problem::refuses_writes) {
-        let code = if problem.is_lack_of_space() {
-            Code::FULL
-        } else {
-            Code::IOERR
-        };
-        let address = &replica.own.address;
-        return Err(failure(
-            code,
-            format!("refused: the disk of {address} {problem}"),
-        ));
-    }
+    check_own_disk(replica, Problem::refuses_writes)?;
 
     let voters = replica.raft.disk_writes().blocking_voters.join(", ");
     if voters.is_empty() {
@@ -68,9 +57,31 @@ pub(crate) fn check_disks(replica: &Replica) -> Result<(), Failure> {
     }
     let message = format!(
         "refused: no majority can store a write, because the disk is full or has failed on \
-         {voters}; free some space there"
+         {voters}; free some space there, or drop a database"
     );
     Err(failure(Code::FULL, message))
+}
+
+/// Refuses a drop only if no entry can be written at all. A drop is the way out of a full log.
+pub(crate) fn check_disk_for_drop(replica: &Replica) -> Result<(), Failure> {
+    check_own_disk(replica, Problem::refuses_drops)
+}
+
+fn check_own_disk(replica: &Replica, refuses: fn(&Problem) -> bool) -> Result<(), Failure> {
+    let Some(problem) = replica.disk.problem().filter(refuses) else {
+        return Ok(());
+    };
+
+    let code = if problem.is_lack_of_space() {
+        Code::FULL
+    } else {
+        Code::IOERR
+    };
+    let address = &replica.own.address;
+    Err(failure(
+        code,
+        format!("refused: the disk of {address} {problem}"),
+    ))
 }
 
 /// Fails unless each member that gets the log can apply a reference to another database.
@@ -196,6 +207,28 @@ pub(super) fn of_violation(violation: Violation, reported: Option<Failure>) -> F
     }
 }
 
+fn lacks_disk_space(disk: &str, grows: bool, room_bytes: u64) -> Failure {
+    let message = if room_bytes >= 1 << 20 {
+        format!(
+            "refused: {disk} has room for a transaction of {} MiB, because its pages go to the log \
+             and to a checkpoint; use smaller transactions, delete data, or free some space",
+            room_bytes >> 20
+        )
+    } else if grows {
+        format!(
+            "refused: {disk} is almost full, so databases cannot grow; delete data, or free some \
+             space"
+        )
+    } else {
+        format!(
+            "refused: {disk} is full, and has room for a transaction of {} KiB; use smaller \
+             transactions, drop a database, or free some space",
+            room_bytes >> 10
+        )
+    };
+    failure(Code::FULL, message)
+}
+
 pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
     let memory_full = |consequence: &str| {
         let mebibytes = replica.memory.limit().unwrap_or(0) >> 20;
@@ -220,14 +253,19 @@ pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
         Error::LacksMemory => memory_full(
             "and has too little left to commit this transaction; use smaller transactions",
         ),
-        Error::GrowthForbidden if replica.memory.may_grow() => failure(
-            Code::FULL,
-            format!(
-                "refused: the disk of {} is almost full, so databases cannot grow; delete data, or \
-                 free some space",
-                replica.own.address
-            ),
-        ),
+        Error::LacksDiskSpace {
+            is_own,
+            grows,
+            room_bytes,
+        } => {
+            let disk = if is_own {
+                format!("the disk of {}", replica.own.address)
+            } else {
+                "the disk of a follower that the majority needs (see `dqlite cluster status`)"
+                    .to_owned()
+            };
+            lacks_disk_space(&disk, grows, room_bytes)
+        }
         Error::GrowthForbidden => {
             memory_full("and has none left, so databases cannot grow; delete data")
         }
@@ -235,7 +273,7 @@ pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
             Code::CORRUPT,
             format!(
                 "{reason}, on {}; the node repairs it if another member has it, so try again, or \
-                 restore the database",
+                 restore or drop the database",
                 replica.own.address
             ),
         ),

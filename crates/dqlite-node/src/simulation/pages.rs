@@ -5,7 +5,7 @@ use std::sync::Arc;
 use dqlite_archive::page_hash;
 use dqlite_log::{Directory, names, snapshot};
 use dqlite_raft::Raft;
-use dqlite_store::{BlockRequest, CheckPosition, Snapshot, State};
+use dqlite_store::{BlockRequest, CheckPosition, Repair, Snapshot, State};
 
 use super::World;
 use super::disk::Disk;
@@ -67,7 +67,7 @@ impl World {
         let damage = store.take_damage();
         let is_repaired = damage
             .iter()
-            .all(|it| store.repair(it, ask_peers).expect("a sound disk"));
+            .all(|it| matches!(store.repair(it, ask_peers), Repair::Done));
         if is_repaired {
             assert_intact(&newest.state, "a repaired root");
             self.history.counts.repairs += damage.len() as u64;

@@ -137,7 +137,11 @@ impl Scenario {
         let mut extra = ExtraConfig::read_checked(&Options::new());
         (extra.page_file_threshold_bytes, extra.page_cache_bytes) =
             (Some(threshold_bytes), Some(0));
-        Sizes::new(&self.config, &extra, None).pausing_after(self.pause_bytes)
+        let mut sizes = Sizes::new(&self.config, &extra, None).pausing_after(self.pause_bytes);
+        sizes.segment_bytes = self.segment_bytes;
+        sizes.disk_reserve_bytes = 4 * self.segment_bytes;
+        sizes.snapshot_timeout = Duration::ZERO;
+        sizes
     }
 
     pub(super) fn draw_clock_rate(&self, random: &mut Rng) -> f64 {

@@ -7,8 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
-use dqlite_log::names::{self, PAGES, TEMPORARY_PREFIX};
-use dqlite_log::{Directory, LoadedSnapshot, SystemDirectory, snapshot};
+use dqlite_log::names::{self, PAGES, RESERVE, TEMPORARY_PREFIX};
+use dqlite_log::{
+    Directory, EntryKind, Loaded, LoadedSnapshot, SystemDirectory, is_lack_of_space, snapshot,
+};
 
 use super::format_mark;
 use super::inspection::{claim, give_to_owner};
@@ -32,12 +34,46 @@ pub fn to_format_1(path: &Path) -> Result<Option<u64>, HostError> {
             reason: format!("{damage}; nothing was converted, see `dqlite doctor`"),
         });
     }
+    if let Some(index) = last_reference(&loaded) {
+        return Err(fail(io::Error::other(format!(
+            "entry {index} of the log is a large copy, restore or VACUUM, which older versions \
+             cannot apply; nothing was converted. Start the node, stop it after its next \
+             snapshot, a few seconds later, and convert again"
+        ))));
+    }
+
     let converted = convert(&*directory, loaded.snapshot);
     // The node may run as another user than this process.
     let given = give_to_owner(path, path);
     converted
         .and_then(|bytes| given.map(|()| bytes))
         .map_err(fail)
+}
+
+/// The last entry of the log that only this format knows.
+fn last_reference<T>(loaded: &Loaded<T>) -> Option<u64> {
+    let covered = loaded.snapshot.as_ref().map_or(0, |it| it.name.last.index);
+    let mut last = None;
+    for (index, entry) in (loaded.first_index()..).zip(loaded.entries()) {
+        let is_command = index > covered && entry.kind == EntryKind::Command;
+        if is_command && !dqlite_store::is_portable(&entry.data) {
+            last = Some(index);
+        }
+    }
+    last
+}
+
+/// Adds the next step to the reason why the snapshot of format 1 could not be written.
+fn with_advice(reason: &io::Error) -> io::Error {
+    let advice = if is_lack_of_space(reason) {
+        "free space for a compressed copy of the data, or start the node and drop a database"
+    } else if reason.kind() == io::ErrorKind::InvalidData {
+        "start the node, so that another member repairs that database, or restore or drop it"
+    } else {
+        "check the disk"
+    };
+    let text = format!("{reason}; nothing was converted: {advice}, and convert again");
+    io::Error::new(reason.kind(), text)
 }
 
 pub(crate) fn convert(
@@ -53,9 +89,11 @@ pub(crate) fn convert(
         && let Some(data) = state.stored
     {
         let time_ms = name.time_ms + 1;
+        directory.remove(RESERVE)?;
         snapshot::write(directory, &description, time_ms, |name| {
             snapshot::write_data(directory, name, &data, true)
-        })?;
+        })
+        .map_err(|reason| with_advice(&reason))?;
         (kept, bytes) = (
             Some(names::SnapshotName { time_ms, ..name }),
             Some(data.bytes()),

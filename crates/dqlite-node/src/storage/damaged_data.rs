@@ -14,12 +14,13 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use dqlite_log::names::{ASIDE_PREFIX, PAGES, is_of_raft};
+use dqlite_log::names::{ASIDE_PREFIX, is_of_raft};
 use dqlite_log::{Damage, SystemDirectory};
 
 use crate::time::unix_ms;
 
-/// Exists if the page file has damage that no peer can repair.
+/// Version 0.1.0 wrote this mark when it could not read an inner node, also after a passing error.
+/// A start removes the mark. The node finds real damage again, and mends it while it runs.
 pub(crate) const LOST_TABLE: &str = "pages.damaged";
 const UNFINISHED: &str = "damaged.part";
 const PREFIX: &str = "damaged-";
@@ -56,17 +57,11 @@ pub(super) fn collect(directory: &Path, folder: &Path, last: &[&str]) -> io::Res
     sync(directory)
 }
 
-/// Finds a move that was interrupted, or damage that a running node has noted.
+/// Finds a move that was interrupted.
 pub(crate) fn marked(directory: &Path) -> Option<Damage> {
-    let interrupted = || {
-        Damage::new(
-            UNFINISHED,
-            "has a part of the files, whose move was interrupted",
-        )
-    };
-    let lost_table = || fs::read_to_string(directory.join(LOST_TABLE)).ok();
-    (directory.join(UNFINISHED).exists().then(interrupted))
-        .or_else(|| Some(Damage::new(PAGES, lost_table()?)))
+    let what = "has a part of the files, whose move was interrupted";
+    let is_interrupted = directory.join(UNFINISHED).exists();
+    is_interrupted.then(|| Damage::new(UNFINISHED, what))
 }
 
 /// The directories with damaged data that take space within this one.

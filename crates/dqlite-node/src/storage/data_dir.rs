@@ -383,3 +383,14 @@ impl DataDir {
         File::open(&self.path)?.sync_all()
     }
 }
+
+/// Replaces a file whose loss in a power failure does no harm.
+pub(crate) fn write_unsynced(file: &Path, content: &[u8]) -> io::Result<()> {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    let temporary = file.with_file_name(format!(".{name}.new"));
+
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    options.open(&temporary)?.write_all(content)?;
+    fs::rename(temporary, file)
+}

@@ -71,6 +71,13 @@ pub struct Finding {
     pub advice: String,
 }
 
+impl Finding {
+    /// Returns true for damage within the page file. The problem then names a database.
+    pub fn is_about_pages(&self) -> bool {
+        self.subject == names::PAGES
+    }
+}
+
 impl Inspection {
     /// Reads the directory. Fails only if it cannot be read.
     pub fn read(path: &Path) -> io::Result<Self> {
@@ -184,7 +191,7 @@ impl Inspection {
     /// Reads all pages and tables of the newest root. A start reads only the first pages.
     fn check_pages(&mut self, stored: &dqlite_store::Snapshot) {
         let advice = "check the disk; a running node repairs this from a second copy or another \
-                      member; without one, restore the database";
+                      member; without one, restore or drop the database";
         let (mut next, mut count) = (Some(CheckPosition::default()), 0);
         while let Some(position) = next {
             let damage;

@@ -1,12 +1,13 @@
 //! Stores the term and the vote, and tells the host how all writes are getting on.
 
 use std::cell::Cell;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::sync::Arc;
 
-use dqlite_log::{Directory, Metadata};
+use dqlite_log::{Directory, Metadata, is_lack_of_space};
 
 use super::Driver;
+use crate::disk_room::DiskRoom;
 use crate::disk_writes::{DiskFitness, WriteFailure};
 use crate::error::Error;
 use crate::followers::Follower;
@@ -82,27 +83,50 @@ impl Driver {
         }
     }
 
-    /// Names the voters that cannot write, if the others are no majority. The host then refuses
+    /// Names the voters that take no entries, if the others are no majority. The host then refuses
     /// writes, which would otherwise wait until they time out.
     pub(super) fn publish_blocking_voters(&self) {
+        let blocking = self.blocking_voters();
+        self.shared.disk_writes.lock().blocking_voters = blocking;
+    }
+
+    /// The addresses of the voters that cannot write or have a full log, if a majority needs them.
+    pub(super) fn blocking_voters(&self) -> Vec<String> {
         let (members, followers) = (self.published.members(), self.followers.borrow());
-        let mut voters = 0;
-        let mut unwritable = Vec::new();
+        let (mut voters, mut silent_voters) = (0, 0);
+        let mut blocking = Vec::new();
         for voter in members.iter().filter(|it| it.role == Role::Voter) {
             voters += 1;
-            if followers
-                .get(&voter.id)
-                .is_some_and(Follower::is_unwritable)
-            {
-                unwritable.push(voter.address.clone());
+            match followers.get(&voter.id) {
+                Some(it) if it.is_unwritable() || it.has_full_log() => {
+                    blocking.push(voter.address.clone());
+                }
+                Some(it) if it.features.is_none() => silent_voters += 1,
+                _ => {}
             }
         }
 
-        let others_are_majority = 2 * unwritable.len() < voters;
-        if others_are_majority {
-            unwritable.clear();
+        let others_are_majority = 2 * (blocking.len() + silent_voters) < voters;
+        if others_are_majority || !self.is_elected() {
+            blocking.clear();
         }
-        self.shared.disk_writes.lock().blocking_voters = unwritable;
+        blocking
+    }
+
+    /// The room on the disks of the followers that this leader needs for a majority.
+    pub(super) fn followers_room(&self) -> DiskRoom {
+        if !self.is_elected() {
+            return DiskRoom::UNLIMITED;
+        }
+
+        let (members, followers) = (self.published.members(), self.followers.borrow());
+        let mut voters = 0;
+        let mut rooms = Vec::new();
+        for voter in members.iter().filter(|it| it.role == Role::Voter) {
+            voters += 1;
+            rooms.extend(followers.get(&voter.id).and_then(Follower::disk_room));
+        }
+        DiskRoom::of_majority(&rooms, voters / 2)
     }
 
     /// A write begins. `bytes` is 0 for all writes but appends.
@@ -118,11 +142,10 @@ impl Driver {
 
         match result {
             Err(reason) => {
-                let kind = reason.kind();
                 writes.failure = Some(WriteFailure {
                     at: now,
                     bytes,
-                    lacks_space: matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded),
+                    lacks_space: is_lack_of_space(reason),
                     reason: reason.to_string(),
                 });
             }

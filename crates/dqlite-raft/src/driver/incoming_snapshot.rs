@@ -4,23 +4,31 @@
 //! the snapshot is stored. So raft gets the message only at the end of the transfer. To raft it is
 //! then a late message, so the member keeps its id, its vote and raft's own checks.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use dqlite_log::Position;
 use dqlite_log::message::{Message, SnapshotHeader};
+use dqlite_log::{Position, is_lack_of_space};
 
 use super::offers::parse_ticket;
 use super::{Call, Driver};
 use crate::interface::{Done, Snapshot};
 use crate::status::Peer;
 
+/// The pause after a failed attempt to fetch a snapshot.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The pause after an attempt that has filled the disk.
+const FULL_DISK_DELAY: Duration = Duration::from_secs(2);
+
 /// The snapshots that this node gets from a leader, or from its own disk.
 #[derive(Default)]
 pub(super) struct IncomingSnapshots {
     step: RefCell<Step>,
     postponed: RefCell<Option<Postponed>>,
+    /// Until then tickets are ignored, because an attempt has failed.
+    paused_until: Cell<Option<Instant>>,
 }
 
 /// How far the present snapshot is. The steps follow each other in this order.
@@ -98,9 +106,9 @@ impl Driver {
         }
 
         let last = header.snapshot.last;
+        // A leader soon repeats a ticket, so only a message with data is worth keeping.
+        let has_data = parse_ticket(last.index, &data).is_none();
         if let Some(running_index) = self.incoming.index() {
-            // A leader soon repeats a ticket, so only a message with data is worth keeping.
-            let has_data = parse_ticket(last.index, &data).is_none();
             if last.index > running_index && has_data {
                 self.incoming.postponed.replace(Some(Postponed {
                     sender: sender.clone(),
@@ -114,6 +122,11 @@ impl Driver {
         if self.has_entry(last) {
             // This is a copy of a message, or a late one. Raft only answers it.
             return self.deliver_header(sender, header);
+        }
+
+        let is_paused = self.incoming.paused_until.get() > Some(self.host.instant());
+        if is_paused && !has_data {
+            return;
         }
 
         let reading = Step::Reading(sender.clone(), header);
@@ -132,11 +145,20 @@ impl Driver {
                 let complete = Step::Complete(sender, header, snapshot);
                 self.incoming.step.replace(complete);
             }
-            Err(reason) => tracing::error!(
-                "the snapshot up to entry {} from {} is not used: {reason}",
-                header.snapshot.last.index,
-                sender.address
-            ),
+            Err(reason) => {
+                let (index, address) = (header.snapshot.last.index, &sender.address);
+                tracing::error!(
+                    "the snapshot up to entry {index} from {address} is not used: {reason}"
+                );
+
+                let delay = if is_lack_of_space(&reason) {
+                    FULL_DISK_DELAY
+                } else {
+                    RETRY_DELAY
+                };
+                let until = self.host.instant() + delay;
+                self.incoming.paused_until.set(Some(until));
+            }
         }
     }
 
@@ -150,7 +172,11 @@ impl Driver {
 
         // Rule 20.
         let is_complete = matches!(*self.incoming.step.borrow(), Step::Complete(..));
-        if !is_complete || self.snapshots.is_writing() || self.write_queue.has_appends() {
+        if !is_complete || self.write_queue.has_appends() {
+            return;
+        }
+        self.give_up_failed_snapshot();
+        if self.snapshots.is_writing() {
             return;
         }
 

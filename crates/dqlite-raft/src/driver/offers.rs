@@ -6,15 +6,14 @@
 //! an upstream leader.
 //!
 //! An offer ends when the member confirms its last entry, when the member stops working on it, or
-//! with the leadership.
+//! with the leadership. A member whose attempt has failed gets a new offer: the newest state may
+//! lack the database for which the member has no room, or have a page that was damaged before.
 
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlite_log::Position;
 use dqlite_log::message::{AppendResult, MAX_DATA_BYTES, Message, SnapshotHeader};
-use dqlite_log::snapshot::Description;
 
 use super::send_queue::Data;
 use super::{Call, Driver};
@@ -28,6 +27,8 @@ const TICKET_MARK: [u8; 8] = *b"dqticket";
 const PAGED_TICKET_MARK: [u8; 8] = *b"dqpages\0";
 /// An offer ends if the member does not work on it for so long.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
+/// A member that has not begun to fetch after so long gets a newer state.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 /// A ticket is sent again after this time, unless the member works on it.
 const TICKET_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -39,6 +40,8 @@ pub(super) struct Offer {
     /// When it was made, or when the member last worked on it.
     used: Instant,
     sent: Option<Instant>,
+    /// True once the member has said that it fetches the snapshot.
+    was_taken: bool,
 }
 
 impl Offer {
@@ -49,6 +52,12 @@ impl Offer {
     /// The last entry in the snapshot.
     const fn index(&self) -> u64 {
         self.header.snapshot.last.index
+    }
+
+    /// Returns true if a member whose last answer had these flags should get a newer state.
+    fn is_outdated(&self, flags: u64, now: Instant) -> bool {
+        let is_idle = flags & features::TICKETS != 0 && flags & features::RECEIVING_SNAPSHOT == 0;
+        is_idle && (self.was_taken || now - self.used >= RENEWAL_INTERVAL)
     }
 
     /// Returns true if a member whose last answer had these flags needs the message now.
@@ -128,6 +137,7 @@ impl Driver {
                 self.with_follower(id, |follower| follower.begin_catch_up(stored, now));
             } else if answer.features & features::RECEIVING_SNAPSHOT != 0 {
                 offer.used = now;
+                offer.was_taken = true;
             } else if is_first_answer {
                 // The member is back after a broken stream, and may have missed the message.
                 offer.sent = None;
@@ -166,8 +176,15 @@ impl Driver {
         };
 
         // Other threads look offers up, so the lock is not held while the state machine runs.
-        if !self.shared.offers.lock().contains_key(&member.id) {
+        let now = self.host.instant();
+        let is_outdated = |offer: &Offer| offer.is_outdated(flags, now);
+        let former = self.shared.offers.lock().get(&member.id).map(is_outdated);
+        if former != Some(false) {
             let offer = self.new_offer(member)?;
+            if former.is_none() {
+                let mebibytes = offer.snapshot.size() >> 20;
+                tracing::info!("{} needs a snapshot of {mebibytes} MiB", member.address);
+            }
             self.shared.offers.lock().insert(member.id, offer);
         }
 
@@ -175,7 +192,6 @@ impl Driver {
         let offer = offers
             .get_mut(&member.id)
             .expect("only this thread removes offers");
-        let now = self.host.instant();
         if !offer.is_due(flags, now) {
             return Ok(());
         }
@@ -195,34 +211,18 @@ impl Driver {
     /// An offer of the present state. That is newer than the last snapshot on the disk, so the
     /// member needs fewer entries behind it.
     fn new_offer(&self, member: &Peer) -> Result<Offer, Error> {
-        let members = self.raft.committed_members()?;
-        let index = self.raft.last_applied();
-        let term = self.raft.term_of(index);
-        let last = Position {
-            term: term.expect("the log reaches the applied entry"),
-            index,
-        };
         let header = SnapshotHeader {
             term: self.raft.term(),
-            snapshot: Description {
-                last,
-                members,
-                members_index: self.raft.committed_members_index(),
-            },
+            snapshot: self.describe_present_state()?,
         };
 
-        let snapshot = self.machine.snapshot();
-        tracing::info!(
-            "{} needs a snapshot of {} MiB",
-            member.address,
-            snapshot.size() >> 20
-        );
         Ok(Offer {
-            snapshot,
+            snapshot: self.machine.snapshot(),
             header,
             member: member.clone(),
             used: self.host.instant(),
             sent: None,
+            was_taken: false,
         })
     }
 

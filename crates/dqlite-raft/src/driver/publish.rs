@@ -61,6 +61,8 @@ impl Driver {
             stored: self.raft.last_stored(),
             is_restored: applied > 0 && applied >= restore_until,
             has_pending_snapshot: self.has_pending_snapshot(),
+            backlog_bytes: self.snapshots.backlog_bytes(),
+            followers_room: self.followers_room(),
             lease_end: self.lease_end(),
             lease_renewal: self.lease_renewal(),
         };

@@ -8,6 +8,7 @@ use dqlite_log::message::{AppendEntries, AppendResult, Message};
 
 use super::send_queue::{Data, Outgoing};
 use super::{Driver, Phase};
+use crate::disk_room::DiskRoom;
 use crate::followers::{Follower, LARGE_BYTES, entries_to_send, features};
 use crate::libdqlite::LentMessage;
 use crate::status::Peer;
@@ -123,6 +124,10 @@ impl Driver {
     /// The flags for an answer to the leader: what this node can do, and what it needs now.
     fn features(&self) -> u64 {
         let mut flags = features::TICKETS | features::PAGED_TICKETS | features::MATCHED_INDEX;
+        flags |= self.machine.disk_room().encode();
+        if self.is_log_full() {
+            flags |= features::PAUSED | features::LOG_FULL;
+        }
         if self.is_paused() || self.write_queue.append_bytes() >= self.pause_bytes() {
             flags |= features::PAUSED;
         }
@@ -180,8 +185,29 @@ impl Driver {
     /// snapshot.
     fn choose_entry_count(&self, recipient: &Peer, message: &AppendEntries<'_>) -> usize {
         let (now, pause_bytes) = (self.host.instant(), self.pause_bytes());
+        let (has_full_log, room) =
+            self.with_follower(recipient.id, |it| (it.has_full_log(), it.disk_room()));
+        let room_bytes = room.unwrap_or(DiskRoom::UNLIMITED).change_bytes;
+
+        // If the majority needs a follower with a full log, the host refuses all writes but those
+        // that free space. The follower must get these, or its log stays full for ever.
+        let is_needed = has_full_log && self.blocking_voters().contains(&recipient.address);
+
+        // The others have committed what this follower has no room for. The present state may need
+        // less space, as after a drop, so the follower gets that instead.
+        if let Some(first) = message.entries.first()
+            && message.previous.index < message.committed
+        {
+            let is_too_large = first.data.len() as u64 > room_bytes.max(self.small_entry_bytes());
+            if is_too_large || (has_full_log && !is_needed) {
+                self.offer_snapshot(recipient.clone());
+                return 0;
+            }
+        }
+
         let (wants_entries, takes_any_part) = self.with_follower(recipient.id, |follower| {
-            let is_busy = follower.is_paused() || follower.has_queued(pause_bytes);
+            let is_paused = follower.is_paused() && !is_needed;
+            let is_busy = is_paused || follower.has_queued(pause_bytes);
             let is_repetition = follower.awaits(message.previous.index, now);
             let wants_entries = !is_busy && !is_repetition && !follower.is_unwritable();
             (wants_entries, follower.takes_any_part())
@@ -190,7 +216,8 @@ impl Driver {
         // Rule 12.
         let least_term = if takes_any_part { 0 } else { message.term };
         // A follower that lags gets one part with each heartbeat, so a part must not be small.
-        let part_bytes = self.config.message_bytes.min(pause_bytes.max(LARGE_BYTES));
+        let part_bytes = pause_bytes.min(room_bytes).max(LARGE_BYTES);
+        let part_bytes = part_bytes.min(self.config.message_bytes);
         let sizes = message
             .entries
             .iter()
@@ -204,6 +231,11 @@ impl Driver {
                 0
             }
         }
+    }
+
+    /// An entry of this size fits into the space that a log has reserved.
+    const fn small_entry_bytes(&self) -> u64 {
+        self.config.segment_bytes / 8
     }
 
     /// A heartbeat of the driver names the end of the leader's log. An earlier entry could fit a

@@ -24,6 +24,10 @@ pub(crate) struct SnapshotJob {
 impl SnapshotJob {
     /// Writes the snapshot, and removes the files that it replaces.
     pub(crate) fn write(&self) -> io::Result<()> {
+        self.data.store(&|| self.write_once())
+    }
+
+    fn write_once(&self) -> io::Result<()> {
         if let Err(reason) = self.write_files() {
             let index = self.description.last.index;
             let text = format!("write the snapshot up to entry {index}: {reason}");

@@ -8,6 +8,9 @@
 //! 4. Another thread runs the [`SnapshotJob`], while raft goes on.
 //! 5. `snapshot_written` tells raft, which shortens its log in memory.
 //!
+//! Raft does not learn of a failure, because it begins a snapshot only after another entry, and a
+//! full log takes none. The snapshot stays pending, and the job is repeated with the newest state.
+//!
 //! The leader's snapshot comes from `incoming_snapshot.rs`. It replaces the log, so the write queue
 //! writes it, and raft then calls `install_snapshot`.
 
@@ -16,6 +19,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dqlite_log::Position;
 use dqlite_log::snapshot::Description;
 
 use super::snapshot_job::SnapshotJob;
@@ -28,8 +32,10 @@ use crate::libdqlite::{SnapshotWrite, WriteResult};
 
 /// How often the state machine is asked for the limits of the log.
 const LIMITS_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause after a snapshot that could not be written.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The pause after a snapshot that could not be written lasts twice as long as the attempt, within
+/// these limits.
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 pub(super) struct Snapshots {
     log: RefCell<AppliedLog>,
@@ -38,20 +44,25 @@ pub(super) struct Snapshots {
     pending: RefCell<Option<PendingSnapshot>>,
     /// The snapshot of this node, from the closing of the segment until a thread takes it.
     pub(super) job: Cell<Option<SnapshotJob>>,
-    /// When the pending snapshot is tried again, because the log is full.
-    retry_at: Cell<Option<Instant>>,
-    /// When the last snapshot was given up.
-    failed_at: Cell<Option<Instant>>,
 }
 
 /// The snapshot that is being written.
 struct PendingSnapshot {
-    job: SnapshotJob,
-    /// The size of the entries that the snapshot replaces.
+    /// The last entry for which raft has asked. A repeated job may have later ones, too.
+    index: u64,
+    attempt: Attempt,
+    /// The size of the entries that the last attempt replaces.
     replaced_bytes: u64,
     /// The number of entries that stay in memory. `None` if the snapshot replaces the log.
     trailing: Option<u32>,
     request: SnapshotWrite,
+}
+
+enum Attempt {
+    /// This job runs since then.
+    Running(SnapshotJob, Instant),
+    /// The last job has failed, and the next one begins then.
+    Planned(Instant),
 }
 
 impl Snapshots {
@@ -62,8 +73,6 @@ impl Snapshots {
             limits_read: Cell::new(now),
             pending: RefCell::default(),
             job: Cell::new(None),
-            retry_at: Cell::new(None),
-            failed_at: Cell::new(None),
         }
     }
 
@@ -71,18 +80,24 @@ impl Snapshots {
         self.pending.borrow().is_some()
     }
 
+    pub(super) fn backlog_bytes(&self) -> u64 {
+        self.log.borrow().backlog_bytes()
+    }
+
+    /// When the pending snapshot is tried again, if its last attempt has failed.
+    fn retry_time(&self) -> Option<Instant> {
+        match self.pending.borrow().as_ref()?.attempt {
+            Attempt::Planned(time) => Some(time),
+            Attempt::Running(..) => None,
+        }
+    }
+
     /// The index of the newest snapshot, which may not be complete yet.
     pub(super) fn newest(&self) -> u64 {
         match &*self.pending.borrow() {
-            Some(pending) => pending.index(),
+            Some(pending) => pending.index,
             None => self.log.borrow().snapshot(),
         }
-    }
-}
-
-impl PendingSnapshot {
-    const fn index(&self) -> u64 {
-        self.job.description.last.index
     }
 }
 
@@ -154,10 +169,8 @@ impl Driver {
             self.want_entry();
         }
 
-        if snapshots.retry_at.get().is_some_and(|at| now >= at) {
-            snapshots.retry_at.set(None);
-            let pending = snapshots.pending.borrow();
-            snapshots.job.set(pending.as_ref().map(|it| it.job.clone()));
+        if snapshots.retry_time().is_some_and(|time| now >= time) {
+            self.repeat_snapshot(now);
         }
     }
 
@@ -167,8 +180,7 @@ impl Driver {
         let Some(pending) = &*self.snapshots.pending.borrow() else {
             return false;
         };
-        let later_bytes = self.snapshots.log.borrow().backlog_bytes() - pending.replaced_bytes;
-        later_bytes >= self.pause_bytes() || self.is_log_full()
+        self.snapshots.backlog_bytes() - pending.replaced_bytes >= self.pause_bytes()
     }
 
     pub(super) const fn pause_bytes(&self) -> u64 {
@@ -183,18 +195,23 @@ impl Driver {
 
     /// Returns true if a snapshot will soon free memory.
     pub(super) fn has_pending_snapshot(&self) -> bool {
-        // The log is full while snapshots fail, and such a snapshot frees nothing.
-        (self.snapshots.is_writing() && !self.is_log_full()) || self.waits_for_entry()
+        // A snapshot that has failed before will probably free nothing.
+        let is_failing = || {
+            self.shared
+                .disk_writes
+                .lock()
+                .failed_snapshot_bytes
+                .is_some()
+        };
+        (self.snapshots.is_writing() && !is_failing()) || self.waits_for_entry()
     }
 
-    fn is_log_full(&self) -> bool {
+    pub(super) fn is_log_full(&self) -> bool {
         self.shared.disk_writes.lock().is_log_full
     }
 
     fn may_take_snapshot(&self) -> bool {
-        let failed_at = self.snapshots.failed_at.get();
-        let has_just_failed = failed_at.is_some_and(|at| self.host.instant() - at < RETRY_DELAY);
-        !has_just_failed && !self.snapshots.is_writing() && !self.is_receiving_snapshot()
+        !self.snapshots.is_writing() && !self.is_receiving_snapshot()
     }
 
     /// Tells raft whether it takes a snapshot once it has applied the entry `applied`.
@@ -240,14 +257,12 @@ impl Driver {
             );
 
             let trailing = log.trailing(index, self.snapshots.limits.get());
-            let first_kept = (index + 1).saturating_sub(trailing.disk.into());
-            let job = self.snapshot_job(description, self.machine.snapshot(), first_kept);
-            self.write_queue.push(WriteRequest::Snapshot(job.clone()));
-            (job, Some(trailing.memory))
+            (self.queue_present_state(description), Some(trailing.memory))
         };
 
         self.snapshots.pending.replace(Some(PendingSnapshot {
-            job,
+            index,
+            attempt: Attempt::Running(job, self.host.instant()),
             replaced_bytes: log.backlog_bytes(),
             trailing,
             request,
@@ -267,6 +282,20 @@ impl Driver {
         }
     }
 
+    /// Tells raft that the pending snapshot has failed, if it waits for its next attempt. The
+    /// leader's snapshot can then take its place.
+    pub(super) fn give_up_failed_snapshot(&self) {
+        if self.snapshots.retry_time().is_some()
+            && let Some(pending) = self.snapshots.pending.take()
+        {
+            // Raft refuses the leader's snapshot if it has begun another one of its own.
+            self.raft.set_snapshot_due(false);
+            self.raft
+                .finish_snapshot(self, pending.request, WriteResult::Failed);
+            self.publish_snapshot_result(None, false);
+        }
+    }
+
     /// Returns the request of a closed raft.
     pub(super) fn cancel_snapshot(&self) {
         if let Some(pending) = self.snapshots.pending.take() {
@@ -281,7 +310,7 @@ impl Driver {
         // Raft reads the number of trailing entries only now, so it can include what members have
         // come to need during the write.
         if let Some(trailing) = pending.trailing {
-            let index = pending.index();
+            let index = pending.index;
             let kept = trailing.max(self.entries_needed_by_members(index));
             self.snapshots.log.borrow_mut().compact(index, kept);
             self.raft.set_trailing_entries(kept);
@@ -291,23 +320,65 @@ impl Driver {
     }
 
     /// The log still has all entries, so the node goes on until the log takes too much memory.
-    fn handle_failed_snapshot(&self, pending: PendingSnapshot, reason: &io::Error) {
-        let backlog_bytes = self.snapshots.log.borrow().backlog_bytes();
-        let is_log_full = backlog_bytes / 2 >= self.pause_bytes();
-        self.publish_snapshot_result(Some(pending.job.data.unstored_bytes()), is_log_full);
+    fn handle_failed_snapshot(&self, mut pending: PendingSnapshot, reason: &io::Error) {
+        let Attempt::Running(job, began) = pending.attempt else {
+            unreachable!("only a running job reports its end");
+        };
+        let is_log_full = self.snapshots.backlog_bytes() / 2 >= self.pause_bytes();
+        self.publish_snapshot_result(Some(job.data.unstored_bytes()), is_log_full);
         tracing::error!("{reason}");
 
+        // The state of the job is dropped here. It could keep a database that is dropped next.
         let now = self.host.instant();
-        if is_log_full {
-            // Raft begins a snapshot only after an entry, and the log takes no more of those. So
-            // raft is not told, and the same snapshot is tried again.
-            self.snapshots.retry_at.set(Some(now + RETRY_DELAY));
-            self.snapshots.pending.replace(Some(pending));
-        } else {
-            self.snapshots.failed_at.set(Some(now));
-            self.raft
-                .finish_snapshot(self, pending.request, WriteResult::Failed);
-        }
+        let delay = (2 * (now - began)).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+        pending.attempt = Attempt::Planned(now + delay);
+        pending.replaced_bytes = self.snapshots.backlog_bytes();
+        self.snapshots.pending.replace(Some(pending));
+    }
+
+    /// Begins the next attempt of the pending snapshot, with the newest state. The former state may
+    /// never fit, while a drop has made the newest one small.
+    ///
+    /// The file then has more entries than raft has asked for. That is safe, because raft never
+    /// reads the file, and only keeps more of its log than it needs.
+    fn repeat_snapshot(&self, now: Instant) {
+        let description = match self.describe_present_state() {
+            Ok(description) => description,
+            Err(reason) => return tracing::error!("repeat the snapshot: {reason}"),
+        };
+        let job = self.queue_present_state(description);
+
+        let mut pending = self.snapshots.pending.borrow_mut();
+        let pending = pending.as_mut().expect("a snapshot has failed");
+        pending.attempt = Attempt::Running(job, now);
+        pending.replaced_bytes = self.snapshots.backlog_bytes();
+    }
+
+    /// The place of the state machine's state in the log. Not for raft's callbacks: in the middle
+    /// of a step, raft's indexes and the state may not agree yet.
+    pub(super) fn describe_present_state(&self) -> Result<Description, Error> {
+        let index = self.raft.last_applied();
+        let term = self.raft.term_of(index);
+
+        Ok(Description {
+            last: Position {
+                term: term.expect("the log reaches the applied entry"),
+                index,
+            },
+            members: self.raft.committed_members()?,
+            members_index: self.raft.committed_members_index(),
+        })
+    }
+
+    /// Queues a job that writes the state of the state machine, and returns that job.
+    fn queue_present_state(&self, description: Description) -> SnapshotJob {
+        let (index, limits) = (description.last.index, self.snapshots.limits.get());
+        let trailing = self.snapshots.log.borrow().trailing(index, limits);
+        let first_kept = (index + 1).saturating_sub(trailing.disk.into());
+
+        let job = self.snapshot_job(description, self.machine.snapshot(), first_kept);
+        self.write_queue.push(WriteRequest::Snapshot(job.clone()));
+        job
     }
 
     fn publish_snapshot_result(&self, failed_bytes: Option<u64>, is_log_full: bool) {

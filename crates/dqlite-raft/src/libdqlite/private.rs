@@ -8,7 +8,7 @@
 //! | method | private part | needed for |
 //! |---|---|---|
 //! | `term_of` | `logTermOf` | rules 7, 11, 13, 14 and 21; snapshots |
-//! | `committed_members` | `membershipFetchLastCommittedConfiguration` | offers of snapshots |
+//! | `committed_members` | `membershipFetchLastCommittedConfiguration` | offered and repeated snapshots |
 //! | `has_election_timed_out` | `electionTimerExpired` | rule 5 |
 //! | `restart_election` | `convertToFollower`, `convertToCandidate` | rule 5 |
 //! | `deliver_as_voter` | writes `raft_server.role` | rule 3 |
@@ -46,7 +46,8 @@ impl<C: Callbacks> Consensus<C> {
         }
     }
 
-    /// The last committed list of members. Raft asserts that it has one, as each leader does.
+    /// The last committed list of members. Raft asserts that it has one, as each leader does, and
+    /// each node that has begun a snapshot.
     pub(crate) fn committed_members(&self) -> Result<Vec<Member>, Error> {
         self.assert_outside_callbacks();
         let mut list = Configuration::EMPTY.into_raw();

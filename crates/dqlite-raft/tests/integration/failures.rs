@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::mpsc;
 
-use dqlite_raft::{Error, State};
+use dqlite_raft::{Compaction, Error, State};
 
 use crate::cluster::{Cluster, Node, until};
 use crate::machine::{KEEP_ALL, KEEP_FEW};
@@ -189,6 +189,31 @@ fn an_own_snapshot_that_cannot_be_written_is_tried_again() {
     let count = outrun(&cluster, &node, 8);
     cluster.stop(1);
     cluster.start(1).await_numbers(0..count);
+}
+
+#[test]
+fn a_failed_snapshot_is_repeated_with_the_newest_state_and_without_another_entry() {
+    let limits = Compaction {
+        pause_bytes: 64,
+        ..KEEP_FEW
+    };
+    let mut cluster = Cluster::new(1, limits);
+    let node = cluster.node(1);
+    let _broken = break_snapshots(&cluster, &node);
+    let mut count = 0;
+    while !node.raft.disk_writes().is_log_full {
+        node.write([count]);
+        count += 1;
+    }
+
+    // The host lets only such entries through a full log as free space.
+    node.write([count]);
+    let applied = node.raft.status().applied;
+    node.record.lock().before_writing = None;
+    until("snapshot", || snapshot_index(&cluster, 1) >= applied);
+
+    cluster.stop(1);
+    cluster.start(1).await_numbers(0..=count);
 }
 
 #[test]

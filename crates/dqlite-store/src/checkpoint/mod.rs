@@ -2,7 +2,7 @@
 //!
 //! While the data is small, a checkpoint is a snapshot of format 1, and all pages stay in memory.
 //! Once the data has exceeded the threshold, the pages go to the [page file](crate::disk), and the
-//! snapshot is a root. A store crosses the threshold once.
+//! snapshot is a root. A store crosses the threshold once, and only when the disk has room.
 //!
 //! This file decides the form, and reads and writes both forms. [`catch_up`] builds the checkpoint
 //! of another member from the pages that differ. [`repair`] finds and mends damaged blocks.
@@ -43,11 +43,11 @@ pub(crate) mod catch_up;
 pub(crate) mod repair;
 
 use std::io::{self, ErrorKind, Read};
+use std::sync::atomic::Ordering;
 
 use dqlite_log::snapshot::disk_failure;
 
 use crate::disk::{PageFile, Root, RootEntry};
-use crate::error::in_database;
 use crate::format::snapshot::Snapshot;
 use crate::invariant::invariant;
 use crate::page::pool::PAGE_BYTES;
@@ -57,6 +57,10 @@ use crate::sync::lock;
 
 /// Pages that arrive in bulk go to the page file in steps of this size.
 pub(crate) const STEP_BYTES: u64 = 16 << 20;
+/// Roots may keep so much that the data no longer needs, plus a part of the data. That exceeds
+/// what an ordinary checkpoint replaces.
+const MAX_OUTDATED_BYTES: u64 = 64 << 20;
+const OUTDATED_PARTS: u64 = 8;
 
 impl Store {
     /// The page file, which may be unused.
@@ -66,14 +70,24 @@ impl Store {
 
     /// Returns true if the checkpoint of so much data goes to the page file.
     pub fn is_paged(&self, bytes: u64) -> bool {
-        self.page_file.is_used() || bytes > self.shared.settings.page_file_threshold_bytes
+        self.page_file.is_used()
+            || (self.exceeds_threshold(bytes) && self.shared.host.may_begin_page_file(bytes))
     }
 
-    /// Returns true while a snapshot file is no root yet, or keeps much data that was deleted.
+    fn exceeds_threshold(&self, bytes: u64) -> bool {
+        bytes > self.shared.settings.page_file_threshold_bytes
+    }
+
+    /// Returns true while a snapshot file is no root yet, keeps much data that was deleted or
+    /// replaced, or has damage that the committed states no longer have.
     pub fn wants_checkpoint(&self) -> bool {
         let bytes = self.bytes();
         if !self.is_paged(bytes) {
             return false;
+        }
+
+        if self.has_outdated_root.load(Ordering::Relaxed) {
+            return true;
         }
 
         // Both snapshot files keep their blocks. So deleted data is freed only after two
@@ -90,6 +104,7 @@ impl Store {
     /// No sweep frees the blocks of the root while the caller keeps `snapshot`.
     pub fn store_pages(&self, snapshot: &mut Snapshot) -> io::Result<Vec<u8>> {
         self.write_pages(snapshot)?;
+        self.page_file.mark_used();
 
         // Memory gives up a page only now that the page is synced.
         for (name, stored) in snapshot.databases() {
@@ -108,8 +123,8 @@ impl Store {
     pub fn checkpoint(&self, snapshot: &mut Snapshot) -> io::Result<Vec<u8>> {
         let root = self.store_pages(snapshot)?;
 
-        // A node that applies entries again no longer catches up.
-        lock(&self.partial_copy).take();
+        // The next sweep finds out whether the other root needs a checkpoint, too.
+        self.has_outdated_root.store(false, Ordering::Relaxed);
 
         let mut root_bytes = lock(&self.root_bytes);
         let [_, former_newest] = *root_bytes;
@@ -117,9 +132,20 @@ impl Store {
         Ok(root)
     }
 
+    /// Frees what a failed attempt to catch up has kept for the next one.
+    pub fn forget_partial_copy(&self) {
+        lock(&self.partial_copy).take();
+    }
+
     /// Frees the slots that no state and no root reaches. Returns the size of the data, plus that
     /// of the deleted data that a checkpoint, a reader or an older root still keeps.
+    ///
+    /// An unreadable inner node is an error, but only after all else is freed.
     pub fn sweep(&self) -> io::Result<u64> {
+        if !self.page_file.is_open() && !self.page_file.has_leftover()? {
+            return Ok(0);
+        }
+
         // Copies of a database share their slots, but each counts in full, as in `Self::bytes`.
         let mut current_trees = Vec::new();
         let mut current_pages = 0;
@@ -130,7 +156,15 @@ impl Store {
             current_trees.extend(state.base().cloned());
         }
 
-        let kept = self.page_file.sweep(&current_trees)?;
+        let keeps_reserve = self.page_file.is_used() && !self.shared.host.lacks_disk_space();
+        let kept = self.page_file.sweep(&current_trees, keeps_reserve)?;
+
+        // After an UPDATE of all rows, the older root keeps a second copy of the data.
+        let max_outdated_pages =
+            MAX_OUTDATED_BYTES / PAGE_BYTES as u64 + current_pages / OUTDATED_PARTS;
+        if kept.has_damaged_root || kept.pages_of_roots > max_outdated_pages {
+            self.has_outdated_root.store(true, Ordering::Relaxed);
+        }
 
         // The sweep has read the roots, so it corrects what `checkpoint` has only expected.
         let mut newest_first = kept
@@ -145,7 +179,10 @@ impl Store {
         let older = newest_first.reduce(|one, other| Some(one?.max(other?)));
         *lock(&self.root_bytes) = [older.unwrap_or(newest), newest];
 
-        Ok((current_pages + kept.outdated_pages) * PAGE_BYTES as u64)
+        match kept.damage {
+            Some(reason) => Err(reason),
+            None => Ok((current_pages + kept.outdated_pages) * PAGE_BYTES as u64),
+        }
     }
 
     /// Reads a snapshot of format 1. Large data goes to the page file as it arrives.
@@ -160,22 +197,38 @@ impl Store {
 
     /// Moves the pages of a snapshot that is being read to the page file, if the data is large.
     fn spill(&self, snapshot: &mut Snapshot) -> io::Result<()> {
-        if !self.is_paged(snapshot.bytes()) {
+        let (host, is_migration) = (&self.shared.host, !self.page_file.is_used());
+        if is_migration && !self.exceeds_threshold(snapshot.bytes()) {
             return Ok(());
         }
 
-        let mut write = || {
-            // An attempt of an earlier process may have left as much garbage as there is data.
-            if !self.page_file.is_used() {
-                self.sweep()?;
-            }
-            self.write_pages(snapshot)
-        };
-        match write() {
-            // A node whose disk has no room for the migration starts if its memory has.
-            Err(_) if self.shared.host.has_room(STEP_BYTES, true) => Ok(()),
-            written => written,
+        // An earlier attempt may have left as much garbage as there is data. If the sweep fails,
+        // the garbage only counts against the room.
+        if is_migration && !snapshot.has_stored_pages() {
+            let _ = self.sweep();
         }
+
+        host.measure_page_file_room();
+        let stays_in_memory = is_migration
+            && !host.may_begin_page_file(snapshot.unstored_bytes())
+            && host.has_room(STEP_BYTES, true);
+        if !stays_in_memory {
+            // A node whose disk has no room starts if its memory has.
+            match self.write_pages(snapshot) {
+                Err(_) if host.has_room(STEP_BYTES, true) => {}
+                written => return written,
+            }
+        }
+
+        // Half a migration would fill the disk, and no snapshot of either format would fit. So the
+        // pages of the earlier steps return to memory.
+        if is_migration && snapshot.has_stored_pages() && host.has_room(snapshot.bytes(), true) {
+            for state in snapshot.states_mut() {
+                *state = state.read_into_memory()?;
+            }
+            let _ = self.sweep();
+        }
+        Ok(())
     }
 
     /// Reads a snapshot file of the store's own directory, in either format.
@@ -198,9 +251,12 @@ impl Store {
             .filter_map(|(_, state)| state.update())
             .collect();
         // Even a root without databases needs the file, so the first checkpoint always creates it.
-        if updates.is_empty() && self.page_file.is_used() {
+        if updates.is_empty() && self.page_file.is_open() {
             return Ok(());
         }
+
+        let pages: usize = updates.iter().map(|update| update.pages.len()).sum();
+        self.check_page_file_room((pages * PAGE_BYTES) as u64)?;
 
         let mut trees = self.page_file.write(&updates)?.into_iter();
 
@@ -214,6 +270,22 @@ impl Store {
             *state = state.stored_as(Some(tree));
         }
         Ok(())
+    }
+
+    /// Refuses pages that cannot fit. An attempt would take the last space from the log.
+    fn check_page_file_room(&self, bytes: u64) -> io::Result<()> {
+        let room = self.shared.host.measure_page_file_room();
+        if bytes <= room {
+            return Ok(());
+        }
+
+        let text = format!(
+            "the page file needs {} KiB more, and the disk has room for {} KiB; free some space, \
+             or drop a database",
+            bytes >> 10,
+            room >> 10
+        );
+        Err(io::Error::new(ErrorKind::StorageFull, text))
     }
 }
 
@@ -264,8 +336,7 @@ fn load_root(page_file: &PageFile, input: &mut dyn Read) -> io::Result<Snapshot>
 
     let mut states = Vec::new();
     for (database, tree) in root.databases.into_iter().zip(trees) {
-        let state = State::load(tree).map_err(|reason| in_database(&database.name, &reason))?;
-        states.push((database.name, state));
+        states.push((database.name, State::load(tree)));
     }
     Ok(Snapshot::new(states))
 }

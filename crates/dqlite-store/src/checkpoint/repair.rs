@@ -1,30 +1,58 @@
 //! Finds damage in the page file, and writes damaged blocks again.
 //!
-//! A repair writes the same content to the same slots, so no link and no root changes.
+//! A repair writes the same content to the same slots, so no link and no root changes. That needs
+//! an intact copy, or a peer's page with the right hash. For all other damage, the repair names the
+//! pages that the leader must [rewrite](crate::whole::rewrite).
 
-use std::sync::Arc;
-use std::{fmt, io};
+use std::io::{self, ErrorKind};
+use std::sync::atomic::Ordering;
+use std::{fmt, iter};
 
 use super::catch_up::BlockRequest;
-use crate::disk::{Block, Tree, page_hash};
+use crate::disk::{Block, Tree, TreePosition, page_hash};
 use crate::error::in_database;
 use crate::format::snapshot::Snapshot;
-use crate::page::pool::PAGE_BYTES;
+use crate::page::pool::{PAGE_BYTES, Page, new_page};
+use crate::state::State;
 use crate::store::Store;
+
+/// A check reads the slots of so many pages together.
+const CHECKED_PAGES: u32 = 1024;
 
 /// A damaged block of a database's committed state.
 pub struct Damage {
     database: Vec<u8>,
-    block: Block,
+    position: TreePosition,
+    /// `None` for a first page that the state has lost, whatever its slots have.
+    block: Option<Block>,
     /// No sweep frees the block's slots before the repair has written them.
-    _tree: Arc<Tree>,
+    state: State,
+}
+
+/// The result of [`Store::repair`].
+#[derive(Debug)]
+pub enum Repair {
+    /// The error has passed, or newer pages have replaced the block.
+    Needless,
+    /// The block was written again.
+    Done,
+    /// The block can be read, but needs new slots. Rewriting its first page gives it those.
+    Move,
+    /// The block is lost, and all [its pages](Damage::missing_pages) must be rewritten.
+    Lost(io::Error),
+    /// The system reports an error for the block, which may pass.
+    Unreadable(io::Error),
+    /// The system reports an error for the whole file, so new slots would not help.
+    FileUnreadable(io::Error),
 }
 
 /// The next page that a check of all stored pages reads.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CheckPosition {
-    database: Vec<u8>,
-    checked_pages: u32,
+    /// The name of its database.
+    pub database: Vec<u8>,
+    /// The number of pages before it.
+    pub checked_pages: u32,
 }
 
 impl Snapshot {
@@ -43,13 +71,13 @@ impl Snapshot {
             .skip_while(|(name, _)| *name < &from.database[..]);
         for (name, state) in remaining {
             let Some(tree) = state.base() else { continue };
-            let checked_before = if name == from.database {
+            let mut checked_pages = if name == from.database {
                 from.checked_pages
             } else {
                 0
             };
 
-            for checked_pages in checked_before..tree.page_count() {
+            while checked_pages < tree.page_count() {
                 if pages == 0 {
                     let next = CheckPosition {
                         database: name.to_owned(),
@@ -58,10 +86,13 @@ impl Snapshot {
                     return (damage, Some(next));
                 }
 
-                pages -= 1;
-                for reason in tree.check(checked_pages + 1) {
+                let left = tree.page_count() - checked_pages;
+                let count = left.min(pages).min(CHECKED_PAGES);
+                for reason in tree.check(&(checked_pages + 1..=checked_pages + count)) {
                     damage.push(in_database(name, &reason));
                 }
+                checked_pages += count;
+                pages -= count;
             }
         }
         (damage, None)
@@ -72,36 +103,169 @@ impl Store {
     /// The damage that reads have found since the last call. Blocks that only older states need
     /// are left out.
     pub fn take_damage(&self) -> Vec<Damage> {
-        let blocks = self.page_file.take_damaged();
-        if blocks.is_empty() {
-            return Vec::new();
+        let mut found = Vec::new();
+        if !self.page_file.is_used() {
+            return found;
         }
 
-        let snapshot = self.snapshot();
-        let find = |block| Damage::find(&snapshot, block);
-        blocks.into_iter().filter_map(find).collect()
+        let noted = self.page_file.take_damaged();
+        for (name, state) in self.snapshot().databases() {
+            let damage = |position, block| Damage {
+                database: name.to_owned(),
+                position,
+                block,
+                state: state.clone(),
+            };
+            if state.has_lost_first_page() {
+                found.push(damage(TreePosition::of_page(1), None));
+            }
+
+            // Copies of a database share blocks, so one block can damage several.
+            let Some(tree) = state.base() else { continue };
+            let mut blocks: Vec<Block> = noted.iter().flat_map(|it| successors(tree, it)).collect();
+            blocks.sort_unstable_by_key(|block| (block.position.first_page(), *block));
+            blocks.dedup();
+            found.extend(blocks.into_iter().map(|it| damage(it.position, Some(it))));
+        }
+        found
     }
 
     /// Writes a block again, from a copy on this node or from the first right one of `ask_peers`.
-    /// Returns false if there is none. The damage then returns with the next [`Self::take_damage`].
+    /// Damage that remains returns with the next [`Self::take_damage`].
     pub fn repair<I: Iterator<Item = Vec<u8>>>(
         &self,
         damage: &Damage,
         ask_peers: impl FnOnce(BlockRequest) -> I,
-    ) -> io::Result<bool> {
-        let block = &damage.block;
-        if let Some(copy) = self.page_file.intact_copy(block) {
-            self.page_file.rewrite(block, &copy)?;
-            return Ok(true);
+    ) -> Repair {
+        let repair = self.try_repair(damage, ask_peers);
+        if let Some(block) = &damage.block
+            && !matches!(repair, Repair::Needless | Repair::Done)
+        {
+            self.page_file.note_damage(block);
+        }
+        repair
+    }
+
+    fn try_repair<I: Iterator<Item = Vec<u8>>>(
+        &self,
+        damage: &Damage,
+        ask_peers: impl FnOnce(BlockRequest) -> I,
+    ) -> Repair {
+        // The next checkpoint replaces the block. An idle node would never make one.
+        if damage.missing_pages().next().is_none() {
+            self.has_outdated_root.store(true, Ordering::Relaxed);
+            return Repair::Needless;
+        }
+        if let Err(reason) = self.page_file.probe() {
+            return Repair::FileUnreadable(reason);
         }
 
+        let (Some(block), Some(tree)) = (&damage.block, damage.state.base()) else {
+            let reason = damage.state.page(1).err();
+            return reason.map_or(Repair::Needless, Repair::Lost);
+        };
+        if block.holder().is_some() {
+            return match tree.block(block.position) {
+                Ok(_) => self.plan_move(damage),
+                Err(reason) => lost_or_unreadable(reason),
+            };
+        }
+
+        let (on_disk, Some(reason)) = self.page_file.examine(block) else {
+            return Repair::Needless;
+        };
+        if !block.link.has_slots() {
+            return Repair::Lost(reason);
+        }
+        let copy = on_disk
+            .or_else(|| damage.copy_in_memory(tree, block))
+            .or_else(|| damage.copy_of_peer(block, ask_peers));
+        let Some(copy) = copy else {
+            return lost_or_unreadable(reason);
+        };
+
+        // A bad sector may take the write, and still fail each read.
+        let is_written = self.page_file.rewrite(block, &copy).is_ok();
+        if is_written && self.page_file.examine(block).1.is_none() {
+            return Repair::Done;
+        }
+        if tree.read(block.position).is_ok() {
+            return self.plan_move(damage);
+        }
+        lost_or_unreadable(reason)
+    }
+
+    fn plan_move(&self, damage: &Damage) -> Repair {
+        if !damage.state.has_changed(damage.first_page()) {
+            return Repair::Move;
+        }
+
+        self.has_outdated_root.store(true, Ordering::Relaxed);
+        Repair::Needless
+    }
+}
+
+fn lost_or_unreadable(reason: io::Error) -> Repair {
+    if reason.kind() == ErrorKind::InvalidData {
+        Repair::Lost(reason)
+    } else {
+        Repair::Unreadable(reason)
+    }
+}
+
+/// The blocks of a tree that have the damage of a noted one: that block, or the indirect links
+/// that a checkpoint has put in its place.
+fn successors(tree: &Tree, noted: &Block) -> Vec<Block> {
+    match tree.linked_block(noted.position) {
+        Ok(block) if block == *noted => vec![block],
+        Ok(_) if noted.position.level > 0 => {
+            let mut children = tree.children(noted.position).unwrap_or_default();
+            children.retain(|child| child.holder().is_some());
+            children
+        }
+        _ => Vec::new(),
+    }
+}
+
+impl Damage {
+    /// The name of the database.
+    pub fn database(&self) -> &[u8] {
+        &self.database
+    }
+
+    /// The number of the first page at or below the block.
+    pub fn first_page(&self) -> u32 {
+        self.position.first_page()
+    }
+
+    /// The pages at or below the block that were not written since the checkpoint, in order.
+    pub fn missing_pages(&self) -> impl Iterator<Item = u32> {
+        let count = self.position.pages_within(self.state.page_count());
+        let numbers = iter::successors(Some(self.first_page()), |number| number.checked_add(1));
+        let numbers = numbers.take(usize::try_from(count).unwrap_or(usize::MAX));
+        numbers.filter(|number| self.block.is_none() || !self.state.has_changed(*number))
+    }
+
+    /// The cache may still have a lost block, and a state always has its first page.
+    fn copy_in_memory(&self, tree: &Tree, block: &Block) -> Option<Page> {
+        if block.position == TreePosition::of_page(1) {
+            return self.state.page(1).ok()?;
+        }
+        tree.read(block.position).ok()
+    }
+
+    fn copy_of_peer<I: Iterator<Item = Vec<u8>>>(
+        &self,
+        block: &Block,
+        ask_peers: impl FnOnce(BlockRequest) -> I,
+    ) -> Option<Page> {
         // An inner node has the slots of this page file, so a peer's bytes are different.
-        if damage.is_inner_node() {
-            return Ok(false);
+        if block.position.level > 0 {
+            return None;
         }
 
         let request = BlockRequest {
-            database: damage.database.clone(),
+            database: self.database.clone(),
             level: 0,
             indexes: vec![block.position.index],
         };
@@ -110,39 +274,7 @@ impl Store {
             if let Ok(page) = <[u8; PAGE_BYTES]>::try_from(answer)
                 && page_hash(&page) == block.link.hash
             {
-                self.page_file.rewrite(block, &page)?;
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-}
-
-impl Damage {
-    /// Returns true for an inner node of the page tree. No peer has a copy of it.
-    pub const fn is_inner_node(&self) -> bool {
-        self.block.position.level > 0
-    }
-
-    /// Finds the database that still needs a damaged block.
-    fn find(snapshot: &Snapshot, block: Block) -> Option<Self> {
-        for (name, state) in snapshot.databases() {
-            let Some(tree) = state.base() else { continue };
-            if tree.block(block.position).ok() != Some(block) {
-                continue;
-            }
-
-            // A page that was written since the checkpoint is read from memory, and the next
-            // checkpoint replaces its block. The first page is always in memory, so that rule
-            // does not hold for it.
-            let is_replaced = !block.position.is_stored_twice()
-                && state.page_in_memory(block.position.first_page()).is_some();
-            if !is_replaced {
-                return Some(Self {
-                    database: name.to_owned(),
-                    block,
-                    _tree: Arc::clone(tree),
-                });
+                return Some(new_page(&page));
             }
         }
         None
@@ -152,11 +284,7 @@ impl Damage {
 impl fmt::Display for Damage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = String::from_utf8_lossy(&self.database);
-        write!(
-            formatter,
-            "{} of the database {name:?}",
-            self.block.position
-        )
+        write!(formatter, "{} of the database {name:?}", self.position)
     }
 }
 

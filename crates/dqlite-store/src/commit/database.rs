@@ -420,8 +420,15 @@ impl Database {
 }
 
 /// `new` as the successor of `before`: its header gets a schema version that no connection knows.
-pub(crate) fn replacing(new: &State, before: &State) -> State {
-    let first = header::replacing(new.first_page(), new.page_count(), before.first_page());
+///
+/// The result depends on both first pages. A member that has lost one of them must not guess,
+/// because its replica would differ from the others.
+fn replacing(new: &State, before: &State) -> State {
+    let first = if new.has_lost_first_page() || before.has_lost_first_page() {
+        header::lost()
+    } else {
+        header::replacing(new.first_page(), new.page_count(), before.first_page())
+    };
     new.with([(1, first)].into_iter(), new.page_count())
 }
 

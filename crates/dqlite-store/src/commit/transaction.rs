@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use crate::error::Error;
-use crate::host::Host;
+use crate::host::{DiskClaim, Host};
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page, new_page, zero_page};
 use crate::state::State;
@@ -30,6 +30,7 @@ pub(crate) struct Changes {
     pub(crate) state: State,
     /// The pages that differ from the state before, and all by which the database has grown.
     pub(crate) numbers: BTreeSet<u32>,
+    pub(crate) claim: DiskClaim,
 }
 
 impl Changes {
@@ -39,6 +40,7 @@ impl Changes {
         Self {
             state: before.with((1..).zip(pages), count),
             numbers: (1..=count).collect(),
+            claim: DiskClaim::default(),
         }
     }
 
@@ -51,6 +53,7 @@ impl Changes {
     pub(crate) fn merge(&mut self, later: Self) {
         self.numbers.extend(later.numbers);
         self.state = later.state;
+        self.claim.merge(later.claim);
     }
 
     /// The pages for the entry, in order. Those by which a later transaction of the batch has
@@ -78,6 +81,7 @@ pub(crate) struct Transaction {
     earlier_pages: usize,
     /// With so many pages, the host is asked for memory again.
     next_room_check: usize,
+    claim: DiskClaim,
 }
 
 impl Transaction {
@@ -89,6 +93,7 @@ impl Transaction {
             change_counter: None,
             earlier_pages,
             next_room_check: SMALL_PAGES,
+            claim: DiskClaim::default(),
         }
     }
 
@@ -161,7 +166,12 @@ impl Transaction {
 
         let state = self.base.with(self.written.into_iter(), self.page_count);
         debug_assert_eq!(header::page_count(state.first_page()), self.page_count);
-        Some((Changes { state, numbers }, change_counter))
+        let changes = Changes {
+            state,
+            numbers,
+            claim: self.claim,
+        };
+        Some((changes, change_counter))
     }
 
     /// Checks that the transaction may have this page, too.
@@ -177,9 +187,12 @@ impl Transaction {
             return Err(Error::GrowthForbidden);
         }
 
+        let grows = self.page_count.max(number) > self.base.page_count();
+        let own_bytes = (self.written.len() + added) * PAGE_BYTES;
+        host.claim_disk_space(&mut self.claim, own_bytes as u64, grows)?;
+
         if pages >= self.next_room_check {
             self.next_room_check = pages + ROOM_INTERVAL_PAGES;
-            let grows = self.page_count.max(number) > self.base.page_count();
             if !host.has_room((pages * PAGE_BYTES) as u64, grows) {
                 return Err(Error::LacksMemory);
             }

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
@@ -19,6 +19,8 @@ use crate::sync::lock;
 const MAX_DAMAGED_BLOCKS: usize = 4096;
 /// A run of pages may skip a few, because the pages of tables and indexes alternate.
 const RUN_GAP_PAGES: u32 = 4;
+/// A check reads at most so many adjacent slots with one call.
+const MAX_CHECKED_SLOTS: usize = 256;
 const RUN_PAGES_PER_EVICTION: u32 = 16;
 
 thread_local! {
@@ -30,9 +32,11 @@ thread_local! {
 /// The reading side of the page file.
 pub(super) struct Blocks {
     pub(super) file: Box<dyn File>,
+    /// The same file, without the cache of the system.
+    pub(super) uncached: Box<dyn File>,
     pub(super) cache: Cache,
     pub(super) damaged: Mutex<BTreeSet<Block>>,
-    /// True if a tree was dropped, or a write has failed, since the last sweep began.
+    /// True if a tree was dropped since the last sweep began, or if that sweep was incomplete.
     pub(super) has_garbage: AtomicBool,
 }
 
@@ -88,37 +92,123 @@ impl Blocks {
         Ok(read(&bytes))
     }
 
+    /// Follows an indirect link to the real one. Returns any other block as it is.
+    pub(super) fn resolve(&self, block: Block) -> io::Result<Block> {
+        let Some(mut found) = block.holder() else {
+            return Ok(block);
+        };
+        self.note_damage(&block);
+
+        // The holder can have indirect links itself, to an older one.
+        while found.position.level > block.position.level {
+            let below = block.position.ancestor(found.position.level - 1);
+            found = self.resolve(self.with(&found, |node| below.find_in(node))?)?;
+        }
+        Ok(found)
+    }
+
     /// Reads the first intact copy of a block from the file.
     pub(super) fn read(&self, block: &Block) -> io::Result<Page> {
         let [first_slot, second_slot] = block.link.slots;
-        match self.read_copy(block, first_slot) {
-            Err(_) if second_slot != 0 => self.read_copy(block, second_slot),
+        match self.read_copy(&*self.file, block, first_slot) {
+            Err(_) if second_slot != 0 => self.read_copy(&*self.file, block, second_slot),
             result => result,
         }
     }
 
-    /// Reads one copy of a block. No other function reads the file, so this one keeps invariant 4.
-    pub(super) fn read_copy(&self, block: &Block, slot: u32) -> io::Result<Page> {
+    /// Reads one copy of a block.
+    pub(super) fn read_copy(&self, file: &dyn File, block: &Block, slot: u32) -> io::Result<Page> {
         check_access();
 
         let mut bytes = PageBuffer::unfilled();
-        let offset = offset(slot);
-        let reason = match self.file.read_at(&mut *bytes, offset) {
-            Ok(()) if block.position.checksum(&bytes) == block.link.checksum => {
-                return Ok(Page::new(bytes));
-            }
-            Ok(()) => format!("wrong checksum in {PAGES} at byte {offset}"),
-            Err(reason) => reason.to_string(),
+        let read = if slot == 0 {
+            let reason = "no member could supply it";
+            Err(io::Error::new(ErrorKind::InvalidData, reason))
+        } else {
+            file.read_at(&mut *bytes, offset(slot))
         };
 
-        // The block is noted even if its other copy is intact, so that a repair comes before the
-        // second copy is lost, too.
+        self.verify(block, slot, read.map(|()| &*bytes))?;
+        Ok(Page::new(bytes))
+    }
+
+    /// Reads all copies of these blocks from the disk itself. Returns the damage.
+    pub(super) fn check(&self, blocks: &[Block]) -> Vec<io::Error> {
+        check_access();
+
+        // A link without slots is checked once, as slot 0.
+        let mut copies = Vec::new();
+        for block in blocks {
+            let [first_slot, second_slot] = block.link.slots;
+            copies.push((first_slot, block));
+            copies.extend((second_slot != 0).then_some((second_slot, block)));
+        }
+        copies.sort_unstable_by_key(|(slot, _)| *slot);
+
+        // The system reads nothing ahead here, so adjacent slots share a call.
+        let runs = copies.chunk_by(|one, next| one.0 > 0 && one.0.checked_add(1) == Some(next.0));
+        let mut damage = Vec::new();
+        let mut bytes = Vec::new();
+        for run in runs.flat_map(|run| run.chunks(MAX_CHECKED_SLOTS)) {
+            let (first_slot, _) = run[0];
+            bytes.resize(run.len() * PAGE_BYTES, 0);
+            let is_read = first_slot > 0
+                && self
+                    .uncached
+                    .read_at(&mut bytes, offset(first_slot))
+                    .is_ok();
+
+            // After an error, single reads tell which slots have it.
+            for (&(slot, block), copy) in run.iter().zip(bytes.as_chunks().0) {
+                let checked = if is_read {
+                    self.verify(block, slot, Ok(copy))
+                } else {
+                    self.read_copy(&*self.uncached, block, slot).map(drop)
+                };
+                damage.extend(checked.err());
+            }
+        }
+        damage
+    }
+
+    /// Asks for a repair of this block.
+    pub(super) fn note_damage(&self, block: &Block) {
         let mut damaged = lock(&self.damaged);
         if damaged.len() < MAX_DAMAGED_BLOCKS {
             damaged.insert(*block);
         }
+    }
 
+    /// Judges the result of a read. Each read of a block comes here, so this keeps invariant 4.
+    ///
+    /// The error has the kind `InvalidData` if the bytes are wrong or missing. Any other error is
+    /// one of the system, and may pass.
+    fn verify(
+        &self,
+        block: &Block,
+        slot: u32,
+        read: io::Result<&[u8; PAGE_BYTES]>,
+    ) -> io::Result<()> {
         let position = block.position;
-        Err(io::Error::other(format!("{position} is damaged: {reason}")))
+        let (kind, text) = match read {
+            Ok(bytes) if position.checksum(bytes) == block.link.checksum => return Ok(()),
+            Ok(_) => {
+                let place = format!("{PAGES} at byte {}", offset(slot));
+                let text = format!("{position} is damaged: wrong checksum in {place}");
+                (ErrorKind::InvalidData, text)
+            }
+            Err(reason) => match reason.kind() {
+                ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
+                    let text = format!("{position} is damaged: {reason}");
+                    (ErrorKind::InvalidData, text)
+                }
+                kind => (kind, format!("{position} cannot be read: {reason}")),
+            },
+        };
+
+        // The block is noted even if its other copy is intact, so that a repair comes before the
+        // second copy is lost, too.
+        self.note_damage(block);
+        Err(io::Error::new(kind, text))
     }
 }

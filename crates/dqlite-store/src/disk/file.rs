@@ -1,8 +1,9 @@
 //! Opens the page file, and owns what its readers, writers and sweeps share.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::{fmt, mem};
 
@@ -11,9 +12,9 @@ use dqlite_log::{Directory, File};
 
 use super::blocks::{Blocks, check_access, offset};
 use super::cache::Cache;
-use super::link::{Block, Link, page_hash};
+use super::link::{Block, Link, TreePosition, page_hash};
 use super::root::{Root, RootEntry};
-use super::space::Space;
+use super::space::{Slots, Space};
 use super::tree::Tree;
 use crate::invariant::invariant;
 use crate::page::pool::{PAGE_BYTES, Page};
@@ -25,25 +26,65 @@ pub struct PageFile {
     cache_bytes: u64,
     /// Set when the file is first opened.
     blocks: OnceLock<Arc<Blocks>>,
+    /// See [`Self::is_used`].
+    is_used: AtomicBool,
     /// Held from the first slot that a writer takes until the writer's trees exist. So a sweep,
     /// which begins under this lock, never sees a new slot without its tree.
     output: Mutex<Option<Output>>,
     /// Each tree in memory, for sweeps. Locked after `output`.
     pub(super) trees: Mutex<Vec<Weak<Tree>>>,
-    /// The snapshots that the last sweep has found. The lock lets one sweep run at a time, and is
-    /// taken before `output`.
-    pub(super) swept: Mutex<BTreeSet<SnapshotName>>,
+    /// The lock lets one sweep run at a time, and is taken before `output`.
+    pub(super) swept: Mutex<Swept>,
     /// The slots that may be written before the next sweep is due.
     pub(super) sweep_budget: AtomicU32,
     /// Copies of the numbers in [`Space`], for threads that must not wait for a writer.
     slots: AtomicU32,
     reusable_slots: AtomicU32,
+    /// The slots that the running writer has written so far.
+    pub(super) written_slots: AtomicU32,
+}
+
+/// What the last sweep has found.
+#[derive(Default)]
+pub(super) struct Swept {
+    pub(super) snapshots: BTreeSet<SnapshotName>,
+    /// The inner nodes that could not be read, by their slots.
+    pub(super) unreadable: BTreeMap<[u32; 2], TreePosition>,
+    /// The slots that may lie below one of those.
+    pub(super) suspects: Slots,
 }
 
 /// The writing side of the page file.
 pub(super) struct Output {
     pub(super) file: Box<dyn File>,
     pub(super) space: Space,
+}
+
+impl Output {
+    /// Punches holes. Returns the runs that have become holes, and those that have not.
+    pub(super) fn punch(&self, runs: &[Range<u32>]) -> [Vec<Range<u32>>; 2] {
+        // After one refusal, the file system would refuse the other runs, too.
+        let punch = |run: &&Range<u32>| {
+            let bytes = offset(run.start)..offset(run.end);
+            self.file.punch_hole(bytes).is_ok()
+        };
+        let (holes, refused) = runs.split_at(runs.iter().take_while(punch).count());
+        [holes.to_vec(), refused.to_vec()]
+    }
+
+    /// Records the results of [`Self::punch`], and cuts the free slots off the end of the file.
+    pub(super) fn add_holes(
+        &mut self,
+        holes: &[Range<u32>],
+        refused: &[Range<u32>],
+    ) -> io::Result<()> {
+        let has_shrunk = self.space.add_holes(holes, refused);
+        let end_bytes = offset(self.space.end());
+        if has_shrunk && end_bytes < self.file.size()? {
+            self.file.truncate(end_bytes)?;
+        }
+        Ok(())
+    }
 }
 
 impl PageFile {
@@ -53,23 +94,47 @@ impl PageFile {
             directory,
             cache_bytes,
             blocks: OnceLock::new(),
+            is_used: AtomicBool::new(false),
             output: Mutex::default(),
             trees: Mutex::default(),
             swept: Mutex::default(),
             sweep_budget: AtomicU32::new(0),
             slots: AtomicU32::new(0),
             reusable_slots: AtomicU32::new(0),
+            written_slots: AtomicU32::new(0),
         }
     }
 
-    /// Returns true once a root was loaded, or a checkpoint has begun.
+    /// Returns true once committed states depend on the file. A failed attempt to move the data
+    /// here does not count, so the next snapshot can have format 1 again.
     pub fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn mark_used(&self) {
+        self.is_used.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns true once the file exists, and this process has opened it.
+    pub fn is_open(&self) -> bool {
         self.blocks.get().is_some()
+    }
+
+    /// Returns true if the file exists. An earlier process may have left it without a root.
+    pub(crate) fn has_leftover(&self) -> io::Result<bool> {
+        Ok(self.directory.list()?.contains(PAGES))
     }
 
     /// The free space within the file, which a checkpoint uses before it takes more.
     pub fn reusable_bytes(&self) -> u64 {
         offset(self.reusable_slots.load(Ordering::Relaxed))
+    }
+
+    /// The space that the running or the next checkpoint need not take from the file system: the
+    /// free slots before it began, or all that it has written already.
+    pub fn provided_bytes(&self) -> u64 {
+        let written = offset(self.written_slots.load(Ordering::Relaxed));
+        written.max(self.reusable_bytes())
     }
 
     /// Frees the memory of the cache. Returns false if the cache was empty.
@@ -80,6 +145,7 @@ impl PageFile {
     /// The trees of a root of this directory. Call this before the first sweep or write.
     pub(crate) fn load(&self, root: &Root) -> io::Result<Vec<Arc<Tree>>> {
         let blocks = self.open()?;
+        self.mark_used();
 
         // If the file was cut, the root still has links to slots behind its end. A writer that
         // appended there would put new blocks into slots that a tree reaches.
@@ -119,12 +185,48 @@ impl PageFile {
         }
     }
 
-    /// Reads a block past the cache, and else from the cache, which may still have a lost block.
-    pub(crate) fn intact_copy(&self, block: &Block) -> Option<Page> {
-        let blocks = self.blocks.get()?;
-        match blocks.read(block) {
-            Ok(bytes) => Some(bytes),
-            Err(_) => blocks.cache.with(&block.link, Page::clone),
+    /// Lets the next [`Self::take_damaged`] return this block.
+    pub(crate) fn note_damage(&self, block: &Block) {
+        if let Some(blocks) = self.blocks.get() {
+            blocks.note_damage(block);
+        }
+    }
+
+    /// Reads each copy of a block, from the cache of the system and from the disk. Either can be
+    /// the wrong one. Returns an intact copy, and an error. An error of the system comes first.
+    pub(crate) fn examine(&self, block: &Block) -> (Option<Page>, Option<io::Error>) {
+        let Some(blocks) = self.blocks.get() else {
+            return (None, None);
+        };
+        if !block.link.has_slots() {
+            return (None, blocks.read(block).err());
+        }
+
+        let (mut intact, mut error) = (None, None);
+        for slot in block.link.slots() {
+            for file in [&blocks.file, &blocks.uncached] {
+                match blocks.read_copy(&**file, block, slot) {
+                    Ok(copy) => intact = Some(copy),
+                    Err(reason) if error.is_none() || reason.kind() != ErrorKind::InvalidData => {
+                        error = Some(reason);
+                    }
+                    Err(_) => {}
+                }
+            }
+        }
+        (intact, error)
+    }
+
+    /// Fails if the file cannot be read at all, as while its storage is disconnected.
+    pub(crate) fn probe(&self) -> io::Result<()> {
+        let Some(blocks) = self.blocks.get() else {
+            return Ok(());
+        };
+
+        match blocks.uncached.read_at(&mut [0; PAGE_BYTES], 0) {
+            // A file that was cut is damaged, and its disk works.
+            Err(reason) if reason.kind() == ErrorKind::UnexpectedEof => Ok(()),
+            read => read,
         }
     }
 
@@ -187,8 +289,10 @@ impl PageFile {
         // Work that has failed may have taken slots, too.
         let space = &output.space;
         self.slots.store(space.end(), Ordering::Relaxed);
-        self.reusable_slots
-            .store(space.reusable_slots(), Ordering::Relaxed);
+        let slots_with_space = output.file.used_bytes().unwrap_or(0) / PAGE_BYTES as u64;
+        let reusable = space.reusable_slots(u32::try_from(slots_with_space).unwrap_or(u32::MAX));
+        self.reusable_slots.store(reusable, Ordering::Relaxed);
+        self.written_slots.store(0, Ordering::Relaxed);
         result
     }
 
@@ -200,6 +304,7 @@ impl PageFile {
         // Nothing is known of the free slots yet, so the file counts as having garbage.
         let blocks = Blocks {
             file: self.directory.open(PAGES)?,
+            uncached: self.directory.open_uncached(PAGES)?,
             cache: Cache::new(self.cache_bytes),
             damaged: Mutex::default(),
             has_garbage: true.into(),
@@ -210,7 +315,7 @@ impl PageFile {
     fn open_output(&self) -> io::Result<Output> {
         // A file that was in use and has vanished is an error. An empty one would hide the loss.
         let file = match self.directory.edit(PAGES) {
-            Err(reason) if reason.kind() == ErrorKind::NotFound && !self.is_used() => {
+            Err(reason) if reason.kind() == ErrorKind::NotFound && !self.is_open() => {
                 self.directory.create(PAGES)?;
                 self.directory.edit(PAGES)?
             }

@@ -14,6 +14,21 @@
 //! Inner nodes and first pages are stored twice. The loss of one would cost more than its own
 //! content, and no peer has the slots in an inner node. Messages call an inner node a "table of
 //! pages".
+//!
+//! # Links to lost blocks
+//!
+//! A checkpoint cannot copy the links out of an inner node that it cannot read. It must not fail,
+//! because it serves all databases. And it must not give up the pages below, because the error may
+//! pass. So it writes *indirect* links, which say: "my link is in that former inner node", the
+//! *holder*. A later checkpoint that can read the holder makes them direct again.
+//!
+//! ```text
+//! indirect link   the holder's slots, its inverted checksum, and in place of the hash:
+//!                 u64 the holder's checksum, u8 its level, 7 bytes of a mark
+//! ```
+//!
+//! A link without slots stands for a block that this node has never had. Earlier versions find a
+//! wrong checksum behind both kinds of link, and so take them for damage.
 
 use std::fmt;
 
@@ -25,6 +40,11 @@ use crate::page::pool::PAGE_BYTES;
 /// The links in a full inner node.
 const FAN_OUT: u32 = 128;
 pub(super) const LINK_BYTES: usize = 32;
+
+/// The upper half of the hash in an indirect link, except for its lowest byte.
+const INDIRECT_MARK: u64 = u64::from_le_bytes(*b"\0holder!");
+/// The level of the top in the largest tree.
+const MAX_LEVEL: u8 = 5;
 
 type Bytes = [u8; PAGE_BYTES];
 
@@ -71,6 +91,25 @@ fn first_half(hasher: Sha256) -> u128 {
 }
 
 impl Link {
+    /// The link to a block of which nothing is known.
+    pub(super) const UNKNOWN: Self = Self {
+        slots: [0, 0],
+        checksum: 0,
+        hash: 0,
+    };
+
+    /// The link to a block that another node has lost, and could not send.
+    pub(super) const fn without_slots(self) -> Self {
+        Self {
+            slots: [0, 0],
+            ..self
+        }
+    }
+
+    pub(crate) const fn has_slots(self) -> bool {
+        self.slots[0] != 0
+    }
+
     pub(super) fn decode(bytes: &[u8; LINK_BYTES]) -> Self {
         fn field<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
             *bytes[offset..].first_chunk().expect("a link has the field")
@@ -93,6 +132,41 @@ impl Link {
     /// The slots of the block's copies.
     pub(super) fn slots(self) -> impl Iterator<Item = u32> {
         self.slots.into_iter().filter(|slot| *slot != 0)
+    }
+}
+
+impl Block {
+    /// The former inner node that has the real link, if this link is indirect.
+    #[expect(clippy::cast_possible_truncation, reason = "the fields of the hash")]
+    pub(crate) fn holder(&self) -> Option<Self> {
+        let (mark, checksum) = ((self.link.hash >> 64) as u64, self.link.hash as u64);
+        let level = mark as u8;
+        let is_indirect = mark & !0xff == INDIRECT_MARK;
+        if !is_indirect || level <= self.position.level || level > MAX_LEVEL {
+            return None;
+        }
+
+        Some(Self {
+            position: self.position.ancestor(level),
+            link: Link {
+                checksum,
+                ..self.link
+            },
+        })
+    }
+
+    /// The link for each child of this inner node, if the node cannot be read.
+    pub(super) fn indirect_link(&self) -> Link {
+        if self.holder().is_some() {
+            return self.link;
+        }
+
+        let mark = INDIRECT_MARK | u64::from(self.position.level);
+        Link {
+            slots: self.link.slots,
+            checksum: !self.link.checksum,
+            hash: u128::from(mark) << 64 | u128::from(self.link.checksum),
+        }
     }
 }
 
@@ -134,6 +208,11 @@ impl TreePosition {
             level,
             index: u32::try_from(index).expect("a division"),
         }
+    }
+
+    /// Returns true if `other` is this position, or lies below it.
+    pub(super) fn covers(self, other: Self) -> bool {
+        other.level <= self.level && other.ancestor(self.level) == self
     }
 
     /// The positions below this inner node, in a tree with `page_count` pages.

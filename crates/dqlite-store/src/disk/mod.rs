@@ -20,9 +20,9 @@
 //! | 1. A slot is written only while no tree reaches it. | `Space`, `Writer::flush` |
 //! | 2. A sweep keeps the trees in memory, and those of all roots on disk. | `PageFile::sweep` |
 //! | 3. A tree exists only after its blocks are synced. | `PageFile::write` |
-//! | 4. Each block is checked against its link before anything uses it. | `Blocks::read_copy` |
+//! | 4. Each block is checked against its link before anything uses it. | `Blocks::verify` |
 //! | 5. Raft's event loop never touches the file, nor a lock held in its I/O. | `check_access` |
-//! | 6. A sweep that meets an error frees nothing. | `PageFile::sweep` |
+//! | 6. No slot is freed that may lie below an unreadable inner node. | `PageFile::sweep` |
 //!
 //! A repair is the one exception to 1, and restores the same content. Invariant 4 is about bytes
 //! from the disk, so a breach is an error for the caller, and not an assertion. Raft's thread does

@@ -10,6 +10,8 @@
 //!     ▲─────── allocate ────┘                              │
 //!     ▲─────── allocate ───────────────────────────────────┘
 //! ```
+//!
+//! Where the file system makes no holes, the slots stay free, and still count as room.
 
 use std::io;
 use std::ops::Range;
@@ -22,6 +24,10 @@ const MIN_BUDGET_SLOTS: u32 = 1024;
 /// A run of so many free slots becomes a hole once the reserve has the budget, or this many slots.
 const LONG_RUN_SLOTS: u32 = 256;
 const MAX_RESERVE_SLOTS: u32 = 16 << 10;
+
+/// The two copies of a block lie at least so many slots apart, so that one bad stretch of the disk
+/// spares one of them.
+const COPY_DISTANCE_SLOTS: u32 = 64;
 
 /// A set of slots, with one bit for each.
 #[derive(Clone, Default)]
@@ -71,7 +77,17 @@ impl Slots {
         self.words.iter().map(|word| word.count_ones()).sum()
     }
 
-    fn insert(&mut self, slot: u32) {
+    pub(super) fn add_all(&mut self, other: &Self) {
+        other.iter().for_each(|slot| self.insert(slot));
+    }
+
+    pub(super) fn remove_all(&mut self, other: &Self) {
+        for (word, other) in self.words.iter_mut().zip(&other.words) {
+            *word &= !other;
+        }
+    }
+
+    pub(super) fn insert(&mut self, slot: u32) {
         let (index, bit) = locate(slot);
         if index >= self.words.len() {
             self.words.resize(index + 1, 0);
@@ -93,13 +109,21 @@ impl Slots {
         Some(slot)
     }
 
+    /// Removes the lowest slot that is not among the `excluded` ones.
+    fn pop_first_outside(&mut self, excluded: &Range<u32>) -> Option<u32> {
+        let slot = self.iter().find(|slot| !excluded.contains(slot))?;
+        self.remove(slot);
+        Some(slot)
+    }
+
     fn word(&self, index: usize) -> u64 {
         self.words.get(index).copied().unwrap_or(0)
     }
 
     /// The slots in ascending order.
     fn iter(&self) -> impl Iterator<Item = u32> {
-        let words = (0..).zip(&self.words).filter(|(_, word)| **word != 0);
+        let words = (0..).zip(&self.words).skip(self.first_word);
+        let words = words.filter(|(_, word)| **word != 0);
         words.flat_map(|(index, word): (u32, _)| {
             (0..64)
                 .filter(move |bit| word >> bit & 1 == 1)
@@ -134,9 +158,12 @@ impl Space {
         self.end
     }
 
-    /// The free slots whose use takes no more space from the file system.
-    pub(super) fn reusable_slots(&self) -> u32 {
-        self.free.count()
+    /// The free slots whose use takes no more space from the file system, if the file takes the
+    /// space of so many slots. After a start, the holes of the former process count as free slots.
+    pub(super) fn reusable_slots(&self, slots_with_space: u32) -> u32 {
+        let free = self.free.count();
+        let allocated = self.end - 1 - free - self.holes.count();
+        free.min(slots_with_space.saturating_sub(allocated))
     }
 
     /// Returns true if the slot may have a block.
@@ -154,6 +181,24 @@ impl Space {
 
         let slot = self.end;
         self.end = slot.checked_add(1).ok_or(io::ErrorKind::FileTooLarge)?;
+        Ok(slot)
+    }
+
+    /// Takes a slot for the second copy of the block in the slot `first`.
+    pub(super) fn allocate_far_from(&mut self, first: u32) -> io::Result<u32> {
+        let far = first.saturating_add(COPY_DISTANCE_SLOTS);
+        let near = first.saturating_sub(COPY_DISTANCE_SLOTS - 1)..far;
+        for unused in [&mut self.free, &mut self.holes] {
+            if let Some(slot) = unused.pop_first_outside(&near) {
+                return Ok(slot);
+            }
+        }
+
+        // The skipped slots are never written, so they form a hole. The next blocks fill it.
+        let slot = self.end.max(far);
+        let end = slot.checked_add(1).ok_or(io::ErrorKind::FileTooLarge)?;
+        (self.end..slot).for_each(|skipped| self.holes.insert(skipped));
+        self.end = end;
         Ok(slot)
     }
 
@@ -212,9 +257,10 @@ impl Space {
         holes
     }
 
-    /// Records holes. Returns true if the file can end earlier.
-    pub(super) fn add_holes(&mut self, holes: Vec<Range<u32>>) -> bool {
-        for slot in holes.into_iter().flatten() {
+    /// Records the result of [`Self::release`]: the runs that have become holes, and those that the
+    /// file system has `refused`. Returns true if the file can end earlier.
+    pub(super) fn add_holes(&mut self, holes: &[Range<u32>], refused: &[Range<u32>]) -> bool {
+        for slot in holes.iter().chain(refused).cloned().flatten() {
             invariant(self.is_allocated(slot), "no writer can take a future hole");
             self.holes.insert(slot);
         }
@@ -223,6 +269,12 @@ impl Space {
         let old_end = self.end;
         while self.holes.remove(self.end - 1) {
             self.end -= 1;
+        }
+
+        for slot in refused.iter().cloned().flatten() {
+            if self.holes.remove(slot) {
+                self.free.insert(slot);
+            }
         }
         self.end < old_end
     }
@@ -247,6 +299,11 @@ mod tests {
                 for _ in 0..taken {
                     let slot = space.allocate().unwrap();
                     prop_assert!(slot > 0 && slot < space.end() && used.insert(slot));
+                    if slot % 50 == 1 {
+                        let copy = space.allocate_far_from(slot).unwrap();
+                        prop_assert!(copy.abs_diff(slot) >= COPY_DISTANCE_SLOTS);
+                        prop_assert!(copy < space.end() && used.insert(copy));
+                    }
                 }
                 used.retain(|slot| !(first..first + count).contains(slot) || slot % step > 0);
                 let mut garbage = space.allocated();
@@ -255,9 +312,9 @@ mod tests {
                 }
                 let holes = space.release(&garbage, budget);
                 prop_assert!(holes.iter().all(|run| used.range(run.clone()).next().is_none()));
-                space.add_holes(holes);
+                space.add_holes(&holes, &[]);
                 prop_assert!(space.allocated().iter().eq(used.iter().copied()));
-                prop_assert!(space.reusable_slots() <= 2 * budget);
+                prop_assert!(space.reusable_slots(u32::MAX) <= 2 * budget);
             }
         }
     }

@@ -7,8 +7,16 @@
 //! sweep began, and slots that were free then. The sweep frees none of those.
 //!
 //! A sweep changes no block of any root, so a crash during a sweep loses nothing.
+//!
+//! # Inner nodes that cannot be read
+//!
+//! The pages below such a node look like garbage, and the error may pass. But the other databases
+//! must get their space back, even if the damage lasts. So the first sweep that meets the node
+//! notes the *suspects*: all slots that are allocated then, except those that a tree has at another
+//! position. A block never changes its position, so those cannot lie below the node. No sweep frees
+//! a suspect until all inner nodes can be read again, or are gone with their database.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::{io, thread};
@@ -16,9 +24,9 @@ use std::{io, thread};
 use dqlite_log::names::{self, SnapshotName};
 use dqlite_log::snapshot;
 
-use super::blocks::{Blocks, check_access, offset};
-use super::file::PageFile;
-use super::link::{Block, TreePosition};
+use super::blocks::{Blocks, check_access};
+use super::file::{PageFile, Swept};
+use super::link::{Block, Link, TreePosition};
 use super::root::Root;
 use super::space::{self, Slots};
 use super::tree::Tree;
@@ -36,6 +44,12 @@ pub(crate) struct Kept {
     pub(crate) roots: Vec<Option<Root>>,
     /// The pages that no current tree has, and that stay for a reader or a root.
     pub(crate) outdated_pages: u64,
+    /// Those of them that a root keeps.
+    pub(crate) pages_of_roots: u64,
+    /// True if a root has an unreadable inner node that no current tree has.
+    pub(crate) has_damaged_root: bool,
+    /// Why the suspects were kept, if there are any.
+    pub(crate) damage: Option<io::Error>,
 }
 
 /// Walks trees, and takes their slots out of the garbage.
@@ -46,6 +60,11 @@ struct Marker<'a> {
     kept_pages: u64,
     /// Trees share most inner nodes, and each inner node is read once.
     seen: HashSet<Block>,
+    /// The walk leaves out the blocks at and below these positions.
+    skipped: Vec<TreePosition>,
+    /// The inner nodes that could not be read, by their slots, and the first error.
+    unreadable: BTreeMap<[u32; 2], TreePosition>,
+    damage: Option<io::Error>,
 }
 
 impl PageFile {
@@ -60,7 +79,7 @@ impl PageFile {
 
         // Nobody tells the page file when an old root is removed, so it compares the names.
         let snapshots = names::snapshots(&self.directory.list()?);
-        Ok(snapshots != *lock(&self.swept))
+        Ok(snapshots != lock(&self.swept).snapshots)
     }
 
     /// Returns true after a start, and when much was written since the last sweep.
@@ -69,7 +88,9 @@ impl PageFile {
     }
 
     /// `current` has the bases of the committed states. The other trees in memory are kept, too.
-    pub(crate) fn sweep(&self, current: &[Arc<Tree>]) -> io::Result<Kept> {
+    ///
+    /// With `keeps_reserve`, the free slots that the next checkpoints need keep their space.
+    pub(crate) fn sweep(&self, current: &[Arc<Tree>], keeps_reserve: bool) -> io::Result<Kept> {
         check_access();
         let mut swept = lock(&self.swept);
 
@@ -83,34 +104,51 @@ impl PageFile {
         })?;
         let allocated_count = allocated.count();
 
-        let mut marker = Marker {
-            blocks: &blocks,
-            garbage: allocated,
-            kept_pages: 0,
-            seen: HashSet::new(),
-        };
-        let (snapshots, roots) = match self.mark_all(&mut marker, current, &trees) {
-            Ok(found) => found,
-            Err(reason) => {
-                // Invariant 6: the pages below an unreadable inner node still look like garbage.
-                blocks.has_garbage.store(true, Ordering::Relaxed);
-                return Err(reason);
-            }
-        };
-        *swept = snapshots;
+        let found = self.find_garbage(&blocks, allocated, current, &trees, &mut swept);
+        if !found.as_ref().is_ok_and(|(_, kept)| kept.damage.is_none()) {
+            blocks.has_garbage.store(true, Ordering::Relaxed);
+        }
+        let (garbage, kept) = found?;
         debug_assert!(
-            self.spares_all_tops(&marker.garbage),
+            self.spares_all_tops(&garbage),
             "a sweep keeps each tree, also one that was written meanwhile"
         );
 
-        let budget = space::sweep_budget(allocated_count - marker.garbage.count());
+        let budget = space::sweep_budget(allocated_count - garbage.count());
         self.sweep_budget.store(budget, Ordering::Relaxed);
-        self.release(&marker.garbage, budget)?;
+        self.release(&garbage, if keeps_reserve { budget } else { 0 })?;
+        Ok(kept)
+    }
 
-        Ok(Kept {
-            roots,
-            outdated_pages: marker.kept_pages,
-        })
+    /// Returns those of the allocated slots that no tree can reach.
+    fn find_garbage(
+        &self,
+        blocks: &Blocks,
+        allocated: Slots,
+        current: &[Arc<Tree>],
+        trees: &[Arc<Tree>],
+        swept: &mut Swept,
+    ) -> io::Result<(Slots, Kept)> {
+        let mut marker = Marker::new(blocks, allocated.clone());
+        let (snapshots, kept) = self.mark_all(&mut marker, current, trees)?;
+
+        // Invariant 6. Only a new loss adds suspects, or each sweep would keep more.
+        let mut newly_lost = marker.unreadable.clone();
+        newly_lost.retain(|slots, _| !swept.unreadable.contains_key(slots));
+        if !newly_lost.is_empty() {
+            let mut elsewhere = Marker::new(blocks, allocated);
+            elsewhere.skipped = newly_lost.into_values().collect();
+            self.mark_all(&mut elsewhere, current, trees)?;
+            swept.suspects.add_all(&elsewhere.garbage);
+        }
+        if marker.unreadable.is_empty() {
+            swept.suspects = Slots::default();
+        }
+        marker.garbage.remove_all(&swept.suspects);
+
+        swept.unreadable = marker.unreadable;
+        swept.snapshots = snapshots;
+        Ok((marker.garbage, kept))
     }
 
     fn live_trees(&self) -> Vec<Arc<Tree>> {
@@ -123,26 +161,39 @@ impl PageFile {
         self.live_trees().iter().all(is_spared)
     }
 
-    /// Marks all that invariant 2 keeps. Returns the snapshots in the directory, and their roots.
+    /// Marks all that invariant 2 keeps. Also returns the snapshots in the directory.
     fn mark_all(
         &self,
         marker: &mut Marker<'_>,
         current: &[Arc<Tree>],
         trees: &[Arc<Tree>],
-    ) -> io::Result<(Snapshots, Vec<Option<Root>>)> {
+    ) -> io::Result<(Snapshots, Kept)> {
         // A slot counts at its first visit. So after the current trees, only outdated pages count.
         for tree in current {
-            marker.mark(tree.top(), tree.page_count())?;
+            marker.mark(tree.top(), tree.page_count());
         }
         marker.kept_pages = 0;
+        let unreadable_before = marker.unreadable.len();
 
         // The trees were collected before the directory is listed. A checkpoint holds its trees
         // until its root has a name, so one of the two lists has them. In the other order, a root
         // could get its name after the listing, and lose its trees before they are collected.
+        let (snapshots, roots) = self.mark_roots(marker)?;
+        let pages_of_roots = marker.kept_pages;
+        let has_damaged_root = marker.unreadable.len() > unreadable_before;
+
         for tree in trees {
-            marker.mark(tree.top(), tree.page_count())?;
+            marker.mark(tree.top(), tree.page_count());
         }
-        self.mark_roots(marker)
+
+        let kept = Kept {
+            roots,
+            outdated_pages: marker.kept_pages,
+            pages_of_roots,
+            has_damaged_root,
+            damage: marker.damage.take(),
+        };
+        Ok((snapshots, kept))
     }
 
     fn mark_roots(&self, marker: &mut Marker<'_>) -> io::Result<(Snapshots, Vec<Option<Root>>)> {
@@ -168,7 +219,7 @@ impl PageFile {
                     position: TreePosition::top(database.page_count),
                     link: database.top,
                 };
-                marker.mark(top, database.page_count)?;
+                marker.mark(top, database.page_count);
             }
             roots.push(Some(root));
         }
@@ -181,35 +232,52 @@ impl PageFile {
 
     /// Frees the garbage, and returns to the file system what the next checkpoints will not need.
     fn release(&self, garbage: &Slots, budget: u32) -> io::Result<()> {
-        let holes = self.with_output(|output, _| Ok(output.space.release(garbage, budget)))?;
+        let runs = self.with_output(|output, _| Ok(output.space.release(garbage, budget)))?;
 
-        for turn in holes.chunks(HOLES_PER_TURN) {
-            // A file system without holes keeps the space, and the slots are still used again.
-            let _ = self.with_output(|output, _| {
-                for run in turn {
-                    output.file.punch_hole(offset(run.start)..offset(run.end))?;
-                }
-                Ok(())
-            });
+        let (mut holes, mut refused) = (Vec::new(), Vec::new());
+        for turn in runs.chunks(HOLES_PER_TURN) {
+            let [punched, kept] = self.with_output(|output, _| Ok(output.punch(turn)))?;
+            holes.extend(punched);
+            refused.extend(kept);
+
             // The lock is not fair, so a waiting checkpoint would not get it otherwise.
             thread::yield_now();
         }
 
         // The file is cut under the same lock that moves the end, so no block is appended between.
-        self.with_output(|output, _| {
-            let has_shrunk = output.space.add_holes(holes);
-            let end_bytes = offset(output.space.end());
-            if has_shrunk && end_bytes < output.file.size()? {
-                output.file.truncate(end_bytes)?;
-            }
-            Ok(())
-        })
+        self.with_output(|output, _| output.add_holes(&holes, &refused))
     }
 }
 
-impl Marker<'_> {
+impl<'a> Marker<'a> {
+    fn new(blocks: &'a Blocks, allocated: Slots) -> Self {
+        Self {
+            blocks,
+            garbage: allocated,
+            kept_pages: 0,
+            seen: HashSet::new(),
+            skipped: Vec::new(),
+            unreadable: BTreeMap::new(),
+            damage: None,
+        }
+    }
+
     /// Marks a block and all below it. Reads no page, and adds nothing to the cache.
-    fn mark(&mut self, block: Block, page_count: u32) -> io::Result<()> {
+    fn mark(&mut self, block: Block, page_count: u32) {
+        if block.link == Link::UNKNOWN || self.skipped.iter().any(|it| it.covers(block.position)) {
+            return;
+        }
+
+        // The holder stays with all that it has. The size of its tree is not known, but its unused
+        // links are zeros, which the test above skips.
+        if let Some(holder) = block.holder() {
+            self.blocks.note_damage(&block);
+            return self.mark(holder, u32::MAX);
+        }
+        if !block.link.has_slots() {
+            return self.blocks.note_damage(&block);
+        }
+
         let is_page = block.position.level == 0;
         for slot in block.link.slots() {
             let is_first_visit = self.garbage.remove(slot);
@@ -217,18 +285,21 @@ impl Marker<'_> {
                 self.kept_pages += 1;
             }
         }
-
         if is_page || !self.seen.insert(block) {
-            return Ok(());
+            return;
         }
 
-        let node = match self.blocks.cache.with(&block.link, Page::clone) {
-            Some(cached) => cached,
-            None => self.blocks.read(&block)?,
-        };
-        for child in block.position.parse_inner_node(&node, page_count) {
-            self.mark(child, page_count)?;
+        let cached = self.blocks.cache.with(&block.link, Page::clone);
+        match cached.map_or_else(|| self.blocks.read(&block), Ok) {
+            Ok(node) => {
+                for child in block.position.parse_inner_node(&node, page_count) {
+                    self.mark(child, page_count);
+                }
+            }
+            Err(reason) => {
+                self.unreadable.insert(block.link.slots, block.position);
+                self.damage.get_or_insert(reason);
+            }
         }
-        Ok(())
     }
 }

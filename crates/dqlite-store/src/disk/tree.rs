@@ -1,6 +1,7 @@
 //! The stored pages of one state. No sweep frees the blocks of a tree while the tree exists.
 
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
@@ -53,17 +54,64 @@ impl Tree {
         self.with(&self.block(position)?, Page::clone)
     }
 
-    /// Follows the links from the top to a position.
+    /// Follows the links from the top to a position. The result has a direct link.
     pub(crate) fn block(&self, position: TreePosition) -> io::Result<Block> {
+        self.blocks.resolve(self.linked_block(position)?)
+    }
+
+    /// The block with the link that its parent has, which may be indirect.
+    pub(crate) fn linked_block(&self, position: TreePosition) -> io::Result<Block> {
         if !self.contains(position) {
             return Err(io::Error::other(format!("the checkpoint lacks {position}")));
         }
 
         let mut block = self.top;
         for level in (position.level..self.top.position.level).rev() {
-            block = self.with(&block, |node| position.ancestor(level).find_in(node))?;
+            let parent = self.blocks.resolve(block)?;
+            block = self.with(&parent, |node| position.ancestor(level).find_in(node))?;
         }
         Ok(block)
+    }
+
+    /// The block in a position, for a new tree. Its link is indirect if that of the old one is lost.
+    pub(super) fn block_to_keep(&self, position: TreePosition) -> Option<Block> {
+        if !self.contains(position) {
+            return None;
+        }
+
+        let mut block = self.blocks.resolve(self.top).unwrap_or(self.top);
+        while block.position != position {
+            let mut children = self.children_to_keep(block).into_iter();
+            block = children.find(|child| child.position.covers(position))?;
+        }
+        Some(block)
+    }
+
+    /// The children of an inner node, for a new tree. Their links are direct where possible.
+    pub(super) fn children_to_keep(&self, parent: Block) -> Vec<Block> {
+        // The caller has tried to resolve the parent already.
+        let node = match parent.holder() {
+            None => self.with(&parent, Page::clone).ok(),
+            Some(_) => None,
+        };
+        let Some(node) = node else {
+            let link = parent.indirect_link();
+            let positions = parent.position.children(self.page_count);
+            return positions.map(|position| Block { position, link }).collect();
+        };
+
+        // The links to one holder are equal, and a read of a bad sector can take seconds.
+        let mut children = parent.position.parse_inner_node(&node, self.page_count);
+        let mut unresolved = None;
+        for child in &mut children {
+            if unresolved != Some(child.link) {
+                match self.blocks.resolve(*child) {
+                    Ok(direct) => *child = direct,
+                    Err(_) => unresolved = Some(child.link),
+                }
+            }
+        }
+        children
     }
 
     /// The blocks right below a position, which may lie above the top or behind the end.
@@ -108,29 +156,45 @@ impl Tree {
         Ok(())
     }
 
-    /// Reads all copies of the blocks that begin at this page, past the cache. Returns the damage.
-    pub(crate) fn check(&self, number: u32) -> Vec<io::Error> {
-        let mut damage = Vec::new();
-        for level in 0..=self.top.position.level {
-            // An inner node is checked once, together with its first page.
-            let position = TreePosition::of_page(number).ancestor(level);
-            if position.first_page() != number {
-                continue;
-            }
+    /// Reads all copies of the blocks that begin at these pages from the disk. Returns the damage.
+    pub(crate) fn check(&self, pages: &RangeInclusive<u32>) -> Vec<io::Error> {
+        let mut blocks = Vec::new();
+        self.collect_blocks(self.top, pages, &mut blocks);
 
-            // A lost inner node is reported once, and not again for each block below it.
-            let Ok(block) = self.block(position) else {
-                continue;
-            };
-            for slot in block.link.slots() {
-                if let Err(reason) = self.blocks.read_copy(&block, slot) {
-                    damage.push(reason);
-                }
-            }
-        }
-        damage
+        // Many indirect links lead to one lost holder, which is reported once.
+        blocks.sort_unstable();
+        blocks.dedup();
+        self.blocks.check(&blocks)
     }
 
+    /// Adds the blocks at and below `block` that begin at one of these pages. So an inner node is
+    /// checked once, together with its first page.
+    fn collect_blocks(&self, block: Block, pages: &RangeInclusive<u32>, found: &mut Vec<Block>) {
+        let position = block.position;
+        let begins_here = pages.contains(&position.first_page());
+        if !begins_here && !position.covers(TreePosition::of_page(*pages.start())) {
+            return;
+        }
+
+        let Ok(block) = self.blocks.resolve(block) else {
+            found.extend(block.holder().filter(|_| begins_here));
+            return;
+        };
+        if begins_here {
+            found.push(block);
+        }
+
+        // A lost inner node is reported once, and not again for each block below it.
+        if position.level > 0
+            && let Ok(node) = self.with(&block, Page::clone)
+        {
+            for child in position.parse_inner_node(&node, self.page_count) {
+                self.collect_blocks(child, pages, found);
+            }
+        }
+    }
+
+    /// Looks at a block whose link is direct.
     fn with<T>(&self, block: &Block, read: impl Fn(&Page) -> T) -> io::Result<T> {
         if block.position != self.top.position {
             return self.blocks.with(block, read);

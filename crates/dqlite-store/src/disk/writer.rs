@@ -5,13 +5,15 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::blocks::{Blocks, offset};
 use super::file::{Output, PageFile};
-use super::link::{Link, TreePosition, inner_node_hash, page_hash};
+use super::link::{Block, Link, TreePosition, inner_node_hash, page_hash};
+use super::space::Slots;
 use super::tree::Tree;
 use crate::invariant::invariant;
+use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page, new_page};
 
 /// The file is synced after so many blocks, so a commit finds no more of them in the disk's queue.
@@ -23,6 +25,9 @@ pub(crate) struct Update<'a> {
     /// In order, and with all pages that the base lacks.
     pub(crate) pages: Vec<(u32, &'a Page)>,
     pub(crate) page_count: u32,
+    /// Blocks that another node could not send. They get its links without slots, so the hashes of
+    /// both trees stay equal. The first page of each must be among the changed pages.
+    pub(crate) lost: &'a [Block],
 }
 
 struct Writer<'a> {
@@ -32,14 +37,16 @@ struct Writer<'a> {
     pending: Vec<(u32, Page)>,
     /// The slots that were taken, and whose blocks are not known to be durable.
     unsynced_blocks: usize,
-    taken_slots: u32,
+    taken_slots: Vec<u32>,
+    /// Tells other threads of the progress.
+    written_slots: &'a AtomicU32,
 }
 
 impl PageFile {
-    /// Returns a durable tree for each update. After an error, the written blocks are garbage.
+    /// Returns a durable tree for each update. After an error, the taken slots are free again.
     ///
-    /// A retry writes all blocks again, to other slots. It cannot just sync again: after a failed
-    /// sync, Linux may drop the unwritten data, and report success for the next sync.
+    /// A retry writes all blocks again. It cannot just sync again: after a failed sync, Linux may
+    /// drop the unwritten data, and report success for the next sync.
     pub(crate) fn write(&self, updates: &[Update<'_>]) -> io::Result<Vec<Arc<Tree>>> {
         self.with_output(|output, blocks| {
             let mut writer = Writer {
@@ -47,18 +54,21 @@ impl PageFile {
                 blocks,
                 pending: Vec::new(),
                 unsynced_blocks: 0,
-                taken_slots: 0,
+                taken_slots: Vec::new(),
+                written_slots: &self.written_slots,
             };
-            let written = writer.write_all(updates);
+            let tops = match writer.write_all(updates) {
+                Ok(tops) => tops,
+                Err(reason) => {
+                    writer.release_taken_slots();
+                    return Err(reason);
+                }
+            };
 
-            // A failed attempt has used slots, too, which only a sweep gets back.
-            let spend = |budget: u32| budget.saturating_sub(writer.taken_slots);
+            let taken = u32::try_from(writer.taken_slots.len()).expect("a number of slots");
+            let spend = |budget: u32| budget.saturating_sub(taken);
             self.sweep_budget
                 .update(Ordering::Relaxed, Ordering::Relaxed, spend);
-            if written.is_err() {
-                blocks.has_garbage.store(true, Ordering::Relaxed);
-            }
-            let tops = written?;
 
             // A root is made of trees, so this also keeps unsynced blocks out of each root.
             invariant(writer.unsynced_blocks == 0, "a tree has only synced blocks");
@@ -77,11 +87,8 @@ impl Writer<'_> {
         let mut tops = Vec::new();
         for update in updates {
             let top = TreePosition::top(update.page_count);
-            let old_link = || match update.base {
-                Some(base) => Ok(base.block(top)?.link),
-                None => Err(lacks(top)),
-            };
-            tops.push(self.write_block(update, top, &update.pages, old_link)?);
+            let old = update.base.and_then(|base| base.block_to_keep(top));
+            tops.push(self.write_block(update, top, &update.pages, old)?);
         }
 
         self.flush()?;
@@ -90,13 +97,13 @@ impl Writer<'_> {
 
     /// Returns the link to the block at a position. `pages` are the changed pages at or below it.
     ///
-    /// If the block is unchanged, nothing is written, and the result is that of `old_link`.
+    /// If the block is unchanged, nothing is written, and the result is the link of the `old` one.
     fn write_block(
         &mut self,
         update: &Update<'_>,
         position: TreePosition,
         pages: &[(u32, &Page)],
-        old_link: impl FnOnce() -> io::Result<Link>,
+        old: Option<Block>,
     ) -> io::Result<Link> {
         // A new size alone changes an inner node. If a database shrinks from 200 to 150 pages, its
         // second inner node loses 50 links, and must get another hash.
@@ -104,24 +111,32 @@ impl Writer<'_> {
         let has_same_size =
             position.pages_within(old_page_count) == position.pages_within(update.page_count);
         if pages.is_empty() && has_same_size {
-            return old_link();
+            return old.map(|old| old.link).ok_or_else(|| lacks(position));
         }
 
-        // The copies of an inner node lie on both sides of its children, so that one bad sector
-        // spares one copy. That is why the first slot is taken before the children are written.
-        let first_slot = self.allocate()?;
+        if let Some(lost) = update.lost.iter().find(|lost| lost.position == position) {
+            return Ok(lost.link.without_slots());
+        }
+        if position.level == 0 && pages.iter().any(|(_, page)| header::is_lost(page)) {
+            return Ok(Link::UNKNOWN);
+        }
+
+        // The copies of an inner node lie on both sides of its children, which mostly keeps them
+        // far enough apart. That is why the first slot is taken before the children are written.
+        let first_slot = self.output.space.allocate()?;
+        self.record_slot(first_slot);
         let (bytes, hash) = if position.level > 0 {
-            self.write_children(update, position, pages)?
+            self.write_children(update, position, pages, old)?
         } else if let [(_, page)] = pages {
             (Page::clone(page), page_hash(page))
         } else {
             return Err(lacks(position));
         };
-        let second_slot = if position.is_stored_twice() {
-            self.allocate()?
-        } else {
-            0
-        };
+        let mut second_slot = 0;
+        if position.is_stored_twice() {
+            second_slot = self.output.space.allocate_far_from(first_slot)?;
+            self.record_slot(second_slot);
+        }
 
         let link = Link {
             slots: [first_slot, second_slot],
@@ -147,12 +162,16 @@ impl Writer<'_> {
         update: &Update<'_>,
         position: TreePosition,
         mut pages: &[(u32, &Page)],
+        old: Option<Block>,
     ) -> io::Result<(Page, u128)> {
-        // An error counts only when an old link is needed. So a lost inner node does no harm if all
-        // pages below it are new.
-        let old_children = match update.base {
-            Some(base) => base.children(position),
-            None => Ok(Vec::new()),
+        let old_children = match (update.base, old) {
+            (Some(base), Some(old)) => base.children_to_keep(old),
+            // If a tree grows from 128 to 129 pages, its old top becomes a child of the new one.
+            (Some(base), None) => {
+                let first_child = position.children(update.page_count).next();
+                Vec::from_iter(first_child.and_then(|child| base.block_to_keep(child)))
+            }
+            (None, _) => Vec::new(),
         };
 
         let mut links = Vec::new();
@@ -167,14 +186,8 @@ impl Writer<'_> {
             let (child_pages, later_pages) = pages.split_at(count);
             pages = later_pages;
 
-            let old_link = || match &old_children {
-                Ok(old_children) => match old_children.get(nth) {
-                    Some(old_child) => Ok(old_child.link),
-                    None => Err(lacks(child)),
-                },
-                Err(reason) => Err(io::Error::other(reason.to_string())),
-            };
-            links.push(self.write_block(update, child, child_pages, old_link)?);
+            let old_child = old_children.get(nth).copied();
+            links.push(self.write_block(update, child, child_pages, old_child)?);
         }
         invariant(pages.is_empty(), "a tree gets each changed page");
 
@@ -186,10 +199,22 @@ impl Writer<'_> {
         Ok((new_page(&bytes), inner_node_hash(&links)))
     }
 
-    fn allocate(&mut self) -> io::Result<u32> {
-        self.taken_slots += 1;
+    fn record_slot(&mut self, slot: u32) {
+        self.taken_slots.push(slot);
         self.unsynced_blocks += 1;
-        self.output.space.allocate()
+    }
+
+    /// Undoes a failed attempt. No tree reaches its slots, and the log may need their space.
+    fn release_taken_slots(&mut self) {
+        let mut taken = Slots::default();
+        for &slot in &self.taken_slots {
+            taken.insert(slot);
+        }
+
+        let runs = self.output.space.release(&taken, 0);
+        let [holes, refused] = self.output.punch(&runs);
+        // The first error is reported. A file that stays longer does no harm.
+        let _ = self.output.add_holes(&holes, &refused);
     }
 
     /// Writes each run of adjacent slots with one call, and syncs.
@@ -214,6 +239,8 @@ impl Writer<'_> {
         }
         let written_blocks = self.pending.len();
         self.pending.clear();
+        let count = u32::try_from(written_blocks).expect("a number of slots");
+        self.written_slots.fetch_add(count, Ordering::Relaxed);
 
         self.output.file.sync()?;
         self.unsynced_blocks -= written_blocks;

@@ -95,6 +95,11 @@ impl Snapshot {
         updates.map(|it| (it.pages.len() * PAGE_BYTES) as u64).sum()
     }
 
+    /// Returns true if a state has pages in the page file.
+    pub fn has_stored_pages(&self) -> bool {
+        self.databases.values().any(|state| state.base().is_some())
+    }
+
     /// The names and states.
     pub fn databases(&self) -> impl Iterator<Item = (&[u8], &State)> {
         self.databases

@@ -9,7 +9,7 @@
 #![expect(clippy::big_endian_bytes, reason = "SQLite's file format")]
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use super::pool::{PAGE_BYTES, Page, new_page};
 
@@ -33,6 +33,23 @@ const FORMAT_WAL: u8 = 2;
 const OUR_PAGE_SIZE: [u8; 2] = 4096_u16.to_be_bytes();
 /// The header of a table's leaf without cells.
 const EMPTY_TABLE: [u8; 8] = [0x0d, 0, 0, 0, 0, OUR_PAGE_SIZE[0], OUR_PAGE_SIZE[1], 0];
+
+/// Stands in for a first page that cannot be read. It claims a schema, so that nobody takes its
+/// database for an empty one. Only its address tells it from a real page.
+static LOST: LazyLock<Page> = LazyLock::new(|| {
+    let mut page = blank();
+    Arc::make_mut(&mut page)[SCHEMA_TABLE.start] = 0;
+    page
+});
+
+/// The stand-in for a lost first page. It is never shown to SQLite, stored or replicated.
+pub(crate) fn lost() -> Page {
+    Page::clone(&LOST)
+}
+
+pub(crate) fn is_lost(page: &Page) -> bool {
+    Arc::ptr_eq(page, &LOST)
+}
 
 /// The only page of a database that was never written. Each upstream node creates it by itself.
 pub(crate) fn blank() -> Page {

@@ -24,12 +24,14 @@ use std::{fmt, io};
 use self::overlay::Overlay;
 use crate::disk::{Tree, Update, page_checksum, page_hash};
 use crate::invariant::invariant;
+use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page, zero_page};
 
 /// The contents of a database at one moment. A clone is cheap and shares all pages.
 #[derive(Clone)]
 pub struct State {
-    /// The first page is always here, because raft's thread needs the header.
+    /// The first page is always here, because raft's thread needs the header. If that page is lost,
+    /// [a stand-in](header::lost) takes its place.
     overlay: Overlay,
     /// Has each page that the overlay lacks. Small data has no base.
     base: Option<Arc<Tree>>,
@@ -78,9 +80,34 @@ impl State {
     pub fn page(&self, number: u32) -> io::Result<Option<Page>> {
         match self.locate(number) {
             None => Ok(None),
+            Some(Location::Memory(page)) if number == 1 && header::is_lost(page) => {
+                let reason = "page 1 is damaged: none of its copies could be read";
+                Err(io::Error::new(io::ErrorKind::InvalidData, reason))
+            }
             Some(Location::Memory(page)) => Ok(Some(Page::clone(page))),
             Some(Location::Disk(base)) => base.page(number).map(Some),
         }
+    }
+
+    /// Like [`Self::page`], but tries the disk again for a first page that was lost at the start.
+    pub(crate) fn page_or_stored_first_page(&self, number: u32) -> io::Result<Option<Page>> {
+        match &self.base {
+            Some(base) if number == 1 && self.has_lost_first_page() && !self.has_changed(1) => {
+                base.page(1).map(Some)
+            }
+            _ => self.page(number),
+        }
+    }
+
+    /// Returns true if the first page could not be read. No statement works until it is rewritten.
+    pub(crate) fn has_lost_first_page(&self) -> bool {
+        self.overlay.get(1).is_some_and(header::is_lost)
+    }
+
+    /// Returns true if this page was written since the checkpoint.
+    pub(crate) fn has_changed(&self, number: u32) -> bool {
+        let found = self.overlay.get_with_version(number);
+        found.is_some_and(|(_, version)| version > self.base_version)
     }
 
     /// The numbers and checksums of the pages that `other` lacks. This reads inner nodes, but no
@@ -219,12 +246,22 @@ impl State {
         })
     }
 
-    /// The state of a checkpoint that was read from the disk.
-    pub(crate) fn load(base: Arc<Tree>) -> io::Result<Self> {
+    /// The state of a checkpoint that was read from the disk. Damage must not keep the other
+    /// databases from loading, so this cannot fail.
+    pub(crate) fn load(base: Arc<Tree>) -> Self {
         let mut state = Self::default();
-        state.push(base.page(1)?);
+        state.push(base.page(1).unwrap_or_else(|_| header::lost()));
         state.page_count = base.page_count();
-        Ok(state.stored_as(Some(base)))
+        state.stored_as(Some(base))
+    }
+
+    /// The same contents without a base.
+    pub(crate) fn read_into_memory(&self) -> io::Result<Self> {
+        let mut state = Self::default();
+        for page in self.pages() {
+            state.push(page?);
+        }
+        Ok(state)
     }
 
     /// The tree of the last checkpoint.
@@ -252,6 +289,7 @@ impl State {
             base: self.base.as_deref(),
             pages,
             page_count: self.page_count,
+            lost: &[],
         })
     }
 

@@ -39,6 +39,11 @@ enum Child {
 
 impl Overlay {
     pub(crate) fn get(&self, number: u32) -> Option<&Page> {
+        self.get_with_version(number).map(|(page, _)| page)
+    }
+
+    /// A page, and the version that has written it.
+    pub(crate) fn get_with_version(&self, number: u32) -> Option<(&Page, u64)> {
         if !self.reaches(number) {
             return None;
         }
@@ -47,8 +52,9 @@ impl Overlay {
         let mut depth = self.depth;
         loop {
             let index = node.find(digit(number, depth)).ok()?;
-            match &node.children[index].child {
-                Child::Page(page) => return Some(page),
+            let entry = &node.children[index];
+            match &entry.child {
+                Child::Page(page) => return Some((page, entry.version)),
                 Child::Node(child) => node = child,
             }
             depth -= 1;

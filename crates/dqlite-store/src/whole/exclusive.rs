@@ -7,12 +7,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::commit::database::{Database, replacing};
+use crate::commit::database::Database;
+use crate::commit::outcome::Commit;
 use crate::commit::transaction::{Changes, SMALL_PAGES, fits_entry};
 use crate::commit::versions::Presence;
 use crate::commit::write_lock::{WriteGuard, WriteLock};
 use crate::error::{Error, in_database};
-use crate::host::{Host, Interrupt};
+use crate::host::{DiskClaim, Host, Interrupt};
 use crate::invariant::invariant;
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page};
@@ -112,6 +113,14 @@ impl TargetDatabase<'_> {
 
     /// Takes the write lock of any database, and waits until its tip is committed.
     pub(crate) fn lock(self, name: &[u8]) -> Result<Exclusive, Error> {
+        // The former holder has passed the lock on before its commit.
+        let exclusive = self.lock_tip(name)?;
+        exclusive.wait_for_tip()?;
+        Ok(exclusive)
+    }
+
+    /// Takes the write lock of any database. Its tip may not be committed yet.
+    pub(crate) fn lock_tip(self, name: &[u8]) -> Result<Exclusive, Error> {
         let (database, write_lock) = self.store.shared.open_whole(name)?;
 
         // The value exists before the checks, because its `drop` closes the database.
@@ -127,9 +136,6 @@ impl TargetDatabase<'_> {
         if exclusive.guard.is_none() {
             return Err(Error::Busy);
         }
-
-        // The former holder has passed the lock on before its commit.
-        exclusive.wait_for_tip()?;
         Ok(exclusive)
     }
 }
@@ -145,39 +151,61 @@ pub(crate) struct Exclusive {
 impl Exclusive {
     /// Commits all pages of a state in one entry.
     pub(crate) fn write(&self, source: &[u8], state: &State) -> Result<(), Error> {
-        let before = self.database.committed().state;
         if !fits_entry(state.page_count().into()) {
             return Err(Error::TransactionTooLarge);
         }
-        let grows = state.page_count() > before.page_count();
-        check_room(&*self.store.host, state.page_count() as usize, grows)?;
+        let grows = state.page_count() > self.database.committed().state.page_count();
+        let claim = check_room(&*self.store.host, state.page_count() as usize, grows)?;
 
         // The pages of the source may lie in the page file, and an entry needs them in memory.
-        let pages: io::Result<_> = replacing(state, &before).pages().collect();
-        let pages = pages.map_err(|reason| Error::Damaged(in_database(source, &reason)))?;
-        self.commit(Changes::whole(&before, pages), None)
+        let pages: io::Result<Vec<Page>> = state.pages().collect();
+        let mut pages = pages.map_err(|reason| Error::Damaged(in_database(source, &reason)))?;
+
+        let before = self.state_to_replace()?;
+        pages[0] = header::replacing(&pages[0], state.page_count(), before.first_page());
+        let mut changes = Changes::whole(&before, pages);
+        changes.claim = claim;
+        self.commit(changes, None)
     }
 
     /// Commits an entry that takes the pages of another database.
     pub(crate) fn refer_to(&self, source: &[u8]) -> Result<(), Error> {
         // The new state is made when the entry is applied, from what the source has then.
         let unchanged = Changes {
-            state: self.database.committed().state,
+            state: self.state_to_replace()?,
             numbers: [].into(),
+            claim: DiskClaim::default(),
         };
         self.commit(unchanged, Some(source.to_owned()))
     }
 
+    /// The committed state, which a copy or a restore replaces.
+    ///
+    /// The new content needs a schema version that no connection knows, and only the first page
+    /// tells the old one. So a database whose first page is lost is dropped first.
+    fn state_to_replace(&self) -> Result<State, Error> {
+        if self.database.committed().state.has_lost_first_page() {
+            self.commit(Changes::deletion(), None)?;
+        }
+        Ok(self.database.committed().state)
+    }
+
+    /// The tip; `None` if the database has no pages.
+    pub(crate) fn stored_tip(&self) -> Option<State> {
+        self.database.state(Presence::Stored)?;
+        Some(self.database.tip().state)
+    }
+
     /// Moves the tip by these pages. The call waits only while too many pages are uncommitted.
-    pub(crate) fn append(&self, pages: Vec<(u32, Page)>, page_count: u32) -> Result<(), Error> {
-        let numbers = pages.iter().map(|(number, _)| *number).collect();
+    pub(crate) fn append(&self, pages: Vec<(u32, Page)>, page_count: u32) -> Result<Commit, Error> {
         let tip = self.database.tip().state;
+        let grows = page_count > tip.page_count();
         let changes = Changes {
-            numbers,
+            claim: check_room(&*self.store.host, pages.len(), grows)?,
+            numbers: pages.iter().map(|(number, _)| *number).collect(),
             state: tip.with(pages.into_iter(), page_count),
         };
         drop(tip);
-        check_room(&*self.store.host, changes.numbers.len(), true)?;
 
         let published = self.database.publish(changes, &self.write_lock)?;
         if published.became_ready {
@@ -188,7 +216,7 @@ impl Exclusive {
         if published.has_backlog {
             self.wait_for_tip()?;
         }
-        Ok(())
+        Ok(published.commit)
     }
 
     /// Waits until the tip is committed. If that fails, the caller's own change has not begun.
@@ -231,12 +259,15 @@ impl Drop for Exclusive {
     }
 }
 
-fn check_room(host: &dyn Host, pages: usize, grows: bool) -> Result<(), Error> {
+fn check_room(host: &dyn Host, pages: usize, grows: bool) -> Result<DiskClaim, Error> {
     if grows && !host.may_grow() {
         return Err(Error::GrowthForbidden);
     }
     if pages >= SMALL_PAGES && !host.has_room((pages * PAGE_BYTES) as u64, grows) {
         return Err(Error::LacksMemory);
     }
-    Ok(())
+
+    let mut claim = DiskClaim::default();
+    host.claim_disk_space(&mut claim, (pages * PAGE_BYTES) as u64, grows)?;
+    Ok(claim)
 }

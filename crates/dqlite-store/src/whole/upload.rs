@@ -83,7 +83,7 @@ impl<'a> Upload<'a> {
         };
         // Followers take the size of a database from its first page, so each entry has one.
         staged.push((1, self.staged_first_page()));
-        staging.append(staged, self.received_pages)
+        staging.append(staged, self.received_pages).map(drop)
     }
 
     /// Replaces the database. All pages must have arrived.

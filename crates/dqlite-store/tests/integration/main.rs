@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail like tests")]
 
 mod commits;
+mod damage;
 mod formats;
 mod limits;
 mod model;

@@ -8,16 +8,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use dqlite_log::names::PAGES;
 use dqlite_log::snapshot::{self, Description};
 use dqlite_log::{Directory, File, Member, Metadata, Position, Role, SimulatedDirectory};
-use dqlite_store::{BlockRequest, CheckPosition, Error, IfExists, PAGE_BYTES, Snapshot, Transfer};
+use dqlite_store::{
+    BlockRequest, CheckPosition, Error, IfExists, PAGE_BYTES, Repair, Snapshot, Transfer,
+};
 use fastrand::Rng;
 
 use crate::node::{NAME, Node, file_bytes, insert_pages, snapshot_bytes};
 use crate::whole_databases::target;
 
-const SUM: &str = "SELECT total(length(a)) FROM t";
+pub(crate) const SUM: &str = "SELECT total(length(a)) FROM t";
 
 /// A leader with a page file, whose table has about so many pages.
-fn with_pages(directory: &SimulatedDirectory, pages: usize) -> Node {
+pub(crate) fn with_pages(directory: &SimulatedDirectory, pages: usize) -> Node {
     let node = Node::paged(directory);
     node.store.lead();
     node.writer()
@@ -26,7 +28,7 @@ fn with_pages(directory: &SimulatedDirectory, pages: usize) -> Node {
 }
 
 /// Does what raft does with a snapshot. Each index must be higher than the last.
-fn checkpoint(node: &Node, directory: &dyn Directory, index: u64) -> io::Result<()> {
+pub(crate) fn checkpoint(node: &Node, directory: &dyn Directory, index: u64) -> io::Result<()> {
     write_root(node, directory, index)?;
     snapshot::remove_old_files(directory, index)
 }
@@ -52,7 +54,7 @@ fn write_root(node: &Node, directory: &dyn Directory, index: u64) -> io::Result<
 }
 
 /// Starts a new store on the newest root, and returns the index of that root.
-fn restart(directory: &SimulatedDirectory) -> (Node, u64) {
+pub(crate) fn restart(directory: &SimulatedDirectory) -> (Node, u64) {
     let node = Node::paged(directory);
     let loaded = dqlite_log::load(directory, &|input, _| node.store.load_snapshot(input)).unwrap();
     assert_eq!(
@@ -65,17 +67,17 @@ fn restart(directory: &SimulatedDirectory) -> (Node, u64) {
     (node, newest.name.last.index)
 }
 
-fn damage(snapshot: &Snapshot) -> Vec<String> {
+pub(crate) fn damage(snapshot: &Snapshot) -> Vec<String> {
     let (found, next) = snapshot.check(&CheckPosition::default(), u32::MAX);
     assert!(next.is_none());
     found.iter().map(ToString::to_string).collect()
 }
 
-fn slots(directory: &SimulatedDirectory) -> Vec<[u8; PAGE_BYTES]> {
+pub(crate) fn slots(directory: &SimulatedDirectory) -> Vec<[u8; PAGE_BYTES]> {
     directory.files()[PAGES].as_chunks().0.to_vec()
 }
 
-fn used_slots(directory: &SimulatedDirectory) -> usize {
+pub(crate) fn used_slots(directory: &SimulatedDirectory) -> usize {
     slots(directory)
         .iter()
         .filter(|it| **it != [0; PAGE_BYTES])
@@ -83,7 +85,7 @@ fn used_slots(directory: &SimulatedDirectory) -> usize {
 }
 
 /// Changes a slot in place, also for a store that has the file open.
-fn flip_bit(directory: &SimulatedDirectory, slot: usize) {
+pub(crate) fn flip_bit(directory: &SimulatedDirectory, slot: usize) {
     let mut block = slots(directory)[slot];
     block[slot % PAGE_BYTES] ^= 1;
     let file = directory.edit(PAGES).unwrap();
@@ -105,7 +107,7 @@ fn repair(node: &Node, peer: Option<&Node>) -> Vec<bool> {
     };
     let all = node.store.take_damage();
     all.iter()
-        .map(|it| node.store.repair(it, ask).unwrap())
+        .map(|it| matches!(node.store.repair(it, ask), Repair::Done))
         .collect()
 }
 
@@ -287,6 +289,10 @@ impl Directory for Overtaken {
         self.directory.open(name)
     }
 
+    fn open_uncached(&self, name: &str) -> io::Result<Box<dyn File>> {
+        self.directory.open_uncached(name)
+    }
+
     fn edit(&self, name: &str) -> io::Result<Box<dyn File>> {
         self.directory.edit(name)
     }
@@ -309,6 +315,10 @@ impl Directory for Overtaken {
 
     fn block_bytes(&self) -> usize {
         self.directory.block_bytes()
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.directory.free_bytes()
     }
 }
 
@@ -376,7 +386,7 @@ fn check_finds_each_damaged_block_and_second_copies_need_no_peer() {
     in_memory.store.restore(&peer.store.snapshot());
     checkpoint(&peer, &directory, 1).unwrap();
     let (intact, mut repaired_alone) = (slots(&directory), 0);
-    for slot in 1..intact.len() {
+    for slot in (1..intact.len()).filter(|slot| intact[*slot] != [0; PAGE_BYTES]) {
         flip_bit(&directory, slot);
         let (node, _) = restart(&directory);
         assert_eq!(damage(&node.store.snapshot()).len(), 1, "slot {slot}");
@@ -391,33 +401,6 @@ fn check_finds_each_damaged_block_and_second_copies_need_no_peer() {
     }
     // Both copies of three inner nodes and of the first page.
     assert_eq!(repaired_alone, 8);
-}
-
-#[test]
-fn sweep_that_meets_a_lost_inner_node_frees_nothing() {
-    let directory = SimulatedDirectory::new(0);
-    checkpoint(&with_pages(&directory, 3000), &directory, 1).unwrap();
-    let intact = slots(&directory);
-    // The top takes the first slot, and its first inner node the second.
-    let copies = (0..intact.len()).filter(|slot| intact[*slot] == intact[2]);
-    copies.for_each(|slot| flip_bit(&directory, slot));
-    let node = Node::paged(&directory);
-    assert!(
-        node.store
-            .sweep()
-            .unwrap_err()
-            .to_string()
-            .contains("table of pages 1 to 128")
-    );
-    node.store.lead();
-    node.writer()
-        .script(&format!("CREATE TABLE t (a); {}", insert_pages(100)));
-    checkpoint(&node, &directory, 2).unwrap();
-    let changed = intact
-        .iter()
-        .zip(slots(&directory))
-        .filter(|(old, new)| *old != new);
-    assert_eq!(changed.count(), 2);
 }
 
 #[test]

@@ -107,8 +107,23 @@ impl OnOwnDisks {
         .into()
     }
 
+    /// Leaves the disk full, whatever the node frees at first.
     fn fill(&self, index: usize) {
-        let mut filler = File::create(self.directory(index).join("filler")).unwrap();
+        await_that("a full disk", || {
+            self.take_all_space(index);
+            let disk = self.status(index)["disk"].take();
+            (disk["state"] == "full").then_some(()).ok_or(disk)
+        })
+        .unwrap();
+    }
+
+    fn take_all_space(&self, index: usize) {
+        let path = self.directory(index).join("filler");
+        let mut filler = File::options()
+            .append(true)
+            .create(true)
+            .open(path)
+            .unwrap();
         let device = |path: &Path| fs::metadata(path).unwrap().dev();
         assert_ne!(
             device(&self.directory(index)),
@@ -119,7 +134,11 @@ impl OnOwnDisks {
             .find_map(|_| filler.write_all(&zeros).err())
             .unwrap();
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);
-        self.wait_for_disk(index, "full");
+    }
+
+    fn free_bytes(&self, index: usize) -> u64 {
+        let disk = nix::sys::statvfs::statvfs(&self.directory(index)).unwrap();
+        disk.blocks_available() * disk.fragment_size()
     }
 
     fn free(&self, index: usize) {
@@ -170,7 +189,7 @@ fn leader_with_full_disk_hands_over_and_catches_up_later() {
     assert_eq!(nodes.cluster.wait_for_leader_but(Some(0)).unwrap(), 2);
     nodes.free(1);
     assert!(use_up_reserve(&mut nodes.connect()).is_none());
-    nodes.wait_for_disk(0, "no space is left");
+    nodes.wait_for_disk(0, "full");
     let is_warning =
         |event| matches!(event, Event::Control(FromNode::Warn { code, .. }) if code == "disk_full");
     assert!(events.try_iter().any(is_warning));
@@ -187,62 +206,164 @@ fn leader_with_full_disk_hands_over_and_catches_up_later() {
     nodes.wait_for_disk(0, "ok");
 }
 
+/// Gives the database "old" so many rows of 1 MB that cannot be compressed.
+fn load_old_database(nodes: &OnOwnDisks, rows: usize) {
+    let mut old = Connection::open(&nodes.config().with_database("old")).unwrap();
+    old.execute("CREATE TABLE t (data)", ()).unwrap();
+    for _ in 0..rows {
+        old.execute("INSERT INTO t VALUES (randomblob(1000000))", ())
+            .unwrap();
+    }
+}
+
+#[track_caller]
+fn assert_refused(connection: &mut Connection, sql: &str, text: &str) {
+    let error = connection.execute(sql, ()).unwrap_err();
+    assert!(error.to_string().contains(text), "{error}");
+    assert_eq!(error.outcome(), Outcome::Refused);
+}
+
+#[test]
+fn deletes_and_a_drop_work_after_another_program_has_filled_all_disks() {
+    let formats: [fn(NodeBuilder) -> NodeBuilder; 2] = [
+        |node| node,
+        |node| {
+            node.page_file_threshold_bytes(0)
+                .memory_limit_bytes(128 << 20)
+        },
+    ];
+    for options in formats {
+        let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", options);
+        let mut connection = nodes.connect();
+        load_old_database(&nodes, 40);
+        let large = "INSERT INTO t VALUES (0, randomblob(250000))";
+        connection.execute(large, ()).unwrap();
+        nodes.cluster.wait_until_caught_up("app").unwrap();
+        for index in [2, 1, 0] {
+            nodes.take_all_space(index);
+        }
+
+        // These need more log than the disks have room for, so the nodes must reuse their space.
+        for _ in 0..120 {
+            let update = "UPDATE t SET data = randomblob(250000)";
+            await_that("an update", || nodes.connect().execute(update, ())).unwrap();
+        }
+        let too_large = "INSERT INTO t VALUES (1, zeroblob(60000000))";
+        // Leadership may move meanwhile, to a node that has freed more space.
+        await_that("a refusal", || {
+            let error = nodes.connect().execute(too_large, ()).unwrap_err();
+            let is_refusal = error.to_string().contains("refused: the disk of");
+            is_refusal.then_some(()).ok_or(error)
+        })
+        .unwrap();
+        await_that("a delete", || nodes.connect().execute("DELETE FROM t", ())).unwrap();
+
+        let free_bytes = |index| nodes.free_bytes(index);
+        let before = [0, 1, 2].map(free_bytes);
+        await_that("the drop", || {
+            Admin::new(&nodes.config()).drop_database("old")
+        })
+        .unwrap();
+        for index in 0..3 {
+            let is_back = |free: &u64| *free > before[index] + 15_000_000;
+            let space = || Some(free_bytes(index)).filter(is_back).ok_or(index);
+            await_that("the space of the database", space).unwrap();
+        }
+        assert_eq!(count(&mut nodes.connect()), 0);
+    }
+}
+
 #[test]
 fn leader_stays_and_answers_reads_while_all_disks_are_full() {
     let nodes = OnOwnDisks::in_memory(3);
     let (term, mut connection) = (nodes.term(), nodes.connect());
+    connection.execute(SMALL_WRITE, ()).unwrap();
     for index in [2, 1, 0] {
         nodes.fill(index);
     }
-    let write = "REPLACE INTO t VALUES (0, randomblob(250000))";
-    let error = (0..100).find_map(|_| connection.execute(write, ()).err());
-    let error = error.unwrap().to_string();
-    assert!(
-        error.contains("refused: the disk of") && error.contains("is full"),
-        "{error}"
-    );
+
+    assert_refused(&mut connection, LARGE_WRITE, "is almost full");
     assert_eq!(count(&mut connection), 1);
     assert_eq!((nodes.leader(), nodes.term()), (0, term));
 }
 
 #[test]
-fn write_is_refused_while_the_disks_of_a_majority_are_full() {
+fn large_write_is_refused_while_the_disks_of_a_majority_are_full() {
     let nodes = OnOwnDisks::in_memory(3);
     nodes.fill(1);
     nodes.fill(2);
     let mut connection = nodes.connect();
-    let waiting = std::thread::spawn(move || use_up_reserve(&mut connection));
-    for index in [1, 2] {
-        nodes.wait_for_disk(index, "no space is left");
-    }
-    let error = nodes
-        .connect()
-        .execute(SMALL_WRITE, ())
-        .unwrap_err()
-        .to_string();
-    assert!(
-        error.contains("disk is full") && error.contains(&nodes.cluster.address(2)),
-        "{error}"
-    );
+    connection.execute(SMALL_WRITE, ()).unwrap();
+    assert_refused(&mut connection, LARGE_WRITE, "the disk of a follower");
+    connection.execute("DELETE FROM t", ()).unwrap();
+
     nodes.free(1);
-    nodes.free(2);
-    assert!(waiting.join().unwrap().is_none());
+    await_that("room", || nodes.connect().execute(LARGE_WRITE, ())).unwrap();
+}
+
+#[test]
+fn follower_without_room_for_a_database_catches_up_after_its_drop() {
+    let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", |node| {
+        node.page_file_threshold_bytes(0)
+            .memory_limit_bytes(128 << 20)
+    });
+    nodes.fill(2);
+    load_old_database(&nodes, 60);
+    Admin::new(&nodes.config()).drop_database("old").unwrap();
+
+    nodes.connect().execute(SMALL_WRITE, ()).unwrap();
+    nodes.cluster.wait_until_caught_up("app").unwrap();
 }
 
 #[test]
 fn single_node_names_its_full_disk_and_continues_later() {
     let nodes = OnOwnDisks::in_memory(1);
+    let term = nodes.term();
     nodes.fill(0);
     let too_large = "INSERT INTO t VALUES (0, zeroblob(20000000))";
-    let error = nodes
-        .connect()
-        .execute(too_large, ())
-        .unwrap_err()
-        .to_string();
-    assert!(error.contains("leadership lost: the disk of"), "{error}");
-    assert_eq!(count(&mut nodes.connect()), 0);
+    assert_refused(&mut nodes.connect(), too_large, "refused: the disk of");
+    assert_eq!((count(&mut nodes.connect()), nodes.term()), (0, term));
+
     nodes.free(0);
     await_that("room", || nodes.connect().execute(too_large, ())).unwrap();
+}
+
+#[test]
+fn large_updates_follow_each_other_and_one_that_cannot_fit_is_refused() {
+    let nodes = OnOwnDisks::start(1, "-rm", "mount -t tmpfs -o size=220m none DIR", |node| {
+        node.page_file_threshold_bytes(0)
+            .memory_limit_bytes(512 << 20)
+    });
+    load_old_database(&nodes, 48);
+    let mut old = Connection::open(&nodes.config().with_database("old")).unwrap();
+    let update = "UPDATE t SET data = randomblob(1000000)";
+    for _ in 0..3 {
+        await_that("an update", || old.execute(update, ())).unwrap();
+    }
+
+    let mut filler = File::create(nodes.directory(0).join("filler")).unwrap();
+    await_that("the space of the old pages", || {
+        Some(nodes.free_bytes(0))
+            .filter(|it| *it > 100 << 20)
+            .ok_or(())
+    })
+    .unwrap();
+    filler.write_all(&vec![0; 80 << 20]).unwrap();
+    assert_refused(&mut old, update, "room for a transaction of");
+    nodes.connect().execute(SMALL_WRITE, ()).unwrap();
+}
+
+#[test]
+fn data_stays_in_format_1_while_the_page_file_would_not_fit() {
+    let nodes = OnOwnDisks::start(1, "-rm", "mount -t tmpfs -o size=96m none DIR", |node| {
+        node.page_file_threshold_bytes(1 << 20)
+    });
+    let mut connection = nodes.connect();
+    for _ in 0..120 {
+        let insert = "INSERT INTO t (data) VALUES (zeroblob(1000000))";
+        await_that("an insert", || connection.execute(insert, ())).unwrap();
+    }
+    assert!(!nodes.directory(0).join("pages").exists());
 }
 
 #[test]

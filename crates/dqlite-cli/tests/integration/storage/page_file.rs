@@ -319,19 +319,147 @@ fn backup_of_a_single_node_names_a_damaged_page() {
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
 }
 
+fn is_first_page(block: &[u8]) -> bool {
+    let table = b"CREATE TABLE t (id INTEGER PRIMARY KEY, text)";
+    block.starts_with(b"SQLite format 3") && block.ends_with(table)
+}
+
+fn await_damaged(node: &Node, names: &[&str]) {
+    await_that("the damaged databases in the status", || {
+        let found = node.status(Duration::from_mins(1)).unwrap()["disk"]["damaged"].take();
+        (found == serde_json::json!(names))
+            .then_some(())
+            .ok_or(found)
+    })
+    .unwrap();
+}
+
+fn await_sound_files(cluster: &Cluster, index: usize) {
+    replace_log(cluster);
+    cluster.stop_node(index).unwrap();
+    let (status, report) = run("doctor", cluster.node(index));
+    assert_eq!(status, Some(0), "{report}");
+}
+
 #[test]
-fn member_that_has_lost_both_copies_of_a_table_joins_again() {
-    let cluster = start(3, 1000, |node| node.restart(true));
-    let follower = (cluster.wait_for_leader().unwrap() + 1) % 3;
+fn member_that_has_lost_its_tables_and_its_first_page_is_mended_and_keeps_its_vote() {
+    let cluster = start(3, 1000, |node| node);
+    let leader = cluster.wait_for_leader().unwrap();
+    let (follower, away) = ((leader + 1) % 3, (leader + 2) % 3);
     let (node, id) = (cluster.node(follower), cluster.node(follower).id());
     cluster.stop_node(follower).unwrap();
-    damage(node, is_table);
+    damage(node, |block| is_table(block) || is_first_page(block));
+
+    // Its log then has a change below a lost table, and the majority needs it.
+    let update = "UPDATE t SET text = printf('%4000d', 0) WHERE id = 500";
+    connect(&cluster).execute(update, ()).unwrap();
+    cluster.kill(away).unwrap();
     let events = node.events();
-    drop(cluster.start_node(follower));
-    assert!(await_warning(&events, "data_damaged").contains("both copies of the table"));
-    cluster.wait_for_voters(3).unwrap();
-    await_sum(node, 500_500);
-    assert_ne!(node.id(), id);
+    cluster.start_node(follower).unwrap();
+
+    assert!(await_warning(&events, "page_repaired").contains("of the database \"app\""));
+    await_sum(node, 500_000);
+    await_damaged(node, &[]);
+    assert_eq!(node.id(), id);
+    await_sound_files(&cluster, follower);
+}
+
+#[test]
+fn members_with_different_damage_mend_each_other() {
+    let cluster = start(3, 1000, |node| node);
+    for index in 0..3 {
+        cluster.kill(index).unwrap();
+    }
+    damage(cluster.node(0), is_table);
+    damage(cluster.node(1), is_first_page);
+    damage(cluster.node(2), |block| block.ends_with(b"   999"));
+    std::thread::scope(|scope| {
+        for index in 0..3 {
+            let cluster = &cluster;
+            scope.spawn(move || cluster.start_node(index).unwrap());
+        }
+    });
+
+    for node in cluster.nodes() {
+        await_sum(node, 500_500);
+    }
+}
+
+#[test]
+fn single_node_names_a_database_without_its_first_page_and_drops_it() {
+    let cluster = start(1, 1000, |node| node);
+    let node = cluster.node(0);
+    cluster.stop_node(0).unwrap();
+    damage(node, is_first_page);
+    let (status, report) = run("convert", node);
+    assert_ne!(status, Some(0));
+    assert!(
+        report.contains("\"app\"") && report.contains("restore or drop"),
+        "{report}"
+    );
+
+    cluster.start_node(0).unwrap();
+    await_damaged(node, &["app"]);
+    let error = local_sum(node).unwrap_err().to_string();
+    assert!(error.contains("the database \"app\": page 1 is"), "{error}");
+    replace_log(&cluster);
+
+    Admin::new(&config(&cluster)).drop_database("app").unwrap();
+    await_damaged(node, &[]);
+    await_sound_files(&cluster, 0);
+}
+
+#[test]
+fn survivor_with_a_lost_table_is_recovered() {
+    let cluster = start(3, 1000, |node| node);
+    for index in 0..3 {
+        cluster.kill(index).unwrap();
+    }
+    let node = cluster.node(0);
+    damage(node, is_table);
+
+    let mut recover = Command::new(EXECUTABLE);
+    let recover = recover.args(["recover", "--salvage", "--apply"]);
+    let recovered = recover.arg(node.data_dir()).output().unwrap();
+    assert!(recovered.status.success(), "{recovered:?}");
+    assert!(String::from_utf8_lossy(&recovered.stdout).contains("the database \"app\""));
+
+    cluster.start_node(0).unwrap();
+    await_damaged(node, &["app"]);
+    replace_log(&cluster);
+}
+
+#[test]
+fn mark_of_an_earlier_version_keeps_no_sound_node_from_starting() {
+    let cluster = start(1, 1000, |node| node);
+    let mark = cluster.node(0).data_dir().join("pages.damaged");
+    cluster.stop_node(0).unwrap();
+    fs::write(&mark, "both copies of a table are damaged").unwrap();
+
+    cluster.start_node(0).unwrap();
+    await_sum(cluster.node(0), 500_500);
+    assert!(!mark.exists());
+}
+
+#[test]
+fn check_of_pages_continues_after_a_kill() {
+    let cluster = start(1, 8000, |node| node.log_level(dqlite::LogLevel::Info));
+    let node = cluster.node(0);
+    cluster.stop_node(0).unwrap();
+    cluster.start_node(0).unwrap();
+    let position = node.data_dir().join("check-position");
+    await_that("a saved position", || fs::metadata(&position)).unwrap();
+    cluster.kill(0).unwrap();
+
+    let events = node.events();
+    cluster.start_node(0).unwrap();
+    await_that("the log line", || {
+        let mut lines = events.try_iter().map(|event| format!("{event:?}"));
+        lines
+            .find(|line| line.contains("the check of pages continues behind page"))
+            .ok_or(())
+    })
+    .unwrap();
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Starts the copy of a directory without a network: once to recover it, and once to check it.
 
 use std::collections::BTreeMap;
+use std::fs;
 use std::path::Path;
-use std::{fs, io};
 
 use dqlite_control::Options;
 use dqlite_log::message::MAX_DATA_BYTES;
@@ -21,8 +21,8 @@ use crate::storage::{aside, raft_log};
 /// The number of entries causes no snapshot. The size of the log still can.
 const SNAPSHOT_THRESHOLD: u32 = 1 << 30;
 
-/// A checksum of the pages of each database, by name.
-pub(super) type Checksums = BTreeMap<String, u64>;
+/// A checksum of the pages of each database, by name; `None` if it has lost an inner node.
+pub(super) type Checksums = BTreeMap<String, Option<u64>>;
 
 /// Replaces the members in the log, and starts raft to see that it leads.
 pub(super) fn replace_members(
@@ -38,7 +38,7 @@ pub(super) fn replace_members(
     as_leader(info, directory, |store| {
         lineage::record_recovery(store)
             .map_err(|reason| HostError::Start(format!("record the recovery: {reason}")))?;
-        checksums(store).map_err(fail)
+        Ok(checksums(store))
     })
 }
 
@@ -52,8 +52,7 @@ pub(super) fn check_restart(
         path: directory.path().to_owned(),
         reason: format!("the recovered copy {what}; the original directory is unchanged"),
     };
-    let read = |store: &Store| checksums(store).map_err(|reason| failed(reason.to_string()));
-    let found = as_leader(info, directory.path(), read)
+    let found = as_leader(info, directory.path(), |store| Ok(checksums(store)))
         .map_err(|reason| failed(format!("does not start a second time: {reason}")))?;
     let mut names = expected.keys().chain(found.keys());
     match names.find(|name| expected.get(*name) != found.get(*name)) {
@@ -100,20 +99,21 @@ fn setup(info: &StoredIdentity, directory: &Path) -> Setup {
 
 /// Runs no SQL and reads no stored page, so that one corrupt database does not prevent the recovery
 /// of all.
-fn checksums(store: &Store) -> io::Result<Checksums> {
-    let checksum = |(name, state): (&[u8], &State)| {
-        let pages = state.pages_not_in(&State::default())?;
-        let sum = pages
-            .iter()
-            .fold(0, |sum: u64, (_, page)| sum.wrapping_add(*page));
-        Ok((name.escape_ascii().to_string(), sum))
-    };
-    // Each start discards an unfinished restore, whose name is not UTF-8.
-    let snapshot = store.snapshot();
-    let named = snapshot
-        .databases()
-        .filter(|(name, _)| str::from_utf8(name).is_ok());
-    named.map(checksum).collect()
+fn checksums(store: &Store) -> Checksums {
+    let mut checksums = Checksums::new();
+    for (name, state) in store.snapshot().databases() {
+        // Each start discards an unfinished restore, whose name is not UTF-8.
+        let Ok(name) = str::from_utf8(name) else {
+            continue;
+        };
+
+        let mut sum = 0_u64;
+        let read = state.visit_pages_not_in(&State::default(), |_, page| {
+            sum = sum.wrapping_add(page);
+        });
+        checksums.insert(name.to_owned(), read.ok().map(|()| sum));
+    }
+    checksums
 }
 
 #[cfg(test)]

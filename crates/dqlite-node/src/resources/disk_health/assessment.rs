@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use dqlite_raft::{DiskWrites, PendingWrite, WriteFailure};
 
 /// Raft reserves the space for its log in segments of this size, up to three in advance.
-pub(crate) const SEGMENT_BYTES: u64 = 8 << 20;
+const SEGMENT_BYTES: u64 = 8 << 20;
 /// The time for a small write.
 const STALL_TIMEOUT: Duration = Duration::from_millis(750);
 /// A large write gets the time that a very slow disk needs.
@@ -29,9 +29,7 @@ pub(crate) struct Evidence {
     /// What raft writes.
     pub(crate) writes: DiskWrites,
     /// `None` if the file system does not tell.
-    free_bytes: Option<u64>,
-    /// While no segment fits: how much raft had written when that began.
-    full_after_bytes: Option<u64>,
+    pub(crate) free_bytes: Option<u64>,
     /// The beginning of the test that is running.
     pub(crate) testing_since: Option<Instant>,
     /// The last test that has ended.
@@ -56,7 +54,7 @@ pub(crate) struct TestResult {
 pub(crate) enum Test {
     /// Writes one block, and waits until the disk has it.
     Write,
-    /// Also reserves the space of a segment for a moment.
+    /// Also reserves the space of a small segment for a moment.
     Reserve,
 }
 
@@ -71,8 +69,9 @@ pub(crate) enum Problem {
     Stalled(Duration),
     /// So many bytes are free. The log lives on the space that it has reserved.
     AlmostFull(u64),
-    /// The log has used half of its reserve. The rest keeps a leader in place, so reads continue.
-    ReserveLow,
+    /// Snapshots fail, and the log has used its share of the memory. Entries can still be written,
+    /// so the node can lead, and a drop can end the problem.
+    LogFull { lacks_space: bool },
     /// A snapshot of so many bytes could not be written, and does not fit. The log keeps growing.
     NoRoomForSnapshot(u64),
 }
@@ -91,18 +90,12 @@ impl Evidence {
             );
         }
         if let (true, Some(bytes)) = (self.writes.is_log_full, self.writes.failed_snapshot_bytes) {
-            let failed =
-                || Problem::Failed("no snapshot can be written, and the log is full".to_owned());
-            return Some(free_below(bytes + SEGMENT_BYTES).map_or_else(failed, |_| Problem::Full));
+            let lacks_space = free_below(bytes + SEGMENT_BYTES).is_some();
+            return Some(Problem::LogFull { lacks_space });
         }
-        let is_low = |before| self.writes.total_bytes - before >= SEGMENT_BYTES;
         let snapshot = self.writes.failed_snapshot_bytes;
         let snapshot = snapshot.filter(|bytes| free_below(*bytes).is_some());
         (self.stall(now).map(Problem::Stalled))
-            .or(self
-                .full_after_bytes
-                .is_some_and(is_low)
-                .then_some(Problem::ReserveLow))
             .or(free_below(SEGMENT_BYTES).map(Problem::AlmostFull))
             .or(snapshot.map(Problem::NoRoomForSnapshot))
     }
@@ -119,13 +112,6 @@ impl Evidence {
             return (age(last) >= RETEST_DELAY).then_some(Test::Reserve);
         }
         (age(self.writes.pending?.since) >= TEST_DELAY).then_some(Test::Write)
-    }
-
-    /// Records the free space.
-    pub(crate) fn measure(&mut self, free_bytes: Option<u64>) {
-        let is_full = free_bytes.is_some_and(|free| free < SEGMENT_BYTES);
-        let before = self.full_after_bytes.unwrap_or(self.writes.total_bytes);
-        (self.free_bytes, self.full_after_bytes) = (free_bytes, is_full.then_some(before));
     }
 
     /// Ends the running test.
@@ -158,17 +144,18 @@ impl Problem {
     /// The value of `disk.state` in the status document.
     pub(crate) const fn state(&self) -> &'static str {
         match self {
-            Self::Full | Self::AlmostFull(_) | Self::ReserveLow | Self::NoRoomForSnapshot(_) => {
-                "full"
-            }
-            Self::Failed(_) => "failed",
             Self::Stalled(_) => "stalled",
+            _ if self.is_lack_of_space() => "full",
+            _ => "failed",
         }
     }
 
     /// Returns true if more space would end it.
     pub(crate) const fn is_lack_of_space(&self) -> bool {
-        !matches!(self, Self::Failed(_) | Self::Stalled(_))
+        !matches!(
+            self,
+            Self::Failed(_) | Self::Stalled(_) | Self::LogFull { lacks_space: false }
+        )
     }
 
     /// Returns true if the node can serve clients for a long time yet.
@@ -184,10 +171,15 @@ impl Problem {
     /// Returns true if a client is better served by an error than by an attempt to commit.
     pub(crate) fn refuses_writes(&self) -> bool {
         match self {
-            Self::Full | Self::Failed(_) | Self::ReserveLow => true,
+            Self::Full | Self::Failed(_) | Self::LogFull { .. } => true,
             Self::Stalled(time) => *time >= MAX_STALL,
             Self::AlmostFull(_) | Self::NoRoomForSnapshot(_) => false,
         }
+    }
+
+    /// Returns true if even the drop of a database is refused, although it frees space.
+    pub(crate) fn refuses_drops(&self) -> bool {
+        self.refuses_writes() && !matches!(self, Self::LogFull { .. })
     }
 
     /// The cause, and what to do about it.
@@ -202,7 +194,13 @@ impl Problem {
             Self::AlmostFull(free) => {
                 format!("{} KiB are free, so the log uses its reserve", free >> 10)
             }
-            Self::ReserveLow => "the log has little reserve left".to_owned(),
+            Self::LogFull { lacks_space } => {
+                let cause = "no snapshot can be written, and the log is full";
+                if !lacks_space {
+                    return format!("{cause}; check the disk, or replace it");
+                }
+                cause.to_owned()
+            }
             Self::NoRoomForSnapshot(bytes) => {
                 let mebibytes = bytes.div_ceil(1 << 20);
                 format!(
@@ -210,7 +208,7 @@ impl Problem {
                 )
             }
         };
-        format!("{lack}; free some space")
+        format!("{lack}; free some space, or drop a database")
     }
 }
 
@@ -297,17 +295,18 @@ mod tests {
     }
 
     #[test]
-    fn writes_are_refused_before_the_reserve_is_gone() {
-        let (now, mut evidence) = (Instant::now(), Evidence::default());
-        let mut after = |written, free| {
-            evidence.writes.total_bytes += written;
-            evidence.measure(Some(free));
-            evidence.problem(now)
-        };
-        assert_eq!(after(100 * SEGMENT_BYTES, 7), Some(Problem::AlmostFull(7)));
-        assert_eq!(after(SEGMENT_BYTES - 1, 7), Some(Problem::AlmostFull(7)));
-        assert_eq!(after(1, 7), Some(Problem::ReserveLow));
-        assert_eq!(after(0, SEGMENT_BYTES), None);
+    fn full_log_refuses_writes_but_neither_entries_nor_drops() {
+        let mut evidence = Evidence::default();
+        evidence.writes.failed_snapshot_bytes = Some(1 << 30);
+        evidence.writes.is_log_full = true;
+
+        for (free, state) in [(0, "full"), (2 << 30, "failed")] {
+            evidence.free_bytes = Some(free);
+            let problem = evidence.problem(Instant::now()).unwrap();
+            assert_eq!(problem.state(), state);
+            assert!(problem.refuses_writes());
+            assert!(!problem.refuses_drops() && !problem.fails_writes());
+        }
     }
 
     #[test]

@@ -108,6 +108,11 @@ impl DiskHealth {
         self.free_bytes.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn record_free_bytes(&self, free_bytes: Option<u64>) {
+        self.free_bytes
+            .store(free_bytes.unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
     /// The problem at this moment.
     pub(crate) fn problem(&self) -> Option<Problem> {
         let (mut known, now) = (self.current(), Instant::now());
@@ -168,7 +173,7 @@ impl DiskHealth {
             };
             let code = match problem {
                 Problem::Stalled(_) => "disk_stalled",
-                Problem::Failed(_) => "disk_failed",
+                Problem::Failed(_) | Problem::LogFull { lacks_space: false } => "disk_failed",
                 _ => "disk_full",
             };
             if !reported.contains(&mem::discriminant(&problem)) {
@@ -191,10 +196,9 @@ impl DiskHealth {
     /// Measures the free space, and runs a test or waits for an interval.
     fn examine(&self, directory: &Path) {
         let free_bytes = tester::free_bytes(directory);
-        self.free_bytes
-            .store(free_bytes.unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.record_free_bytes(free_bytes);
         let (mut known, began) = (self.current(), Instant::now());
-        known.evidence.measure(free_bytes);
+        known.evidence.free_bytes = free_bytes;
         let wanted = mem::take(&mut known.wants_test).then_some(Test::Write);
         if let Some(test) = known.evidence.next_test(began).or(wanted) {
             known.evidence.testing_since = Some(began);

@@ -8,16 +8,18 @@ use std::path::Path;
 use nix::fcntl::posix_fallocate;
 use nix::sys::statvfs::statvfs;
 
-use super::assessment::{SEGMENT_BYTES, Test};
+use super::assessment::Test;
 
 /// Raft removes files with this prefix when it starts.
 const WRITTEN: &str = "tmp-disk-test";
 const RESERVED: &str = "tmp-disk-space";
+/// The size of a segment on a full disk.
+const RESERVED_BYTES: i64 = 256 << 10;
 
 pub(super) fn run(test: Test, directory: &Path) -> io::Result<()> {
     if test == Test::Reserve {
         let path = directory.join(RESERVED);
-        let reserved = posix_fallocate(open(&path)?, 0, SEGMENT_BYTES.cast_signed());
+        let reserved = posix_fallocate(open(&path)?, 0, RESERVED_BYTES);
         fs::remove_file(path)?;
         reserved?;
     }

@@ -31,6 +31,7 @@ impl Advice<'_> {
         print_table(&["directory", "node", "log ends at", ""], &rows)?;
         let mut lines = vec![("", String::new()), ("recovers", shown(&best.path))];
         lines.push(("may miss", self.missing(best)));
+        lines.extend(damaged_pages(best));
         match applied {
             Some(applied) => lines.extend(done(applied, self.directories.len())),
             None if self.needless => {
@@ -110,6 +111,22 @@ impl Advice<'_> {
             "kept": applied.map(|applied| kept(&applied.kept)),
         }))
     }
+}
+
+/// The lines about pages that a recovery cannot bring back, whatever the log has.
+fn damaged_pages(directory: &Inspection) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::new();
+    for finding in &directory.findings {
+        if finding.is_about_pages() {
+            lines.push(("damaged", finding.problem.clone()));
+        }
+    }
+
+    if !lines.is_empty() {
+        let text = "the other databases are recovered; if errors remain, restore or drop these";
+        lines.push(("", text.to_owned()));
+    }
+    lines
 }
 
 /// Prints what happens with directories whose nodes join another cluster.

@@ -1,0 +1,373 @@
+//! Keeps a full disk from becoming a trap.
+//!
+//! A drop or a delete frees space only through a checkpoint, and a checkpoint needs space. Three
+//! things keep that way open:
+//!
+//! 1. A transaction is admitted only if its entry and its checkpoint fit; see [`room`].
+//! 2. The *reserve file* holds the space of the next snapshot, in case that another program fills
+//!    the disk. It is removed when a write has failed for lack of space, and not earlier, because
+//!    that program would take the space.
+//! 3. While space is short, snapshots come early, and the node gives up its *fallback*: the older
+//!    snapshot and the log behind the newest one.
+
+mod room;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use dqlite_log::names::{self, RESERVE};
+use dqlite_log::{Directory, is_lack_of_space, snapshot};
+use dqlite_raft::{DiskRoom, Raft, Status};
+use dqlite_store::{DiskClaim, Error, PageFile, Store};
+use parking_lot::Mutex;
+
+use self::room::{Figures, Format};
+use super::sizes::Sizes;
+use crate::resources::disk_health::DiskHealth;
+
+/// A transaction measures the disk each time that it has grown by so much.
+const MEASURE_BYTES: u64 = 1 << 20;
+/// A transaction waits so long for more room to appear. An idle node needs a second for a snapshot.
+const QUIET_TIMEOUT: Duration = Duration::from_secs(2);
+/// After a refusal, the node has freed what it can. So for this time, the next ones come at once.
+const REFUSAL_MEMORY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The space on the disk of this node.
+pub(crate) struct DiskSpace {
+    directory: Arc<dyn Directory>,
+    page_file: Arc<PageFile>,
+    disk: Arc<DiskHealth>,
+    raft: Raft,
+    sizes: Sizes,
+
+    /// Held while snapshot files or the reserve file change. Raft's event loop never takes it.
+    files: Mutex<()>,
+    /// These three and the flag change under that lock.
+    reserved_bytes: AtomicU64,
+    newest_snapshot_bytes: AtomicU64,
+    older_snapshot_bytes: AtomicU64,
+    may_have_fallback: AtomicBool,
+
+    /// The size of the data at the last look, and its largest size since the last snapshot.
+    data_bytes: AtomicU64,
+    peak_data_bytes: AtomicU64,
+
+    /// The sum of the claims of all transactions.
+    claimed_bytes: Arc<AtomicU64>,
+    /// The number of transactions that wait for room.
+    waiters: AtomicU32,
+    last_refusal: Mutex<Option<Instant>>,
+}
+
+// What the disk can take. No method here touches the disk.
+impl DiskSpace {
+    /// The largest transactions that fit on this disk.
+    pub(crate) fn room(&self) -> DiskRoom {
+        self.figures(&self.raft.status()).room(self.sizes)
+    }
+
+    /// Returns true while the node should free all space that it can.
+    pub(crate) fn is_short(&self) -> bool {
+        self.waiters.load(Relaxed) > 0 || self.room().growth_bytes < 2 * self.sizes.segment_bytes
+    }
+
+    /// Returns true if the page file can take so many more bytes, and still leave the reserve.
+    pub(crate) fn fits_page_file(&self, bytes: u64) -> bool {
+        let room = self.page_file_room();
+        room >= self.sizes.disk_reserve_bytes.saturating_add(bytes)
+    }
+
+    /// Records the size of the data. Returns after how much log the disk needs a snapshot.
+    pub(super) fn log_limit(&self, data_bytes: u64) -> u64 {
+        self.data_bytes.store(data_bytes, Relaxed);
+        let has_shrunk = self.peak_data_bytes.fetch_max(data_bytes, Relaxed) > data_bytes;
+        if has_shrunk && self.is_short() {
+            return 0;
+        }
+
+        let small = self.sizes.small_entry_bytes();
+        if self.waiters.load(Relaxed) > 0 {
+            return small;
+        }
+        // The log must go before it has used up the room for the next transaction.
+        (self.room().change_bytes / 2).max(small / 4)
+    }
+
+    fn page_file_room(&self) -> u64 {
+        let free = self.disk.free_bytes();
+        free.saturating_add(self.page_file.reusable_bytes())
+    }
+
+    fn figures(&self, status: &Status) -> Figures {
+        let format = if self.page_file.is_used() {
+            Format::Paged {
+                reusable: self.page_file.provided_bytes(),
+            }
+        } else {
+            Format::Whole {
+                newest: self.newest_snapshot_bytes.load(Relaxed),
+                older: self.older_snapshot_bytes.load(Relaxed),
+            }
+        };
+
+        Figures {
+            free: self.disk.free_bytes(),
+            reserved: self.reserved_bytes.load(Relaxed),
+            backlog: status.backlog_bytes,
+            data: self.data_bytes.load(Relaxed),
+            format,
+        }
+    }
+}
+
+// The admission of transactions.
+impl DiskSpace {
+    /// Raises the claim of a transaction, if it fits here and on a majority of the voters.
+    pub(super) fn claim(
+        &self,
+        claim: &mut DiskClaim,
+        bytes: u64,
+        grows: bool,
+    ) -> Result<(), Error> {
+        if bytes.is_multiple_of(MEASURE_BYTES) {
+            self.measure();
+        }
+        if self.check(claim, bytes, grows).is_err() {
+            self.wait_for_room(|| self.check(claim, bytes, grows))?;
+        }
+
+        claim.raise(&self.claimed_bytes, bytes);
+        Ok(())
+    }
+
+    fn check(&self, claim: &DiskClaim, bytes: u64, grows: bool) -> Result<(), Error> {
+        // A large transaction leaves a margin, so its claim need not stop the small ones.
+        let mut claimed_by_others = 0;
+        if bytes > self.sizes.small_entry_bytes() {
+            claimed_by_others = self.claimed_bytes.load(Relaxed) - claim.bytes();
+        }
+
+        let status = self.raft.status();
+        let own = self.figures(&status).room(self.sizes);
+        for (room, is_own) in [(own, true), (status.followers_room, false)] {
+            let room_bytes = room.bytes(grows).saturating_sub(claimed_by_others);
+            if bytes > room_bytes {
+                return Err(Error::LacksDiskSpace {
+                    is_own,
+                    grows,
+                    room_bytes,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Repeats `check` while snapshots and sweeps free space. The node frees all that it can
+    /// meanwhile.
+    fn wait_for_room(&self, check: impl Fn() -> Result<(), Error>) -> Result<(), Error> {
+        let began = Instant::now();
+        let was_refused =
+            (*self.last_refusal.lock()).is_some_and(|at| at.elapsed() < REFUSAL_MEMORY);
+        let mut quiet_until = began;
+        if !was_refused {
+            quiet_until += QUIET_TIMEOUT;
+        }
+
+        self.waiters.fetch_add(1, Relaxed);
+        let result = loop {
+            self.measure();
+            let (result, now) = (check(), Instant::now());
+            if self.raft.status().has_pending_snapshot {
+                quiet_until = now + QUIET_TIMEOUT;
+            }
+
+            if result.is_ok() || now >= quiet_until.min(began + self.sizes.snapshot_timeout) {
+                break result;
+            }
+            thread::sleep(POLL_INTERVAL);
+        };
+        self.waiters.fetch_sub(1, Relaxed);
+
+        if result.is_err() {
+            *self.last_refusal.lock() = Some(Instant::now());
+        }
+        result
+    }
+}
+
+// The files. All methods here wait for the disk.
+impl DiskSpace {
+    pub(super) fn new(
+        directory: Arc<dyn Directory>,
+        page_file: Arc<PageFile>,
+        disk: Arc<DiskHealth>,
+        raft: Raft,
+        sizes: Sizes,
+    ) -> Self {
+        let space = Self {
+            directory,
+            page_file,
+            disk,
+            raft,
+            sizes,
+            files: Mutex::default(),
+            reserved_bytes: AtomicU64::new(0),
+            newest_snapshot_bytes: AtomicU64::new(0),
+            older_snapshot_bytes: AtomicU64::new(0),
+            may_have_fallback: AtomicBool::new(true),
+            data_bytes: AtomicU64::new(0),
+            peak_data_bytes: AtomicU64::new(0),
+            claimed_bytes: Arc::default(),
+            waiters: AtomicU32::new(0),
+            last_refusal: Mutex::default(),
+        };
+        space.measure_files();
+        space
+    }
+
+    /// Measures the free space. Returns how many more bytes the page file can take.
+    pub(crate) fn measure(&self) -> u64 {
+        self.disk.record_free_bytes(self.directory.free_bytes());
+        self.page_file_room()
+    }
+
+    /// Adjusts the reserve file and the fallback to the free space. Call this regularly.
+    pub(crate) fn maintain(&self) {
+        // A running snapshot does the same when it ends.
+        let Some(_files) = self.files.try_lock() else {
+            return;
+        };
+
+        let writes = self.raft.disk_writes();
+        let log_lacks_space = writes.failure.is_some_and(|failure| failure.lacks_space);
+        if log_lacks_space {
+            self.remove_reserve();
+        }
+        if log_lacks_space || self.is_short() {
+            self.remove_fallback();
+        }
+
+        // A failed snapshot needs all space for its next attempt.
+        if !log_lacks_space
+            && writes.failed_snapshot_bytes.is_none()
+            && let Err(reason) = self.extend_reserve()
+        {
+            tracing::debug!("reserve space for the next snapshot: {reason}");
+        }
+    }
+
+    /// Runs `write`, which writes a snapshot of so much data. If the disk is full, frees space and
+    /// tries once more.
+    pub(super) fn store_snapshot(
+        &self,
+        store: &Store,
+        data_bytes: u64,
+        write: &dyn Fn() -> io::Result<()>,
+    ) -> io::Result<()> {
+        let _files = self.files.lock();
+
+        let mut written = write();
+        if written.as_ref().is_err_and(is_lack_of_space) && self.free_all(store) {
+            written = write();
+        }
+        written?;
+
+        // A node that takes a snapshot has the entries, and no longer catches up.
+        store.forget_partial_copy();
+        self.peak_data_bytes.store(data_bytes, Relaxed);
+        self.may_have_fallback.store(true, Relaxed);
+        self.measure_files();
+        Ok(())
+    }
+
+    /// Makes room after the leader's snapshot has not fit. The reserve stays for the own log.
+    pub(super) fn free_for_catching_up(&self, store: &Store) {
+        if let Some(_files) = self.files.try_lock() {
+            self.remove_fallback();
+        }
+        self.sweep(store);
+    }
+
+    /// Returns true if that has gained any space.
+    fn free_all(&self, store: &Store) -> bool {
+        let before = self.measure();
+
+        store.forget_partial_copy();
+        self.remove_reserve();
+        self.remove_fallback();
+        self.sweep(store);
+
+        self.measure() > before
+    }
+
+    fn sweep(&self, store: &Store) {
+        // The regular sweeps report their errors.
+        if self.page_file.has_garbage().unwrap_or(true) {
+            let _ = store.sweep();
+        }
+    }
+
+    fn remove_fallback(&self) {
+        if !self.may_have_fallback.swap(false, Relaxed) {
+            return;
+        }
+
+        if let Err(reason) = snapshot::remove_fallback(&*self.directory) {
+            tracing::warn!("the older snapshot and its log stay on the full disk: {reason}");
+        }
+        self.measure_files();
+    }
+
+    fn remove_reserve(&self) {
+        if self.reserved_bytes.load(Relaxed) == 0 {
+            return;
+        }
+
+        if let Err(reason) = self.directory.remove(RESERVE) {
+            tracing::warn!("the reserved space cannot be used: {reason}");
+        }
+        self.measure_files();
+    }
+
+    /// The file never shrinks, so a busy node extends it only a few times.
+    fn extend_reserve(&self) -> io::Result<()> {
+        let figures = self.figures(&self.raft.status());
+        let wanted = figures.wanted_reserve(self.sizes);
+
+        // The spare segments come first.
+        let spare_bytes = figures.free.saturating_sub(2 * self.sizes.segment_bytes);
+        let missing = wanted.saturating_sub(figures.reserved);
+        if missing == 0 || missing > spare_bytes || figures.free == u64::MAX {
+            return Ok(());
+        }
+
+        let file = if figures.reserved == 0 {
+            self.directory.create(RESERVE)?
+        } else {
+            self.directory.edit(RESERVE)?
+        };
+        let allocated = file.allocate(wanted);
+        self.measure_files();
+        allocated
+    }
+
+    /// A file that cannot be measured counts as empty.
+    fn measure_files(&self) {
+        let size = |name: &str| self.directory.open(name).and_then(|file| file.size());
+        self.reserved_bytes
+            .store(size(RESERVE).unwrap_or(0), Relaxed);
+
+        let mut snapshots = names::snapshots(&self.directory.list().unwrap_or_default());
+        for place in [&self.newest_snapshot_bytes, &self.older_snapshot_bytes] {
+            let bytes = snapshots
+                .pop_last()
+                .and_then(|name| size(&name.data()).ok());
+            place.store(bytes.unwrap_or(0), Relaxed);
+        }
+        self.measure();
+    }
+}

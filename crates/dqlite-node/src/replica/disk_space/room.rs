@@ -1,0 +1,196 @@
+//! Decides how large a transaction the disk can take, and how much space the node reserves. PURE.
+//!
+//! A changed page needs space twice: in the log, and in the next checkpoint. Its old slot and the
+//! log become free only after that checkpoint. So a transaction is admitted only if both fit beside
+//! what earlier transactions still need. Then each checkpoint fits, and returns the space.
+//!
+//! | transaction | must leave |
+//! | --- | --- |
+//! | small, such as most deletes | nothing; its entry goes into a segment that exists already |
+//! | large | two segments, because the log prepares those at any time |
+//! | one that makes a database in the page file larger | the room for deletes and updates |
+
+use dqlite_raft::DiskRoom;
+
+use crate::replica::sizes::Sizes;
+
+/// The inner nodes of a tree, with both copies, take this part of the data.
+const INNER_NODE_PARTS: u64 = 64;
+
+/// What is known of the disk and the data, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Figures {
+    pub(super) free: u64,
+    /// The size of the reserve file.
+    pub(super) reserved: u64,
+    /// The entries that the newest snapshot lacks. They have all pages that have changed since.
+    pub(super) backlog: u64,
+    pub(super) data: u64,
+    pub(super) format: Format,
+}
+
+/// What the next snapshot writes.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Format {
+    /// All data. The two newest snapshot files have these sizes.
+    Whole { newest: u64, older: u64 },
+    /// The changed pages. The page file has so much space for them already.
+    Paged { reusable: u64 },
+}
+
+impl Default for Format {
+    fn default() -> Self {
+        Self::Whole {
+            newest: 0,
+            older: 0,
+        }
+    }
+}
+
+impl Figures {
+    pub(super) fn room(self, sizes: Sizes) -> DiskRoom {
+        if self.free == u64::MAX {
+            return DiskRoom::UNLIMITED;
+        }
+
+        let (reusable, growth_reserve) = match self.format {
+            Format::Whole { .. } => (0, 0),
+            Format::Paged { reusable } => (reusable, sizes.disk_reserve_bytes),
+        };
+        let available = self.free + self.reserved + reusable;
+        let beside_checkpoint = available.saturating_sub(self.checkpoint_bytes());
+        let beside_segments = beside_checkpoint.saturating_sub(2 * sizes.segment_bytes);
+        let beside_reserve = beside_segments.min(available.saturating_sub(growth_reserve));
+
+        // The log can use neither free slots nor the reserve file.
+        let small = sizes.small_entry_bytes();
+        let max_entry = self.free + small;
+
+        let small_change = self.largest_within(beside_checkpoint).min(small);
+        let large_change = self.largest_within(beside_segments).min(max_entry);
+        DiskRoom {
+            change_bytes: small_change.max(large_change),
+            growth_bytes: self.largest_within(beside_reserve).min(max_entry),
+        }
+    }
+
+    /// The size of a reserve file with which the next snapshot fits, even if another program takes
+    /// all free space now. An unusually large backlog has been admitted against the free space.
+    pub(super) fn wanted_reserve(self, sizes: Sizes) -> u64 {
+        let changes = self.backlog.min(sizes.checkpoint_log_bytes());
+
+        // The older snapshot makes way for the new one.
+        let unchanged = match self.format {
+            Format::Whole { newest, older } => newest.saturating_sub(older),
+            Format::Paged { .. } => 0,
+        };
+
+        // The snapshot closes the open segment, and the spare that replaces it is a whole one.
+        let next_segment = self.backlog.min(sizes.segment_bytes);
+
+        // The remainder of a step is for the root and for the entry of a drop.
+        let step = sizes.segment_bytes / 2;
+        (changes + unchanged + next_segment + step / 2).next_multiple_of(step)
+    }
+
+    /// The most that the next snapshot writes.
+    fn checkpoint_bytes(self) -> u64 {
+        match self.format {
+            Format::Whole { newest, .. } => newest.min(self.data) + self.backlog,
+            Format::Paged { .. } => self.backlog + self.inner_node_bytes().min(2 * self.backlog),
+        }
+    }
+
+    /// The largest transaction whose entry, pages and inner nodes fit into so many bytes. At worst,
+    /// each page lies below an inner node of its own, which is stored twice.
+    fn largest_within(self, bytes: u64) -> u64 {
+        let with_all_inner_nodes = bytes.saturating_sub(self.inner_node_bytes()) / 2;
+        with_all_inner_nodes.max(bytes / 4)
+    }
+
+    const fn inner_node_bytes(self) -> u64 {
+        match self.format {
+            Format::Whole { .. } => 0,
+            Format::Paged { .. } => self.data / INNER_NODE_PARTS,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dqlite_control::Options;
+
+    use super::*;
+    use crate::config::{ExtraConfig, NodeConfig};
+
+    const MIB: u64 = 1 << 20;
+
+    fn sizes() -> Sizes {
+        let options = Options::new();
+        let config = NodeConfig::read_checked(&options);
+        Sizes::new(&config, &ExtraConfig::read_checked(&options), None)
+    }
+
+    fn paged(free: u64, reusable: u64) -> Figures {
+        Figures {
+            free: free * MIB,
+            data: 256 * MIB,
+            format: Format::Paged {
+                reusable: reusable * MIB,
+            },
+            ..Figures::default()
+        }
+    }
+
+    fn mebibytes(figures: Figures) -> (u64, u64) {
+        let room = figures.room(sizes());
+        (room.change_bytes / MIB, room.growth_bytes / MIB)
+    }
+
+    #[test]
+    fn update_needs_twice_its_size_and_growth_leaves_the_reserve() {
+        assert_eq!(mebibytes(paged(520, 0)), (250, 98));
+        assert_eq!(mebibytes(paged(320, 0)), (150, 0));
+    }
+
+    #[test]
+    fn changes_that_wait_for_a_checkpoint_count_against_the_room() {
+        let figures = Figures {
+            backlog: 250 * MIB,
+            ..paged(270, 0)
+        };
+        assert_eq!(mebibytes(figures), (1, 0));
+        let without_space = Figures {
+            free: 200 * MIB,
+            ..figures
+        };
+        assert_eq!(without_space.room(sizes()).change_bytes, 0);
+    }
+
+    #[test]
+    fn free_slots_take_pages_but_no_large_entry() {
+        assert_eq!(mebibytes(paged(0, 900)), (1, 1));
+    }
+
+    #[test]
+    fn reserve_lets_a_full_disk_take_small_changes() {
+        let whole = Format::Whole {
+            newest: 50 * MIB,
+            older: 0,
+        };
+        for format in [whole, Format::Paged { reusable: 0 }] {
+            for backlog in [0, MIB, 30 * MIB] {
+                let mut figures = Figures {
+                    backlog,
+                    format,
+                    ..paged(0, 0)
+                };
+                figures.reserved = figures.wanted_reserve(sizes());
+
+                let room = figures.room(sizes());
+                assert!(room.change_bytes >= MIB / 4, "{figures:?}");
+                assert_eq!(room.growth_bytes, 0, "{figures:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Mends the damage that reads have found, and remembers which databases stay damaged.
+//!
+//! | damage | mended by |
+//! | --- | --- |
+//! | one of two copies, or a block that is still in memory | this node, in place |
+//! | a page | a peer's page with the right hash, in place |
+//! | a lost inner node, a lost first page, a bad sector | an entry in which the leader rewrites the pages |
+//!
+//! The node keeps its vote and its other databases throughout. It never gives up a block, so an
+//! error that passes leaves no trace, however long it has lasted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use dqlite_store::{BlockRequest, Damage, MAX_REQUESTED_BLOCKS, Repair, Snapshot, Store};
+use parking_lot::Mutex;
+
+/// An error of the system counts as damage when so many rounds in a row have met it.
+const PASSING_ROUNDS: u32 = 3;
+/// After so many rounds without progress, the peers probably cannot help.
+const LASTING_ROUNDS: u32 = 5;
+/// A round rewrites at most so many pages of each database.
+const MAX_ROUND_PAGES: usize = 4096;
+
+/// The other members, as far as a repair needs them.
+pub(crate) trait Members {
+    /// The answers of the peers that have these pages, in whichever version.
+    fn ask(&mut self, request: &BlockRequest) -> Vec<Vec<u8>>;
+    /// Lets the leader rewrite these pages. Returns false if no member has any of them.
+    fn rewrite(&mut self, request: &BlockRequest) -> io::Result<bool>;
+}
+
+/// The damaged databases of this node.
+#[derive(Default)]
+pub(crate) struct DamagedDatabases(Mutex<BTreeMap<Vec<u8>, Record>>);
+
+/// What the rounds so far have found in one database.
+#[derive(Clone, Default)]
+struct Record {
+    /// The rounds in a row that have met damage, and have mended none.
+    failed_rounds: u32,
+    /// The next round rewrites from this page on, so pages that nobody has hold up no others.
+    next_page: u32,
+    /// The damage, once it counts as such.
+    text: Option<String>,
+    /// True if pages are lost, and not only out of reach with the whole file.
+    has_lost_pages: bool,
+}
+
+/// What a round has done.
+#[derive(Debug, Default)]
+pub(crate) struct Round {
+    /// The damage that has ended in this round, and the damage that has begun.
+    pub(crate) repaired: Vec<String>,
+    pub(crate) damaged: Vec<String>,
+    /// True if damage remains that this round could do nothing about. The next round should wait.
+    pub(crate) is_stuck: bool,
+}
+
+impl DamagedDatabases {
+    /// The names of the databases in which statements can fail.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let records = self.0.lock();
+        let damaged = records.iter().filter(|(_, record)| record.text.is_some());
+        damaged
+            .map(|(name, _)| String::from_utf8_lossy(name).into_owned())
+            .collect()
+    }
+
+    /// Reads blocks for a member that catches up. The member gives up its own version of a block
+    /// that is marked as lost, so only lasting damage is marked. Other errors end the transfer.
+    pub(crate) fn read_offered_blocks(
+        &self,
+        offer: &Snapshot,
+        request: &BlockRequest,
+    ) -> io::Result<Vec<u8>> {
+        let record = self.0.lock().get(&request.database).cloned();
+        if record.is_some_and(|it| it.has_lost_pages && it.failed_rounds >= LASTING_ROUNDS) {
+            offer.read_blocks_or_marks(request)
+        } else {
+            offer.read_blocks(request)
+        }
+    }
+
+    /// Tries once to mend all known damage. Only one thread may call this.
+    pub(crate) fn repair(&self, store: &Store, members: &mut dyn Members) -> Round {
+        let all_damage = store.take_damage();
+        let mut former = self.0.lock().clone();
+        let mut records = BTreeMap::new();
+        let mut round = Round::default();
+
+        for damage in all_damage.chunk_by(|one, next| one.database() == next.database()) {
+            let name = damage[0].database();
+            let before = former.get(name).cloned().unwrap_or_default();
+            if let Some(record) = repair_database(store, damage, before, members, &mut round) {
+                former.remove(name);
+                records.insert(name.to_owned(), record);
+            }
+        }
+
+        // A rewrite, a drop or a restore has ended the damage of the remaining databases.
+        round
+            .repaired
+            .extend(former.into_values().filter_map(|record| record.text));
+        *self.0.lock() = records;
+        round
+    }
+}
+
+/// Returns the new record of a database, unless all its damage has ended.
+fn repair_database(
+    store: &Store,
+    all_damage: &[Damage],
+    mut record: Record,
+    members: &mut dyn Members,
+    round: &mut Round,
+) -> Option<Record> {
+    let counts_errors = record.failed_rounds + 1 >= PASSING_ROUNDS;
+    let mut repaired = None;
+    let mut first_loss = None;
+    let mut wanted = BTreeSet::new();
+    let mut is_pending = false;
+    record.has_lost_pages = false;
+
+    for damage in all_damage {
+        let repair = store.repair(damage, |request| members.ask(&request).into_iter());
+        is_pending |= !matches!(repair, Repair::Needless | Repair::Done);
+        let is_lost = match &repair {
+            Repair::Lost(_) => true,
+            Repair::Unreadable(_) => counts_errors,
+            _ => false,
+        };
+
+        if is_lost {
+            let missing = damage.missing_pages();
+            let unasked = missing.skip_while(|number| *number < record.next_page);
+            wanted.extend(unasked.take(MAX_ROUND_PAGES + 1));
+            record.has_lost_pages = true;
+        }
+        match repair {
+            Repair::Done => repaired = repaired.or(Some(damage)),
+            Repair::Move => drop(wanted.insert(damage.first_page())),
+            Repair::Lost(reason) => first_loss = first_loss.or(Some((damage, reason))),
+            Repair::Unreadable(reason) | Repair::FileUnreadable(reason) if counts_errors => {
+                first_loss = first_loss.or(Some((damage, reason)));
+            }
+            _ => {}
+        }
+    }
+
+    // Damage that was reported before gets its own message when it ends.
+    if record.text.is_none() {
+        round.repaired.extend(repaired.map(ToString::to_string));
+    }
+    if !is_pending {
+        return None;
+    }
+
+    let wanted: Vec<u32> = wanted.into_iter().collect();
+    let (now, later) = wanted.split_at(wanted.len().min(MAX_ROUND_PAGES));
+    let rewritten = rewrite(all_damage[0].database(), now, members);
+    record.next_page = later.first().copied().unwrap_or(0);
+
+    let has_progress = matches!(rewritten, Ok(true));
+    if has_progress {
+        record.failed_rounds = 0;
+    } else {
+        record.failed_rounds += 1;
+        round.is_stuck = true;
+    }
+
+    if record.text.is_none()
+        && let Some((damage, reason)) = first_loss
+    {
+        record.text = Some(damage.to_string());
+        let obstacle = match rewritten {
+            Ok(true) => "the node fetches the pages from the other members".to_owned(),
+            Ok(false) => "no other member has supplied the pages".to_owned(),
+            Err(obstacle) => format!("the leader has not supplied the pages: {obstacle}"),
+        };
+        round
+            .damaged
+            .push(format!("{damage} is damaged ({reason}); {obstacle}"));
+    }
+    Some(record)
+}
+
+/// Returns true if the leader has rewritten any of these pages.
+fn rewrite(database: &[u8], numbers: &[u32], members: &mut dyn Members) -> io::Result<bool> {
+    let mut has_progress = false;
+    for numbers in numbers.chunks(MAX_REQUESTED_BLOCKS) {
+        let request = BlockRequest {
+            database: database.to_owned(),
+            level: 0,
+            indexes: numbers.iter().map(|number| number - 1).collect(),
+        };
+        has_progress |= members.rewrite(&request)?;
+    }
+    Ok(has_progress)
+}

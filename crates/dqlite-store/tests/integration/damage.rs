@@ -1,0 +1,320 @@
+//! Lost inner nodes and first pages, and checkpoints that fail.
+
+use std::iter;
+
+use dqlite_log::names::PAGES;
+use dqlite_log::{Directory as _, SimulatedDirectory};
+use dqlite_store::{
+    Access, BlockRequest, Connection, Error, IfExists, PAGE_BYTES, Repair, Snapshot, Transfer,
+};
+
+use crate::node::{NAME, Node, TIMEOUT, insert_pages, snapshot_bytes};
+use crate::page_file::{SUM, checkpoint, damage, flip_bit, restart, slots, used_slots, with_pages};
+use crate::whole_databases::target;
+
+/// This row lies below the second inner node.
+const UPDATE: &str = "UPDATE t SET a = printf('%4000d', 0) WHERE rowid = 200";
+
+/// The slots of both copies of the second inner node of a database with 300 pages.
+fn second_inner_node(directory: &SimulatedDirectory) -> [usize; 2] {
+    let is_link = |link: &[u8]| link[..2] != [0, 0] && link[2..8] == [0; 6];
+    let slots = slots(directory);
+    let found = (0..slots.len()).filter(|slot| slots[*slot].chunks(32).all(is_link));
+    Vec::from_iter(found).try_into().unwrap()
+}
+
+fn first_page(directory: &SimulatedDirectory, node: &Node) -> [usize; 2] {
+    let page = node.store.state(NAME).unwrap().page(1).unwrap().unwrap();
+    let slots = slots(directory);
+    let found = (0..slots.len()).filter(|slot| slots[*slot] == **page);
+    Vec::from_iter(found).try_into().unwrap()
+}
+
+/// Damages both copies of a block. A second call undoes that.
+fn flip_both(directory: &SimulatedDirectory, copies: [usize; 2]) {
+    for slot in copies {
+        flip_bit(directory, slot);
+    }
+}
+
+fn copy_in_memory(node: &Node) -> Node {
+    let (copy, bytes) = (Node::leader(), snapshot_bytes(&node.store.snapshot()));
+    copy.store
+        .restore(&Snapshot::read(&mut &bytes[..]).unwrap());
+    copy
+}
+
+/// A node that has lost an inner node, and has since stored a change below it. Also returns a
+/// sound copy, and the slots of the inner node.
+fn with_change_below_lost_node(directory: &SimulatedDirectory) -> (Node, Node, [usize; 2]) {
+    let before = with_pages(directory, 300);
+    let peer = copy_in_memory(&before);
+    checkpoint(&before, directory, 1).unwrap();
+    let copies = second_inner_node(directory);
+    flip_both(directory, copies);
+
+    let (node, _) = restart(directory);
+    peer.writer().script(UPDATE);
+    node.store.apply(&peer.log()[0]).unwrap();
+    for index in [2, 3] {
+        checkpoint(&node, directory, index).unwrap();
+    }
+    (node, peer, copies)
+}
+
+/// Lets the node, as the leader, rewrite all pages that its repairs ask for.
+fn mend(node: &Node, peer: Option<&Node>) {
+    let mut numbers = Vec::new();
+    for damage in node.store.take_damage() {
+        match node.store.repair(&damage, |_| iter::empty()) {
+            Repair::Lost(_) => numbers.extend(damage.missing_pages()),
+            Repair::Move => numbers.push(damage.first_page()),
+            _ => {}
+        }
+    }
+
+    let ask = |request: BlockRequest| {
+        let answer = peer.map(|peer| peer.store.snapshot().read_blocks_or_marks(&request));
+        answer.map(Result::unwrap).into_iter()
+    };
+    if let Some(entry) = target(node, NAME).rewrite(&numbers, ask).unwrap() {
+        entry.wait().unwrap();
+    }
+}
+
+fn read_error(node: &Node) -> String {
+    let switch = std::sync::Arc::new(crate::node::Switch::default());
+    let error = match Connection::open(&node.store, NAME, Access::ReadOnly, TIMEOUT, switch) {
+        Ok(_) => node.reader().run(SUM).unwrap_err(),
+        Err(error) => error,
+    };
+    assert!(matches!(error, Error::Damaged(_)), "{error:?}");
+    error.to_string()
+}
+
+#[test]
+fn copies_of_a_small_database_lie_far_apart() {
+    let directory = SimulatedDirectory::new(0);
+    let node = with_pages(&directory, 0);
+    checkpoint(&node, &directory, 1).unwrap();
+
+    let [first, second] = first_page(&directory, &node);
+    assert!(second - first >= 64);
+    let used_bytes = directory.open(PAGES).unwrap().used_bytes().unwrap();
+    assert_eq!(used_bytes, 5 * PAGE_BYTES as u64);
+}
+
+#[test]
+fn lost_first_page_fails_only_its_database_until_a_peer_supplies_it() {
+    let directory = SimulatedDirectory::new(0);
+    let before = with_pages(&directory, 3);
+    let other = before.open("other", Access::ReadWrite, TIMEOUT);
+    other.script("CREATE TABLE u AS SELECT 'intact'");
+    let peer = copy_in_memory(&before);
+    checkpoint(&before, &directory, 1).unwrap();
+    flip_both(&directory, first_page(&directory, &before));
+
+    let (node, _) = restart(&directory);
+    mend(&node, None);
+    assert!(read_error(&node).starts_with("the database \"app\": page 1 is damaged"));
+    let other = node.open("other", Access::ReadWrite, TIMEOUT);
+    other.script("INSERT INTO u VALUES (2)");
+    checkpoint(&node, &directory, 2).unwrap();
+
+    mend(&node, Some(&peer));
+    checkpoint(&node, &directory, 3).unwrap();
+    assert!(restart(&directory).0.file() == peer.file());
+}
+
+#[test]
+fn first_page_that_was_unreadable_only_at_the_start_needs_no_peer() {
+    let directory = SimulatedDirectory::new(0);
+    let before = with_pages(&directory, 3);
+    checkpoint(&before, &directory, 1).unwrap();
+    let copies = first_page(&directory, &before);
+
+    flip_both(&directory, copies);
+    let (node, _) = restart(&directory);
+    flip_both(&directory, copies);
+    mend(&node, None);
+    assert!(node.file() == before.file());
+}
+
+#[test]
+fn copy_replaces_a_database_whose_first_page_is_lost_equally_on_all_members() {
+    for transfer in [Transfer::Entry, Transfer::Reference] {
+        let directory = SimulatedDirectory::new(0);
+        let before = with_pages(&directory, 3);
+        let source = before.open("source", Access::ReadWrite, TIMEOUT);
+        source.script("CREATE TABLE t AS SELECT 'new' AS a");
+        before
+            .writer()
+            .script("CREATE TABLE u (a); CREATE TABLE v (a)");
+        let follower = copy_in_memory(&before);
+        checkpoint(&before, &directory, 1).unwrap();
+        flip_both(&directory, first_page(&directory, &before));
+
+        let (node, _) = restart(&directory);
+        let refused = target(&node, NAME).copy("source", IfExists::Fail, transfer);
+        assert!(matches!(refused, Err(Error::NotEmpty)));
+        let copied = target(&node, NAME).copy("source", IfExists::Replace, transfer);
+        copied.unwrap();
+
+        for entry in node.log() {
+            follower.store.apply(&entry).unwrap();
+        }
+        assert_eq!(node.reader().value("SELECT a FROM t"), "new");
+        assert!(node.file() == follower.file());
+    }
+}
+
+#[test]
+fn checkpoint_passes_a_lost_inner_node_and_a_peer_supplies_its_pages() {
+    let directory = SimulatedDirectory::new(0);
+    let (_, peer, _) = with_change_below_lost_node(&directory);
+
+    let (node, _) = restart(&directory);
+    assert!(read_error(&node).contains("the table of pages 129 to 256 is damaged"));
+    assert_eq!(damage(&node.store.snapshot()).len(), 2);
+    mend(&node, Some(&peer));
+    assert!(node.file() == peer.file());
+
+    for index in [4, 5] {
+        checkpoint(&node, &directory, index).unwrap();
+    }
+    node.store.sweep().unwrap();
+    assert_eq!(damage(&node.store.snapshot()), [""; 0]);
+}
+
+#[test]
+fn pages_below_an_inner_node_return_with_it_after_any_checkpoints_and_sweeps() {
+    let directory = SimulatedDirectory::new(0);
+    let (node, peer, copies) = with_change_below_lost_node(&directory);
+    let other = node.open("other", Access::ReadWrite, TIMEOUT);
+    other.script("CREATE TABLE t (a)");
+    for index in 4..12 {
+        other.script(&format!("DELETE FROM t; {}", insert_pages(200 + index)));
+        checkpoint(&node, &directory, index as u64).unwrap();
+        node.store.sweep().unwrap_err();
+    }
+
+    flip_both(&directory, copies);
+    let (node, _) = restart(&directory);
+    node.store.sweep().unwrap();
+    assert!(node.file() == peer.file());
+
+    // The hashes are right again once the links are direct, so a member can prove its copy.
+    mend(&node, None);
+    let mut offer = node.store.snapshot();
+    node.store.store_pages(&mut offer).unwrap();
+    let (state, sound) = (node.store.state(NAME), peer.store.state(NAME));
+    assert_eq!(state.unwrap().pages_not_in(&sound.unwrap()).unwrap(), []);
+}
+
+#[test]
+fn other_databases_get_their_space_back_beside_a_lost_inner_node() {
+    let directory = SimulatedDirectory::new(0);
+    let (node, _, _) = with_change_below_lost_node(&directory);
+    let other = node.open("other", Access::ReadWrite, TIMEOUT);
+    other.script(&format!("CREATE TABLE t (a); {}", insert_pages(5000)));
+    checkpoint(&node, &directory, 4).unwrap();
+    drop(other);
+
+    let (node, _) = restart(&directory);
+    let sweep = || node.store.sweep().unwrap_err().to_string();
+    assert!(sweep().contains("table of pages 129 to 256"));
+    target(&node, "other").drop_database().unwrap();
+    for index in [5, 6] {
+        checkpoint(&node, &directory, index).unwrap();
+    }
+    sweep();
+    assert!(used_slots(&directory) < 1600);
+
+    target(&node, NAME).drop_database().unwrap();
+    for index in [7, 8] {
+        checkpoint(&node, &directory, index).unwrap();
+    }
+    assert_eq!(node.store.sweep().unwrap(), 0);
+}
+
+#[test]
+fn member_takes_the_lost_blocks_of_its_leader_as_lost_and_all_else_as_it_is() {
+    for has_returned in [false, true] {
+        let directory = SimulatedDirectory::new(0);
+        let (leader, peer, copies) = with_change_below_lost_node(&directory);
+        if has_returned {
+            flip_both(&directory, copies);
+        }
+        let mut offer = leader.store.snapshot();
+        let root = leader.store.store_pages(&mut offer).unwrap();
+
+        let member = Node::paged(&SimulatedDirectory::new(0));
+        let strict = member
+            .store
+            .catch_up(&root, &mut |it| offer.read_blocks(it));
+        assert_eq!(strict.is_ok(), has_returned);
+        let copy = member
+            .store
+            .catch_up(&root, &mut |it| offer.read_blocks_or_marks(it));
+        member.store.restore(&copy.unwrap());
+
+        let state = member.store.state(NAME).unwrap();
+        let lost = state.pages().filter(Result::is_err).count();
+        assert_eq!(lost, if has_returned { 0 } else { 127 });
+        member.store.lead();
+        mend(&member, Some(&peer));
+        assert!(member.file() == peer.file());
+    }
+}
+
+#[test]
+fn member_that_has_missed_only_a_copy_fetches_only_its_first_page() {
+    let leader = with_pages(&SimulatedDirectory::new(0), 300);
+    let member = Node::paged(&SimulatedDirectory::new(0));
+    for entry in leader.log() {
+        member.store.apply(&entry).unwrap();
+    }
+    let copied = target(&leader, "copy").copy(NAME, IfExists::Fail, Transfer::Reference);
+    copied.unwrap();
+
+    let (mut offer, mut pages) = (leader.store.snapshot(), Vec::new());
+    let root = leader.store.store_pages(&mut offer).unwrap();
+    let copy = member.store.catch_up(&root, &mut |request| {
+        if request.level == 0 {
+            pages.extend(request.indexes.clone());
+        }
+        offer.read_blocks(request)
+    });
+    assert!(snapshot_bytes(&copy.unwrap()) == snapshot_bytes(&offer));
+    assert_eq!(pages, [0]);
+}
+
+#[test]
+fn failed_checkpoint_returns_its_space_at_once_and_begins_no_migration() {
+    let directory = SimulatedDirectory::new(0);
+    let node = with_pages(&directory, 2000);
+    directory.fill(1500 * PAGE_BYTES);
+    let before = directory.free_bytes().unwrap();
+
+    node.store
+        .checkpoint(&mut node.store.snapshot())
+        .unwrap_err();
+    assert!(directory.free_bytes().unwrap() >= before - PAGE_BYTES as u64);
+    assert!(!node.store.page_file().is_used());
+}
+
+#[test]
+fn root_that_keeps_a_second_copy_of_the_data_asks_for_a_checkpoint() {
+    let directory = SimulatedDirectory::new(0);
+    let node = with_pages(&directory, 19_000);
+    checkpoint(&node, &directory, 1).unwrap();
+    node.writer()
+        .script("UPDATE t SET a = printf('%4000d', -rowid)");
+    checkpoint(&node, &directory, 2).unwrap();
+    node.store.sweep().unwrap();
+    assert!(node.store.wants_checkpoint());
+
+    checkpoint(&node, &directory, 3).unwrap();
+    assert_eq!(node.store.sweep().unwrap(), node.store.bytes());
+    assert!(!node.store.wants_checkpoint());
+}
