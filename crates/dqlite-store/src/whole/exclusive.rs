@@ -74,12 +74,20 @@ pub struct TargetDatabase<'a> {
 impl TargetDatabase<'_> {
     /// Deletes the database. Its connections then fail with [`Error::Dropped`].
     pub fn drop_database(self) -> Result<(), Error> {
-        let exclusive = self.lock(self.name.as_bytes())?;
-        if exclusive.database.state(Presence::Opened).is_none() {
-            return Err(Error::NoDatabase);
+        self.lock(self.name.as_bytes())?.begin_drop()?.wait()
+    }
+
+    /// The first half of [`Self::drop_database`], for a caller that also runs raft. It fails with
+    /// [`Error::Busy`] where the whole call would wait for an earlier commit.
+    pub fn begin_drop(self) -> Result<PendingDrop, Error> {
+        let exclusive = self.lock_tip(self.name.as_bytes())?;
+        let earlier = exclusive.database.tip().commit;
+        if earlier.is_some_and(|commit| !commit.has_ended()) {
+            return Err(Error::Busy);
         }
 
-        exclusive.commit(Changes::deletion(), None)
+        exclusive.wait_for_tip()?;
+        exclusive.begin_drop()
     }
 
     /// Gives the database the committed content of another one.
@@ -137,6 +145,24 @@ impl TargetDatabase<'_> {
             return Err(Error::Busy);
         }
         Ok(exclusive)
+    }
+}
+
+/// The entry that drops a database, on its way to raft.
+pub struct PendingDrop {
+    commit: Commit,
+    _lock: Exclusive,
+}
+
+impl PendingDrop {
+    /// Returns true if [`Self::wait`] returns at once.
+    pub fn is_decided(&self) -> bool {
+        self.commit.has_ended()
+    }
+
+    /// Waits until the entry is committed.
+    pub fn wait(self) -> Result<(), Error> {
+        self.commit.wait()
     }
 }
 
@@ -238,7 +264,23 @@ impl Exclusive {
         }
     }
 
+    fn begin_drop(self) -> Result<PendingDrop, Error> {
+        if self.database.state(Presence::Opened).is_none() {
+            return Err(Error::NoDatabase);
+        }
+
+        Ok(PendingDrop {
+            commit: self.publish(Changes::deletion(), None)?,
+            _lock: self,
+        })
+    }
+
     fn commit(&self, changes: Changes, source: Option<Vec<u8>>) -> Result<(), Error> {
+        self.publish(changes, source)?.wait()
+    }
+
+    /// The caller keeps the lock until the outcome, so no writer builds on this batch or joins it.
+    fn publish(&self, changes: Changes, source: Option<Vec<u8>>) -> Result<Commit, Error> {
         invariant(
             self.guard.is_some(),
             "only the holder of the write lock replaces a database",
@@ -247,9 +289,7 @@ impl Exclusive {
             .database
             .publish_alone(changes, source, &self.write_lock)?;
         self.store.announce(&self.database);
-
-        // The lock is kept until the outcome, so no writer builds on this batch or joins it.
-        commit.wait()
+        Ok(commit)
     }
 }
 
