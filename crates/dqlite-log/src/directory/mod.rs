@@ -9,7 +9,7 @@ use std::fmt::{Debug, Display};
 use std::io;
 use std::ops::Range;
 
-pub use self::simulated::SimulatedDirectory;
+pub use self::simulated::{BadBlock, SimulatedDirectory};
 #[cfg(target_os = "linux")]
 pub use self::system::SystemDirectory;
 use crate::encoding::to_usize;

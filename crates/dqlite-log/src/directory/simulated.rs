@@ -39,8 +39,22 @@ struct Disk {
     changes: u64,
     /// The numbers of the calls that fail, counted from 0.
     failing: Range<u64>,
-    /// The limit on the space that all files take.
+    /// The size of the disk.
     capacity: Option<usize>,
+    /// A passing limit on the space that all files take. The free space does not show it.
+    quota: Option<usize>,
+    punches_holes: bool,
+}
+
+/// What is wrong with a block of a file on the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BadBlock {
+    /// It has other bytes until it is written again.
+    WrongBytes,
+    /// Reads fail until it is written again.
+    Unreadable,
+    /// Reads fail until it gets other bytes, so a repair in place does not help.
+    Unrepairable,
 }
 
 #[derive(Default)]
@@ -51,11 +65,17 @@ struct Content {
     synced: Vec<u8>,
     /// The numbers of the blocks of [`HOLE_BYTES`] that take no space.
     holes: BTreeSet<usize>,
+    /// By the numbers of blocks of the same size.
+    bad_blocks: BTreeMap<usize, BadBlock>,
+    /// True while the cache of the system has intact copies of the bad blocks.
+    hides_bad_blocks: bool,
+    fails_reads: bool,
 }
 
 struct SimulatedFile {
     directory: SimulatedDirectory,
     inode: Inode,
+    is_cached: bool,
 }
 
 impl SimulatedDirectory {
@@ -69,6 +89,8 @@ impl SimulatedDirectory {
             changes: 0,
             failing: 0..0,
             capacity: None,
+            quota: None,
+            punches_holes: true,
         };
 
         Self {
@@ -89,21 +111,70 @@ impl SimulatedDirectory {
         disk.failing = first..first.saturating_add(count);
     }
 
-    /// Leaves only so many free bytes.
+    /// Lets the files take only so many more bytes, as a quota does.
     pub fn fill(&self, free_bytes: usize) {
         let mut disk = self.disk.lock();
-        disk.capacity = Some(disk.used_bytes() + free_bytes);
+        disk.quota = Some(disk.used_bytes() + free_bytes);
     }
 
-    /// Ends the failures of calls, and frees space.
+    /// Ends the failures of changes, and the quota.
     pub fn heal(&self) {
         let mut disk = self.disk.lock();
         disk.failing = 0..0;
-        disk.capacity = None;
+        disk.quota = None;
+    }
+
+    /// The space that all files take.
+    pub fn used_bytes(&self) -> usize {
+        self.disk.lock().used_bytes()
+    }
+
+    /// Gives the disk a size, or an unknown and unlimited one.
+    pub fn set_capacity(&self, bytes: Option<usize>) {
+        self.disk.lock().capacity = bytes;
+    }
+
+    /// Makes this a file system that cannot punch holes.
+    pub fn refuse_holes(&self) {
+        self.disk.lock().punches_holes = false;
+    }
+
+    /// Lets all reads of a file fail, or succeed again.
+    pub fn fail_reads(&self, name: &str, fails: bool) {
+        if let Ok(inode) = self.disk.lock().inode(name) {
+            inode.lock().fails_reads = fails;
+        }
+    }
+
+    /// Damages each block of 4 KiB in a file that has these bytes, and returns their number. If the
+    /// blocks are cached, only uncached reads notice the damage until the cache is evicted.
+    pub fn damage(&self, name: &str, bytes: &[u8], bad: BadBlock, is_cached: bool) -> usize {
+        let Ok(inode) = self.disk.lock().inode(name) else {
+            return 0;
+        };
+        let content = &mut *inode.lock();
+        content.hides_bad_blocks = is_cached;
+
+        let mut count = 0;
+        for (number, block) in content.bytes.chunks(HOLE_BYTES).enumerate() {
+            if block == bytes {
+                content.bad_blocks.insert(number, bad);
+                count += 1;
+            }
+        }
+        count
+    }
+
+    /// Lets all reads reach the disk, and its bad blocks.
+    pub fn evict_cache(&self) {
+        for inode in self.disk.lock().names.values() {
+            inode.lock().hides_bad_blocks = false;
+        }
     }
 
     /// Loses any of the sectors, sizes and names that are not synced.
     pub fn lose_power(&self) {
+        self.evict_cache();
         let disk = &mut *self.disk.lock();
 
         // Each change of a name survives or not, whatever becomes of the earlier ones.
@@ -138,7 +209,7 @@ impl SimulatedDirectory {
         *inode.lock() = Content {
             bytes: bytes.to_vec(),
             synced: bytes.to_vec(),
-            holes: BTreeSet::new(),
+            ..Content::default()
         };
 
         // Only the name of this file becomes durable.
@@ -154,9 +225,12 @@ impl SimulatedDirectory {
         Ok(disk)
     }
 
-    fn file(&self, inode: Inode) -> Box<dyn File> {
-        let directory = self.clone();
-        Box::new(SimulatedFile { directory, inode })
+    fn file(&self, inode: Inode, is_cached: bool) -> Box<dyn File> {
+        Box::new(SimulatedFile {
+            directory: self.clone(),
+            inode,
+            is_cached,
+        })
     }
 }
 
@@ -197,7 +271,8 @@ impl Disk {
     /// Gives these bytes of a file their space, if the disk has it. A gap before them is a hole.
     fn take_space(&self, inode: &Inode, bytes: Range<usize>) -> io::Result<()> {
         // `used_bytes` locks each file, so this file is not locked yet.
-        let capacity = self.capacity.map(|it| it.saturating_sub(self.used_bytes()));
+        let limit = self.capacity.into_iter().chain(self.quota).min();
+        let free = limit.map(|it| it.saturating_sub(self.used_bytes()));
 
         let mut content = inode.lock();
         let (old_size, old_used) = (content.bytes.len(), content.used_bytes());
@@ -211,7 +286,7 @@ impl Disk {
             content.bytes.append(&mut vec![0; bytes.end - old_size]);
         }
 
-        if capacity.is_some_and(|free| content.used_bytes() > old_used + free) {
+        if free.is_some_and(|free| content.used_bytes() > old_used + free) {
             content.bytes.truncate(old_size);
             content.holes = old_holes;
             return Err(ErrorKind::StorageFull.into());
@@ -237,6 +312,21 @@ impl Content {
     fn used_bytes(&self) -> usize {
         let holes = self.holes.range(..self.bytes.len() / HOLE_BYTES).count();
         self.bytes.len() - holes * HOLE_BYTES
+    }
+
+    /// Ends the damage that a write of these bytes ends. Call this before the write.
+    fn overwrite_bad_blocks(&mut self, start: usize, bytes: &[u8]) {
+        let written = whole_blocks(start..start + bytes.len());
+        self.bad_blocks.retain(|number, bad| {
+            if !written.contains(number) {
+                return true;
+            }
+
+            let offset = number * HOLE_BYTES;
+            let is_same =
+                self.bytes[offset..][..HOLE_BYTES] == bytes[offset - start..][..HOLE_BYTES];
+            *bad == BadBlock::Unrepairable && is_same
+        });
     }
 
     /// Keeps the old or the new size, and the old or the new content of each sector.
@@ -273,11 +363,12 @@ impl Directory for SimulatedDirectory {
 
     fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
         let inode = self.disk.lock().inode(name)?;
-        Ok(self.file(inode))
+        Ok(self.file(inode, true))
     }
 
     fn open_uncached(&self, name: &str) -> io::Result<Box<dyn File>> {
-        self.open(name)
+        let inode = self.disk.lock().inode(name)?;
+        Ok(self.file(inode, false))
     }
 
     fn edit(&self, name: &str) -> io::Result<Box<dyn File>> {
@@ -287,7 +378,7 @@ impl Directory for SimulatedDirectory {
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
         let inode = Inode::default();
         self.begin_change()?.rename(Arc::clone(&inode), Some(name));
-        Ok(self.file(inode))
+        Ok(self.file(inode, true))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -334,11 +425,26 @@ impl File for SimulatedFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let content = self.inode.lock();
         let start = to_usize(offset);
+        let read_error = || io::Error::other("simulated read error");
+        if content.fails_reads {
+            return Err(read_error());
+        }
 
         let Some(bytes) = content.bytes.get(start..start + buffer.len()) else {
             return Err(ErrorKind::UnexpectedEof.into());
         };
         buffer.copy_from_slice(bytes);
+        if self.is_cached && content.hides_bad_blocks {
+            return Ok(());
+        }
+
+        let touched = start / HOLE_BYTES..(start + buffer.len()).div_ceil(HOLE_BYTES);
+        for (number, bad) in content.bad_blocks.range(touched) {
+            if *bad != BadBlock::WrongBytes {
+                return Err(read_error());
+            }
+            buffer[(number * HOLE_BYTES).saturating_sub(start)] ^= 1;
+        }
         Ok(())
     }
 
@@ -355,7 +461,9 @@ impl File for SimulatedFile {
 
         if result.is_ok() {
             disk.take_space(&self.inode, start..end)?;
-            self.inode.lock().bytes[start..end].copy_from_slice(bytes);
+            let mut content = self.inode.lock();
+            content.overwrite_bad_blocks(start, bytes);
+            content.bytes[start..end].copy_from_slice(bytes);
         } else if disk.is_first_failure() {
             // A failed write may have written any of its sectors.
             disk.take_space(&self.inode, start..end)?;
@@ -377,7 +485,10 @@ impl File for SimulatedFile {
     }
 
     fn punch_hole(&self, bytes: Range<u64>) -> io::Result<()> {
-        let _disk = self.directory.begin_change()?;
+        let disk = self.directory.begin_change()?;
+        if !disk.punches_holes {
+            return Err(ErrorKind::Unsupported.into());
+        }
         let mut content = self.inode.lock();
 
         let end = to_usize(bytes.end).min(content.bytes.len());

@@ -88,6 +88,13 @@ impl Sizes {
         self.log.pause_bytes = bytes;
         self
     }
+
+    /// The sizes of a simulated node that makes a checkpoint after so much log, and keeps as much.
+    #[cfg(test)]
+    pub(crate) const fn with_log_of(mut self, bytes: u64) -> Self {
+        (self.log.after_bytes, self.log.keep_bytes) = (bytes, bytes);
+        self
+    }
 }
 
 #[cfg(test)]

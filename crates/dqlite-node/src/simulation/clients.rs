@@ -6,6 +6,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use dqlite_proto::Role;
+use dqlite_store::rusqlite::ErrorCode::{DatabaseBusy, DatabaseCorrupt, DiskFull, SystemIoFailure};
 use dqlite_store::rusqlite::{self, OptionalExtension as _};
 use dqlite_store::{Access, Connection, Error, Interrupt, PendingCommit, Store};
 
@@ -45,6 +46,8 @@ pub(super) struct Sessions {
     /// With the last row that each has read, if that was its last statement.
     idle: Vec<((&'static str, Access), Connection, Option<i64>)>,
     waiting: Vec<(Request, Connection, Wait)>,
+    /// A local reader of the large database, and the generation of the table that it knows.
+    pub(super) bulk_reader: Option<(Connection, u32)>,
 }
 
 enum Wait {
@@ -53,7 +56,7 @@ enum Wait {
     Barrier(mpsc::Receiver<Result<(), dqlite_raft::Error>>),
 }
 
-struct NoInterrupt;
+pub(super) struct NoInterrupt;
 
 impl Interrupt for NoInterrupt {
     fn is_requested(&self) -> bool {
@@ -71,6 +74,11 @@ impl World {
         if self.scenario.splits_messages
             && self.phase != Phase::Faults
             && self.history.has_new_writes()
+        {
+            return;
+        }
+        if let Some(storage) = &self.storage
+            && self.random.f64() >= storage.request_share
         {
             return;
         }
@@ -116,7 +124,8 @@ impl World {
         let may_begin = match request.operation {
             Operation::LocalRead(position) => status.has_applied(position),
             Operation::LinearizableRead => true,
-            _ => self.confirm_lease(server, request),
+            Operation::LeaderRead => self.confirm_lease(server, request),
+            _ => self.confirm_lease(server, request) && !self.refuses_writes(server),
         };
         let Some(connection) = may_begin.then(|| self.connect(server, request)).flatten() else {
             return;
@@ -185,6 +194,11 @@ impl World {
             (Operation::Append(value), Ok(None) | Err(Error::NotLeader)) => {
                 return table.record_refusal(value);
             }
+            (Operation::Append(value), Err(error)) if is_refusal(error) => {
+                table.record_refusal(value);
+                let database = DATABASES[request.database];
+                return self.history.expect_refusal(database, error);
+            }
             (Operation::Create, Ok(Some(_))) => table.exists = true,
             _ => return,
         }
@@ -200,7 +214,13 @@ impl World {
     }
 
     fn read(&mut self, server: usize, request: Request, connection: Connection) {
-        let row = last_row(&connection);
+        let row = match last_row(&connection) {
+            Ok(row) => row,
+            Err(error) => {
+                let database = DATABASES[request.database];
+                return self.history.expect_refusal(database, &error);
+            }
+        };
         let number = row.map_or(0, |(number, _)| number);
         assert!(
             number >= request.least_row,
@@ -224,7 +244,10 @@ impl World {
         for (_, connection, number) in idle.filter(|(key, ..)| *key == request.key()) {
             if number.is_some() && connection.watch(Waker::noop().clone()).is_some() {
                 let other = open(&process.machine.store, request.key()).expect("it only reads");
-                let newest = last_row(&other).map_or(0, |(number, _)| number);
+                let newest = match last_row(&other) {
+                    Ok(row) => row.map_or(0, |(number, _)| number),
+                    Err(error) => return self.history.expect_damage(request.key().0, &error),
+                };
                 assert_eq!(*number, Some(newest), "a watch on {server} misses a commit");
             }
         }
@@ -266,11 +289,11 @@ impl World {
             super::pages::assert_intact(&store.snapshot(), "a replica");
             for (database, table) in DATABASES.into_iter().zip(&self.history.tables) {
                 let connection = open(store, (database, Access::ReadOnly)).expect("it only reads");
-                let rows: BTreeMap<i64, i64> = query(&connection, |sqlite| {
+                let rows: Result<BTreeMap<i64, i64>, _> = query(&connection, |sqlite| {
                     let mut statement = sqlite.prepare("SELECT number, value FROM log")?;
                     statement.query_map([], as_row)?.collect()
                 });
-                table.check(&rows);
+                table.check(&rows.expect("a replica can be read"));
             }
         }
     }
@@ -294,21 +317,28 @@ pub(super) fn open(store: &Store, (name, access): (&str, Access)) -> Option<Conn
     }
 }
 
+/// Returns true if a full disk or damage has ended the statement before its commit.
+pub(super) const fn is_refusal(error: &Error) -> bool {
+    matches!(error, Error::LacksDiskSpace { .. } | Error::Damaged(_))
+}
+
 fn write(connection: &Connection, sql: &str, values: impl rusqlite::Params) -> Wait {
     let sqlite = connection.sqlite();
     let number = match sqlite.execute(sql, values) {
         Ok(_) => Some(sqlite.last_insert_rowid()),
-        // Another writer has the lock.
-        Err(error) if error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseBusy) => None,
-        Err(error) => panic!("{sql}: {error}"),
+        Err(error) => match error.sqlite_error_code() {
+            // Another writer has the lock, or the end of the statement tells the store's reason.
+            Some(DatabaseBusy | DiskFull | DatabaseCorrupt | SystemIoFailure) => None,
+            _ => panic!("{sql}: {error}"),
+        },
     };
     Wait::Commit(connection.end_statement(number.is_some()), number)
 }
 
-fn query<T>(
+pub(super) fn query<T>(
     connection: &Connection,
     read: impl Fn(&rusqlite::Connection) -> rusqlite::Result<T>,
-) -> T {
+) -> Result<T, Error> {
     let attempt = || {
         let result = read(connection.sqlite());
         let ending = connection.end_statement(result.is_ok());
@@ -321,11 +351,10 @@ fn query<T>(
         Err(Error::SchemaForgotten) => attempt(),
         ended => ended,
     };
-    let result = ended.expect("a read has no commit");
-    result.expect("the table was created before")
+    Ok(ended??)
 }
 
-fn last_row(connection: &Connection) -> Option<Row> {
+fn last_row(connection: &Connection) -> Result<Option<Row>, Error> {
     query(connection, |sqlite| {
         sqlite.query_row(LAST_ROW, [], as_row).optional()
     })

@@ -33,6 +33,16 @@ impl Disk {
         }
     }
 
+    /// The space that each file takes.
+    pub(super) fn file_sizes(&self) -> BTreeMap<String, u64> {
+        let mut sizes = BTreeMap::new();
+        for name in self.directory.list().expect("the disk is in memory") {
+            let bytes = self.directory.open(&name).and_then(|it| it.used_bytes());
+            sizes.insert(name, bytes.expect("the disk is in memory"));
+        }
+        sizes
+    }
+
     pub(super) fn fail_some_calls(&mut self, random: &mut Rng) {
         self.is_faulty = true;
         self.directory

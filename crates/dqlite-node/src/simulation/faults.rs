@@ -17,6 +17,11 @@ const DURATIONS_MS: [u64; 3] = [60, 700, 2500];
 const MAX_LATENESS: Duration = Duration::from_millis(600);
 
 impl World {
+    pub(super) fn begin_faults(&mut self) {
+        self.phase = Phase::Faults;
+        self.plan(Duration::ZERO, Event::Fault(None));
+    }
+
     pub(super) fn inject_fault(&mut self, server: Option<usize>) {
         if self.phase != Phase::Faults || self.scenario.faults.is_empty() {
             return;
@@ -71,8 +76,10 @@ impl World {
         }
     }
 
-    /// Ends the faults of network and disks, and starts all servers. Stalls end by themselves.
-    pub(super) fn repair_all(&mut self) {
+    /// Ends the passing faults of network and disks, and starts the servers. Stalls end by
+    /// themselves.
+    pub(super) fn end_faults(&mut self) {
+        self.phase = Phase::Recovery;
         self.network.repair();
         for server in 0..SERVERS {
             self.servers[server].disk.directory.heal();
@@ -83,7 +90,7 @@ impl World {
     /// Starts a server that is used and off.
     pub(super) fn turn_on(&mut self, number: usize) {
         let server = &mut self.servers[number];
-        if server.is_on || server.duty == Duty::Unused {
+        if server.is_on || server.is_kept_off || server.duty == Duty::Unused {
             return;
         }
         server.is_on = true;

@@ -3,9 +3,11 @@
 //! Each write appends a row with a value of its own. So the last row tells how new a read is.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use dqlite_proto::{NodeInfo, Role};
 use dqlite_raft::State;
+use dqlite_store::Error;
 
 use super::process::Process;
 use crate::storage::raft_log::node_info;
@@ -14,6 +16,9 @@ pub(super) const DATABASES: [&str; 2] = ["first", "second"];
 
 /// The number of a row, and its value.
 pub(super) type Row = (i64, i64);
+
+/// The checksum of all pages of each database; `None` if damage hides it.
+type Checksums = BTreeMap<Vec<u8>, Option<u32>>;
 
 #[derive(Debug, Default)]
 pub(super) struct History {
@@ -25,8 +30,10 @@ pub(super) struct History {
     members_index: u64,
     /// A voter that has lost its disk, until a leader has taken its vote.
     pub(super) lost_voter: Option<u64>,
-    /// The checksum of all pages after each entry, and the leader of each term.
-    pages: BTreeMap<u64, u32>,
+    /// The databases in which a fault may keep a node from reading a page.
+    pub(super) damaged: BTreeSet<&'static str>,
+    /// The databases after each entry, and the leader of each term.
+    pages: BTreeMap<u64, Checksums>,
     leaders: BTreeMap<u64, u64>,
     pub(super) counts: Counts,
 }
@@ -57,6 +64,11 @@ pub(super) struct Counts {
     pub(super) paged_snapshots: u64,
     pub(super) sweeps: u64,
     pub(super) repairs: u64,
+    /// The entries in which a leader has rewritten lost pages.
+    pub(super) rewrites: u64,
+    /// The transactions for which a disk had no room.
+    pub(super) refusals: u64,
+    pub(super) drops: u64,
     pub(super) writes: u64,
     pub(super) reads: u64,
     /// The leases that were taken from a holder.
@@ -93,21 +105,52 @@ impl History {
         if std::mem::replace(&mut process.compared, index) == index {
             return;
         }
-        let mut checksum = crc32fast::Hasher::new();
-        let snapshot = process.machine.store.snapshot();
-        for (name, state) in snapshot.databases() {
-            checksum.update(name);
-            let pages = state.pages_not_in(&dqlite_store::State::default());
-            for (_, page) in pages.expect("no table is lost") {
-                checksum.update(&page.to_le_bytes());
-            }
-        }
-        let checksum = checksum.finalize();
-        let first = *self.pages.entry(index).or_insert(checksum);
-        assert_eq!(
-            first, checksum,
-            "node {id} has other pages after entry {index}"
+
+        let own = self.checksums(&process.machine.store.snapshot());
+        let known = self.pages.entry(index).or_insert_with(|| own.clone());
+        assert!(
+            known.keys().eq(own.keys()),
+            "node {id} has other databases after entry {index}"
         );
+        for (known, own) in known.values_mut().zip(own.into_values()) {
+            let is_equal = own.is_none_or(|own| *known.get_or_insert(own) == own);
+            assert!(is_equal, "node {id} has other pages after entry {index}");
+        }
+    }
+
+    fn checksums(&self, snapshot: &dqlite_store::Snapshot) -> Checksums {
+        let mut checksums = Checksums::new();
+        for (name, state) in snapshot.databases() {
+            let mut checksum = crc32fast::Hasher::new();
+            let add = |_, page: u64| checksum.update(&page.to_le_bytes());
+            let first_page = state.page(1);
+            let read = first_page
+                .and_then(|_| state.visit_pages_not_in(&dqlite_store::State::default(), add));
+
+            if let Err(reason) = &read {
+                self.expect_damage(&String::from_utf8_lossy(name), reason);
+            }
+            checksums.insert(name.to_owned(), read.ok().map(|()| checksum.finalize()));
+        }
+        checksums
+    }
+
+    /// Checks that a fault explains a failed read in this database.
+    pub(super) fn expect_damage(&self, database: &str, reason: &dyn fmt::Display) {
+        let is_explained = self.damaged.contains(database);
+        assert!(
+            is_explained,
+            "the sound database {database} fails: {reason}"
+        );
+    }
+
+    /// Checks that a full disk or damage explains why a statement has failed.
+    pub(super) fn expect_refusal(&mut self, database: &str, error: &Error) {
+        match error {
+            Error::LacksDiskSpace { .. } => self.counts.refusals += 1,
+            Error::Damaged(reason) => self.expect_damage(database, reason),
+            _ => panic!("a statement in {database} has failed: {error}"),
+        }
     }
 
     pub(super) fn voters(&self) -> usize {
@@ -133,7 +176,7 @@ impl History {
     }
 
     /// All that tells this run from another.
-    pub(super) fn fingerprint(&self) -> (Counts, &BTreeMap<u64, u32>) {
+    pub(super) fn fingerprint(&self) -> (Counts, &BTreeMap<u64, Checksums>) {
         (self.counts, &self.pages)
     }
 }
@@ -184,6 +227,9 @@ impl std::ops::AddAssign for Counts {
         self.paged_snapshots += other.paged_snapshots;
         self.sweeps += other.sweeps;
         self.repairs += other.repairs;
+        self.rewrites += other.rewrites;
+        self.refusals += other.refusals;
+        self.drops += other.drops;
         self.writes += other.writes;
         self.reads += other.reads;
         self.takeovers += other.takeovers;

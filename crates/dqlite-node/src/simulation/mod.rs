@@ -6,6 +6,7 @@
 //! | the writer and the loader of the log, and the encoding of messages | files and streams |
 //! | SQLite and the store | sessions, and the requests of clients |
 //! | the page file: checkpoints, sweeps, repairs, `convert` | the thread that maintains it |
+//! | the admission of transactions, and the assessment of the disk | the waiting for room |
 //! | the failure detector and raft's clock | its links |
 //! | the decisions about ids, joining and roles | the loops that act on them |
 //! | offering, checking and installing a snapshot | the transport of its bytes |
@@ -13,7 +14,8 @@
 //!
 //! A run forms a cluster, injects [`faults`] while [`clients`] work, and repairs everything.
 //! [`history`] checks each result, and panics at the first wrong one. Runs with an odd seed also
-//! have [`applications`], which check their own results.
+//! have [`applications`], which check their own results. Each fourth run has a fault of its
+//! [`storage`] that lasts, and checks what must work meanwhile.
 
 mod applications;
 mod clients;
@@ -29,6 +31,7 @@ mod raft;
 mod rare_orders;
 mod scenario;
 mod server;
+mod storage;
 mod tests;
 
 use std::collections::BTreeMap;
@@ -47,6 +50,7 @@ use self::network::Network;
 use self::process::Fetch;
 use self::scenario::{SERVERS, Scenario};
 use self::server::Server;
+use self::storage::Storage;
 
 const FAULTS_DURATION: Duration = Duration::from_secs(4);
 /// The time to form a cluster, and to recover from the faults.
@@ -67,6 +71,8 @@ struct World {
     memberships: [Option<Membership>; SERVERS],
     network: Network,
     history: History,
+    /// `None` in a run without lasting faults.
+    storage: Option<Storage>,
     /// The number of applications that run.
     programs: usize,
     phase: Phase,
@@ -112,23 +118,27 @@ enum Step {
     /// The connection to this node was closed or reset.
     LinkEnded(u64),
     Membership,
+    /// The threads that look after the disk and the files make a round.
+    Upkeep,
     Serve(Request),
 }
 
 /// Runs the scenario of a seed.
 fn run(seed: u64, is_traced: bool) -> History {
     let mut world = World::new(seed, is_traced);
-    world.form_cluster();
-    if world.scenario.has_applications {
-        world.start_applications();
+    if seed % 4 == 2 {
+        world.run_with_lasting_fault();
+    } else {
+        world.form_cluster();
+        if world.scenario.has_applications {
+            world.start_applications();
+        }
+
+        world.begin_faults();
+        world.run_for(FAULTS_DURATION);
+        world.end_faults();
     }
 
-    world.phase = Phase::Faults;
-    world.plan(Duration::ZERO, Event::Fault(None));
-    world.run_for(FAULTS_DURATION);
-
-    world.phase = Phase::Recovery;
-    world.repair_all();
     world.history.expect_new_writes();
     world.run_until("the cluster has not recovered", World::is_complete);
 
@@ -158,6 +168,7 @@ impl World {
             memberships: Default::default(),
             network: Network::new(scenario.latency),
             history: History::default(),
+            storage: None,
             programs: 0,
             scenario,
             random,
@@ -247,6 +258,7 @@ impl World {
             Step::Excuse(id, until) => return self.excuse(server, id, until),
             Step::LinkEnded(id) => return self.link_ended(server, id),
             Step::Membership => return self.maintain_membership(server),
+            Step::Upkeep => self.keep_up(server),
             Step::Serve(request) => self.serve(server, request),
         }
         self.settle(server);

@@ -5,7 +5,7 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use dqlite_raft::{Compaction, Content, Snapshot, StateMachine};
+use dqlite_raft::{Compaction, Content, DiskRoom, Snapshot, StateMachine};
 use fastrand::Rng;
 use parking_lot::Mutex;
 
@@ -68,5 +68,9 @@ impl StateMachine for PaddedMachine {
 
     fn compaction(&self) -> Compaction {
         self.0.compaction()
+    }
+
+    fn disk_room(&self) -> DiskRoom {
+        self.0.disk_room()
     }
 }

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 use dqlite_raft::{
-    Config, Done, Error, Host, Peer, Raft, Role, Simulation, Snapshot, SnapshotTicket, View,
+    Config, DiskFitness, Done, Error, Host, Peer, Raft, Role, Simulation, Snapshot, SnapshotTicket,
+    View,
 };
 use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
@@ -16,6 +17,7 @@ use super::disk::Disk;
 use super::padding::PaddedMachine;
 use super::pages::check_roots;
 use super::scenario::{Scenario, pick};
+use super::storage::Upkeep;
 use crate::failure_detector::detector::Detector;
 use crate::failure_detector::evidence::VoterEvidence;
 use crate::replica::clock::RaftClock;
@@ -39,6 +41,9 @@ pub(super) struct Process {
     pub(super) compared: u64,
     /// The states that a slow reader holds.
     pub(super) long_read: dqlite_store::Snapshot,
+    pub(super) upkeep: Upkeep,
+    /// The ticket that it has fetched last.
+    pub(super) ticket: Option<SnapshotTicket>,
 }
 
 pub(super) struct SimulatedHost {
@@ -55,6 +60,7 @@ pub(super) struct HostState {
     heard: BTreeMap<u64, Duration>,
     pub(super) excused: BTreeMap<u64, Duration>,
     pub(super) fetches: Vec<Fetch>,
+    pub(super) fitness: DiskFitness,
     /// Why raft has just stopped.
     pub(super) failure: Option<Error>,
 }
@@ -94,6 +100,7 @@ impl Process {
             heard: BTreeMap::new(),
             excused: BTreeMap::new(),
             fetches: Vec::new(),
+            fitness: DiskFitness::Sound,
             failure: None,
         });
         let host = Arc::new(SimulatedHost { origin, state });
@@ -126,6 +133,8 @@ impl Process {
             is_writing: false,
             compared: 0,
             long_read: dqlite_store::Snapshot::default(),
+            upkeep: Upkeep::default(),
+            ticket: None,
         }
     }
 }
@@ -193,6 +202,10 @@ impl Host for SimulatedHost {
 
     fn has_room(&self, _: u64) -> bool {
         true
+    }
+
+    fn disk(&self) -> DiskFitness {
+        self.state().fitness
     }
 
     fn view_changed(&self, view: &View) {

@@ -1,6 +1,7 @@
 //! Runs the raft and the failure detector of each server.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_raft::{Packet, Peer, State, StateMachine as _};
@@ -32,12 +33,17 @@ impl World {
         let first_tick = self.draw_time(self.times().heartbeat);
         self.plan_step(first_tick, number, Step::Tick);
         self.plan_step(first_tick / 2, number, Step::Look(0));
+        if self.storage.is_some() {
+            self.plan_step(first_tick / 3, number, Step::Upkeep);
+        }
         self.settle(number);
     }
 
     pub(super) fn tick(&mut self, server: usize) {
         self.servers[server].running().simulation.tick();
-        self.maintain_pages(server);
+        if self.storage.is_none() {
+            self.maintain_pages(server);
+        }
         let interval = self.servers[server].true_time(self.times().heartbeat);
         self.plan_step(interval, server, Step::Tick);
     }
@@ -55,13 +61,16 @@ impl World {
     }
 
     pub(super) fn finish_fetch(&mut self, server: usize, fetch: Fetch) {
-        let id = self.servers[server].running().own.id;
+        let process = self.servers[server].running();
+        let id = process.own.id;
+        process.ticket = Some(fetch.ticket);
         let leader = self.reach(server, &fetch.leader.address);
         let leader = leader.and_then(|leader| self.servers[leader].process.as_ref());
         let offered = leader.and_then(|leader| leader.raft.offered(id, fetch.ticket));
-        let Some(offered) = offered else {
+        let (Some(leader), Some(offered)) = (leader, offered) else {
             return (fetch.done)(Err(io::ErrorKind::TimedOut.into()));
         };
+        let leader = Arc::clone(&leader.machine.host);
         self.history.counts.snapshots += 1;
         let machine = &self.servers[server].running().machine;
         (fetch.done)(if machine.fetches_pages(fetch.ticket) {
@@ -71,12 +80,14 @@ impl World {
             store_offer(&*offered).and_then(|(snapshot, root)| {
                 machine.catch_up(&root, &mut |request| {
                     requests = requests.checked_sub(1).ok_or(io::ErrorKind::TimedOut)?;
-                    snapshot.read_blocks(request)
+                    leader.damage.read_offered_blocks(&snapshot, request)
                 })
             })
         } else {
-            let bytes = offered.to_bytes().expect("the leader's pages are intact");
-            machine.read_snapshot(&mut &bytes[..])
+            let bytes = offered.to_bytes();
+            let may_fail = !self.history.damaged.is_empty();
+            assert!(bytes.is_ok() || may_fail, "the leader has lost a page");
+            bytes.and_then(|bytes| machine.read_snapshot(&mut &bytes[..]))
         });
     }
 

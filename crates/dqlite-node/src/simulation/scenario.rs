@@ -95,7 +95,9 @@ pub(super) struct Scenario {
     pub(super) segment_bytes: u64,
     /// Each process takes one of these thresholds for its page file.
     pub(super) thresholds: &'static [u64],
-    pause_bytes: u64,
+    pub(super) pause_bytes: u64,
+    /// A checkpoint is due after so much log, unless the run has the default.
+    pub(super) log_bytes: Option<u64>,
     pub(super) has_applications: bool,
     /// Each message has one entry, so a member catches up only while the clients pause.
     pub(super) splits_messages: bool,
@@ -126,6 +128,7 @@ impl Scenario {
             segment_bytes: pick(random, &[5, 11, 32, 64]) << 10,
             thresholds: pick(random, &THRESHOLDS),
             pause_bytes: pick(random, &[20 << 10, 1 << 30]),
+            log_bytes: None,
             has_applications,
             splits_messages: !has_applications && random.bool(),
             drift: pick(random, &[0.0, TOLERATED_DRIFT, TOLERATED_DRIFT, 0.5]),
@@ -138,8 +141,11 @@ impl Scenario {
         (extra.page_file_threshold_bytes, extra.page_cache_bytes) =
             (Some(threshold_bytes), Some(0));
         let mut sizes = Sizes::new(&self.config, &extra, None).pausing_after(self.pause_bytes);
+        if let Some(bytes) = self.log_bytes {
+            sizes = sizes.with_log_of(bytes);
+        }
         sizes.segment_bytes = self.segment_bytes;
-        sizes.disk_reserve_bytes = 4 * self.segment_bytes;
+        sizes.disk_reserve_bytes = 6 * self.segment_bytes;
         sizes.snapshot_timeout = Duration::ZERO;
         sizes
     }
@@ -161,6 +167,7 @@ impl std::fmt::Debug for Scenario {
             .field("snapshot_threshold", &self.config.snapshot_threshold)
             .field("thresholds", &self.thresholds)
             .field("pause_bytes", &self.pause_bytes)
+            .field("log_bytes", &self.log_bytes)
             .field("ids", &self.ids)
             .field("faults", &self.faults)
             .field("drift", &self.drift)

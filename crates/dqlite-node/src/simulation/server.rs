@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use dqlite_log::Directory as _;
 use dqlite_proto::{NodeInfo, Role};
 use dqlite_raft::Status;
 
@@ -14,6 +15,8 @@ pub(super) struct Server {
     pub(super) address: String,
     pub(super) duty: Duty,
     pub(super) is_on: bool,
+    /// True while nothing starts it.
+    pub(super) is_kept_off: bool,
     /// The id in its data directory.
     pub(super) id: Option<u64>,
     pub(super) disk: Disk,
@@ -54,6 +57,7 @@ impl Server {
             address: format!("server{number}:1"),
             duty: Duty::Unused,
             is_on: false,
+            is_kept_off: false,
             id: None,
             disk,
             process: None,
@@ -124,6 +128,16 @@ impl fmt::Debug for Server {
             "{} {:?} {:?}: {state:?}, ",
             self.address, self.duty, self.id
         )?;
-        write!(f, "term {term}, applied {applied} of {stored}, {roles:?}")
+        write!(f, "term {term}, applied {applied} of {stored}, {roles:?}")?;
+
+        let (Some(process), Some(free)) = (&self.process, self.disk.directory.free_bytes()) else {
+            return Ok(());
+        };
+        let (room, writes) = (
+            process.machine.host.space.room(),
+            process.raft.disk_writes(),
+        );
+        write!(f, ", {free} bytes free, {room:?}, {writes:?}, ")?;
+        write!(f, "{:?}", self.disk.file_sizes())
     }
 }

@@ -13,6 +13,7 @@ fn setting(name: &str) -> Option<u64> {
 
 /// Runs `DQLITE_SIM_SEEDS` seeds from `DQLITE_SIM_FIRST` on, but at most for `DQLITE_SIM_SECONDS`.
 /// `DQLITE_SIM_STEP=2` runs only the seeds with applications, or only the quicker ones without.
+/// `DQLITE_SIM_FIRST=2 DQLITE_SIM_STEP=4` runs only those with a lasting fault of the storage.
 #[test]
 fn clusters_keep_their_promises_under_faults() {
     if let Some(seed) = setting("DQLITE_SIM_SEED") {
@@ -40,6 +41,15 @@ fn seed_repeats_its_run() {
         let [first, second, other] = [seed, seed, seed + 1].map(|seed| run(seed, false));
         assert_eq!(first.fingerprint(), second.fingerprint());
         assert_ne!(first.fingerprint(), other.fingerprint());
+    }
+}
+
+#[test]
+fn lasting_faults_fill_disks_and_lose_pages() {
+    let mut total = Counts::default();
+    let mut runs = (2..200).step_by(4).map(|seed| run(seed, false).counts);
+    while total.refusals == 0 || total.drops == 0 || total.rewrites == 0 {
+        total += runs.next().expect("the faults have their effects");
     }
 }
 
