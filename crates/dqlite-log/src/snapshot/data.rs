@@ -30,18 +30,41 @@ pub(super) fn write_frame(
     name: SnapshotName,
     content: &dyn Content,
 ) -> io::Result<()> {
+    create_atomically(directory, &name.data(), |output| compress(content, output))
+}
+
+/// The size of the file that [`write_frame`] would create.
+pub(super) fn frame_bytes(content: &dyn Content) -> io::Result<u64> {
+    let mut counter = Counter(0);
+    compress(content, &mut counter)?;
+    Ok(counter.0)
+}
+
+fn compress(content: &dyn Content, output: impl Write) -> io::Result<()> {
     // Upstream nodes need the size.
     let frame = FrameInfo::new()
         .content_size(Some(content.size()))
         .content_checksum(true)
         .block_size(BlockSize::Max256KB);
 
-    create_atomically(directory, &name.data(), |output| {
-        let mut encoder = FrameEncoder::with_frame_info(frame, output);
-        content.write_to(&mut encoder)?;
-        encoder.try_finish()?;
+    let mut encoder = FrameEncoder::with_frame_info(frame, output);
+    content.write_to(&mut encoder)?;
+    encoder.try_finish()?;
+    Ok(())
+}
+
+/// Counts bytes, and discards them.
+struct Counter(u64);
+
+impl Write for Counter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    })
+    }
 }
 
 /// Creates the durable data without compression, and its checksum.

@@ -121,6 +121,11 @@ pub fn write_data(
     }
 }
 
+/// The size of the data with compression. This takes as long as the compression itself.
+pub fn compressed_bytes(content: &dyn Content) -> io::Result<u64> {
+    data::frame_bytes(content)
+}
+
 /// Keeps the two newest snapshots, and the segments with entries from `first_kept` on.
 pub fn remove_old_files(directory: &dyn Directory, first_kept: u64) -> io::Result<()> {
     let names = directory.list()?;

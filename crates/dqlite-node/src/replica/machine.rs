@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Instant;
 
-use dqlite_log::{Directory, is_lack_of_space};
+use dqlite_log::{Directory, is_lack_of_space, snapshot};
 use dqlite_raft::{
     Compaction, Content, DiskRoom, Raft, Snapshot, SnapshotTicket, StateMachine, memory_advice,
 };
@@ -28,6 +28,7 @@ pub(crate) struct Machine {
     pub(crate) store: Arc<Store>,
     pub(crate) host: Arc<StoreHost>,
     directory: Arc<dyn Directory>,
+    compresses_snapshots: bool,
 }
 
 /// What the store may use.
@@ -75,6 +76,7 @@ impl Machine {
             store: Arc::new(Store::new(settings, host.clone(), page_file)),
             host,
             directory,
+            compresses_snapshots: compresses_snapshots(config),
         }
     }
 
@@ -93,7 +95,38 @@ impl Machine {
         if copied.as_ref().is_err_and(is_lack_of_space) {
             self.host.space.free_for_catching_up(&self.store);
         }
-        Ok(self.wrap(copied?))
+        self.admit(copied?)
+    }
+
+    /// Refuses a snapshot of the leader that does not fit on the disk. Raft cannot undo a failed
+    /// installation, and would stop.
+    fn admit(&self, received: dqlite_store::Snapshot) -> io::Result<Arc<dyn Snapshot>> {
+        let (received, space) = (self.wrap(received), &self.host.space);
+        let is_paged = received.is_paged();
+        let mut bytes = if is_paged {
+            received.unstored_bytes()
+        } else {
+            received.size()
+        };
+
+        if bytes > space.room_for_snapshot(is_paged) {
+            space.free_for_catching_up(&self.store);
+            if !is_paged && self.compresses_snapshots {
+                bytes = snapshot::compressed_bytes(&*received)?;
+            }
+        }
+
+        let room = space.room_for_snapshot(is_paged);
+        if bytes > room {
+            let text = format!(
+                "it needs {} KiB, and the disk has room for {} KiB; free some space, or drop a \
+                 database",
+                bytes >> 10,
+                room >> 10
+            );
+            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+        }
+        Ok(received)
     }
 
     fn wrap(&self, snapshot: dqlite_store::Snapshot) -> Arc<dyn Snapshot> {
@@ -107,6 +140,10 @@ impl Machine {
             directory: Arc::clone(&self.directory),
         })
     }
+}
+
+pub(super) fn compresses_snapshots(config: &NodeConfig) -> bool {
+    config.snapshot_compression.unwrap_or(true)
 }
 
 /// Stores a snapshot that raft offers to a member, so that it has hashes. Returns it with its root.
@@ -151,7 +188,7 @@ impl StateMachine for Machine {
     }
 
     fn read_snapshot(&self, input: &mut dyn Read) -> io::Result<Arc<dyn Snapshot>> {
-        Ok(self.wrap(self.store.read_snapshot(input)?))
+        self.admit(self.store.read_snapshot(input)?)
     }
 
     fn load_snapshot(&self, input: &mut dyn Read) -> io::Result<Arc<dyn Snapshot>> {

@@ -284,6 +284,20 @@ impl DiskSpace {
         Ok(())
     }
 
+    /// Measures how much data a snapshot can write, if it gets the space of the reserve file.
+    pub(super) fn room_for_snapshot(&self, is_paged: bool) -> u64 {
+        let page_file_room = self.measure();
+        let room = if is_paged {
+            page_file_room
+        } else {
+            self.disk.free_bytes()
+        };
+
+        // The margin is for the description, the root and the inner nodes.
+        let room = room.saturating_add(self.reserved_bytes.load(Relaxed));
+        room.saturating_sub(self.sizes.small_entry_bytes())
+    }
+
     /// Makes room after the leader's snapshot has not fit. The reserve stays for the own log.
     pub(super) fn free_for_catching_up(&self, store: &Store) {
         if let Some(_files) = self.files.try_lock() {
