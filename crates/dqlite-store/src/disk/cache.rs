@@ -76,10 +76,13 @@ impl Cache {
 }
 
 /// Two inner nodes can have the same hash and other slots, so the key includes the checksum.
+///
+/// The link to a holder has its checksum in the lower half of its hash. In that half, the two would
+/// cancel out, and all holders would have one key.
 #[expect(
     clippy::cast_possible_truncation,
     reason = "the two halves of the hash"
 )]
 const fn key(link: &Link) -> Key {
-    [link.hash as u64 ^ link.checksum, (link.hash >> 64) as u64]
+    [link.hash as u64, (link.hash >> 64) as u64 ^ link.checksum]
 }
