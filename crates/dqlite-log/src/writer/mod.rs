@@ -19,7 +19,7 @@ use std::{io, mem};
 pub use self::spares::Spares;
 
 use crate::block_writer::{BlockWriter, Buffer};
-use crate::directory::{Directory, context};
+use crate::directory::{Directory, context, is_lack_of_space};
 use crate::encoding::{WORD, to_usize};
 use crate::entry::Entry;
 use crate::names::{self, SegmentName};
@@ -153,11 +153,13 @@ impl Writer {
     }
 
     /// Replaces the log by the leader's snapshot up to entry `last`, which `write_snapshot` writes.
+    /// On a full disk, that function gets a second attempt.
     pub fn install(
         &mut self,
         last: u64,
-        write_snapshot: impl FnOnce() -> io::Result<()>,
+        mut write_snapshot: impl FnMut() -> io::Result<()>,
     ) -> io::Result<()> {
+        let spares = Arc::clone(&self.spares);
         self.change_files(|directory| {
             // The entries from `last` on contradict the snapshot, so they were never committed.
             // They go first, because a loader could take them for the log behind the snapshot. The
@@ -166,7 +168,15 @@ impl Writer {
             remove_entries(directory, last)?;
 
             // The earlier entries may be committed, so they stay until the snapshot is durable.
-            write_snapshot()?;
+            match write_snapshot() {
+                // The spare segments may have taken the room since the snapshot has arrived. New
+                // ones get the space of the old log.
+                Err(reason) if is_lack_of_space(&reason) => {
+                    spares.remove_all()?;
+                    write_snapshot()?;
+                }
+                written => written?,
+            }
 
             // The snapshot covers the remaining segments, so a crash may keep any of them.
             for name in names::segments(&directory.list()?) {
