@@ -1,7 +1,10 @@
-//! Fills disks, and checks that a full disk is no trap. Nobody frees space or restarts a node.
+//! Fills disks, and checks that a full disk is no trap. No other program frees space.
 
 use std::time::Duration;
 
+use dqlite_store::PAGE_BYTES;
+
+use super::NO_PAGE_FILE;
 use super::bulk::{Change, Outcome};
 use crate::simulation::World;
 use crate::simulation::scenario::pick;
@@ -40,6 +43,14 @@ impl World {
         self.end_faults();
         self.change_bulk_at_random(4);
         self.insert_until_refused();
+        for _ in 0..self.random.u8(..4) {
+            let rows = self.storage().bulk.last_id();
+            self.change_bulk(Change::Update(rows));
+        }
+
+        if self.scenario.thresholds == NO_PAGE_FILE && !has_small_disk {
+            self.upgrade_on_full_disks();
+        }
 
         // Growth has left the room for these.
         self.expect_read();
@@ -114,6 +125,22 @@ impl World {
             }
             step == 0 || world.storage().bulk.last_id() >= MAX_ROWS
         });
+    }
+
+    /// Restarts the nodes with a threshold that their data exceeds. The page file may not fit.
+    fn upgrade_on_full_disks(&mut self) {
+        self.scenario.thresholds = &[0];
+        for server in 0..self.scenario.members {
+            self.kill(server, Duration::ZERO);
+        }
+
+        // Without snapshots, so many entries would fill the log.
+        let entries = 3 * self.scenario.pause_bytes / (2 * PAGE_BYTES as u64);
+        for _ in 0..entries {
+            self.insist("a migration without room ends all writes", |world| {
+                world.change_bulk(Change::Update(2)) == Outcome::Committed
+            });
+        }
     }
 
     fn expect_read(&mut self) {

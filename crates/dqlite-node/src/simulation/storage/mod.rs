@@ -35,7 +35,14 @@ const PASSING_FAULTS: [Fault; 8] = [
 ];
 
 /// Full disks meet nodes before, during and after their migration to the page file.
-const THRESHOLDS: [&[u64]; 4] = [&[0], &[0], &[200 << 10], &[0, 200 << 10, u64::MAX]];
+const THRESHOLDS: [&[u64]; 5] = [
+    &[0],
+    &[0],
+    &[200 << 10],
+    &[0, 200 << 10, u64::MAX],
+    NO_PAGE_FILE,
+];
+const NO_PAGE_FILE: &[u64] = &[u64::MAX];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Trouble {
