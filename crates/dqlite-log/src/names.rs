@@ -31,6 +31,8 @@ pub const ASIDE_PREFIX: &str = "corrupt-";
 pub const TEMPORARY_PREFIX: &str = "tmp-";
 /// The only temporary file that a start keeps. Older versions remove it.
 pub const RESERVE: &str = "tmp-reserve";
+/// The spare segments have this prefix and a number. A start removes them.
+pub const SPARE_PREFIX: &str = "tmp-segment-";
 const SNAPSHOT_PREFIX: &str = "snapshot-";
 const CHECKSUM_PREFIX: &str = "checksum-";
 const OPEN_PREFIX: &str = "open-";

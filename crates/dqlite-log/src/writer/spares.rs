@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::block_writer::{BlockWriter, Buffer};
 use crate::directory::{Directory, File, is_lack_of_space};
 use crate::encoding::WORD;
-use crate::names::TEMPORARY_PREFIX;
+use crate::names::SPARE_PREFIX;
 use crate::segment;
 
 /// So many segments are kept ready.
@@ -136,7 +136,7 @@ impl Spares {
         let name = {
             let mut pool = self.pool.lock();
             pool.created += 1;
-            format!("{TEMPORARY_PREFIX}segment-{}", pool.created)
+            format!("{SPARE_PREFIX}{}", pool.created)
         };
 
         let empty = self.directory.create(&name)?;

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlite_log::names::{self, RESERVE};
+use dqlite_log::names::{self, RESERVE, SPARE_PREFIX};
 use dqlite_log::{Directory, is_lack_of_space, snapshot};
 use dqlite_raft::{DiskRoom, Raft, Status};
 use dqlite_store::{DiskClaim, Error, PageFile, Store};
@@ -284,7 +284,8 @@ impl DiskSpace {
         Ok(())
     }
 
-    /// Measures how much data a snapshot can write, if it gets the space of the reserve file.
+    /// Measures how much data the leader's snapshot can write. It gets the space of the reserve
+    /// file and of the spare segments.
     pub(super) fn room_for_snapshot(&self, is_paged: bool) -> u64 {
         let page_file_room = self.measure();
         let room = if is_paged {
@@ -293,8 +294,16 @@ impl DiskSpace {
             self.disk.free_bytes()
         };
 
+        let mut removable = self.reserved_bytes.load(Relaxed);
+        for name in self.directory.list().unwrap_or_default() {
+            if name.starts_with(SPARE_PREFIX) {
+                let file = self.directory.open(&name);
+                removable += file.and_then(|file| file.size()).unwrap_or(0);
+            }
+        }
+
         // The margin is for the description, the root and the inner nodes.
-        let room = room.saturating_add(self.reserved_bytes.load(Relaxed));
+        let room = room.saturating_add(removable);
         room.saturating_sub(self.sizes.small_entry_bytes())
     }
 
