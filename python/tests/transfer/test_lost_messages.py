@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import select
 import socket
 import sqlite3
@@ -200,18 +201,125 @@ def test_import_that_is_stopped_in_its_last_commit_does_not_advise_a_second_run(
     assert "the same command continues" not in said
 
 
-def test_restart_of_an_import_does_not_add_its_rows_again(gap, tmp_path):
-    lose_commit(gap, tmp_path, APPENDING_STEP, then=lambda: cut_later_imports(gap))
-    assert "same command continues" in run(tmp_path, *APPEND, gap.address, "app").stderr
-    gap.cuts = 0
+SKIP = ("--on-bad-row", "skip")
+FILLING_STEP = b'INSERT INTO "'
 
-    restarted = run(tmp_path, *APPEND, "--restart", gap.address, "app")
+
+def interrupt(gap, directory, step, rows, options=()):
+    """Let an import fail after the commit of a step. Return a function that runs it again."""
+
+    def again(*options):
+        return run(directory, *APPEND[:-1], *options, gap.address, "app")
+
+    (directory / "rows.csv").write_text(rows)
+    gap.mark, gap.cuts, gap.last_request = step, 1, b"COMMIT"
+    gap.after_delivery = lambda: cut_later_imports(gap)
+    assert "same command continues" in again("--patience=1ms", *options).stderr
+    gap.cuts = 0
+    return again
+
+
+def interrupt_append(gap, directory, step, rows="v\nnew\n", options=()):
+    execute(gap, "CREATE TABLE u (v CHECK (v <> 'bad'))")
+    return interrupt(gap, directory, step, rows, options)
+
+
+def assert_finished(gap, done, values):
+    assert done.returncode == 0, done.stderr
+    assert execute(gap, "SELECT v FROM u") == values
+    assert execute(gap, "SELECT name FROM sqlite_schema") == ["t", "u"]
+
+
+@pytest.mark.parametrize("step", [FILLING_STEP, APPENDING_STEP], ids=["staged", "added"])
+def test_import_with_other_options_adds_each_row_once(gap, tmp_path, step):
+    again = interrupt_append(gap, tmp_path, step)
+    assert_finished(gap, again(*SKIP, "--encoding=utf-8"), ["new"])
+
+
+def test_restart_is_refused_with_a_way_out_once_the_rows_were_added(gap, tmp_path):
+    again = interrupt_append(gap, tmp_path, APPENDING_STEP)
+    restarted = again("--restart", *SKIP)
     assert restarted.returncode == 1
     assert "without --restart" in restarted.stderr
 
-    continued = run(tmp_path, *APPEND, gap.address, "app")
-    assert continued.returncode == 0
+    execute(gap, "UPDATE u SET v = 'edited'")
+    finished = again()
+    assert_finished(gap, finished, ["edited"])
+    assert "an earlier run added 1 row" in finished.stdout
+    assert "This run added none" in finished.stdout
+    assert_finished(gap, again(), ["edited", "new"])
+
+
+def test_restart_fills_a_table_that_was_emptied(gap, tmp_path):
+    again = interrupt_append(gap, tmp_path, APPENDING_STEP)
+    execute(gap, "DELETE FROM u")
+    assert_finished(gap, again("--restart"), ["new"])
+
+
+@pytest.mark.parametrize("step", [FILLING_STEP, APPENDING_STEP], ids=["staged", "added"])
+def test_import_creates_a_table_that_was_dropped_meanwhile(gap, tmp_path, step):
+    again = interrupt_append(gap, tmp_path, step)
+    execute(gap, "DROP TABLE u")
+    assert_finished(gap, again(), ["new"])
+
+
+def test_changed_file_replaces_staged_rows_with_restart(gap, tmp_path):
+    again = interrupt_append(gap, tmp_path, FILLING_STEP)
+    (tmp_path / "rows.csv").write_text("v\nchanged\n")
+    assert "--restart" in again().stderr
+    assert_finished(gap, again("--restart"), ["changed"])
+
+
+def test_changed_file_is_added_only_after_the_advised_statement(gap, tmp_path):
+    again = interrupt_append(gap, tmp_path, APPENDING_STEP)
+    (tmp_path / "rows.csv").write_text("v\nchanged\n")
+    refused = again("--restart")
+    assert (refused.returncode, execute(gap, "SELECT v FROM u")) == (5, ["new"])
+    execute(gap, refused.stderr.splitlines()[-1])
+    assert_finished(gap, again(), ["new", "changed"])
+
+
+def test_half_created_table_gets_no_rows_of_another_import(gap, tmp_path):
+    again = interrupt(gap, tmp_path, FILLING_STEP, "v\nnew\n")
+    assert again(*SKIP).returncode == 5
+    (tmp_path / "rows.csv").write_text("v\nchanged\n")
+    assert again("--restart").returncode == 5
     assert execute(gap, "SELECT v FROM u") == ["new"]
+
+    (tmp_path / "rows.csv").write_text("v\nnew\n")
+    assert_finished(gap, again("--restart", *SKIP), ["new"])
+
+
+def test_restart_keeps_a_table_that_the_import_has_not_created(gap, tmp_path):
+    again = interrupt(gap, tmp_path, b"INSERT OR REPLACE", "v\nnew\n")
+    execute(gap, "CREATE TABLE u AS SELECT 'mine' AS v")
+    done = again("--restart")
+    assert (done.returncode, execute(gap, "SELECT v FROM u")) == (0, ["mine", "new"])
+
+
+@pytest.mark.parametrize("options", [(), (*SKIP, "--rejects", "rejects.csv")])
+def test_continued_import_reports_the_rows_that_were_left_out(gap, tmp_path, options):
+    again = interrupt_append(gap, tmp_path, APPENDING_STEP, "v\nnew\nbad\ntoo,long\n", SKIP)
+    done = again("--json", *options)
+    assert_finished(gap, done, ["new"])
+    report = json.loads(done.stdout)
+    assert [report[key] for key in ("rows", "skipped", "added_earlier")] == [1, 2, True]
+    assert "rows.csv:3" in done.stderr
+    if options:
+        assert len((tmp_path / "rejects.csv").read_text().splitlines()) == 3
+
+
+@pytest.mark.parametrize("step", [FILLING_STEP, APPENDING_STEP], ids=["staged", "added"])
+def test_position_of_a_released_version_is_continued(gap, tmp_path, step):
+    interrupt_append(gap, tmp_path, step, "v\nnew\n", SKIP)
+    # Those versions stored no result, and no table that has the name of the file.
+    execute(gap, "DROP TABLE IF EXISTS _dqlite_result_u")
+    execute(gap, """UPDATE _dqlite_import SET source = replace(source, 'Some("u")', 'None')""")
+    (tmp_path / "rows.csv").rename(tmp_path / "u.csv")
+    done = run(tmp_path, "import", "u.csv", *SKIP, "--json", gap.address, "app")
+    assert_finished(gap, done, ["new"])
+    report = json.loads(done.stdout)
+    assert (report["continued"], report.get("counted", True)) == (True, step == FILLING_STEP)
 
 
 def test_import_reports_skipped_rows_although_an_answer_is_lost(gap, tmp_path):
@@ -221,16 +329,6 @@ def test_import_reports_skipped_rows_although_an_answer_is_lost(gap, tmp_path):
     done = run(tmp_path, *APPEND[:-1], *skip, gap.address, "app")
     assert (done.returncode, gap.marks) == (0, 1), done.stderr
     assert "bad" in (tmp_path / "rejects.csv").read_text()
-
-
-def test_continued_import_says_that_an_earlier_run_may_have_skipped_rows(gap, tmp_path):
-    lose_commit(gap, tmp_path, APPENDING_STEP, then=lambda: cut_later_imports(gap))
-    (tmp_path / "rows.csv").write_text("v\nnew\nbad\n")
-    command = (*APPEND, "--on-bad-row", "skip", gap.address, "app")
-    assert run(tmp_path, *command).returncode != 0
-    gap.cuts = 0
-    assert "may have left out" in run(tmp_path, *command).stderr
-    assert execute(gap, "SELECT v FROM u") == ["new"]
 
 
 def test_refused_import_names_its_line_and_leaves_nothing_if_an_answer_is_lost(gap, tmp_path):

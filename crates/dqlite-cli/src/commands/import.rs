@@ -31,7 +31,7 @@ pub(crate) struct Import {
     common: Common,
     #[command(flatten)]
     text: TextOptions,
-    /// Start over if an earlier import of this file was interrupted.
+    /// Start over if an earlier import of this file, or into this table, was interrupted.
     #[arg(long)]
     restart: bool,
     /// Do not verify the data by reading it back.

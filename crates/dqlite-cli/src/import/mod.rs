@@ -3,26 +3,28 @@
 mod batch;
 mod compare;
 pub(crate) mod copy;
+mod identity;
 pub(crate) mod pages;
+mod report;
+mod rows_file;
 pub(crate) mod text;
 
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dqlite_client::Config;
-use dqlite_client::blocking::Connection;
-use serde_json::json;
 
-use self::copy::{ClusterCopy, Copied, CopyOptions, Existing, Method, Present};
+use self::copy::{ClusterCopy, Copied, CopyOptions, Existing, Present};
+use self::identity::Identity;
 use self::pages::{Image, PageCopy};
+use self::rows_file::{Prepared, RowsFile};
 use self::text::loaded::LoadedTable;
 use self::text::options::{FileFormat, TextOptions};
 use self::text::rejected;
-use self::text::target::TargetColumn;
 use crate::backup::retention::name_part;
 use crate::backup::{self, BackupOptions};
 use crate::cli::failure::{Context as _, Failure, Result};
-use crate::cli::progress::{Progress, Unit, counted};
+use crate::cli::progress::{Progress, Unit};
 use crate::cli::report::Report;
 use crate::file::database::Database;
 use crate::file::digest;
@@ -30,9 +32,6 @@ use crate::file::input::{Content, Input};
 use crate::file::partial::{self, PartialDirectory};
 use crate::file::schema::{self, Schema};
 use crate::file::source::{Source, State};
-
-/// The number of refused rows that get a message.
-const NAMED_ROWS: usize = 5;
 
 /// Copies a file of any kind into the configured database.
 pub(crate) fn copy_file(
@@ -42,35 +41,51 @@ pub(crate) fn copy_file(
     options: CopyOptions,
     progress: &mut Progress,
 ) -> Result<Report> {
-    let (source, loaded) = open(config, input, text, progress)?;
-    let rehearsed = match rehearse(&source.database) {
-        // A copy of pages needs no function, collation or module.
-        Err(error) if crate::file::integrity::lacks_definition(&error) => Ok(()),
-        rehearsed => rehearsed,
+    let copy = |source: &Source, identity: &Identity, loaded, progress: &mut Progress| {
+        let file = CheckedFile {
+            config,
+            input,
+            source,
+            identity,
+            loaded,
+            options,
+        };
+        file.import(text, progress)
     };
-    let checked = rehearsed.and_then(|()| match options.existing {
-        Existing::Replace => source.require_integrity(),
-        Existing::Keep | Existing::Refuse => Ok(()),
-    });
-    checked.map_err(|error| unchanged(error, input))?;
-    let file = CheckedFile {
+
+    let format = match input.content() {
+        Content::Other => text.format_of(input)?,
+        Content::Sqlite | Content::Lz4 => FileFormat::Sqlite,
+    };
+    // JSON lines of an empty table are empty.
+    if format == FileFormat::Sqlite || input.bytes == 0 && format != FileFormat::Jsonl {
+        let source = Source::open(input, progress)?;
+        let identity = Identity::of_database(source.id.clone());
+        return copy(&source, &identity, None, progress);
+    }
+
+    progress.begin("reading", Unit::Bytes, input.bytes);
+    let digest = digest::of_file(&input.path, progress)?;
+    if format == FileFormat::Sql {
+        let identity = Identity::of_dump(&digest, text);
+        let database = text::load_dump(input, text, progress)?;
+        return copy(&Source::loaded(database, digest), &identity, None, progress);
+    }
+
+    let file = RowsFile {
         config,
         input,
-        source: &source,
-        loaded: loaded.as_ref(),
+        format,
+        text,
         options,
     };
-    let copied = file.copy(progress)?;
-    for (line, reason) in copied.refused.iter().take(NAMED_ROWS) {
-        progress.note(&format!("left out: {input}:{line}: {reason}"));
+    match file.prepare(&digest, progress)? {
+        Prepared::Finished(report) => Ok(report),
+        Prepared::Copy(database, loaded, identity) => {
+            let source = Source::loaded(database, digest);
+            copy(&source, &identity, Some(loaded), progress)
+        }
     }
-    let skipped = loaded.as_ref().map_or(0, |loaded| loaded.skipped) + copied.refused.len() as u64;
-    if let (Some(path), Some(loaded)) = (&text.rejects, &loaded)
-        && skipped > 0
-    {
-        rejected::write(path, &source.database, loaded, &copied.refused)?;
-    }
-    Ok(report_copy(input, config, &copied, skipped))
 }
 
 /// A checked file and its destination.
@@ -78,15 +93,45 @@ struct CheckedFile<'a> {
     config: &'a Config,
     input: &'a Input,
     source: &'a Source,
-    loaded: Option<&'a LoadedTable>,
+    identity: &'a Identity,
+    loaded: Option<LoadedTable>,
     options: CopyOptions,
 }
 
 impl CheckedFile<'_> {
+    /// Copies the file, and writes the rows that are left out.
+    fn import(&self, text: &TextOptions, progress: &mut Progress) -> Result<Report> {
+        let (input, source) = (self.input, self.source);
+        let rehearsed = match rehearse(&source.database) {
+            // A copy of pages needs no function, collation or module.
+            Err(error) if crate::file::integrity::lacks_definition(&error) => Ok(()),
+            rehearsed => rehearsed,
+        };
+        let checked = rehearsed.and_then(|()| match self.options.existing {
+            Existing::Replace => source.require_integrity(),
+            Existing::Keep | Existing::Refuse => Ok(()),
+        });
+        checked.map_err(|error| unchanged(error, input))?;
+
+        let copied = self.copy(progress)?;
+        report::name_refused(input, &copied.refused, progress);
+
+        let misfits = self.loaded.as_ref().map_or(0, |loaded| loaded.skipped);
+        let skipped = misfits + copied.refused.len() as u64;
+        if let (Some(path), Some(loaded)) = (&text.rejects, &self.loaded)
+            && skipped > 0
+        {
+            let written = rejected::write(path, &source.database, loaded, &copied.refused);
+            let advice = "The other rows were imported. A second run would add them again";
+            written.map_err(|failure| failure.context(path.display()).followed_by(advice))?;
+        }
+        Ok(report::of_copy(input, self.config, &copied, skipped))
+    }
+
     /// Copies pages if the file becomes the whole database and the cluster takes them, else rows.
     fn copy(&self, progress: &mut Progress) -> Result<Copied> {
         let (config, options) = (self.config, self.options);
-        let present = Present::read(config, Some(&self.source.id), options.patience)?;
+        let present = Present::read(config, Some(self.identity.id()), options.patience)?;
         if options.existing == Existing::Refuse {
             present.refuse_content(&config.database)?;
         }
@@ -144,9 +189,12 @@ impl CheckedFile<'_> {
         let copy = ClusterCopy {
             config: self.config,
             source: &self.source.database,
-            id: &self.source.id,
+            identity: self.identity,
             schema: &schema,
-            appended: self.loaded.and_then(|loaded| loaded.appended.as_ref()),
+            appended: self
+                .loaded
+                .as_ref()
+                .and_then(|loaded| loaded.appended.as_ref()),
             options: self.options,
         };
         copy.run(progress)
@@ -155,41 +203,6 @@ impl CheckedFile<'_> {
 
 fn unchanged(error: Failure, input: &Input) -> Failure {
     error.context(input).followed_by("Nothing was changed")
-}
-
-/// Opens a file of any kind as a database.
-fn open(
-    config: &Config,
-    input: &Input,
-    options: &TextOptions,
-    progress: &mut Progress,
-) -> Result<(Source, Option<LoadedTable>)> {
-    let format = match input.content() {
-        Content::Other => options.format_of(input)?,
-        Content::Sqlite | Content::Lz4 => FileFormat::Sqlite,
-    };
-    // JSON lines of an empty table are empty.
-    if format == FileFormat::Sqlite || input.bytes == 0 && format != FileFormat::Jsonl {
-        return Ok((Source::open(input, progress)?, None));
-    }
-    progress.begin("reading", Unit::Bytes, input.bytes);
-    let mut id = format!("{} {options:?}", digest::of_file(&input.path, progress)?);
-    let columns_of = |table: &str| {
-        let mut connection = Connection::open(config)?;
-        if copy::is_unfinished(&mut connection, &id)? {
-            // An earlier run creates this table.
-            return Ok(Vec::new());
-        }
-        TargetColumn::all(&mut connection, table)
-    };
-    let (database, loaded) = text::load(input, format, options, columns_of, progress)?;
-    if loaded
-        .as_ref()
-        .is_some_and(|loaded| loaded.appended.is_some())
-    {
-        id.push_str(" appended");
-    }
-    Ok((Source::loaded(database, id), loaded))
 }
 
 /// Finds what a node would refuse, such as an unknown collation, before anything is changed.
@@ -223,38 +236,4 @@ fn save_existing(config: &Config, patience: Duration, progress: &mut Progress) -
         saved.path.display()
     ));
     Ok(())
-}
-
-fn report_copy(input: &Input, config: &Config, copied: &Copied, skipped: u64) -> Report {
-    let rows = copied.rows - copied.refused.len() as u64;
-    let left_out = match skipped {
-        0 => String::new(),
-        rows => format!(", {} left out", counted(rows, "row")),
-    };
-    let seconds = input.opened.elapsed().as_secs_f64();
-    let (method, proof) = match copied.method {
-        Method::Pages => ("pages", ", compared with the file by checksum"),
-        Method::Rows => ("rows", ", compared with the file"),
-    };
-    let compared = if copied.compared { proof } else { "" };
-    let continued = if copied.continued { " (continued)" } else { "" };
-    let count = counted(rows, "row");
-    let tables = counted(copied.tables, "table");
-    let place = format!("{tables} copied to {}", config.database);
-    Report {
-        text: format!(
-            "{input}: {count} in {place}{left_out}{compared}, in {seconds:.1} s{continued}"
-        ),
-        json: json!({
-            "file": input.name,
-            "database": config.database,
-            "method": method,
-            "tables": copied.tables,
-            "rows": rows,
-            "skipped": skipped,
-            "compared": copied.compared,
-            "continued": copied.continued,
-            "seconds": seconds,
-        }),
-    }
 }

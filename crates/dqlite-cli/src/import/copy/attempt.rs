@@ -2,12 +2,13 @@
 
 use std::time::Instant;
 
-use dqlite_client::FailureKind;
 use dqlite_client::blocking::{Connection, Transaction};
+use dqlite_client::{Behavior, FailureKind};
 
+use super::added::{self, Added};
 use super::steps::{Position, Step};
-use super::target::stored_position;
-use super::{ClusterCopy, Existing, STATEMENT_TIMEOUT};
+use super::target::{remove_position, stored_position};
+use super::{ClusterCopy, Existing, STATEMENT_TIMEOUT, Started};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::Progress;
@@ -28,8 +29,8 @@ pub(super) struct Attempt<'a> {
     /// The number of rows of each table.
     pub(super) counts: &'a [u64],
     pub(super) progress: &'a mut Progress,
-    /// Set when the copy is recorded in the cluster: true if an earlier run did that.
-    pub(super) continued: Option<bool>,
+    /// Set when the copy is recorded in the cluster.
+    pub(super) started: Option<Started>,
     pub(super) refused: Vec<(i64, String)>,
     /// The time of the last commit.
     pub(super) advanced: Instant,
@@ -39,12 +40,15 @@ pub(super) struct Attempt<'a> {
 
 impl Attempt<'_> {
     pub(super) fn run(&mut self, connection: &mut Connection) -> Result<()> {
-        if self.continued.is_none() {
-            self.continued = Some(self.copy.start(connection, self.steps.len())?);
+        if self.started.is_none() {
+            self.started = Some(self.copy.start(connection)?);
         }
-        let Some(mut at) = stored_position(connection, self.copy.id)? else {
-            // The last step removes the position; its answer was lost.
-            return Ok(());
+        let Some(mut at) = stored_position(connection, self.id())? else {
+            if self.may_have_ended {
+                // The last step has removed the position; its answer was lost.
+                return Ok(());
+            }
+            return Err(self.taken_over());
         };
         self.may_have_ended = false;
 
@@ -59,18 +63,13 @@ impl Attempt<'_> {
             });
         self.progress.reach(finished.sum::<u64>() + at.rows());
 
-        // Only the process that has added the rows knows which lines the table has refused.
-        let has_appended = passed == self.steps.len();
+        // The rows were added by a commit whose answer was lost, or by another process.
         if let Some(appended) = self.copy.appended
-            && appended.skips
-            && has_appended
-            && self.refused.is_empty()
-            && self.continued == Some(true)
+            && passed >= self.steps.len()
         {
-            self.progress.note(
-                "an earlier run has added the rows, and may have left out some that the table has \
-                 refused; this run cannot list them, and counts them as copied",
-            );
+            let mut transaction = connection.transaction_with(Behavior::Deferred)?;
+            let added = Added::read(&mut transaction, &appended.table)?;
+            self.refused = added.unwrap_or_default().refused;
         }
 
         for step in self.steps.iter().skip(passed) {
@@ -152,20 +151,28 @@ impl Attempt<'_> {
         }
         transaction.execute(&format!("DROP TABLE {staging}"), ())?;
 
-        // If only the answer to the commit is lost, the next attempt skips this step.
-        self.refused = refused;
-        self.commit(transaction)
+        let staged: u64 = self.counts.iter().sum();
+        let added = Added {
+            rows: staged.saturating_sub(refused.len() as u64),
+            skipped: to.misfits + refused.len() as u64,
+            refused,
+        };
+        added.store(&mut transaction, &to.table)?;
+        self.commit(transaction)?;
+        self.refused = added.refused;
+        Ok(())
     }
 
     /// Removes all traces of a copy whose rows are refused.
     fn abandon(&mut self, connection: &mut Connection, staging: &str) -> Result<()> {
-        self.continued = None;
+        let id = self.id().to_owned();
+        self.started = None;
 
         // Both go at once. A position without its staging table could never continue.
         let mut transaction = connection.transaction()?;
         transaction.within(STATEMENT_TIMEOUT);
         transaction.execute(&format!("DROP TABLE {staging}"), ())?;
-        self.remove_position(&mut transaction)?;
+        remove_position(&mut transaction, &id)?;
         self.commit(transaction)
     }
 
@@ -232,7 +239,7 @@ impl Attempt<'_> {
 
     /// Moves the stored position. Fails if it is not where this process believes it to be.
     fn advance(
-        &self,
+        &mut self,
         transaction: &mut Transaction<'_>,
         from: Position,
         to: Position,
@@ -240,13 +247,28 @@ impl Attempt<'_> {
         let sql = format!(
             "UPDATE {STATE_TABLE} SET step = ?, rows = ? WHERE source = ? AND step = ? AND rows = ?"
         );
-        let id = self.copy.id;
+        let id = self.id();
         let moved = transaction.execute(&sql, (to.step, to.rows, id, from.step, from.rows))?;
         if moved.rows_affected == 1 {
             return Ok(());
         }
-        let text = "another process copies the same file into this database. It continues there";
-        Err(Failure::failed(text))
+        Err(self.taken_over())
+    }
+
+    /// Gives up the copy, because another process has moved or removed its position. That process
+    /// may finish, so the same command is no longer known to continue.
+    fn taken_over(&mut self) -> Failure {
+        self.started = None;
+        Failure::failed(
+            "another process has continued or discarded this import. Check its result before you \
+             run the command again",
+        )
+    }
+
+    /// The key of the stored position.
+    fn id(&self) -> &str {
+        let started = self.started.as_ref();
+        &started.expect("the steps run after the start").id
     }
 
     fn commit(&mut self, mut transaction: Transaction<'_>) -> Result<()> {
@@ -256,29 +278,16 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    /// Removes the position, and its table if no other copy needs it.
-    fn remove_position(&self, transaction: &mut Transaction<'_>) -> Result<()> {
-        let sql = format!("DELETE FROM {STATE_TABLE} WHERE source = ?");
-        transaction.execute(&sql, (self.copy.id,))?;
-
-        let others: i64 =
-            transaction.query_scalar(&format!("SELECT count(*) FROM {STATE_TABLE}"), ())?;
-        if others == 0 {
-            transaction.execute(&format!("DROP TABLE {STATE_TABLE}"), ())?;
-        }
-        Ok(())
-    }
-
     /// Ends a copy that has all its rows.
     fn end(&mut self, connection: &mut Connection) -> Result<()> {
         let mut transaction = connection.transaction()?;
-        self.remove_position(&mut transaction)?;
+        if let Some(appended) = self.copy.appended {
+            Added::remove(&mut transaction, &appended.table)?;
+        }
+        remove_position(&mut transaction, self.id())?;
 
         // After this commit, the same command would begin anew.
-        partial::say_at_signals(
-            ". All rows were copied. Run the command again only if the table _dqlite_import still \
-             has the row of this import",
-        );
+        partial::say_at_signals(added::CHECK_BEFORE_NEXT_RUN);
         let committed = self.commit(transaction);
         if let Err(failure) = &committed {
             self.may_have_ended = failure.status == ExitStatus::OutcomeUnknown;
@@ -288,20 +297,20 @@ impl Attempt<'_> {
 
     /// Says how to go on after a failure that ends the command.
     pub(super) fn explain(&self, failure: Failure) -> Failure {
-        // Without the position, a second run would add all rows to an existing table again.
         if self.may_have_ended {
-            let text = format!(
-                "{failure}\nAll rows were copied, but the outcome of the last commit is unknown. \
-                 Run the command again only if the table {STATE_TABLE} still has the row of this \
-                 import"
-            );
-            return Failure::new(ExitStatus::OutcomeUnknown, text);
+            return added::unknown_end(&failure);
+        }
+        if self.started.is_none() {
+            return failure;
         }
 
-        if self.continued.is_some() {
-            return failure.followed_by("What was copied is kept; the same command continues");
+        // For example, a table that somebody has emptied meanwhile never equals the file again.
+        if !failure.is_transient() && self.copy.options.existing == Existing::Keep {
+            return failure.followed_by(
+                "What was copied is kept; the same command continues, and --restart starts over",
+            );
         }
-        failure
+        failure.followed_by("What was copied is kept; the same command continues")
     }
 }
 

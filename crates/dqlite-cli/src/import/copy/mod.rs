@@ -8,7 +8,9 @@
 //! The position is changed in the same transaction as the data. So after a lost connection, an
 //! unanswered COMMIT or a killed process, the next attempt reads it and continues there.
 
+pub(super) mod added;
 mod attempt;
+pub(super) mod earlier;
 mod steps;
 mod target;
 
@@ -19,17 +21,20 @@ use std::time::{Duration, Instant};
 use dqlite_client::Config;
 use dqlite_client::blocking::{Connection, Transaction};
 
+use self::added::Added;
 use self::attempt::Attempt;
-use self::steps::{Step, steps};
+use self::earlier::{Earlier, Stage, Verdict};
+use self::steps::{STEPS_OF_APPEND, Step, steps};
 use self::target::{drop_objects, objects, refuse};
-use super::text::loaded::Appended;
+use super::identity::Identity;
+use super::text::loaded::{Appended, staging_table};
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, Unit};
 use crate::file::database::Database;
 use crate::file::reader::Reader as _;
 use crate::file::schema::{STATE_TABLE, Schema, Table};
 
-pub(crate) use self::target::{Present, is_unfinished};
+pub(crate) use self::target::Present;
 
 /// Creating the index of a large table takes one statement.
 const STATEMENT_TIMEOUT: Duration = Duration::from_mins(10);
@@ -71,6 +76,7 @@ pub(crate) enum Method {
 pub(crate) struct Copied {
     pub(crate) method: Method,
     pub(crate) tables: u64,
+    /// The rows that the cluster has taken.
     pub(crate) rows: u64,
     /// True if an earlier run had begun.
     pub(crate) continued: bool,
@@ -79,12 +85,19 @@ pub(crate) struct Copied {
     pub(crate) refused: Vec<(i64, String)>,
 }
 
+/// A copy whose position is in the cluster.
+struct Started {
+    /// The key of the position.
+    id: String,
+    /// True if an earlier run has stored it.
+    is_continued: bool,
+}
+
 /// A copy in progress.
 pub(crate) struct ClusterCopy<'a> {
     pub(crate) config: &'a Config,
     pub(crate) source: &'a Database,
-    /// Identifies the content of the file.
-    pub(crate) id: &'a str,
+    pub(crate) identity: &'a Identity,
     pub(crate) schema: &'a Schema,
     /// Set if the rows are added to an existing table.
     pub(crate) appended: Option<&'a Appended>,
@@ -95,7 +108,11 @@ impl ClusterCopy<'_> {
     /// Copies everything that an earlier run has not.
     pub(crate) fn run(&self, progress: &mut Progress) -> Result<Copied> {
         let mut steps = steps(self.source, self.schema);
-        steps.extend(self.appended.map(Step::Append));
+        if let Some(appended) = self.appended {
+            steps.push(Step::Append(appended));
+            assert_eq!(i64::try_from(steps.len()), Ok(STEPS_OF_APPEND));
+        }
+
         let counts = self.schema.tables.iter().map(|table| self.count(table));
         let counts: Vec<u64> = counts.collect::<Result<_>>()?;
         let total = counts.iter().sum();
@@ -106,7 +123,7 @@ impl ClusterCopy<'_> {
             steps: &steps,
             counts: &counts,
             progress,
-            continued: None,
+            started: None,
             refused: Vec::new(),
             advanced: Instant::now(),
             may_have_ended: false,
@@ -115,13 +132,13 @@ impl ClusterCopy<'_> {
             let again = self.reconnect(error, attempt.advanced);
             connection = again.map_err(|error| attempt.explain(error))?;
         }
-        let continued = attempt.continued.unwrap_or_default();
+
         let refused = attempt.refused;
         Ok(Copied {
             method: Method::Rows,
             tables: counts.len() as u64,
-            rows: total,
-            continued,
+            rows: total.saturating_sub(refused.len() as u64),
+            continued: attempt.started.is_some_and(|started| started.is_continued),
             compared: self.options.compares,
             refused,
         })
@@ -165,61 +182,89 @@ impl ClusterCopy<'_> {
         Ok(u64::try_from(count).unwrap_or(0))
     }
 
-    /// Records the copy in the cluster, unless it was begun earlier. Returns true if it was.
-    fn start(&self, connection: &mut Connection, step_count: usize) -> Result<bool> {
+    /// Records the copy in the cluster, unless an earlier run has done that.
+    fn start(&self, connection: &mut Connection) -> Result<Started> {
         let mut transaction = connection.transaction()?;
+        let judged = Earlier::judge_all(&mut transaction, self.identity, self.options)?;
+
+        // An earlier look at the cluster has found no such import, but it held no lock.
+        if judged.iter().any(|(_, it)| *it == Verdict::Finish) {
+            let text = "another process has added the rows of this file meanwhile. Nothing was \
+                        changed";
+            return Err(Failure::failed(text));
+        }
+        if let Some((earlier, _)) = judged.iter().find(|(_, it)| *it == Verdict::Continue) {
+            transaction.rollback()?;
+            return Ok(Started {
+                id: earlier.id.0.clone(),
+                is_continued: true,
+            });
+        }
+
+        for (earlier, verdict) in &judged {
+            if *verdict == Verdict::Discard {
+                self.discard(&mut transaction, earlier)?;
+            }
+        }
+        if self.options.existing == Existing::Replace {
+            drop_objects(&mut transaction, |_| true)?;
+        } else if let Some(appended) = self.appended
+            && self.options.restart
+        {
+            // The position of a released version may not tell that this is its staging table.
+            drop_objects(&mut transaction, |name| {
+                name.eq_ignore_ascii_case(&appended.staging)
+            })?;
+        }
+        self.check_target(&mut transaction)?;
+
         let create = format!(
             "CREATE TABLE IF NOT EXISTS {STATE_TABLE} \
              (source TEXT PRIMARY KEY, step INTEGER, rows INTEGER) WITHOUT ROWID"
         );
         transaction.execute(&create, ())?;
-
-        let sql = format!("SELECT step FROM {STATE_TABLE} WHERE source = ?");
-        let stored = transaction.query_opt_as::<(i64,)>(&sql, (self.id,))?;
-        let is_known = stored.is_some();
-
-        if is_known && !self.options.restart {
-            transaction.rollback()?;
-            return Ok(true);
-        }
-
-        // A restart cannot take rows out of an existing table, and would add them a second time.
-        let has_all_steps = stored.is_some_and(|(step,)| usize::try_from(step) == Ok(step_count));
-        if let Some(appended) = self.appended
-            && has_all_steps
-        {
-            return Err(Failure::failed(format!(
-                "cannot start over: an earlier run has added all rows to the table {}. Nothing was \
-                 changed. Run the command without --restart to finish that import",
-                appended.table
-            )));
-        }
-
-        if self.options.existing == Existing::Replace {
-            drop_objects(&mut transaction, |_| true)?;
-        } else if is_known {
-            drop_objects(&mut transaction, |name| {
-                self.schema.names().any(|own| own == name)
-            })?;
-        }
-        self.check_target(&mut transaction)?;
+        let id = self.identity.id();
         let sql = format!("INSERT OR REPLACE INTO {STATE_TABLE} VALUES (?, 0, 0)");
-        transaction.execute(&sql, (self.id,))?;
+        transaction.execute(&sql, (id,))?;
         transaction.within(STATEMENT_TIMEOUT);
         transaction.commit()?;
-        Ok(false)
+
+        Ok(Started {
+            id: id.to_owned(),
+            is_continued: false,
+        })
+    }
+
+    /// Removes the position of an interrupted import, and what it has created.
+    fn discard(&self, transaction: &mut Transaction<'_>, earlier: &Earlier) -> Result<()> {
+        match (earlier.stage, self.identity.table()) {
+            (Stage::Creating, _) => drop_objects(transaction, |name| self.creates(name))?,
+            (Stage::Staging, Some(table)) => {
+                let staging = staging_table(table);
+                drop_objects(transaction, |name| name.eq_ignore_ascii_case(&staging))?;
+            }
+            (Stage::Added { .. } | Stage::Dropped, Some(table)) => {
+                Added::remove(transaction, table)?;
+            }
+            _ => {}
+        }
+
+        let sql = format!("DELETE FROM {STATE_TABLE} WHERE source = ?");
+        transaction.execute(&sql, (earlier.id.0.as_str(),))?;
+        Ok(())
+    }
+
+    /// Returns true if the copy creates an object with this name.
+    fn creates(&self, name: &str) -> bool {
+        let mut names = self.schema.names();
+        names.any(|own| own.eq_ignore_ascii_case(name))
     }
 
     /// Refuses to touch data that exists already.
     fn check_target(&self, transaction: &mut Transaction<'_>) -> Result<()> {
         let mut existing = objects(transaction)?;
         if self.options.existing == Existing::Keep {
-            let clashes = |name: &str| {
-                self.schema
-                    .names()
-                    .any(|own| own.eq_ignore_ascii_case(name))
-            };
-            existing.retain(|(_, name)| clashes(name));
+            existing.retain(|(_, name)| self.creates(name));
         }
         refuse(&self.config.database, &existing, self.options.existing)
     }

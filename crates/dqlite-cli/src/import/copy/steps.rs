@@ -4,6 +4,9 @@ use crate::file::database::Database;
 use crate::file::schema::{Object, Schema, Table};
 use crate::import::text::loaded::Appended;
 
+/// The steps of every import into an existing table. The last one adds the rows.
+pub(super) const STEPS_OF_APPEND: i64 = 6;
+
 /// A position: the number of finished steps, and of rows in the current one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Position {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use dqlite_client::blocking::{Connection, Transaction};
 use dqlite_client::{Behavior, Config};
 
+use super::earlier::exists;
 use super::steps::Position;
 use super::{Existing, STATEMENT_TIMEOUT};
 use crate::cli::failure::{Failure, Result};
@@ -102,7 +103,7 @@ pub(super) fn drop_objects(
 }
 
 /// Returns true if a copy with this name is unfinished.
-pub(crate) fn is_unfinished(connection: &mut Connection, id: &str) -> Result<bool> {
+fn is_unfinished(connection: &mut Connection, id: &str) -> Result<bool> {
     Ok(stored_position(connection, id)?.is_some())
 }
 
@@ -114,4 +115,21 @@ pub(super) fn stored_position(connection: &mut Connection, id: &str) -> Result<O
         Err(error) if error.to_string().contains("no such table") => Ok(None),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Removes the position of a copy, and its table if no other copy needs it.
+pub(super) fn remove_position(transaction: &mut Transaction<'_>, id: &str) -> Result<()> {
+    // A commit whose answer was lost may have done this.
+    if !exists(transaction, STATE_TABLE)? {
+        return Ok(());
+    }
+    let sql = format!("DELETE FROM {STATE_TABLE} WHERE source = ?");
+    transaction.execute(&sql, (id,))?;
+
+    let others: i64 =
+        transaction.query_scalar(&format!("SELECT count(*) FROM {STATE_TABLE}"), ())?;
+    if others == 0 {
+        transaction.execute(&format!("DROP TABLE {STATE_TABLE}"), ())?;
+    }
+    Ok(())
 }

@@ -22,4 +22,11 @@ pub(crate) struct Appended {
     pub(crate) columns: Vec<String>,
     /// True to leave out the rows that the table refuses.
     pub(crate) skips: bool,
+    /// The rows of a wrong length, which the staging table lacks.
+    pub(crate) misfits: u64,
+}
+
+/// The name of the table that has the rows until they are added to `table`.
+pub(crate) fn staging_table(table: &str) -> String {
+    format!("_dqlite_rows_{table}")
 }

@@ -39,45 +39,54 @@ use crate::file::partial::PartialDirectory;
 const TEMPORARY: &str = "PRAGMA journal_mode = DELETE; PRAGMA synchronous = OFF; \
                          PRAGMA cache_size = -8000; PRAGMA temp_store = FILE";
 
-/// Loads a file. A table file also returns what it was loaded as.
-pub(crate) fn load(
+/// Loads a CSV or JSON file. `existing` has the columns of its table; none if that is new.
+pub(crate) fn load_rows(
     input: &Input,
     format: FileFormat,
     options: &TextOptions,
-    columns_of: impl FnOnce(&str) -> Result<Vec<TargetColumn>>,
+    existing: &[TargetColumn],
     progress: &mut Progress,
-) -> Result<(Database, Option<LoadedTable>)> {
+) -> Result<(Database, LoadedTable)> {
+    fill_temporary(|database| {
+        let loader = Loader {
+            database,
+            input,
+            name: options.table_name(input),
+            existing,
+            options,
+        };
+        if format == FileFormat::Jsonl {
+            let file = JsonFile::open(input, options, existing, progress)?;
+            loader.load(&file, progress)
+        } else {
+            let file = CsvFile::open(input, format, options, existing, progress);
+            loader.load(&file.context(input)?, progress)
+        }
+    })
+}
+
+/// Loads SQL text.
+pub(crate) fn load_dump(
+    input: &Input,
+    options: &TextOptions,
+    progress: &mut Progress,
+) -> Result<Database> {
+    let (database, ()) =
+        fill_temporary(|database| sql_dump::load(database, input, options, progress))?;
+    Ok(database)
+}
+
+/// Lets `fill` write a new database, and opens that for reading.
+fn fill_temporary<T>(fill: impl FnOnce(&Database) -> Result<T>) -> Result<(Database, T)> {
     let directory = PartialDirectory::temporary()?;
     let path = directory.path().join("database");
     let database = Database::create(&path)?;
     database.execute(TEMPORARY)?;
-    let loaded = if format == FileFormat::Sql {
-        sql_dump::load(&database, input, options, progress)?;
-        None
-    } else {
-        let name = options.table_name(input);
-        let existing = columns_of(&name)?;
-        let loader = Loader {
-            database: &database,
-            input,
-            name,
-            existing: &existing,
-            options,
-        };
-        Some(if format == FileFormat::Jsonl {
-            loader.load(
-                &JsonFile::open(input, options, &existing, progress)?,
-                progress,
-            )?
-        } else {
-            let file = CsvFile::open(input, format, options, &existing, progress);
-            let file = file.context(input)?;
-            loader.load(&file, progress)?
-        })
-    };
+    let filled = fill(&database)?;
     drop(database);
+
     // The open file stays readable without its name.
     let database = Database::open(&path)?;
     database.execute("SELECT count(*) FROM sqlite_schema")?;
-    Ok((database, loaded))
+    Ok((database, filled))
 }

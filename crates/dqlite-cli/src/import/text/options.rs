@@ -60,7 +60,7 @@ pub(crate) struct TextOptions {
     /// The table for the rows of a CSV or JSON file. It is created if it does not exist. Without
     /// this, it has the name of the file.
     #[arg(long, value_name = "TABLE")]
-    table: Option<String>,
+    pub(crate) table: Option<String>,
     /// The field separator. By default it is detected.
     #[arg(long, value_name = "CHARACTER")]
     pub(super) separator: Option<char>,
@@ -126,7 +126,7 @@ impl TextOptions {
     }
 
     /// The name of the table for the rows of a file.
-    pub(super) fn table_name(&self, input: &Input) -> String {
+    pub(crate) fn table_name(&self, input: &Input) -> String {
         let stem = input.name.file_stem().unwrap_or_default().to_string_lossy();
         self.table.clone().unwrap_or_else(|| stem.into_owned())
     }

@@ -4,7 +4,7 @@ use rusqlite::params_from_iter;
 use rusqlite::types::Value;
 
 use super::column_types::{Column, TypeGuess};
-use super::loaded::{Appended, LoadedTable};
+use super::loaded::{Appended, LoadedTable, staging_table};
 use super::options::{BadRows, TextOptions};
 use super::rejected::Misfits;
 use super::rows::RowFile;
@@ -56,10 +56,11 @@ impl Loader<'_> {
             }
         }
         let appended = (!targets.is_empty()).then(|| Appended {
-            staging: format!("_dqlite_rows_{}", self.name),
+            staging: staging_table(&self.name),
             table: self.name.clone(),
             columns: stored.iter().map(|at| quoted(&targets[*at].name)).collect(),
             skips: self.options.on_bad_row == BadRows::Skip,
+            misfits: skipped,
         });
         let loaded = LoadedTable {
             skipped,

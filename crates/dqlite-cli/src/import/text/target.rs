@@ -1,6 +1,6 @@
 //! The columns of an existing table, to which rows are added.
 
-use dqlite_client::blocking::Connection;
+use dqlite_client::blocking::Transaction;
 
 use crate::cli::failure::{Failure, Result};
 use crate::format::quoted_text;
@@ -54,13 +54,13 @@ impl Affinity {
 
 impl TargetColumn {
     /// The columns of a table of the cluster; none if it does not exist.
-    pub(crate) fn all(connection: &mut Connection, table: &str) -> Result<Vec<Self>> {
+    pub(crate) fn all(transaction: &mut Transaction<'_>, table: &str) -> Result<Vec<Self>> {
         let sql = format!(
             "SELECT name, type, \"notnull\" OR pk, hidden FROM pragma_table_xinfo({}) \
              WHERE hidden <> 1",
             quoted_text(table)
         );
-        let columns: Vec<(String, String, i64, i64)> = connection.query_as(&sql, ())?;
+        let columns: Vec<(String, String, i64, i64)> = transaction.query_as(&sql, ())?;
         let column = |(name, declared, required, hidden): (String, String, i64, i64)| Self {
             name,
             affinity: Affinity::of(&declared),

@@ -1,0 +1,117 @@
+//! The id under which an import stores its position. No I/O.
+//!
+//! | file | id |
+//! |---|---|
+//! | SQLite | its SHA-256 |
+//! | text | `SHA-256 TextOptions { format: None, table: Some("t"), ... }` |
+//! | text, for an existing table | the same, and ` appended` |
+//!
+//! Released versions store the same form, but with `table: None` if the table has the name of the
+//! file.
+
+use super::text::options::TextOptions;
+
+const APPENDED: &str = " appended";
+
+/// The id of a position in the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StoredId(pub(crate) String);
+
+/// What a run imports.
+#[derive(Clone, Debug)]
+pub(crate) struct Identity {
+    id: StoredId,
+    /// The table for the rows of a CSV or JSON file.
+    table: Option<String>,
+    /// The id that a released version gives the same command, if that names no table.
+    unnamed: Option<StoredId>,
+}
+
+impl StoredId {
+    pub(crate) fn appends(&self) -> bool {
+        self.0.ends_with(APPENDED)
+    }
+
+    /// Returns true if the import leaves out the rows that its table refuses.
+    pub(crate) fn skips(&self) -> bool {
+        self.0.contains("on_bad_row: Skip")
+    }
+
+    fn digest(&self) -> &str {
+        self.0.split(' ').next().unwrap_or_default()
+    }
+
+    /// Compares like SQLite, which ignores the case of ASCII letters in names.
+    fn has_table(&self, table: Option<&str>) -> bool {
+        let Some((_, rest)) = self.0.split_once(", table: ") else {
+            return false;
+        };
+        let expected = format!("{table:?},").to_ascii_lowercase();
+        rest.to_ascii_lowercase().starts_with(&expected)
+    }
+}
+
+impl Identity {
+    /// The identity of an SQLite file.
+    pub(super) const fn of_database(digest: String) -> Self {
+        Self {
+            id: StoredId(digest),
+            table: None,
+            unnamed: None,
+        }
+    }
+
+    pub(super) fn of_dump(digest: &str, options: &TextOptions) -> Self {
+        Self::of_database(format!("{digest} {options:?}"))
+    }
+
+    /// The identity of a file whose rows go into `table`. `default` is the table without `--table`.
+    pub(super) fn of_rows(digest: &str, options: &TextOptions, table: &str, default: &str) -> Self {
+        let id = |table: Option<&str>| {
+            let mut options = options.clone();
+            options.table = table.map(str::to_owned);
+            StoredId(format!("{digest} {options:?}"))
+        };
+        Self {
+            id: id(Some(table)),
+            table: Some(table.to_owned()),
+            unnamed: table.eq_ignore_ascii_case(default).then(|| id(None)),
+        }
+    }
+
+    /// Marks that the rows are added to an existing table.
+    pub(super) fn append(&mut self) {
+        self.id.0.push_str(APPENDED);
+        if let Some(unnamed) = &mut self.unnamed {
+            unnamed.0.push_str(APPENDED);
+        }
+    }
+
+    pub(crate) fn id(&self) -> &str {
+        &self.id.0
+    }
+
+    pub(crate) fn table(&self) -> Option<&str> {
+        self.table.as_deref()
+    }
+
+    /// Returns true for the id of the same file with the same options.
+    pub(crate) fn is(&self, stored: &StoredId) -> bool {
+        self.id == *stored || self.unnamed.as_ref() == Some(stored)
+    }
+
+    pub(crate) fn has_file_of(&self, stored: &StoredId) -> bool {
+        self.id.digest() == stored.digest()
+    }
+
+    /// Returns true if the other import writes where this one does.
+    pub(crate) fn is_concerned_by(&self, stored: &StoredId) -> bool {
+        let Some(table) = self.table() else {
+            return self.has_file_of(stored);
+        };
+        if stored.has_table(None) {
+            return self.unnamed.is_some() && self.has_file_of(stored);
+        }
+        stored.has_table(Some(table))
+    }
+}
