@@ -63,13 +63,10 @@ def test_dump_loads_with_all_types_of_vectors(conn, url):
         assert nearest(copy) == [5, 3]
 
 
-def test_tools_without_the_extension_name_the_shell(conn, url, tmp_path):
+def test_tools_without_the_extension_name_the_shell(conn):
     conn.execute("CREATE VIRTUAL TABLE items USING vec0(vector float[2])")
     with pytest.raises(dqlite.NotSupportedError, match=r"vec0.*use \.dump in dqlite shell"):
         list(conn.iterdump())
-    (tmp_path / "dump.sql").write_text(shell(url, ".dump"))
-    with pytest.raises(dqlite.Error, match=r"vec0\n.*dqlite shell TARGET < FILE"):
-        dqlite.transfer.import_file(tmp_path / "dump.sql", url + "_copy")
 
 
 def test_clients_cannot_load_extensions(conn):

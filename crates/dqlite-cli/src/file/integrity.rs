@@ -100,13 +100,18 @@ pub(crate) fn check_as_far_as_possible(database: &Database, progress: &mut Progr
 
 /// Returns true if SQLite lacks what only a client or an extension of the nodes defines.
 pub(crate) fn lacks_definition(failure: &Failure) -> bool {
+    failure.status != ExitStatus::Damaged && names_missing_definition(&failure.message)
+}
+
+/// The same for a message of SQLite.
+pub(crate) fn names_missing_definition(message: &str) -> bool {
     let texts = [
         "no such collation",
         "unknown function",
         "no such function",
         NO_MODULE,
     ];
-    failure.status != ExitStatus::Damaged && texts.iter().any(|it| failure.message.contains(it))
+    texts.iter().any(|it| message.contains(it))
 }
 
 /// The quick check compares no keys, but it opens each index with its collations.

@@ -4,6 +4,7 @@ mod batch;
 mod compare;
 pub(crate) mod copy;
 mod identity;
+mod node_dump;
 pub(crate) mod pages;
 mod report;
 mod rows_file;
@@ -16,11 +17,13 @@ use dqlite_client::Config;
 
 use self::copy::{ClusterCopy, Copied, CopyOptions, Existing, Present};
 use self::identity::Identity;
+use self::node_dump::NodeDump;
 use self::pages::{Image, PageCopy};
 use self::rows_file::{Prepared, RowsFile};
 use self::text::loaded::LoadedTable;
 use self::text::options::{FileFormat, TextOptions};
 use self::text::rejected;
+use self::text::sql_dump::Loaded;
 use crate::backup::retention::name_part;
 use crate::backup::{self, BackupOptions};
 use crate::cli::failure::{Context as _, Failure, Result};
@@ -29,6 +32,7 @@ use crate::cli::report::Report;
 use crate::file::database::Database;
 use crate::file::digest;
 use crate::file::input::{Content, Input};
+use crate::file::integrity::lacks_definition;
 use crate::file::partial::{self, PartialDirectory};
 use crate::file::schema::{self, Schema};
 use crate::file::source::{Source, State};
@@ -68,7 +72,17 @@ pub(crate) fn copy_file(
     let digest = digest::of_file(&input.path, progress)?;
     if format == FileFormat::Sql {
         let identity = Identity::of_dump(&digest, text);
-        let database = text::load_dump(input, text, progress)?;
+        let (database, loaded) = text::load_dump(input, text, progress)?;
+        if let Loaded::Lacks(lack) = &loaded {
+            let dump = NodeDump {
+                config,
+                input,
+                text,
+                options,
+                lack,
+            };
+            return run_on_node(&dump, progress);
+        }
         return copy(&Source::loaded(database, digest), &identity, None, progress);
     }
 
@@ -88,6 +102,22 @@ pub(crate) fn copy_file(
     }
 }
 
+/// Imports a dump that this process cannot load.
+fn run_on_node(dump: &NodeDump<'_>, progress: &mut Progress) -> Result<Report> {
+    let (config, options) = (dump.config, dump.options);
+    let present = Present::read(config, None, options.patience)?;
+    match (options.existing, &present) {
+        (Existing::Refuse, _) => present.refuse_content(&config.database)?,
+        (Existing::Replace, Present::Objects(_)) => {
+            save_existing(config, options.patience, progress)?;
+        }
+        _ => {}
+    }
+
+    let copied = dump.run(progress)?;
+    Ok(report::of_copy(dump.input, config, &copied, 0))
+}
+
 /// A checked file and its destination.
 struct CheckedFile<'a> {
     config: &'a Config,
@@ -104,7 +134,7 @@ impl CheckedFile<'_> {
         let (input, source) = (self.input, self.source);
         let rehearsed = match rehearse(&source.database) {
             // A copy of pages needs no function, collation or module.
-            Err(error) if crate::file::integrity::lacks_definition(&error) => Ok(()),
+            Err(error) if lacks_definition(&error) => Ok(()),
             rehearsed => rehearsed,
         };
         let checked = rehearsed.and_then(|()| match self.options.existing {
@@ -163,20 +193,27 @@ impl CheckedFile<'_> {
 
     /// The pages of the file, if they can be used.
     fn image(&self, progress: &mut Progress) -> Result<Option<Image<'_>>> {
+        let database = &self.source.database;
         match &self.source.state {
-            State::Sound if !Image::is_supported(&self.source.database) => {
+            // sqlite3 dumps a virtual table as its shadow tables, which load without the module.
+            // Only pages can carry them, because a copy of rows reads through the module.
+            State::FromText if !rehearse(database).is_err_and(|it| lacks_definition(&it)) => {
+                Ok(None)
+            }
+            State::Sound | State::FromText if !Image::is_supported(database) => {
                 progress.note("copying rows: this SQLite was built without sqlite_dbpage");
                 Ok(None)
             }
-            State::Sound => Image::of(&self.source.database, PartialDirectory::temporary, progress)
-                .map(Some)
-                .map_err(|error| unchanged(error, self.input)),
+            State::Sound | State::FromText => {
+                Image::of(database, PartialDirectory::temporary, progress)
+                    .map(Some)
+                    .map_err(|error| unchanged(error, self.input))
+            }
             State::BadIndex(finding) => {
                 let finding = &finding.message;
                 progress.note(&format!("copying rows to rebuild the indexes: {finding}"));
                 Ok(None)
             }
-            State::FromText => Ok(None),
         }
     }
 

@@ -12,7 +12,7 @@ pub(super) mod added;
 mod attempt;
 pub(super) mod earlier;
 mod steps;
-mod target;
+pub(super) mod target;
 
 use std::iter;
 use std::thread;
@@ -37,7 +37,7 @@ use crate::file::schema::{STATE_TABLE, Schema, Table};
 pub(crate) use self::target::Present;
 
 /// Creating the index of a large table takes one statement.
-const STATEMENT_TIMEOUT: Duration = Duration::from_mins(10);
+pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_mins(10);
 /// The pause before another attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 

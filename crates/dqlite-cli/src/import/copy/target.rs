@@ -70,7 +70,7 @@ pub(super) fn refuse(database: &str, objects: &[(String, String)], rule: Existin
 }
 
 /// The type and name of all objects that users created.
-pub(super) fn objects(transaction: &mut Transaction<'_>) -> Result<Vec<(String, String)>> {
+pub(crate) fn objects(transaction: &mut Transaction<'_>) -> Result<Vec<(String, String)>> {
     let own = OWN_TABLES.map(quoted_text).join(", ");
     let sql = format!(
         "SELECT type, name FROM sqlite_schema WHERE {OF_USERS} AND name NOT IN ({own}) \
@@ -80,7 +80,7 @@ pub(super) fn objects(transaction: &mut Transaction<'_>) -> Result<Vec<(String, 
 }
 
 /// Drops the objects that `which` accepts. Indexes and triggers go with their tables.
-pub(super) fn drop_objects(
+pub(crate) fn drop_objects(
     transaction: &mut Transaction<'_>,
     which: impl Fn(&str) -> bool,
 ) -> Result<()> {

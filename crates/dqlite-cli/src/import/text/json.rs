@@ -13,7 +13,7 @@ use super::options::TextOptions;
 use super::rows::{Cell, OnRow, Row, RowFile};
 use super::target::TargetColumn;
 use crate::cli::failure::{Context as _, Failure, Result};
-use crate::cli::progress::{Progress, Unit};
+use crate::cli::progress::{Progress, Unit, counted};
 use crate::file::input::Input;
 
 /// A file whose keys are known.
@@ -35,7 +35,7 @@ impl<'a> JsonFile<'a> {
         let encoding = decode::named_or_unicode(input, options.encoding.as_deref())?;
         let (mut names, mut positions) = (Vec::new(), HashMap::new());
         progress.begin("reading", Unit::Bytes, input.bytes);
-        each_object(input, encoding, progress, &mut |_, object| {
+        let nans = each_object(input, encoding, progress, &mut |_, object| {
             for (name, _) in object.0 {
                 positions.entry(name).or_insert_with_key(|name| {
                     names.push(name.clone());
@@ -44,6 +44,13 @@ impl<'a> JsonFile<'a> {
             }
             Ok(())
         })?;
+        if nans > 0 {
+            let values = counted(nans, "value");
+            progress.note(&format!(
+                "{input}: NaN is imported as NULL, because SQLite cannot store it: {values}"
+            ));
+        }
+
         if names.is_empty() {
             // The export of an empty table has no names.
             let stored = existing.iter().filter(|column| !column.is_generated);
@@ -144,15 +151,17 @@ impl Nesting {
     }
 }
 
-/// Passes on each object with the line where it begins.
+/// Passes on each object with the line where it begins. Returns the number of values that are NaN.
 fn each_object(
     input: &Input,
     encoding: &'static Encoding,
     progress: &mut Progress,
     each: &mut dyn FnMut(i64, Object<'_>) -> Result<()>,
-) -> Result<()> {
+) -> Result<u64> {
+    let mut nans = 0;
     let mut parse = |first: i64, text: &str| {
-        let object = serde_json::from_str(text).map_err(|error| {
+        let text = standard_numbers(text, &mut nans);
+        let object = serde_json::from_str(&text).map_err(|error| {
             let below = i64::try_from(error.line()).unwrap_or(1) - 1;
             wrong(first + below, error)
         });
@@ -193,7 +202,40 @@ fn each_object(
         "" => Ok(()),
         rest => parse(first, rest),
     });
-    ended.context(input)
+    ended.context(input)?;
+    Ok(nans)
+}
+
+/// Replaces the numbers that Python's `json` writes, but that are not JSON. They get the values
+/// that SQLite's JSON functions give them. `nans` counts those that become null.
+fn standard_numbers<'t>(text: &'t str, nans: &mut u64) -> Cow<'t, str> {
+    if !text.contains("NaN") && !text.contains("Infinity") {
+        return text.into();
+    }
+
+    // Each piece is a word and the character behind it. Only whole words are replaced, or else
+    // `1Infinity` would become the number `11e999`.
+    let ends_word = |char: char| char.is_ascii_whitespace() || "{}[],:\"\\".contains(char);
+    let (mut nesting, mut standard) = (Nesting::default(), String::with_capacity(text.len()));
+    for piece in text.split_inclusive(ends_word) {
+        let word = piece.strip_suffix(ends_word).unwrap_or(piece);
+        standard.push_str(match word {
+            _ if nesting.is_in_string => word,
+            "Infinity" => "1e999",
+            "-Infinity" => "-1e999",
+            "NaN" => {
+                *nans += 1;
+                "null"
+            }
+            _ => word,
+        });
+        standard.push_str(&piece[word.len()..]);
+
+        for char in piece.chars() {
+            nesting.take(char);
+        }
+    }
+    standard.into()
 }
 
 /// The position in serde's message counts from the object, so it is left out.

@@ -17,7 +17,7 @@ pub(crate) mod options;
 mod records;
 pub(crate) mod rejected;
 mod rows;
-mod sql_dump;
+pub(crate) mod sql_dump;
 mod table;
 pub(crate) mod target;
 mod verify;
@@ -70,10 +70,8 @@ pub(crate) fn load_dump(
     input: &Input,
     options: &TextOptions,
     progress: &mut Progress,
-) -> Result<Database> {
-    let (database, ()) =
-        fill_temporary(|database| sql_dump::load(database, input, options, progress))?;
-    Ok(database)
+) -> Result<(Database, sql_dump::Loaded)> {
+    fill_temporary(|database| sql_dump::load(database, input, options, progress))
 }
 
 /// Lets `fill` write a new database, and opens that for reading.
@@ -87,6 +85,6 @@ fn fill_temporary<T>(fill: impl FnOnce(&Database) -> Result<T>) -> Result<(Datab
 
     // The open file stays readable without its name.
     let database = Database::open(&path)?;
-    database.execute("SELECT count(*) FROM sqlite_schema")?;
+    database.execute("BEGIN; SELECT count(*) FROM sqlite_schema")?;
     Ok((database, filled))
 }

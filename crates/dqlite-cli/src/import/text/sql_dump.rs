@@ -11,11 +11,16 @@ use crate::cli::failure::{Context as _, Failure, Result, sqlite_message};
 use crate::cli::progress::{Progress, Unit};
 use crate::file::database::Database;
 use crate::file::input::Input;
-use crate::file::integrity::NO_MODULE;
+use crate::file::integrity::names_missing_definition;
 use crate::file::reader::Reader as _;
 
-const ONLY_NODES: &str = "Nothing was imported. Only nodes load extensions, so let a node run the \
-                          dump: dqlite shell TARGET < FILE";
+/// How far a dump has loaded.
+pub(crate) enum Loaded {
+    Whole,
+    /// A statement needs a module, a function or a collation that this process lacks. The text is
+    /// SQLite's error, with the line.
+    Lacks(String),
+}
 
 /// Runs the statements of a file.
 pub(super) fn load(
@@ -23,8 +28,39 @@ pub(super) fn load(
     input: &Input,
     options: &TextOptions,
     progress: &mut Progress,
-) -> Result<()> {
+) -> Result<Loaded> {
     progress.begin("loading", Unit::Bytes, input.bytes);
+    let mut lacks_definition = false;
+    let loaded = each_script(input, options, progress, |line, script| {
+        database.execute(script).map_err(|error| {
+            let reason = sqlite_message(&error);
+            lacks_definition = names_missing_definition(&reason);
+            Failure::damaged(format!("{input}:{line}: {reason}"))
+        })
+    });
+    match loaded {
+        Ok(()) => {}
+        Err(failure) if lacks_definition => return Ok(Loaded::Lacks(failure.message)),
+        Err(failure) => return Err(failure),
+    }
+
+    if !database.is_autocommit() {
+        return Err(incomplete(input));
+    }
+    if database.integer("SELECT count(*) FROM sqlite_schema")? == 0 {
+        let text = "the dump creates no table";
+        return Err(Failure::damaged(format!("{input}: {text}")));
+    }
+    Ok(Loaded::Whole)
+}
+
+/// Passes on the text in pieces that end with a statement, each with the number of its first line.
+pub(crate) fn each_script(
+    input: &Input,
+    options: &TextOptions,
+    progress: &mut Progress,
+    mut run: impl FnMut(u64, &str) -> Result<()>,
+) -> Result<()> {
     let encoding = decode::named_or_unicode(input, options.encoding.as_deref())?;
     let mut lines = TextReader::open(input, encoding)?;
     let mut text = Vec::new();
@@ -34,42 +70,35 @@ pub(super) fn load(
         let bytes = lines.read_until(b'\n', &mut text);
         let bytes = bytes.map_err(decode::read_failure).context(input)?;
         line += 1;
+
         let added = text.get(before..).unwrap_or_default();
         let may_end = added.trim_ascii_end().ends_with(b";");
         if bytes > 0 && !may_end {
             continue;
         }
-        let at =
-            |reason: &dyn std::fmt::Display| Failure::damaged(format!("{input}:{first}: {reason}"));
         if text.contains(&0) {
-            return Err(at(&"a NUL character"));
+            return Err(Failure::damaged(format!(
+                "{input}:{first}: a NUL character"
+            )));
         }
         if bytes > 0 && !is_complete(&text) {
             continue;
         }
+
         progress.add(text.len() as u64);
-        let sql = String::from_utf8_lossy(&text);
-        database
-            .execute(&sql)
-            .map_err(|error| match sqlite_message(&error) {
-                reason if reason.starts_with(NO_MODULE) => at(&reason).followed_by(ONLY_NODES),
-                reason => at(&reason),
-            })?;
-        text.clear();
+        run(first, &String::from_utf8_lossy(&text))?;
         if bytes == 0 {
-            break;
+            return Ok(());
         }
+        text.clear();
         first = line + 1;
     }
-    if !database.is_autocommit() {
-        let text = "the dump ends inside a transaction: it is incomplete";
-        return Err(Failure::damaged(format!("{input}: {text}")));
-    }
-    if database.integer("SELECT count(*) FROM sqlite_schema")? == 0 {
-        let text = "the dump creates no table";
-        return Err(Failure::damaged(format!("{input}: {text}")));
-    }
-    Ok(())
+}
+
+/// The failure of a dump that lacks its COMMIT.
+pub(crate) fn incomplete(input: &Input) -> Failure {
+    let text = "the dump ends inside a transaction: it is incomplete";
+    Failure::damaged(format!("{input}: {text}"))
 }
 
 /// Returns true unless the text ends inside a statement or a comment.

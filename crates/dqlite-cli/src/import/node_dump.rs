@@ -1,0 +1,159 @@
+//! Lets the leader run a dump that needs an extension, which only nodes load.
+//!
+//! The dump runs in one transaction, so it is imported entirely or not at all. The database must
+//! be empty, because a dump may have any statement, such as `DROP TABLE IF EXISTS users`.
+
+use dqlite_client::Config;
+use dqlite_client::blocking::{Connection, Transaction};
+use dqlite_proto::sql::{Statement, StatementKind, statements};
+
+use super::copy::target::{drop_objects, objects};
+use super::copy::{Copied, CopyOptions, Existing, STATEMENT_TIMEOUT};
+use super::text::options::TextOptions;
+use super::text::sql_dump;
+use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
+use crate::cli::progress::{Progress, Unit};
+use crate::cli::retry::Patience;
+use crate::file::input::Input;
+use crate::file::partial;
+use crate::file::schema::quoted;
+
+const NOT_A_PART: &str = ". The database has its former content or the whole dump, never a part";
+/// The pragmas of a dump that belong to the data. The others tune the file or the connection.
+const STORED_PRAGMAS: [&str; 2] = ["user_version", "application_id"];
+
+/// A dump and its destination.
+pub(super) struct NodeDump<'a> {
+    pub(super) config: &'a Config,
+    pub(super) input: &'a Input,
+    pub(super) text: &'a TextOptions,
+    pub(super) options: CopyOptions,
+    /// The error of this process's SQLite, with its line.
+    pub(super) lack: &'a str,
+}
+
+impl NodeDump<'_> {
+    pub(super) fn run(&self, progress: &mut Progress) -> Result<Copied> {
+        partial::say_at_signals(NOT_A_PART);
+
+        let mut patience = Patience::new(self.options.patience);
+        loop {
+            let failure = match self.attempt(progress) {
+                Ok(copied) => return Ok(copied),
+                Err(failure) => failure,
+            };
+            if failure.status == ExitStatus::OutcomeUnknown {
+                let advice = "The database has its former content or the whole dump. Check which \
+                              before you retry";
+                return Err(failure.followed_by(advice));
+            }
+            if !failure.is_transient() || !patience.pause(&failure.message, progress) {
+                return Err(failure.followed_by("Nothing was imported"));
+            }
+        }
+    }
+
+    /// Only the commit can have an unknown outcome, because the node rolls back without it.
+    fn attempt(&self, progress: &mut Progress) -> Result<Copied> {
+        let mut connection = self.connect().map_err(Failure::without_effect)?;
+        let begun = connection.transaction();
+        let mut transaction = begun.map_err(|error| Failure::from(error).without_effect())?;
+
+        let filled = self.fill(&mut transaction, progress);
+        let copied = filled.map_err(Failure::without_effect)?;
+
+        transaction.within(STATEMENT_TIMEOUT);
+        transaction.commit()?;
+        Ok(copied)
+    }
+
+    fn connect(&self) -> Result<Connection> {
+        let mut connection = Connection::open(self.config)?;
+        // Rows may come before those that they refer to.
+        connection.execute("PRAGMA foreign_keys = OFF", ())?;
+        Ok(connection)
+    }
+
+    fn fill(&self, transaction: &mut Transaction<'_>, progress: &mut Progress) -> Result<Copied> {
+        if self.options.existing == Existing::Replace {
+            drop_objects(transaction, |_| true)?;
+        }
+        if let Some((kind, name)) = objects(transaction)?.first() {
+            return Err(Failure::unsafe_without_force(format!(
+                "{}. Only a node can run this dump, and only in an empty database, but {} has the \
+                 {kind} {name}. Name another database, or use dqlite shell TARGET < FILE",
+                self.lack, self.config.database
+            )));
+        }
+
+        progress.begin("copying", Unit::Bytes, self.input.bytes);
+        let mut is_in_transaction = false;
+        sql_dump::each_script(self.input, self.text, progress, |line, script| {
+            for statement in statements(script) {
+                let done = run_statement(transaction, &statement, &mut is_in_transaction);
+                done.map_err(|failure| self.at_line(line, failure))?;
+            }
+            Ok(())
+        })?;
+        if is_in_transaction {
+            return Err(sql_dump::incomplete(self.input));
+        }
+
+        count(transaction)
+    }
+
+    /// A statement that the node refuses has the same status as in a dump that is loaded here.
+    fn at_line(&self, line: u64, failure: Failure) -> Failure {
+        let mut failure = failure.context(format_args!("{}:{line}", self.input));
+        if failure.status == ExitStatus::Failed && !failure.is_transient() {
+            failure.status = ExitStatus::Damaged;
+        }
+        failure
+    }
+}
+
+/// Runs a statement of the dump. The dump's own transactions are only followed, in
+/// `is_in_transaction`: a COMMIT would make a part of the dump permanent.
+fn run_statement(
+    transaction: &mut Transaction<'_>,
+    statement: &Statement<'_>,
+    is_in_transaction: &mut bool,
+) -> Result<()> {
+    let is_stored = |name: &&str| statement.pragma.is_some_and(|pragma| pragma.is(name));
+    match statement.kind {
+        StatementKind::Begin => *is_in_transaction = true,
+        StatementKind::Commit => *is_in_transaction = false,
+        // sqlite3 ends a dump in this way if it could not read the whole database.
+        StatementKind::Rollback => return Err(Failure::damaged("the dump rolls its rows back")),
+        StatementKind::Pragma if !STORED_PRAGMAS.iter().any(is_stored) => {}
+        // It cannot run in a transaction, and changes no row.
+        StatementKind::Vacuum => {}
+        _ => {
+            let sql = String::from_utf8_lossy(statement.text);
+            transaction.within(STATEMENT_TIMEOUT).execute(&sql, ())?;
+        }
+    }
+    Ok(())
+}
+
+/// The numbers of the tables and of their rows.
+fn count(transaction: &mut Transaction<'_>) -> Result<Copied> {
+    let mut copied = Copied::default();
+    for (kind, name) in objects(transaction)? {
+        if kind != "table" {
+            continue;
+        }
+        copied.tables += 1;
+
+        let sql = format!("SELECT count(*) FROM {}", quoted(&name));
+        let counted = transaction.within(STATEMENT_TIMEOUT).query_scalar(&sql, ());
+        match counted.map_err(Failure::from) {
+            Ok(rows) => copied.rows += i64::unsigned_abs(rows),
+            Err(failure) if failure.is_transient() => return Err(failure),
+            // Some virtual tables cannot list their rows, such as FTS4 without content.
+            Err(_) => {}
+        }
+    }
+    Ok(copied)
+}
