@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_proto::session::LocalNeeds;
-use dqlite_proto::{Outcome, ParamsRef, Request, Retry};
+use dqlite_proto::{Code, Outcome, ParamsRef, Request, Retry};
 
 use crate::address::Address;
 use crate::admin::SingleRequest;
@@ -99,6 +99,8 @@ fn lags(node: &Address, why: &str) -> Error {
 
 fn lags_if_refused(node: &Address, error: Error) -> Error {
     match error.failure() {
+        // Every node refuses the same rights, so waiting or another node does not help.
+        Some(_) if error.code() == Some(Code::AUTH) => error,
         Some(failure) => lags(node, &failure.message),
         None => error,
     }
