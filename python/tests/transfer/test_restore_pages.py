@@ -90,6 +90,23 @@ def test_everything_arrives_exactly(url, tmp_path, settings):
     assert all(expected)
 
 
+@pytest.mark.parametrize(
+    "settings", ["", "PRAGMA page_size = 512", "PRAGMA encoding = 'UTF-16le'", "rows"]
+)
+def test_auto_vacuum_is_kept(url, conn, tmp_path, settings):
+    script = "PRAGMA auto_vacuum = FULL; CREATE TABLE t AS SELECT 'one' v; CREATE INDEX i ON t (v)"
+    file = create(tmp_path / "old.db", f"{settings.removeprefix('rows')}; {script}")
+    if settings == "rows":
+        # A damaged index forces a copy of rows.
+        file.write_bytes(file.read_bytes().replace(b"one", b"two", 1))
+    transfer.restore(file, url)
+
+    pages = conn.fetchval("PRAGMA page_count")
+    conn.execute("INSERT INTO t VALUES (zeroblob(100000))")
+    conn.execute("DELETE FROM t")
+    assert (conn.fetchval("PRAGMA auto_vacuum"), conn.fetchval("PRAGMA page_count")) == (1, pages)
+
+
 def test_free_pages_are_left_out(url, conn, tmp_path):
     script = "CREATE TABLE t AS SELECT zeroblob(400000) AS v; UPDATE t SET v = 1"
     transfer.restore(create(tmp_path / "old.db", script), url)

@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dqlite_client::Config;
+use dqlite_client::blocking::Connection;
 
 use self::copy::{ClusterCopy, Copied, CopyOptions, Existing, Present};
 use self::identity::Identity;
@@ -29,11 +30,13 @@ use crate::backup::{self, BackupOptions};
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, Unit};
 use crate::cli::report::Report;
+use crate::cli::retry::patiently;
 use crate::file::database::Database;
 use crate::file::digest;
 use crate::file::input::{Content, Input};
 use crate::file::integrity::lacks_definition;
 use crate::file::partial::{self, PartialDirectory};
+use crate::file::reader::Reader as _;
 use crate::file::schema::{self, Schema};
 use crate::file::source::{Source, State};
 
@@ -188,7 +191,32 @@ impl CheckedFile<'_> {
             }
         }
         drop(image);
+
+        if is_whole {
+            self.copy_auto_vacuum(progress)?;
+        }
         self.copy_rows(progress)
+    }
+
+    /// Sets the `auto_vacuum` of the file. SQLite takes it only before the first table.
+    fn copy_auto_vacuum(&self, progress: &mut Progress) -> Result<()> {
+        let wanted = (&self.source.database).integer("PRAGMA auto_vacuum")?;
+        if wanted == 0 {
+            return Ok(());
+        }
+
+        let set = format!("PRAGMA auto_vacuum = {wanted}");
+        let present: i64 = patiently(self.options.patience, || {
+            let mut connection = Connection::open(self.config)?;
+            connection.execute(&set, ())?;
+            Ok(connection.query_scalar("PRAGMA auto_vacuum", ())?)
+        })?;
+        if present != wanted {
+            progress.note(&format!(
+                "auto_vacuum stays off until you run: {set}; VACUUM"
+            ));
+        }
+        Ok(())
     }
 
     /// The pages of the file, if they can be used.

@@ -1,4 +1,4 @@
-//! The pages of a file as nodes store them: 4096 bytes each, UTF-8, no `auto_vacuum`.
+//! The pages of a file as nodes store them: 4096 bytes each, and UTF-8.
 
 use std::io::{self, Write};
 use std::ops::Range;
@@ -127,8 +127,7 @@ fn needs_conversion(mut source: &Database) -> Result<bool> {
         source.integer("PRAGMA freelist_count")? * 4 > source.integer("PRAGMA page_count")?;
     Ok(is_sparse
         || !is_utf8(source)?
-        || usize::try_from(source.integer("PRAGMA page_size")?) != Ok(PAGE_BYTES)
-        || source.integer("PRAGMA auto_vacuum")? != 0)
+        || usize::try_from(source.integer("PRAGMA page_size")?) != Ok(PAGE_BYTES))
 }
 
 fn is_utf8(mut source: &Database) -> Result<bool> {
@@ -166,11 +165,11 @@ impl Converted {
     }
 }
 
-/// Unlike VACUUM, VACUUM INTO keeps hidden row ids. It cannot run in a transaction.
+/// Unlike VACUUM, VACUUM INTO keeps hidden row ids. It also keeps `auto_vacuum`. It
+/// cannot run in a transaction.
 fn vacuum(source: &Database, path: &Path) -> Result<()> {
     source.execute(&format!(
-        "COMMIT; PRAGMA page_size = {PAGE_BYTES}; PRAGMA auto_vacuum = NONE; \
-         PRAGMA synchronous = OFF"
+        "COMMIT; PRAGMA page_size = {PAGE_BYTES}; PRAGMA synchronous = OFF"
     ))?;
     source.vacuum_into(path)?;
     Ok(source.execute("BEGIN; SELECT count(*) FROM sqlite_schema")?)

@@ -17,9 +17,10 @@ use crate::file::schema::{Table, quoted};
 /// Writes the content of `source` to a new file in UTF-8.
 pub(super) fn convert(mut source: &Database, path: &Path) -> Result<()> {
     let new = Database::create(path)?;
+    let auto_vacuum = source.integer("PRAGMA auto_vacuum")?;
     new.execute(&format!(
-        "PRAGMA page_size = {PAGE_BYTES}; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; \
-         PRAGMA foreign_keys = OFF"
+        "PRAGMA page_size = {PAGE_BYTES}; PRAGMA auto_vacuum = {auto_vacuum}; \
+         PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA foreign_keys = OFF"
     ))?;
     // A virtual table may need its content table, and creates most of its shadow tables.
     for kind in ["table", "virtual", "shadow"] {
