@@ -1,6 +1,6 @@
 //! The files of an archive: lists, reads and creates them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::envelope::{Keys, corrupt};
 use crate::error::{Error, Result};
-use crate::layout::{Listing, PACKS, RECENT, SNAPSHOTS, expected_bytes, recent_name};
+use crate::layout::{Listing, PACKS, PAGES, RECENT, SNAPSHOTS, expected_bytes, recent_name};
 use crate::place::{self, Deletion, Place};
 use crate::record::Contents;
 use crate::time::Time;
@@ -80,7 +80,13 @@ impl Archive {
         self.place.list(RECENT, &after)
     }
 
-    /// The same, but an empty archive is an error.
+    /// The files of pages, with the names that records have for them.
+    pub(crate) fn page_files(&self) -> Result<BTreeSet<String>> {
+        let names = self.place.list(PAGES, "")?.into_iter();
+        Ok(names.map(|name| format!("{PAGES}/{name}")).collect())
+    }
+
+    /// The listing, but an empty archive is an error.
     pub(crate) fn existing_listing(&self) -> Result<Listing> {
         let listing = self.listing()?;
         if listing.highest_number() == 0 {
@@ -90,9 +96,15 @@ impl Archive {
     }
 
     pub(crate) fn read(&self, name: &str) -> Result<Contents> {
-        let file = self.place.get(name)?;
-        let file = file.ok_or_else(|| Error::Damaged(format!("{name} is missing")))?;
-        Contents::decode(self.keys().open(name, file.into())?).map_err(|error| corrupt(name, error))
+        self.read_if_present(name)?.ok_or_else(|| missing(name))
+    }
+
+    pub(crate) fn read_if_present(&self, name: &str) -> Result<Option<Contents>> {
+        let Some(file) = self.place.get(name)? else {
+            return Ok(None);
+        };
+        let contents = Contents::decode(self.keys().open(name, file.into())?);
+        contents.map(Some).map_err(|error| corrupt(name, error))
     }
 
     /// Reads a few files ahead.
@@ -137,6 +149,10 @@ impl fmt::Debug for Archive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Archive({self})")
     }
+}
+
+pub(crate) fn missing(name: &str) -> Error {
+    Error::Damaged(format!("{name} is missing"))
 }
 
 /// How many of the first files are read together; `None` if there is no file.

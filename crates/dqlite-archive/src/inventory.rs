@@ -1,24 +1,25 @@
 //! Finds out what an archive can restore, and proves it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
 
-use crate::archive::Archive;
+use crate::archive::{Archive, missing};
 use crate::capture::PAGE_BYTES;
 use crate::error::{Error, Result};
 use crate::index::{Detail, Index};
-use crate::layout::Summary;
+use crate::layout::{PAGES, Summary};
 use crate::pages::checked_page;
-use crate::record::{Contents, Record};
+use crate::record::{Contents, Extent, Record};
 use crate::replay::{Replay, Step};
 use crate::time::Time;
 
 /// How much an inventory reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
-    /// The chain of records, with the checksums of the databases.
+    /// The chain of records and the snapshots, with the checksums of the databases. The files of
+    /// pages must exist.
     Records,
-    /// Also all snapshots and pages.
+    /// Also all pages.
     Pages,
 }
 
@@ -93,6 +94,8 @@ impl Archive {
             replay: Replay::new(Detail::Hashes),
             snapshots: listing.snapshots.into(),
             last_file: Default::default(),
+            page_files: self.page_files()?,
+            lost_files: BTreeSet::new(),
             living: BTreeMap::new(),
             found: Inventory::default(),
         };
@@ -111,6 +114,10 @@ struct InventoryReader<'a> {
     snapshots: VecDeque<Summary>,
     /// Consecutive records have their pages in the same file.
     last_file: (String, Contents),
+    /// The last listing of the files of pages.
+    page_files: BTreeSet<String>,
+    /// The files of pages that were reported as missing from it.
+    lost_files: BTreeSet<String>,
     /// The positions in the inventory of the databases that exist.
     living: BTreeMap<String, usize>,
     found: Inventory,
@@ -141,10 +148,8 @@ impl InventoryReader<'_> {
     /// Checks the snapshots before this record. A broken chain goes on from them.
     fn pass_snapshots(&mut self, number: u64) -> Result<()> {
         while let Some(snapshot) = self.snapshots.pop_front_if(|it| it.last < number) {
-            if self.replay.index.is_err() || self.depth == Depth::Pages {
-                let checked = self.check_snapshot(snapshot);
-                self.note_damage(checked, snapshot.last)?;
-            }
+            let checked = self.check_snapshot(snapshot);
+            self.note_damage(checked, snapshot.last)?;
         }
         Ok(())
     }
@@ -217,7 +222,7 @@ impl InventoryReader<'_> {
     /// `own` is the file of the record.
     fn check_pages(&mut self, record: &Record, own: (&str, &Contents)) -> Result<()> {
         if self.depth == Depth::Records {
-            return Ok(());
+            return self.check_listed(record);
         }
         let pages = record.changes.iter().flat_map(|change| change.pages.iter());
         for ((number, hash), (name, slot)) in pages.zip(record.locations()) {
@@ -231,6 +236,24 @@ impl InventoryReader<'_> {
             };
             checked_page(name, contents, slot, number, hash)?;
             self.found.checked_pages += 1;
+        }
+        Ok(())
+    }
+
+    /// Reports each missing file of pages of a record, unless an earlier record has needed it.
+    fn check_listed(&mut self, record: &Record) -> Result<()> {
+        for Extent { file, .. } in &record.extents {
+            let is_known = self.page_files.contains(file) || self.lost_files.contains(file);
+            if is_known || !file.starts_with(PAGES) {
+                continue;
+            }
+
+            // A running archiver may have created the file after the last listing.
+            self.page_files = self.archive.page_files()?;
+            if !self.page_files.contains(file) {
+                self.lost_files.insert(file.clone());
+                self.note_damage(Err(missing(file)), record.point.number)?;
+            }
         }
         Ok(())
     }

@@ -1,11 +1,10 @@
 //! Follows the chain of records, also while it is written and compacted.
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use crate::archive::Archive;
+use crate::archive::{Archive, missing};
 use crate::clock::{Reading, Setback, Stretch};
 use crate::envelope::corrupt;
 use crate::error::{Error, Result};
@@ -214,13 +213,10 @@ impl Archive {
         let Ok(index) = &replay.index else {
             return Ok(replay);
         };
-        let present: BTreeSet<_> = self.place.list(PAGES, "")?.into_iter().collect();
-        let mut needed = index
-            .files
-            .keys()
-            .filter_map(|name| name.strip_prefix(PAGES)?.strip_prefix('/'));
+        let present = self.page_files()?;
+        let mut needed = index.files.keys().filter(|name| name.starts_with(PAGES));
         if let Some(name) = needed.find(|name| !present.contains(*name)) {
-            replay.index = Err(Error::Damaged(format!("{PAGES}/{name} is missing")));
+            replay.index = Err(missing(name));
         }
         Ok(replay)
     }

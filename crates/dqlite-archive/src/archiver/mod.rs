@@ -9,6 +9,7 @@
 
 mod queue;
 mod recorder;
+mod scrub;
 mod signal;
 mod standby;
 mod upkeep;
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 
 use self::queue::Queue;
 use self::recorder::Recorder;
+use self::scrub::Scrub;
 use self::signal::Signal;
 use crate::archive::Archive;
 use crate::capture::Source;
@@ -209,12 +211,18 @@ impl Archiver {
         self.archive.kept_recent.store(0, Ordering::Relaxed);
         let recorder = Recorder::resume(&session, trusts_archive)?;
         let (session, keep) = (&session, recorder.keep);
+
+        let mut scrub = Scrub::default();
+        if let Some(index) = recorder.index() {
+            scrub.follow(index);
+        }
+
         thread::scope(|scope| {
             let uploader = scope.spawn(|| {
                 let _closing = Closing(session);
                 uploader::run(session)
             });
-            let compaction = scope.spawn(move || upkeep::run(session, keep));
+            let compaction = scope.spawn(move || upkeep::run(session, keep, scrub));
             let recorded = {
                 let _closing = Closing(session);
                 recorder.run(source)

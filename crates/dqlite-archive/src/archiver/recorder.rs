@@ -60,6 +60,11 @@ impl<'a> Recorder<'a> {
         })
     }
 
+    /// The index that the next record continues; `None` if that record is full.
+    pub(super) const fn index(&self) -> Option<&Index> {
+        self.index.as_ref()
+    }
+
     /// Records until the archiver stops, the session ends, or another node is responsible.
     pub(super) fn run(mut self, source: &mut dyn Source) -> Result<()> {
         let archiver = self.session.archiver;

@@ -1,10 +1,10 @@
-//! Compacts the archive during a session, and checks that its newest point has all its files.
+//! Compacts the archive during a session, and checks that its newest point has all its files intact.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::Session;
-use crate::archive::Archive;
+use super::scrub::Scrub;
 use crate::error::{Error, Result};
 
 /// A check reads all records since the last snapshot, so it is rarer than compaction.
@@ -20,20 +20,33 @@ struct Check {
     beginning: Option<u64>,
 }
 
-/// Ends the session if the newest point cannot be restored.
-pub(super) fn run(session: &Session<'_>, keep: Duration) -> Result<()> {
+/// The state between two steps.
+struct Upkeep<'a> {
+    session: &'a Session<'a>,
+    keep: Duration,
+    compacted: Instant,
+    last_check: Option<Check>,
+    scrub: Scrub,
+    /// The first round of the scrub reads a batch at each step, and later rounds at each check.
+    is_first_round: bool,
+}
+
+/// Ends the session if the newest point cannot be restored. `scrub` has the files that the session
+/// has found at its start.
+pub(super) fn run(session: &Session<'_>, keep: Duration, scrub: Scrub) -> Result<()> {
     let archiver = session.archiver;
-    let (mut compacted, mut last_check, mut last_problem) = (Instant::now(), None, None);
-    while !session.end.wait(archiver.compaction_interval) {
-        archiver.read_keys();
-        // The first record of the session may be the one that mends the chain.
-        let is_late = compacted.elapsed() >= MAX_COMPACTION_DELAY.min(keep);
-        if session.new_files.load(Ordering::Relaxed) < if is_late { 1 } else { PACK_FILES } {
-            continue;
-        }
-        session.new_files.store(0, Ordering::Relaxed);
-        compacted = Instant::now();
-        let problem = check_and_compact(&archiver.archive, keep, &mut last_check).err();
+    let mut upkeep = Upkeep {
+        session,
+        keep,
+        compacted: Instant::now(),
+        last_check: None,
+        scrub,
+        is_first_round: true,
+    };
+
+    let mut last_problem = None;
+    let mut problem = upkeep.continue_first_round().err();
+    loop {
         match &problem {
             Some(error @ (Error::Damaged(_) | Error::Settings(_))) => {
                 session.end.raise();
@@ -41,23 +54,60 @@ pub(super) fn run(session: &Session<'_>, keep: Duration) -> Result<()> {
             }
             Some(error) if problem != last_problem => {
                 archiver.warn(format!("compaction has failed: {error}"));
+                last_problem.clone_from(&problem);
             }
             _ => {}
         }
-        last_problem = problem;
+
+        if session.end.wait(archiver.compaction_interval) {
+            return Ok(());
+        }
+        archiver.read_keys();
+
+        problem = upkeep.continue_first_round().err();
+        if problem.is_none() && upkeep.is_compaction_due() {
+            problem = upkeep.check_and_compact().err();
+            if problem.is_none() {
+                last_problem = None;
+            }
+        }
     }
-    Ok(())
 }
 
-fn check_and_compact(archive: &Archive, keep: Duration, last: &mut Option<Check>) -> Result<()> {
-    let listing = archive.listing()?;
-    let beginning = listing.lowest_number();
-    let is_due =
-        |last: &Check| last.beginning != beginning || last.time.elapsed() >= CHECK_INTERVAL;
-    if last.as_ref().is_none_or(is_due) {
-        archive.replay_checked()?.index?;
-        let time = Instant::now();
-        *last = Some(Check { time, beginning });
+impl Upkeep<'_> {
+    fn continue_first_round(&mut self) -> Result<()> {
+        if !self.is_first_round {
+            return Ok(());
+        }
+        let read = self.scrub.read_batch(self.session);
+        self.is_first_round = !self.scrub.has_ended_round();
+        read
     }
-    archive.compact_listed(&listing, keep)
+
+    /// Waits for at least one file, because the first record of the session may be the one that
+    /// mends the chain.
+    fn is_compaction_due(&self) -> bool {
+        let is_late = self.compacted.elapsed() >= MAX_COMPACTION_DELAY.min(self.keep);
+        let awaited = if is_late { 1 } else { PACK_FILES };
+        self.session.new_files.load(Ordering::Relaxed) >= awaited
+    }
+
+    fn check_and_compact(&mut self) -> Result<()> {
+        self.session.new_files.store(0, Ordering::Relaxed);
+        self.compacted = Instant::now();
+
+        let archive = &self.session.archiver.archive;
+        let listing = archive.listing()?;
+        let beginning = listing.lowest_number();
+        let is_due =
+            |last: &Check| last.beginning != beginning || last.time.elapsed() >= CHECK_INTERVAL;
+        if self.last_check.as_ref().is_none_or(is_due) {
+            self.scrub.follow(&archive.replay_checked()?.index?);
+            let time = Instant::now();
+            self.last_check = Some(Check { time, beginning });
+            self.scrub.read_batch(self.session)?;
+        }
+
+        archive.compact_listed(&listing, self.keep)
+    }
 }

@@ -71,7 +71,9 @@ impl Inspect {
         }
         let damage = inventory.damage.join("\n  ");
         Err(Failure::damaged(format!(
-            "the archive is damaged:\n  {damage}"
+            "the archive is damaged:\n  {damage}\nAn archiver uploads all databases again when it \
+             finds damage to the newest point. It looks at once when it is restarted. Earlier \
+             points stay damaged until they expire"
         )))
     }
 }
