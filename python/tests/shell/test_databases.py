@@ -104,13 +104,15 @@ def test_all_databases_come_back_whatever_their_names(run, address, tmp_path):
     # One database that is in the way stops all.
     for name in odd[:-1]:
         dqlite.Client(address).drop_database(name)
+    with dqlite.connect(address, database=odd[-1]) as conn:
+        conn.execute("CREATE TABLE later (v)")
     assert run("restore", "sets", address, "--all").returncode == 5
     assert names(address) == odd[-1:]
     done = run("restore", "sets", address, "--all", "--force")
     assert done.returncode == 0, done.stderr
     assert [value(address, name) for name in names(address)] == odd
 
-    # So does one damaged file.
+    # With --force, so does one damaged file.
     dqlite.Client(address).drop_database(odd[0])
     next(old.parent.glob("*/5-*.lz4")).write_bytes(b"")
     assert run("restore", "sets", address, "--all", "--force").returncode == 2

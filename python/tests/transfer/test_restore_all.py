@@ -87,6 +87,67 @@ def test_archiver_uploads_again_if_a_file_of_pages_is_corrupt(cache_file, addres
         until(lambda: run(*restore, status=None).returncode == 0)
 
 
+def row_counts(node):
+    """The number of rows of each database that has a table."""
+    counts = {}
+    for name in NAMES:
+        with node.connect(name) as conn:
+            if conn.fetchval("SELECT count(*) FROM sqlite_schema"):
+                counts[name] = conn.fetchval("SELECT count(*) FROM t")
+    return counts
+
+
+@pytest.fixture(params=["archive", "sets"])
+def damaged(request, cache_file):
+    """A source in which only cache is damaged, and a function that repairs it."""
+    file = cache_file if request.param == "archive" else next(Path().glob("sets/*/*cache.db"))
+    flip_bit(file)
+    return request.param, lambda: flip_bit(file)
+
+
+def test_damaged_database_stops_no_other_and_the_command_can_be_repeated(damaged, addresses):
+    source, repair = damaged
+    (address,) = addresses(1)
+    restore = ("restore", source, address, "--all", "--json")
+    with dqlite.Node(address, "new") as node:
+        done = run(*restore, status=2)
+        assert "cache: " in done.stderr
+        assert [it["database"] for it in json.loads(done.stdout)["failed"]] == ["cache"]
+        assert row_counts(node) == {"accounts": ROWS, "orders": ROWS}
+
+        repair()
+        assert json.loads(run(*restore).stdout)["equal"] == ["accounts", "orders"]
+        assert row_counts(node) == dict.fromkeys(NAMES, ROWS)
+
+        with node.connect("orders") as conn:
+            conn.execute("UPDATE t SET i = 0 WHERE i = 1")
+        assert "orders is not empty" in run(*restore, status=5).stderr
+
+
+def test_new_node_gets_all_readable_databases(damaged, addresses):
+    source, repair = damaged
+    (address,) = addresses(1)
+    done = run("restore", source, "--all", "--into", "new", "--address", address, status=2)
+    assert "cache: " in done.stderr
+    with dqlite.Node(address, "new") as node:
+        assert row_counts(node) == {"accounts": ROWS, "orders": ROWS}
+        repair()
+        run("restore", source, address, "--all")
+        assert row_counts(node) == dict.fromkeys(NAMES, ROWS)
+
+
+def test_database_whose_file_was_converted_counts_as_restored(addresses):
+    (address,) = addresses(1)
+    with dqlite.Node(address, "data") as node:
+        with node.connect("app") as conn:
+            conn.execute("CREATE TABLE t AS SELECT zeroblob(400000) AS v")
+            conn.execute("UPDATE t SET v = 1")
+        run("backup", address, "--all", "-o", "sets")
+        # The restore leaves out the free pages.
+        run("restore", "sets", address, "--all", "--force")
+        assert "has this content already" in run("restore", "sets", address, "--all").stdout
+
+
 def test_backup_names_the_missing_right_and_does_not_retry(addresses, monkeypatch):
     (address,) = addresses(1)
     run("secret", "new", "secret")

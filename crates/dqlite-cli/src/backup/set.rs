@@ -2,6 +2,7 @@
 //!
 //! Only the manifest has the names of the databases. They are arbitrary text, and never paths.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -135,25 +136,25 @@ impl BackupSet {
         &self.directory
     }
 
-    /// The names of the databases with their files, after all checksums have matched.
-    pub(crate) fn checked_files(&self, progress: &mut Progress) -> Result<Vec<(&str, PathBuf)>> {
+    pub(crate) fn names(&self) -> Vec<&str> {
+        let entries = self.manifest.databases.iter();
+        entries.map(|entry| entry.name.as_str()).collect()
+    }
+
+    /// The file of a database, after its checksum has matched.
+    pub(crate) fn checked_file(&self, name: &str, progress: &mut Progress) -> Result<PathBuf> {
+        let mut entries = self.manifest.databases.iter();
+        let Some(entry) = entries.find(|entry| entry.name == name) else {
+            return Err(Failure::failed(format!("{MANIFEST} lacks {name}")));
+        };
+
         progress.begin("reading", Unit::Bytes, 0);
-        let mut files = Vec::new();
-        for entry in &self.manifest.databases {
-            let path = self.directory.join(&entry.file);
-            let problem = match digest::of_file(&path, progress) {
-                Ok(sha256) if sha256 == entry.sha256 => {
-                    files.push((entry.name.as_str(), path));
-                    continue;
-                }
-                Ok(_) => Failure::damaged(format!("its checksum differs from that in {MANIFEST}")),
-                Err(error) => error.into(),
-            };
-            return Err(problem
-                .context(path.display())
-                .followed_by("Nothing was changed"));
+        let path = self.directory.join(&entry.file);
+        if digest::of_file(&path, progress).context(path.display())? != entry.sha256 {
+            let text = format!("its checksum differs from that in {MANIFEST}");
+            return Err(Failure::damaged(text).context(path.display()));
         }
-        Ok(files)
+        Ok(path)
     }
 
     /// Removes the files of the set, and its directory unless that has others.
@@ -172,7 +173,11 @@ impl BackupSet {
 impl Manifest {
     fn parse(text: &[u8]) -> Result<Self> {
         let manifest: Self = serde_json::from_slice(text).map_err(Failure::damaged)?;
+        let mut names = BTreeSet::new();
         for Entry { name, file, .. } in &manifest.databases {
+            if !names.insert(name) {
+                return Err(Failure::damaged(format!("{name:?} is listed twice")));
+            }
             if Path::new(file).file_name() != Some(file.as_ref()) {
                 let text = format!("{file:?} is not a file of this directory");
                 return Err(Failure::damaged(text));

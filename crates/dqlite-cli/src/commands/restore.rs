@@ -6,6 +6,7 @@ use dqlite_client::Config;
 
 use super::archive::PointOptions;
 use super::transfer::Common;
+use crate::backup::set::BackupSet;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::Progress;
@@ -15,6 +16,8 @@ use crate::file::input::Input;
 use crate::file::partial::PartialDirectory;
 use crate::import::copy::{CopyOptions, Existing};
 use crate::restore;
+use crate::restore::all::{self, Outcome};
+use crate::restore::collection::Collection;
 use crate::restore::new_node::NewNode;
 use crate::restore::point::Point;
 
@@ -38,8 +41,8 @@ pub(crate) struct Restore {
     #[command(flatten)]
     common: Common,
     /// Restore all databases of a directory that `dqlite backup --all` has written, or of one point
-    /// of an archive.
-    #[arg(long, conflicts_with_all = ["into", "from", "output"])]
+    /// of an archive. Those that fail are listed at the end.
+    #[arg(long, conflicts_with_all = ["from", "output"])]
     all: bool,
     /// Replace what the database contains. It is saved to a file first.
     #[arg(long)]
@@ -85,11 +88,23 @@ impl Restore {
     }
 
     fn restore_all(&self, config: &Config, progress: &mut Progress) -> Result<Report> {
-        if !self.point.apply_to(&self.file) {
-            return restore::backup_set(config, &self.file, self.options(), progress);
-        }
-        let (archive, target) = (self.point.open(&self.file)?, self.point.target());
-        restore::whole_point(config, &archive, target, self.options(), progress)
+        let collection = if self.point.apply_to(&self.file) {
+            Collection::of_point(self.point.open(&self.file)?, self.point.target())?
+        } else {
+            Collection::Set(BackupSet::find(&self.file)?)
+        };
+        let Outcome { report, failure } = match self.new_node() {
+            Some(node) => node.restore_all(&collection, progress)?,
+            None => all::into_cluster(config, &collection, self.options(), progress)?,
+        };
+        let Some(failure) = failure else {
+            return Ok(report);
+        };
+
+        // The command fails, but the user must also learn what it has restored.
+        progress.clear();
+        self.common.print(&report)?;
+        Err(failure)
     }
 
     fn restore_point(&self, config: &Config, progress: &mut Progress) -> Result<Report> {
@@ -118,15 +133,17 @@ impl Restore {
         input: &Input,
         progress: &mut Progress,
     ) -> Result<Report> {
-        let (Some(directory), Some(address)) = (&self.into, &self.address) else {
-            return restore::database(config, input, self.options(), progress);
-        };
-        let node = NewNode {
-            directory,
-            address,
-            database: &config.database,
-        };
-        node.restore(input, progress)
+        match self.new_node() {
+            Some(node) => node.restore(&config.database, input, progress),
+            None => restore::database(config, input, self.options(), progress),
+        }
+    }
+
+    fn new_node(&self) -> Option<NewNode<'_>> {
+        Some(NewNode {
+            directory: self.into.as_deref()?,
+            address: self.address.as_deref()?,
+        })
     }
 
     const fn options(&self) -> CopyOptions {

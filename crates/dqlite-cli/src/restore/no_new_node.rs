@@ -4,6 +4,8 @@ use std::path::Path;
 
 use dqlite_control::NODES_NEED_LINUX;
 
+use super::all::Outcome;
+use super::collection::Collection;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::Progress;
 use crate::cli::report::Report;
@@ -14,13 +16,20 @@ use crate::file::input::Input;
 pub(crate) struct NewNode<'a> {
     pub(crate) directory: &'a Path,
     pub(crate) address: &'a str,
-    pub(crate) database: &'a str,
 }
 
 impl NewNode<'_> {
+    pub(crate) fn restore(&self, _: &str, _: &Input, _: &mut Progress) -> Result<Report> {
+        Err(self.refusal())
+    }
+
+    pub(crate) fn restore_all(&self, _: &Collection, _: &mut Progress) -> Result<Outcome> {
+        Err(self.refusal())
+    }
+
     /// Says what to use instead.
-    pub(crate) fn restore(&self, _: &Input, _: &mut Progress) -> Result<Report> {
-        let text = format!("--into {}: {NODES_NEED_LINUX}", self.directory.display());
-        Err(Failure::usage(text))
+    fn refusal(&self) -> Failure {
+        let directory = self.directory.display();
+        Failure::usage(format!("--into {directory}: {NODES_NEED_LINUX}"))
     }
 }

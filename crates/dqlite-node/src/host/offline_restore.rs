@@ -1,4 +1,4 @@
-//! Creates the data directory of a new cluster's first node from one database.
+//! Creates the data directory of a new cluster's first node from a snapshot.
 //!
 //! ```text
 //! snapshot-1-1-MS        an LZ4 frame: u64 format 1, u64 number of databases, and for each its
@@ -19,10 +19,14 @@ use crate::error::HostError;
 use crate::storage::data_dir::{DataDir, DirectoryContents};
 use crate::time::unix_ms;
 
-/// The begin of a snapshot with one database. The pages follow it.
-pub fn snapshot_head(database: &str, bytes: u64) -> Vec<u8> {
-    let mut head = [1, 1].map(u64::to_le_bytes).concat();
-    head.extend(database.as_bytes());
+/// The begin of a snapshot. So many databases follow it.
+pub fn snapshot_head(databases: u64) -> Vec<u8> {
+    [1, databases].map(u64::to_le_bytes).concat()
+}
+
+/// The begin of a database in a snapshot. Its pages follow it.
+pub fn database_head(name: &str, bytes: u64) -> Vec<u8> {
+    let mut head = name.as_bytes().to_vec();
     head.push(0);
     head.resize(head.len().next_multiple_of(8), 0);
     head.extend([bytes, 0].map(u64::to_le_bytes).concat());
@@ -94,9 +98,9 @@ mod tests {
 
     #[test]
     fn head_pads_the_name() {
-        let head = snapshot_head("app", 4096);
-        assert_eq!(&head[16..24], b"app\0\0\0\0\0");
-        assert_eq!(head.len(), 40);
+        let head = database_head("app", 4096);
+        assert_eq!(&head[..8], b"app\0\0\0\0\0");
+        assert_eq!(head.len(), 24);
     }
 
     #[test]

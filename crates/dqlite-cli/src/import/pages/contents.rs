@@ -8,7 +8,7 @@ use rusqlite::types::ValueRef;
 use crate::cli::failure::{Failure, Result};
 use crate::file::database::Database;
 use crate::file::reader::Reader as _;
-use crate::file::schema::{self, Table, quoted};
+use crate::file::schema::{self, Content, Schema, Table, quoted};
 
 /// The first of these shadow tables has a row for each row of its virtual table.
 const ROWS_OF_VIRTUAL_TABLES: [&str; 3] = ["docsize", "content", "rowid"];
@@ -61,6 +61,40 @@ pub(super) fn compare(source: &Database, converted: &Database) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns true if two databases have the same objects, rows and row ids. A copy of rows builds the
+/// shadow tables again and has no statistics, so these do not count.
+pub(super) fn have_same_rows(mut one: &Database, mut other: &Database) -> Result<bool> {
+    let (mut ours, mut theirs) = (
+        schema::objects(&mut one, None)?,
+        schema::objects(&mut other, None)?,
+    );
+    ours.sort();
+    theirs.sort();
+    if ours != theirs {
+        return Ok(false);
+    }
+
+    // Only its module can read a virtual table. Without the module, the shadow tables stand in.
+    let tables = match Schema::read(&mut one, None) {
+        Ok(schema) if schema.tables.iter().all(is_readable) => schema.tables,
+        _ => stored_tables(one)?,
+    };
+    for table in tables
+        .iter()
+        .filter(|it| matches!(it.content, Content::Rows))
+    {
+        if fingerprint(one, table)? != fingerprint(other, table)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns false for a full-text index whose documents no query shows.
+const fn is_readable(table: &Table) -> bool {
+    matches!(table.content, Content::Rows | Content::None)
 }
 
 /// A sum over the rows. Their order does not count, because it depends on the encoding.

@@ -105,19 +105,19 @@ impl<'s> Image<'s> {
         }
         Ok(())
     }
+}
 
-    /// Returns true if another database has the same pages, apart from the header.
-    pub(super) fn has_pages_of(&self, other: &Database) -> Result<bool> {
-        let (mut ours, mut theirs) = (self.database().prepare(PAGES)?, other.prepare(PAGES)?);
-        let (mut ours, mut theirs) = (ours.raw_query(), theirs.raw_query());
-        let mut skipped = HEADER_BYTES;
-        loop {
-            match (next_page(&mut ours)?, next_page(&mut theirs)?) {
-                (Some(ours), Some(theirs)) if ours.get(skipped..) == theirs.get(skipped..) => {}
-                (ours, theirs) => return Ok(ours.is_none() && theirs.is_none()),
-            }
-            skipped = 0;
+/// Returns true if two databases have the same pages, apart from the header.
+pub(super) fn have_same_pages(one: &Database, other: &Database) -> Result<bool> {
+    let (mut ours, mut theirs) = (one.prepare(PAGES)?, other.prepare(PAGES)?);
+    let (mut ours, mut theirs) = (ours.raw_query(), theirs.raw_query());
+    let mut skipped = HEADER_BYTES;
+    loop {
+        match (next_page(&mut ours)?, next_page(&mut theirs)?) {
+            (Some(ours), Some(theirs)) if ours.get(skipped..) == theirs.get(skipped..) => {}
+            (ours, theirs) => return Ok(ours.is_none() && theirs.is_none()),
         }
+        skipped = 0;
     }
 }
 

@@ -21,6 +21,7 @@ use crate::cli::progress::{Progress, Unit};
 use crate::cli::retry::{Patience, patiently};
 use crate::file::database::Database;
 use crate::file::partial::{self, PartialDirectory};
+use crate::file::reader::Reader as _;
 
 pub(crate) use self::image::Image;
 
@@ -129,7 +130,7 @@ impl PageCopy<'_> {
         let path = directory.path().join("database");
         let options = BackupOptions::of_leader(self.options.patience);
         backup::run(self.config, &path, &options, progress)?;
-        if self.image.has_pages_of(&Database::open(&path)?)? {
+        if image::have_same_pages(self.image.database(), &Database::open(&path)?)? {
             return Ok(true);
         }
         Err(Failure::failed(
@@ -137,4 +138,20 @@ impl PageCopy<'_> {
              clients have written to it since",
         ))
     }
+}
+
+/// Returns true if `copy` has the content of `source`, as after a restore.
+pub(crate) fn is_copy_of(mut source: &Database, mut copy: &Database) -> Result<bool> {
+    // The comparison of pages leaves out the header, which has these.
+    for pragma in ["PRAGMA user_version", "PRAGMA application_id"] {
+        if source.integer(pragma)? != copy.integer(pragma)? {
+            return Ok(false);
+        }
+    }
+    if Image::is_supported(source) && image::have_same_pages(source, copy)? {
+        return Ok(true);
+    }
+
+    // A converted file and a copy of rows have other pages.
+    contents::have_same_rows(source, copy)
 }

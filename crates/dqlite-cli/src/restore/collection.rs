@@ -1,0 +1,96 @@
+//! The sources that have several databases.
+
+use std::fmt;
+
+use dqlite_archive::{Archive, Target, Time};
+use serde_json::{Value, json};
+
+use super::point::Point;
+use crate::backup::set::BackupSet;
+use crate::cli::failure::Result;
+use crate::cli::progress::Progress;
+use crate::file::input::Input;
+use crate::file::partial::PartialDirectory;
+
+/// The databases of `dqlite restore --all`.
+pub(crate) enum Collection {
+    /// A directory that `dqlite backup --all` has written.
+    Set(BackupSet),
+    /// One point of an archive.
+    Point {
+        archive: Archive,
+        /// The number of the point, which stays the same while the archive grows.
+        target: Target,
+        time: Time,
+        names: Vec<String>,
+    },
+}
+
+impl Collection {
+    pub(crate) fn of_point(archive: Archive, target: Target) -> Result<Self> {
+        let (target, time, names) = archive.databases_at(target)?;
+        Ok(Self::Point {
+            archive,
+            target,
+            time,
+            names,
+        })
+    }
+
+    pub(super) fn names(&self) -> Vec<&str> {
+        match self {
+            Self::Set(set) => set.names(),
+            Self::Point { names, .. } => names.iter().map(String::as_str).collect(),
+        }
+    }
+
+    /// One of the databases as a file, which has matched its checksums.
+    pub(super) fn open(&self, database: &str, progress: &mut Progress) -> Result<Input> {
+        match self {
+            Self::Set(set) => Input::open(&set.checked_file(database, progress)?, progress),
+            Self::Point {
+                archive, target, ..
+            } => {
+                let point = Point {
+                    archive,
+                    database,
+                    target: *target,
+                };
+                Ok(point.rebuild(PartialDirectory::temporary()?, progress)?.0)
+            }
+        }
+    }
+
+    /// Fails unless all files of a set match their checksums. An archive has no file per database.
+    pub(super) fn check_files(&self, progress: &mut Progress) -> Result<()> {
+        let Self::Set(set) = self else {
+            return Ok(());
+        };
+        for name in set.names() {
+            let advice = "Nothing was changed. Without --all, the command restores one file";
+            let checked = set.checked_file(name, progress);
+            checked.map_err(|failure| failure.followed_by(advice))?;
+        }
+        Ok(())
+    }
+
+    /// Names the source in a report.
+    pub(super) fn describe(&self, report: &mut Value) {
+        match self {
+            Self::Set(set) => report["directory"] = json!(set.directory()),
+            Self::Point { archive, time, .. } => {
+                report["file"] = archive.to_string().into();
+                report["time"] = time.to_string().into();
+            }
+        }
+    }
+}
+
+impl fmt::Display for Collection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Set(set) => set.directory().display().fmt(f),
+            Self::Point { archive, time, .. } => write!(f, "{archive} at {time}"),
+        }
+    }
+}
