@@ -202,7 +202,7 @@ def test_import_that_is_stopped_in_its_last_commit_does_not_advise_a_second_run(
 
 
 SKIP = ("--on-bad-row", "skip")
-FILLING_STEP = b'INSERT INTO "'
+STARTING_STEP, FILLING_STEP = b"INSERT OR REPLACE", b'INSERT INTO "'
 
 
 def interrupt(gap, directory, step, rows, options=()):
@@ -214,7 +214,9 @@ def interrupt(gap, directory, step, rows, options=()):
     (directory / "rows.csv").write_text(rows)
     gap.mark, gap.cuts, gap.last_request = step, 1, b"COMMIT"
     gap.after_delivery = lambda: cut_later_imports(gap)
-    assert "same command continues" in again("--patience=1ms", *options).stderr
+    failed = again("--patience=1ms", *options)
+    assert failed.returncode == 4, failed.stderr
+    assert step == STARTING_STEP or "same command continues" in failed.stderr
     gap.cuts = 0
     return again
 
@@ -291,7 +293,7 @@ def test_half_created_table_gets_no_rows_of_another_import(gap, tmp_path):
 
 
 def test_restart_keeps_a_table_that_the_import_has_not_created(gap, tmp_path):
-    again = interrupt(gap, tmp_path, b"INSERT OR REPLACE", "v\nnew\n")
+    again = interrupt(gap, tmp_path, STARTING_STEP, "v\nnew\n")
     execute(gap, "CREATE TABLE u AS SELECT 'mine' AS v")
     done = again("--restart")
     assert (done.returncode, execute(gap, "SELECT v FROM u")) == (0, ["mine", "new"])

@@ -98,7 +98,8 @@ pub(crate) fn copy_file(
     };
     match file.prepare(&digest, progress)? {
         Prepared::Finished(report) => Ok(report),
-        Prepared::Copy(database, loaded, identity) => {
+        Prepared::Copy(prepared) => {
+            let (database, loaded, identity) = *prepared;
             let source = Source::loaded(database, digest);
             copy(&source, &identity, Some(loaded), progress)
         }

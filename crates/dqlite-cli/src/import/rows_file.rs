@@ -33,7 +33,7 @@ pub(super) struct RowsFile<'a> {
 
 /// What is left to do for a file with rows.
 pub(super) enum Prepared {
-    Copy(Database, LoadedTable, Identity),
+    Copy(Box<(Database, LoadedTable, Identity)>),
     /// An earlier run has added the rows, and this one has finished that import.
     Finished(Report),
 }
@@ -65,7 +65,7 @@ impl RowsFile<'_> {
         if loaded.appended.is_some() {
             identity.append();
         }
-        Ok(Prepared::Copy(database, loaded, identity))
+        Ok(Prepared::Copy(Box::new((database, loaded, identity))))
     }
 
     fn read_target(&self, identity: &Identity, table: &str) -> Result<Target> {

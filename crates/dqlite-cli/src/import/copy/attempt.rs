@@ -304,11 +304,9 @@ impl Attempt<'_> {
             return failure;
         }
 
-        // For example, a table that somebody has emptied meanwhile never equals the file again.
-        if !failure.is_transient() && self.copy.options.existing == Existing::Keep {
-            return failure.followed_by(
-                "What was copied is kept; the same command continues, and --restart starts over",
-            );
+        // A table that somebody has changed meanwhile would fail the comparison again.
+        if failure.status == ExitStatus::Damaged && self.copy.options.existing == Existing::Keep {
+            return failure.followed_by("What was copied is kept; --restart starts over");
         }
         failure.followed_by("What was copied is kept; the same command continues")
     }

@@ -165,8 +165,7 @@ impl Converted {
     }
 }
 
-/// Unlike VACUUM, VACUUM INTO keeps hidden row ids. It also keeps `auto_vacuum`. It
-/// cannot run in a transaction.
+/// Unlike VACUUM, VACUUM INTO keeps hidden row ids. It cannot run in a transaction.
 fn vacuum(source: &Database, path: &Path) -> Result<()> {
     source.execute(&format!(
         "COMMIT; PRAGMA page_size = {PAGE_BYTES}; PRAGMA synchronous = OFF"
