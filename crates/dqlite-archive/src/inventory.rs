@@ -93,6 +93,7 @@ impl Archive {
             depth,
             replay: Replay::new(Detail::Hashes),
             snapshots: listing.snapshots.into(),
+            previous: None,
             last_file: Default::default(),
             page_files: self.page_files()?,
             lost_files: BTreeSet::new(),
@@ -112,6 +113,8 @@ struct InventoryReader<'a> {
     replay: Replay,
     /// Those that are still ahead.
     snapshots: VecDeque<Summary>,
+    /// The time of the point before the record that is checked. It needs none of the new pages.
+    previous: Option<Time>,
     /// Consecutive records have their pages in the same file.
     last_file: (String, Contents),
     /// The last listing of the files of pages.
@@ -128,6 +131,7 @@ impl InventoryReader<'_> {
         match step {
             Step::Record(record, file) => {
                 self.pass_snapshots(record.point.number)?;
+                self.previous = self.replay.point.map(|point| point.time);
                 self.advance(record);
                 let checked = self.check_pages(record, file);
                 self.note_damage(checked, record.point.number)
@@ -148,6 +152,8 @@ impl InventoryReader<'_> {
     /// Checks the snapshots before this record. A broken chain goes on from them.
     fn pass_snapshots(&mut self, number: u64) -> Result<()> {
         while let Some(snapshot) = self.snapshots.pop_front_if(|it| it.last < number) {
+            // A restore passes over a damaged snapshot, so there is no point to go back to.
+            self.previous = None;
             let checked = self.check_snapshot(snapshot);
             self.note_damage(checked, snapshot.last)?;
         }
@@ -263,9 +269,15 @@ impl InventoryReader<'_> {
         let Err(Error::Damaged(text)) = checked else {
             return checked;
         };
-        if self.found.damage.last() == Some(&text) {
+        let last = self.found.damage.last();
+        if last.is_some_and(|last| last.starts_with(&text)) {
             return Ok(());
         }
+        let text = match self.previous {
+            Some(time) => format!("{text}; the last point before it is {time}"),
+            None => text,
+        };
+
         let origin = self.archive.listing()?.origin();
         if origin.is_none_or(|origin| origin.last <= number) {
             self.found.damage.push(text);

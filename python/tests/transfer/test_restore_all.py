@@ -76,7 +76,8 @@ def flip_bit(file):
 def test_list_reports_a_missing_file_of_pages(cache_file):
     run("archive", "list", "archive")
     cache_file.unlink()
-    assert f"{cache_file.name} is missing" in run("archive", "list", "archive", status=2).stderr
+    said = run("archive", "list", "archive", status=2).stderr
+    assert f"{cache_file.name} is missing; the last point before it is" in said
 
 
 def test_archiver_uploads_again_if_a_file_of_pages_is_corrupt(cache_file, addresses, until):

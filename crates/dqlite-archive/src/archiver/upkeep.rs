@@ -1,4 +1,4 @@
-//! Compacts the archive during a session, and checks that its newest point has all its files intact.
+//! Compacts the archive during a session, and checks the files of its newest point.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

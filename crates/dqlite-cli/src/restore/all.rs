@@ -1,7 +1,7 @@
 //! `dqlite restore --all`: restores each database that it can, and lists the others.
 
 use dqlite_client::Config;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::collection::Collection;
 use crate::backup::{self, BackupOptions};
@@ -152,8 +152,11 @@ impl Outcome {
         advice: &str,
     ) -> Self {
         collection.describe(&mut report.json);
-        let describe = |(name, failure): &(&str, Failure)| json!({ "database": name, "error": failure.message });
-        report.json["failed"] = failures.iter().map(describe).collect::<Value>();
+        let mut failed = Vec::new();
+        for (name, failure) in failures {
+            failed.push(json!({ "database": name, "error": failure.message }));
+        }
+        report.json["failed"] = failed.into();
 
         let failure = combined(failures).map(|failure| failure.followed_by(advice));
         Self { report, failure }
