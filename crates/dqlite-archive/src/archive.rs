@@ -47,6 +47,11 @@ impl Archive {
         archive.read_keys().map(|()| archive)
     }
 
+    /// The URL or the absolute folder, by which a leader tells archives apart.
+    pub fn name(&self) -> String {
+        self.place.name()
+    }
+
     /// Reads the key file again. After an error, the former keys stay in use.
     pub(crate) fn read_keys(&self) -> Result<()> {
         if let Some(path) = &self.key_file {

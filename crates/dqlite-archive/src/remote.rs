@@ -6,6 +6,7 @@ use dqlite_client::admin::blocking::{Admin, NodeConnection};
 use dqlite_client::{Address, Config};
 use dqlite_proto::{AnyRequest, Code, Response};
 
+use crate::archive::Archive;
 use crate::capture::{Capture, Source};
 use crate::error::{Error, Result};
 use crate::time::Time;
@@ -24,16 +25,19 @@ const MAX_REPLY_BYTES: usize = 1 << 30;
 #[derive(Debug)]
 pub struct Remote {
     config: Config,
+    /// The name of the archive.
+    place: String,
     leader: Option<(String, NodeConnection)>,
     first_capture_timeout: Duration,
 }
 
 impl Remote {
     /// Sends nothing before the first capture.
-    pub fn new(mut config: Config) -> Self {
+    pub fn new(mut config: Config, archive: &Archive) -> Self {
         config.limits.reply_bytes_max = MAX_REPLY_BYTES;
         Self {
             config,
+            place: archive.name(),
             leader: None,
             first_capture_timeout: FIRST_CAPTURE_TIMEOUT,
         }
@@ -42,7 +46,12 @@ impl Remote {
     fn connect(&self) -> dqlite_client::Result<(String, NodeConnection)> {
         let address = Admin::new(&self.config).leader()?.address;
         let deadline = Instant::now() + self.config.connect_timeout;
-        let node = NodeConnection::open(&self.config, &Address::advertised(&address)?, deadline)?;
+        let mut node =
+            NodeConnection::open(&self.config, &Address::advertised(&address)?, deadline)?;
+
+        // A leader of an earlier release lacks this request, and keeps one time for all archives.
+        let place = &self.place;
+        node.request(&AnyRequest::Archive { place }, deadline)?;
         Ok((address, node))
     }
 

@@ -289,6 +289,24 @@ tests:
               summary: "Session 7 blocks the writers of app."
               description: "`dqlite sessions` shows it, and `dqlite kill` ends it."
 
+  - name: an archive whose archiver has ended, beside a current one
+    interval: 1m
+    input_series:
+      - series: 'dqlite_archive_timestamp_seconds{job="db", instance="a", archive="/dead"}'
+        values: 60x20
+      - series: 'dqlite_archive_timestamp_seconds{job="db", instance="a", archive="/current"}'
+        values: 0+60x20
+      - series: 'dqlite_archive_timestamp_seconds{job="db", instance="not-upgraded"}'
+        values: 60x20
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: DqliteArchiveBehind
+        exp_alerts:
+          - exp_labels: { job: db, archive: /dead, severity: critical }
+            exp_annotations:
+              summary: "The archive of db lacks the last 5 minutes."
+              description: "See the log of the archiver."
+
   - name: an archiver that fails after a minute, and a cluster without one
     interval: 1m
     input_series:

@@ -320,6 +320,22 @@ def test_running_cluster_takes_its_archive_back_from_a_copy(addresses, until, is
     assert new_timelines() == 1 + is_recovered
 
 
+def test_current_archive_does_not_hide_a_stale_one(tmp_path, until):
+    with Cluster(tmp_path / "cluster", size=1, archive="current") as cluster:
+        node, stale = cluster.nodes[0], str(Path.cwd() / "archive")
+        with archiver(cluster):
+            until(lambda: stale in node.status()["archives"])
+        write(cluster, TABLE)
+
+        def has_moved_on():
+            write(cluster, "INSERT INTO t VALUES (random())")
+            status = node.status()
+            return max(status["archives"].values()) > status["archives"][stale] and status
+
+        status = until(has_moved_on)
+    assert status["archived_s"] == status["archives"][stale]
+
+
 def test_archiver_adds_no_entries_to_an_idle_log(tmp_path):
     with Cluster(tmp_path / "cluster", size=1) as cluster:
         positions = []

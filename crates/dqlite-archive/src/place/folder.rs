@@ -19,6 +19,11 @@ const ABANDONED_AFTER: Duration = Duration::from_hours(1);
 pub(super) struct Folder(pub(super) PathBuf);
 
 impl Place for Folder {
+    fn name(&self) -> String {
+        let path = std::path::absolute(&self.0).unwrap_or_else(|_| self.0.clone());
+        Self(path).to_string()
+    }
+
     fn create(&self, name: &str, file: Bytes) -> Result<bool> {
         create(&self.0.join(name), &file).map_err(|error| failed("write", self, name, error))
     }

@@ -12,6 +12,11 @@ use crate::error::{Error, Result};
 
 /// Stores files by names such as `recent/1`.
 pub(crate) trait Place: Display + Send + Sync {
+    /// A name that does not depend on the current directory.
+    fn name(&self) -> String {
+        self.to_string()
+    }
+
     /// Creates a file, completely and durably or not at all. Returns false if it exists.
     fn create(&self, name: &str, file: Bytes) -> Result<bool>;
 

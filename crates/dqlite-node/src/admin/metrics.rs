@@ -31,7 +31,6 @@ dqlite_early_locks_total | counter | /totals/early_locks | Those that took the l
 dqlite_group_commits_total | counter | /totals/groups | Commits for writes of several clients.
 dqlite_grouped_writes_total | counter | /totals/grouped_statements | Writes in these commits.
 dqlite_group_commit_writes_max | gauge | /totals/largest_group | Most writes in one commit.
-dqlite_archive_timestamp_seconds | gauge | /archived_s | Until when the archive is complete.
 dqlite_data_dir_bytes | gauge | /disk/data_dir_bytes | Size of the data directory.
 dqlite_data_dir_free_bytes | gauge | /disk/free_bytes | Free space on its disk.
 dqlite_raft_segments | gauge | /disk/segments | Files of the raft log.
@@ -128,6 +127,7 @@ pub(super) fn render(document: &Value) -> String {
     add_databases(&mut text, document);
     add_queues(&mut text, document);
     add_blocked(&mut text, document);
+    add_archives(&mut text, document);
     let is_failing = truth(document["archive_error"].is_string());
     let help = "1 if the archiver of this node fails.";
     text.add(
@@ -143,6 +143,18 @@ pub(super) fn render(document: &Value) -> String {
 fn columns<const N: usize>(row: &str) -> [&str; N] {
     let columns: Vec<&str> = row.split(" | ").collect();
     columns.try_into().expect("a row has all columns")
+}
+
+fn add_archives(text: &mut Text, document: &Value) {
+    let mut samples: Vec<Sample> = Vec::new();
+    for (place, time) in document["archives"].as_object().into_iter().flatten() {
+        samples.extend(number(time).map(|time| (labels(&[("archive", place)]), time)));
+    }
+    if samples.is_empty() {
+        samples.extend(number(&document["archived_s"]).map(|time| (String::new(), time)));
+    }
+    let help = "Until when an archive is complete.";
+    text.add("dqlite_archive_timestamp_seconds", "gauge", help, samples);
 }
 
 fn add_identity(text: &mut Text, document: &Value) {

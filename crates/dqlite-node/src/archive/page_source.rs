@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -18,16 +17,20 @@ use tokio::runtime::Handle;
 use super::lineage;
 use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
+use crate::replica::archive_times::ArchiveName;
 
 /// A silent archiver does not keep old pages in memory for longer than twice this time.
 const PIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// If the process pauses for longer while it pins the states, their time is not known.
 const MAX_PIN_TIME: Duration = Duration::from_millis(500);
+/// The place of an archive becomes the label of a metric.
+const MAX_PLACE_CHARS: usize = 512;
 
 /// The leader's side of one archiver.
 pub(crate) struct PageSource {
     replica: Arc<Replica>,
     pinned: Arc<Mutex<Pinned>>,
+    archive: ArchiveName,
 }
 
 #[derive(Default)]
@@ -41,7 +44,11 @@ impl PageSource {
     pub(crate) fn new(replica: Arc<Replica>, runtime: &Handle) -> Self {
         let pinned = Arc::default();
         runtime.spawn(release_when_unused(Arc::downgrade(&pinned)));
-        Self { replica, pinned }
+        Self {
+            replica,
+            pinned,
+            archive: ArchiveName::default(),
+        }
     }
 
     /// The id of the cluster, if this node may answer as its leader.
@@ -57,12 +64,10 @@ impl PageSource {
             .number())
     }
 
-    /// Keeps the latest time of all archivers, unless the clock was set back since that time.
-    fn note_archived(&self, archived: Time) {
-        let known = &self.replica.archived_ms;
-        if known.fetch_max(archived.0, Ordering::Relaxed) > Time::now().0 {
-            known.store(archived.0, Ordering::Relaxed);
-        }
+    /// Says which archive the times of the next captures belong to.
+    pub(crate) fn name_archive(&mut self, place: &str, is_limited: bool) {
+        let place = place.chars().take(MAX_PLACE_CHARS).collect();
+        self.archive = ArchiveName { place, is_limited };
     }
 }
 
@@ -73,7 +78,9 @@ impl Source for PageSource {
     }
 
     fn capture(&mut self, archived: Time) -> Result<Capture> {
-        self.note_archived(archived);
+        let archives = &self.replica.archives;
+        archives.note(&self.archive, archived.0, Time::now().0);
+
         let (cluster, states, time, uptime) = loop {
             let begun = Instant::now();
             let pinned = (

@@ -4,6 +4,7 @@
 //! sessions ─► store ◄── machine ──► raft ◄── environment: clock, streams, snapshots of the leader
 //! ```
 
+pub(crate) mod archive_times;
 pub(crate) mod clock;
 pub(crate) mod cluster_id_file;
 mod dialer;
@@ -113,8 +114,7 @@ pub(crate) struct Replica {
     /// For each database, the damaged page at which its last dump has ended. A reply that has begun
     /// cannot name a reason, so the next dump reads this page first.
     pub(crate) failed_dumps: Mutex<BTreeMap<String, u32>>,
-    /// Until when an archiver has reported to have all commits, in milliseconds since 1970.
-    pub(crate) archived_ms: AtomicU64,
+    pub(crate) archives: archive_times::ArchiveTimes,
     /// The option `voters`.
     pub(crate) wanted_voters: u32,
 }
@@ -171,7 +171,7 @@ impl Replica {
             failed_dumps: Mutex::default(),
             retired: Mutex::default(),
             backups: last_backups::LastBackups::read(&raft_config.directory),
-            archived_ms: AtomicU64::new(0),
+            archives: archive_times::ArchiveTimes::default(),
             wanted_voters: config.voters,
         };
         let environment = Environment {

@@ -86,6 +86,11 @@ impl Client<'_> {
             (AnyRequest::Capture { archived_ms }, Some(replica)) => {
                 capture::capture(&mut self.page_source(replica), archived_ms)
             }
+            (AnyRequest::Archive { place }, Some(replica)) => {
+                let is_limited = !self.permission.administers();
+                self.page_source(replica).name_archive(place, is_limited);
+                Response::Empty
+            }
             (AnyRequest::Pages { name, numbers }, Some(replica)) => {
                 capture::pages(&mut self.page_source(replica), name, numbers)
             }

@@ -122,7 +122,7 @@ const fn class(kind: RequestKind) -> Option<Class> {
         | Kind::DROP_DATABASE
         | Kind::COPY_DATABASE
         | Kind::RESTORE => Class::WholeDatabases,
-        Kind::CAPTURE | Kind::PAGES => Class::AllDatabases,
+        Kind::ARCHIVE | Kind::CAPTURE | Kind::PAGES => Class::AllDatabases,
         Kind::ADD
         | Kind::ASSIGN
         | Kind::REMOVE
@@ -191,13 +191,13 @@ mod tests {
         );
         assert_eq!(
             refused(&limited(Some(&["app"]), true)),
-            format!("{cluster} CAPTURE PAGES {sessions}")
+            format!("{cluster} CAPTURE PAGES {sessions} ARCHIVE")
         );
         assert_eq!(
             refused(&unlimited(Level::Statements)),
             format!(
                 "ADD ASSIGN REMOVE DUMP TRANSFER WEIGHT BACKED_UP DROP_DATABASE COPY_DATABASE \
-                 RESTORE DATABASES CAPTURE PAGES {sessions}"
+                 RESTORE DATABASES CAPTURE PAGES {sessions} ARCHIVE"
             )
         );
     }

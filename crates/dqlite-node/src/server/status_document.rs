@@ -80,10 +80,11 @@ pub(crate) fn document(
     all.insert("raft".to_owned(), replica.map(raft).into());
     all.insert("blocked".to_owned(), blocked_writers::describe(state));
     all.insert("disk".to_owned(), disk(state, replica));
-    all.insert(
-        "archived_s".to_owned(),
-        replica.map_or(0, archived_s).into(),
-    );
+    let archives = replica.map(|replica| replica.archives.seconds(unix_ms()));
+    let archives = archives.unwrap_or_default();
+    let oldest = archives.iter().map(|(_, time)| *time).min();
+    all.insert("archived_s".to_owned(), oldest.unwrap_or(0).into());
+    all.insert("archives".to_owned(), archives.into_iter().collect());
     let failure = state.archiver.lock().upgrade().and_then(|it| it.failure());
     all.insert(
         "archive_error".to_owned(),
@@ -104,16 +105,6 @@ pub(crate) fn public_part(document: &Map<String, Value>) -> Map<String, Value> {
         public.insert(name.to_owned(), part.map(|part| only(part, fields)).into());
     }
     public
-}
-
-/// A former leader may keep a time of a wrong clock. A future time would silence the alert.
-fn archived_s(replica: &Replica) -> u64 {
-    let archived_ms = replica.archived_ms.load(Ordering::Relaxed);
-    if archived_ms > unix_ms() {
-        0
-    } else {
-        archived_ms / 1000
-    }
 }
 
 fn disk(state: &NodeState, replica: Option<&Replica>) -> Value {

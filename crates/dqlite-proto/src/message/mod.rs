@@ -250,6 +250,11 @@ requests! {
             /// 0: only its statement ends. 1: the session ends.
             kill: u64 = 0,
         }
+        /// Names the archive to which the times of this connection's CAPTUREs belong.
+        38 ARCHIVE Archive -> EMPTY, Read {
+            /// Its folder or URL.
+            place: &'a str,
+        }
     }
     also {
         /// The short form of ASSIGN that means voter.

@@ -130,7 +130,13 @@ groups:
           description: "`dqlite cluster status` shows the error."
 
       - alert: DqliteArchiveBehind
-        expr: time() - (max by (job) (max_over_time(dqlite_archive_timestamp_seconds[1d])) > 0) > 300
+        # Earlier releases name no archive. Their time counts only while no archive has a name.
+        expr: |
+          time() - (
+            max by (job, archive)
+            (max_over_time(dqlite_archive_timestamp_seconds{archive!=""}[1d])) > 0
+            or on (job) max by (job) (max_over_time(dqlite_archive_timestamp_seconds[1d])) > 0
+          ) > 300
         labels:
           severity: critical
         annotations:
