@@ -182,3 +182,15 @@ def test_sessions_of_the_members_that_answer_are_listed_without_a_leader(own_tri
             own_trio.resume(other)
     assert "reader" in listed.stdout
     assert listed.stderr.count("is left out") == 2
+
+
+def test_lock_of_a_former_leadership_has_no_holder(own_trio):
+    with (
+        dqlite.Client(own_trio.addresses) as client,
+        dqlite.connect(client, database="app", name="before") as before,
+    ):
+        before.execute("BEGIN IMMEDIATE")
+        client.transfer()
+        with dqlite.connect(client, database="app", name="after") as after:
+            after.execute("BEGIN IMMEDIATE")
+            assert [it.application for it in client.sessions() if it.holds_lock] == ["after"]

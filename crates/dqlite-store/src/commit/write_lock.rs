@@ -164,6 +164,11 @@ impl LockProbe {
 
     /// 0 while the connection holds the lock, and more while it waits.
     pub fn position(&self) -> Option<usize> {
+        // The holder of a former leadership's lock stays in its queue, and blocks nobody.
+        if self.write_lock.is_closed() {
+            return None;
+        }
+
         let queue = lock(&self.write_lock.queue);
         queue
             .writers
