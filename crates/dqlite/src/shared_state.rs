@@ -8,11 +8,12 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use dqlite_client::{NodeInfo, Role};
-use dqlite_control::{Answer, AnyToNode, FromNode, Missing, Stage, State, Tried};
+use dqlite_control::{Answer, AnyToNode, FromNode, Missing, Options, Stage, State, Tried};
 use serde::{Deserialize, Serialize};
 
 use crate::crash_report::CrashReport;
 
+pub(crate) const REVOKED_OPTION: &str = "tls_revoked";
 /// The number of events that are kept for a subscriber. It misses further ones.
 const MAX_EVENTS: usize = 1024;
 /// The time between two checks whether the caller interrupts a wait.
@@ -142,8 +143,8 @@ pub(crate) struct NodeSnapshot {
     pub(crate) beat: Option<Instant>,
     pub(crate) stop: Option<StopRequest>,
     pub(crate) requests: Vec<AnyToNode>,
-    /// The last change of `tls_revoked`. A crash must not undo a revocation.
-    pub(crate) revoked: Option<serde_json::Value>,
+    /// The changed options that each process of the node gets, also after a crash.
+    pub(crate) kept_options: Options,
     /// The replies to open requests, by request number.
     pub(crate) replies: HashMap<u32, Option<Answer>>,
     last_request: u32,
@@ -185,7 +186,7 @@ impl SharedState {
             beat: None,
             stop: None,
             requests: Vec::new(),
-            revoked: None,
+            kept_options: Options::new(),
             replies: HashMap::new(),
             last_request: 0,
             subscribers: Vec::new(),
@@ -367,9 +368,27 @@ impl NodeSnapshot {
         self.last_request += 1;
         let n = self.last_request;
         self.replies.insert(n, None);
-        self.requests.push(request(n).into());
-        self.wake();
+        self.queue(request(n).into());
         n
+    }
+
+    /// Queues a request that has its number, and wakes the supervisor.
+    pub(crate) fn queue(&mut self, request: AnyToNode) {
+        // A crash must not undo a revocation.
+        if let AnyToNode::Set { options, .. } = &request
+            && let Some(names) = options.get(REVOKED_OPTION).filter(|it| it.is_array())
+        {
+            self.keep_option(REVOKED_OPTION, names.clone());
+        }
+        self.requests.push(request);
+        self.wake();
+    }
+
+    /// Changes an option for the present process and for later ones. The supervisor sends it as
+    /// soon as there is a process.
+    pub(crate) fn keep_option(&mut self, name: &str, value: serde_json::Value) {
+        self.kept_options.insert(name.to_owned(), value);
+        self.wake();
     }
 
     /// Wakes the supervisor, which then sends the requests.

@@ -99,6 +99,19 @@ def test_other_options_are_refused_or_logged(worker, addresses, caplog, until):
     until(lambda: "another value of weight;" in caplog.text)
 
 
+def test_worker_adds_its_revoked_names_and_takes_none_away(worker, until):
+    first = worker(tls_revoked=["a"])
+    first.set(tls_revoked=["a", "b"])
+    worker(tls_revoked=["c"])
+    worker()
+    until(lambda: first.status()["settings"]["tls_revoked"] == ["a", "b", "c"])
+
+    crashed = first.pid
+    os.kill(crashed, signal.SIGKILL)
+    until(lambda: first.pid not in {crashed, None} and first.status())
+    assert first.status()["settings"]["tls_revoked"] == ["a", "b", "c"]
+
+
 def test_failed_start_reaches_the_worker(worker):
     with pytest.raises(dqlite.NodeStartError, match="/bin/false: exit status: 1"):
         worker(executable="/bin/false")

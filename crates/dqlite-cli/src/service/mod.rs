@@ -9,6 +9,7 @@ mod signals;
 pub(crate) mod unit;
 mod variables;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::Path;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use dqlite::control::State;
 use dqlite::{Node, NodeError};
 use dqlite_control::Options;
-use dqlite_control::options::{OptionSpec, find, is_given};
+use dqlite_control::options::{find, is_given};
 use sd_notify::NotifyState;
 
 use self::config_file::ConfigFile;
@@ -58,6 +59,7 @@ pub(crate) fn run(sources: &OptionSources<'_>, logs_json: bool) -> Result<ExitSt
     let service = Service {
         sources,
         node,
+        reloaded: BTreeSet::new(),
         options,
     };
     let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -115,7 +117,10 @@ impl OptionSources<'_> {
 struct Service<'s> {
     sources: &'s OptionSources<'s>,
     node: Node,
+    /// The options of the start.
     options: Options,
+    /// The options that a reload has set. One that has left the file returns to its default.
+    reloaded: BTreeSet<String>,
 }
 
 impl Service<'_> {
@@ -172,29 +177,31 @@ impl Service<'_> {
             Ok((_, options)) => options,
             Err(reason) => return tracing::error!("reload: {reason}"),
         };
-        let changed = |name: &&String| options.get(*name) != self.options.get(*name);
-        let (now, later): (Vec<&String>, Vec<&String>) = options
-            .keys()
-            .chain(
-                self.options
-                    .keys()
-                    .filter(|name| !options.contains_key(*name)),
-            )
-            .filter(changed)
-            .partition(|name| find(name).is_some_and(|option| option.changes_at_runtime));
-        for name in later {
-            tracing::warn!("reload: the new value of {name} needs a restart");
+
+        let mut changes = Options::new();
+        let names = options.keys().chain(self.options.keys());
+        for name in names.chain(&self.reloaded).collect::<BTreeSet<_>>() {
+            if let Some(option) = find(name).filter(|option| option.changes_at_runtime) {
+                let value = options.get(name).cloned();
+                changes.insert(name.clone(), value.unwrap_or_else(|| option.default()));
+            } else if options.get(name) != self.options.get(name) {
+                tracing::warn!("reload: the new value of {name} needs a restart");
+            }
         }
-        if !now.is_empty()
-            && let Err(reason) = self
-                .node
-                .set_options_async(changes(&options, &now), RELOAD_TIMEOUT)
-                .await
-        {
-            return tracing::error!("reload: {reason}");
+        self.reloaded.extend(changes.keys().cloned());
+        if changes.is_empty() {
+            return tracing::info!("reloaded");
         }
-        self.options = options;
-        tracing::info!("reloaded");
+
+        // Keeping comes first, or the supervisor would send the values of the last reload again.
+        // The request only tells whether the node has the new ones by now.
+        self.node.keep_options(changes.clone());
+        match self.node.set_options_async(changes, RELOAD_TIMEOUT).await {
+            Ok(()) => tracing::info!("reloaded"),
+            Err(reason) => {
+                tracing::warn!("reload: the options apply when the node runs again: {reason}");
+            }
+        }
     }
 }
 
@@ -215,16 +222,6 @@ fn status(node: &Node) -> String {
         None if why.is_empty() => format!("{state}, no leader"),
         None => format!("{state}, no leader: {why}"),
     }
-}
-
-/// The present values of these options; the default where the file has none any more.
-fn changes(options: &Options, names: &[&String]) -> Options {
-    let value = |name: &str| {
-        let default = || find(name).map(OptionSpec::default);
-        options.get(name).cloned().or_else(default)
-    };
-    let change = |name: &&String| Some(((*name).clone(), value(name)?));
-    names.iter().filter_map(change).collect()
 }
 
 /// Tells systemd. Without systemd this does nothing.

@@ -36,8 +36,11 @@ impl Signals {
         }
     }
 
-    /// Waits for the request to stop.
+    /// Waits for the request to stop. A SIGHUP meanwhile stays pending for [`next`](Self::next).
     pub(super) async fn stop(&mut self) {
-        while self.next().await != Asked::Stop {}
+        tokio::select! {
+            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => {}
+        }
     }
 }

@@ -136,6 +136,16 @@ impl Node {
         block_on(self.set_with(options, timeout, &mut BlockingWaiter(None)))
     }
 
+    /// Changes checked options also for each restarted process, and also while there is none. It
+    /// does not wait for the node.
+    #[doc(hidden)]
+    pub fn keep_options(&self, options: Options) {
+        let mut node = self.shared.lock();
+        for (name, value) in options {
+            node.keep_option(&name, value);
+        }
+    }
+
     /// Like [`set_options`](Self::set_options), with typed values.
     pub fn set(&self, changes: &Changes, timeout: Duration) -> Result<(), NodeError> {
         self.set_options(changes.to_options(), timeout)

@@ -12,10 +12,11 @@ use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 use serde::Deserialize as _;
+use serde_json::Value;
 
 use super::refuse;
 use crate::node::Node;
-use crate::shared_state::{Event, StartProgress};
+use crate::shared_state::{Event, REVOKED_OPTION, StartProgress};
 use crate::supervisor::sharing::{Join, ToWorker};
 
 pub(super) struct Workers<'a> {
@@ -68,6 +69,7 @@ impl<'a> Workers<'a> {
             refuse(&stream, text);
             return disconnect(&stream);
         }
+        self.revoke_names_of(join);
         let linger = SharingOptions::read_checked(&join.options).shared_linger;
         let worker = Worker {
             stream,
@@ -79,6 +81,22 @@ impl<'a> Workers<'a> {
             worker.send(&ToWorker::Log(text));
         }
         self.joined.insert(id, worker);
+    }
+
+    /// A worker adds its revoked names and takes none away: during a reload, a worker with the old
+    /// settings may start after one with the new.
+    fn revoke_names_of(&self, join: &Join) {
+        let names_in = |options: &Options| options.get(REVOKED_OPTION)?.as_array().cloned();
+        let mut node = self.node.shared.lock();
+        let present = names_in(&node.kept_options).or_else(|| names_in(self.options));
+        let mut names = present.unwrap_or_default();
+
+        let mut added = names_in(&join.options).unwrap_or_default();
+        added.retain(|name| !names.contains(name));
+        if !added.is_empty() {
+            names.append(&mut added);
+            node.keep_option(REVOKED_OPTION, Value::Array(names));
+        }
     }
 
     pub(super) fn remove(&mut self, id: u64) {
@@ -108,8 +126,7 @@ impl<'a> Workers<'a> {
         let refusal = match AnyToNode::deserialize(request) {
             Ok(request) if node.progress >= StartProgress::Serving => {
                 self.requests.insert(self.last_request, (id, own));
-                node.requests.push(request);
-                return node.wake();
+                return node.queue(request);
             }
             Ok(_) => Refusal::new("not_running", node.state_with_reason()),
             Err(reason) => Refusal::new("unknown_request", reason.to_string()),
@@ -180,7 +197,13 @@ pub(super) fn disconnect(stream: &UnixStream) {
 
 /// The names of the options that a worker wants and does not get.
 fn differing<'o>(running: &'o Options, wanted: &'o Options) -> Vec<&'o str> {
-    let of_each_worker = ["data_dir", "ready_grace", "shared_linger", "start_timeout"];
+    let of_each_worker = [
+        "data_dir",
+        "ready_grace",
+        "shared_linger",
+        "start_timeout",
+        REVOKED_OPTION,
+    ];
     let differs = |name: &&str| {
         let value = |of: &Options| {
             of.get(*name)

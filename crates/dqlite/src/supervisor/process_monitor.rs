@@ -6,7 +6,7 @@ use std::os::fd::AsFd as _;
 use std::time::{Duration, Instant};
 
 use dqlite_client::proto::in_flight_record::InFlightRecord;
-use dqlite_control::{AnyToNode, FromNode, Received, Stage, ToNode, VERSION};
+use dqlite_control::{AnyToNode, FromNode, Options, Received, Stage, ToNode, VERSION};
 use nix::sys::signal::Signal;
 
 use super::child_process::{ChildProcess, LogTail, ProcessOutput};
@@ -17,7 +17,8 @@ use crate::checked_options::SupervisorPlan;
 use crate::log_line::LogLine;
 use crate::shared_state::{Event, NodeFailure, SharedState, StopRequest};
 
-const REVOKED_OPTION: &str = "tls_revoked";
+/// The number of a request whose reply nobody awaits. Other requests are counted from 1.
+const UNAWAITED: u32 = 0;
 /// A node that has sent its first sign of life and then sends none for this long is stuck.
 const BEAT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest wait between two checks.
@@ -95,6 +96,8 @@ pub(crate) struct ProcessMonitor<'a> {
     started: Instant,
     phase: EndPhase,
     is_configured: bool,
+    /// The options that the process has got beyond those of the plan.
+    sent_options: Options,
     is_stuck: bool,
     output_closed_at: Option<Instant>,
     report: ExitReport,
@@ -116,6 +119,7 @@ impl<'a> ProcessMonitor<'a> {
             started: Instant::now(),
             phase: EndPhase::Running,
             is_configured: false,
+            sent_options: Options::new(),
             is_stuck: false,
             output_closed_at: None,
             report: ExitReport {
@@ -260,11 +264,10 @@ impl<'a> ProcessMonitor<'a> {
     fn configure(&mut self) {
         self.is_configured = true;
         self.report.stage = Stage::Load;
-        let (mut options, revoked) = (
-            self.plan.options.clone(),
-            self.shared.lock().revoked.clone(),
-        );
-        options.extend(revoked.map(|names| (REVOKED_OPTION.to_owned(), names)));
+        self.sent_options
+            .clone_from(&self.shared.lock().kept_options);
+        let mut options = self.plan.options.clone();
+        options.extend(self.sent_options.clone());
         let config = ToNode::Config {
             v: VERSION,
             options,
@@ -277,26 +280,37 @@ impl<'a> ProcessMonitor<'a> {
 
     /// Sends the requests of the application.
     fn send_requests(&mut self, now: Instant) {
-        let (stop, requests) = {
+        let (stop, requests, mut unsent) = {
             let mut node = self.shared.lock();
-            (node.stop, std::mem::take(&mut node.requests))
+            let requests = std::mem::take(&mut node.requests);
+            (node.stop, requests, node.kept_options.clone())
         };
-        for request in requests {
-            if let AnyToNode::Set { options, .. } = &request
-                && let Some(names) = options.get(REVOKED_OPTION).filter(|it| it.is_array())
-            {
-                self.shared.lock().revoked = Some(names.clone());
-            }
-            if let Err(error) = self.process.send(&request) {
-                tracing::warn!(target: "dqlite::node", "send a request: {error}");
-            }
+        for request in &requests {
+            self.send_request(request);
         }
+
+        // An option may have been kept while this process started, and took no requests.
+        unsent.retain(|name, value| self.sent_options.get(name) != Some(value));
+        if self.is_configured && !unsent.is_empty() {
+            let (n, options) = (UNAWAITED, unsent);
+            self.send_request(&AnyToNode::Set { n, options });
+        }
+
         match (stop, self.phase) {
             (Some(request), EndPhase::Running) => self.request_stop(request, now),
             (Some(request), EndPhase::Requested(until)) => {
                 self.phase = EndPhase::Requested(until.min(request.deadline));
             }
             _ => {}
+        }
+    }
+
+    fn send_request(&mut self, request: &AnyToNode) {
+        if let AnyToNode::Set { options, .. } = request {
+            self.sent_options.extend(options.clone());
+        }
+        if let Err(error) = self.process.send(request) {
+            tracing::warn!(target: "dqlite::node", "send a request: {error}");
         }
     }
 
