@@ -94,6 +94,28 @@ class Node(NodeProperties):
         """Reload the certificates now; NodeError names the failed check."""
         await in_thread(lambda: self._sync.reload_tls(timeout))
 
+    async def set(
+        self,
+        *,
+        log_level: str | None = None,
+        trace_sql: str | None = None,
+        slow_statement_ms: int | None = None,
+        leader_probe_limit: int | None = None,
+        timeout: float = ANSWER_TIMEOUT_S,
+        **options: object,
+    ) -> None:
+        """Change options of the running process; see `dqlite.Node.set`."""
+        await in_thread(
+            lambda: self._sync.set(
+                log_level=log_level,
+                trace_sql=trace_sql,
+                slow_statement_ms=slow_statement_ms,
+                leader_probe_limit=leader_probe_limit,
+                timeout=timeout,
+                **options,
+            )
+        )
+
     async def set_log_level(self, level: str, timeout: float = ANSWER_TIMEOUT_S) -> None:
         """Set the log level until the process ends: ``error warn info debug`` or ``trace``."""
         await in_thread(lambda: self._sync.set_log_level(level, timeout))
