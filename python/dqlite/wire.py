@@ -37,6 +37,7 @@ Requests and their fields (those with a value may be left out)::
     DEFINE      changes                         RETURN      call, code=0, value=[]
     WAIT        index=0, timeout_ms=0           END_SESSION id, kill=0
     SESSIONS    -                               STATEMENTS  -
+    REVOKE      name, undo=0
     ARCHIVE     place
 
 Replies and their fields::

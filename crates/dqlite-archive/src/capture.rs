@@ -52,6 +52,8 @@ pub struct Capture {
     pub lineage: Option<Lineage>,
     /// Each database, with the pages that may differ from the capture before.
     pub databases: Vec<Change>,
+    /// The names that are revoked in the cluster. Older versions send none.
+    pub revoked: Option<Vec<String>>,
 }
 
 /// A new state of a database.
@@ -88,6 +90,9 @@ impl Capture {
                 put_u64(out, mark.position);
             });
             put_list(&mut body, &lineage.recoveries, |&id, out| put_u64(out, id));
+            if let Some(names) = &self.revoked {
+                put_list(&mut body, names, |name, out| put_text(out, name.as_bytes()));
+            }
         }
         reply(CAPTURE_FILE, body)
     }
@@ -109,6 +114,7 @@ impl Capture {
             databases: take_list(input, Change::take)?,
             uptime: None,
             lineage: None,
+            revoked: None,
         };
         if !input.is_empty() {
             let (boot, ms) = (input.u64()?, input.u64()?);
@@ -121,6 +127,9 @@ impl Capture {
             let recoveries = take_list(input, Reader::u64)?;
             capture.uptime = Some(Uptime { boot, ms });
             capture.lineage = Some(Lineage { marks, recoveries });
+        }
+        if !input.is_empty() {
+            capture.revoked = Some(take_list(input, take_name)?);
         }
         Ok(capture)
     }

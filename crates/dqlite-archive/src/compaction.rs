@@ -152,6 +152,7 @@ impl Archive {
                 keep: replay.keep,
                 heartbeat: None,
                 setbacks: replay.setbacks,
+                revoked: replay.revoked,
             },
         };
         let (records, pages) = (vec![record], Vec::new());

@@ -1,7 +1,8 @@
-//! What a record says about clocks, timelines and retention. PURE.
+//! What a record says about clocks, timelines, retention and revocations. PURE.
 //!
-//! A note is a name and some numbers. A file has it as the name of an extent without pages. Older
-//! versions pass over such extents, so all nodes can use the archive during a rolling upgrade.
+//! A note is a name and some numbers, or a text. A file has it as the name of an extent without
+//! pages. Older versions pass over such extents, so all nodes can use the archive during a rolling
+//! upgrade.
 
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ pub(crate) struct Notes {
     pub(crate) heartbeat: Option<Duration>,
     /// In a snapshot, the setbacks up to its point.
     pub(crate) setbacks: Vec<Setback>,
+    /// All names that are revoked. Each record has them, so that damage to others loses none.
+    pub(crate) revoked: Option<Vec<String>>,
 }
 
 impl Notes {
@@ -54,14 +57,19 @@ impl Notes {
         for Setback { number, from, to } in &self.setbacks {
             notes.push(format!("setback {number} {} {}", from.0, to.0));
         }
+        if let Some(names) = &self.revoked {
+            // The count tells an empty list from the silence of an older version.
+            notes.push(format!("revocations {}", names.len()));
+            notes.extend(names.iter().map(|name| format!("revoked {name}")));
+        }
         notes
     }
 
     /// Ignores the notes of newer versions.
     pub(crate) fn decode<'a>(texts: impl Iterator<Item = &'a str>) -> Self {
         let mut notes = Self::default();
-        for (name, numbers) in texts.filter_map(|text| text.split_once(' ')) {
-            let numbers: Vec<u64> = numbers.split(' ').map_while(|it| it.parse().ok()).collect();
+        for (name, rest) in texts.filter_map(|text| text.split_once(' ')) {
+            let numbers: Vec<u64> = rest.split(' ').map_while(|it| it.parse().ok()).collect();
             let timeline = &mut notes.timeline;
             match (name, numbers.as_slice()) {
                 ("steady", &[ms]) => notes.steady = Some(Time(ms)),
@@ -81,6 +89,8 @@ impl Notes {
                     let (from, to) = (Time(from), Time(to));
                     notes.setbacks.push(Setback { number, from, to });
                 }
+                ("revocations", _) => notes.revoked = Some(Vec::new()),
+                ("revoked", _) => notes.revoked.get_or_insert_default().push(rest.to_owned()),
                 _ => {}
             }
         }

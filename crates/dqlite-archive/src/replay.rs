@@ -44,6 +44,8 @@ pub(crate) struct Replay {
     /// The last retention time that a record has named.
     pub(crate) keep: Option<Duration>,
     pub(crate) setbacks: Vec<Setback>,
+    /// The last revoked names that a record has listed.
+    pub(crate) revoked: Option<Vec<String>>,
     /// The last point that had an index.
     intact_until: Option<Point>,
     detail: Detail,
@@ -71,6 +73,7 @@ impl Replay {
             timeline: Timeline::default(),
             keep: None,
             setbacks: Vec::new(),
+            revoked: None,
             intact_until: None,
             detail,
         }
@@ -82,6 +85,9 @@ impl Replay {
         self.keep = record.notes.keep.or(self.keep);
         if let Some(timeline) = &record.notes.timeline {
             self.timeline.clone_from(timeline);
+        }
+        if record.notes.revoked.is_some() {
+            self.revoked.clone_from(&record.notes.revoked);
         }
         let before = self.point.replace(record.point);
         if record.is_full {

@@ -56,6 +56,11 @@ impl Archive {
         })
     }
 
+    /// The names of the credentials that were revoked at the newest point.
+    pub fn revoked(&self) -> Result<Vec<String>> {
+        Ok(self.replay_all(Detail::Hashes)?.revoked.unwrap_or_default())
+    }
+
     fn until(&self, target: Target) -> Result<Until> {
         match target {
             Target::Newest => Ok(Until::Newest),

@@ -42,6 +42,17 @@ pub(crate) struct CertificateOptions {
     days: u32,
 }
 
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("nodes", |nodes| nodes.required(false).required_unless_present("client")))]
+pub(crate) struct IssueOptions {
+    #[command(flatten)]
+    common: CertificateOptions,
+    /// Create NAME.pem and NAME.key for a client; by default client.pem and client.key.
+    #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = CLIENT)]
+    #[arg(value_parser = client_name)]
+    client: Option<String>,
+}
+
 pub(crate) fn init(options: &CertificateOptions) -> Result<Vec<PathBuf>> {
     let key = KeyPair::generate()?;
     // Two authorities that are created one after the other must have different names.
@@ -53,13 +64,31 @@ pub(crate) fn init(options: &CertificateOptions) -> Result<Vec<PathBuf>> {
     ];
     let issuer = Issuer::new(params, key);
     files.extend(signed(options, &issuer)?);
-    files.extend(client(options, &issuer)?);
+    files.extend(client(CLIENT, options, &issuer)?);
     write(&options.directory, &files)
 }
 
-pub(crate) fn issue(options: &CertificateOptions) -> Result<Vec<PathBuf>> {
-    let issuer = read_issuer(&options.directory)?;
-    write(&options.directory, &signed(options, &issuer)?)
+pub(crate) fn issue(options: &IssueOptions) -> Result<Vec<PathBuf>> {
+    let common = &options.common;
+    let issuer = read_issuer(&common.directory)?;
+
+    let mut files = signed(common, &issuer)?;
+    if let Some(name) = &options.client {
+        if hosts(common)?.contains(name) {
+            return Err(Failure::failed(format!("{name} is the name of a node")));
+        }
+        files.extend(client(name, common, &issuer)?);
+    }
+    write(&common.directory, &files)
+}
+
+/// The option `tls_revoked` must accept the name. A common name has at most 64 characters, and that
+/// of a credential gets a suffix.
+pub(crate) fn client_name(text: &str) -> Result<String, &'static str> {
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    let fits = (1..=55).contains(&text.len()) && text.chars().all(is_valid);
+    let rule = "use 1 to 55 letters, digits, `-`, `_` and `.`";
+    fits.then(|| text.to_owned()).ok_or(rule)
 }
 
 /// Returns a limited credential that the CA in the directory has signed.
@@ -107,9 +136,13 @@ fn signed(options: &CertificateOptions, issuer: &Issuer<'_, KeyPair>) -> Result<
     Ok(files)
 }
 
-fn client(options: &CertificateOptions, issuer: &Issuer<'_, KeyPair>) -> Result<[NewFile; 2]> {
-    let names = vec![CLIENT.to_owned()];
-    leaf(CLIENT, names, vec![Usage::ClientAuth], options.days, issuer)
+fn client(
+    name: &str,
+    options: &CertificateOptions,
+    issuer: &Issuer<'_, KeyPair>,
+) -> Result<[NewFile; 2]> {
+    let names = vec![name.to_owned()];
+    leaf(name, names, vec![Usage::ClientAuth], options.days, issuer)
 }
 
 fn leaf(

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use dqlite_control::State;
 use dqlite_proto::{NodeInfo, Role};
 
+use super::credentials::{expiry_warnings, revocation_faults};
 use super::member::MemberHealth;
 use super::report::Report;
 use super::survey::{Answer, Silence, SilenceKind, Survey};
@@ -175,6 +176,7 @@ fn with_leader(survey: &Survey, leader: &Answer, members: &[MemberHealth<'_>]) -
     let nodes = members.len() + outsiders.len();
     let mut faults: Vec<String> = strays(survey, leader).collect();
     faults.extend(too_few_voters(leader, members, nodes));
+    faults.extend(revocation_faults(members));
     // A leader has a majority. If the caller sees none, the silent voters are not all dead.
     let is_blind = voters(members).filter(|it| it.answer.is_ok()).count() < majority(members);
     let is_hidden =
@@ -198,6 +200,7 @@ fn with_leader(survey: &Survey, leader: &Answer, members: &[MemberHealth<'_>]) -
         advice.push("failover takes three voters".to_owned());
     }
     advice.extend(unchecked(members));
+    advice.extend(expiry_warnings(members));
     let outside = outsiders.join(" or ");
     advice.extend((!outside.is_empty()).then(|| format!("no member has the address {outside}")));
     Diagnosis {
@@ -243,7 +246,7 @@ fn outsiders(survey: &Survey) -> Vec<&str> {
 }
 
 fn failure_tolerance(members: &[MemberHealth<'_>]) -> usize {
-    let sound = voters(members).filter(|voter| voter.problem().is_none());
+    let sound = voters(members).filter(|voter| voter.redundancy_problem().is_none());
     sound.count().saturating_sub(majority(members))
 }
 

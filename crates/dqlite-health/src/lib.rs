@@ -7,6 +7,7 @@
 //! A cluster is healthy if it has just committed an entry, and all members answer, have stored that
 //! entry and report no problem. Only the surveyor does I/O.
 
+mod credentials;
 mod diagnosis;
 mod member;
 mod report;

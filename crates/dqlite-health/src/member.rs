@@ -108,8 +108,15 @@ impl<'s> MemberHealth<'s> {
         figures.into_iter().map(named).collect()
     }
 
-    /// Why the cluster cannot count on this member.
+    /// What is wrong with this member, or with the work that it does as the leader.
     pub fn problem(&self) -> Option<Problem> {
+        self.redundancy_problem()
+            .or_else(|| work_problem(self.report()?))
+    }
+
+    /// Why the cluster cannot count on this member. A leader with blocked writers or a failing
+    /// archive still votes and stores.
+    pub(super) fn redundancy_problem(&self) -> Option<Problem> {
         let answer = match &self.answer {
             Ok(answer) => answer,
             Err(silence) => return Some(silence_problem(silence)),
@@ -126,7 +133,6 @@ impl<'s> MemberHealth<'s> {
             .or_else(|| state_problem(report))
             .or_else(|| self.lag_problem())
             .or_else(|| memory_problem(report))
-            .or_else(|| work_problem(report))
     }
 
     /// Returns true if the node at its address is not this member, as after the loss of a disk.

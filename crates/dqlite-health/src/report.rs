@@ -21,6 +21,24 @@ pub struct Report {
     pub(super) blocked: Vec<Blocked>,
     /// Why its archiver fails.
     pub(super) archive_error: Option<String>,
+    /// `None` for a version without `dqlite secret revoke`.
+    pub(super) revoked: Option<Revoked>,
+    /// The credentials of its clients. Only an administrator gets them.
+    pub(super) credentials: Vec<Credential>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Revoked {
+    /// Equal on nodes that refuse the same names.
+    pub(super) digest: String,
+    /// How many names are revoked for the whole cluster.
+    pub(super) replicated: u64,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Credential {
+    /// Says that it expires soon.
+    pub(super) warning: Option<String>,
 }
 
 #[derive(Clone, Debug, Deserialize)]

@@ -202,6 +202,35 @@ async fn each_problem_of_a_voter_costs_the_redundancy() {
 }
 
 #[tokio::test]
+async fn blocked_writers_and_a_failing_archive_cost_no_redundancy() {
+    for (field, value) in [
+        ("blocked", json!([{ "text": "session 7" }])),
+        ("archive_error", json!("no bucket")),
+    ] {
+        let cluster = Cluster::new(3).one(1, |node| node.document[field] = value);
+        let found = cluster.is(Verdict::Degraded, "h1:1 has").await;
+        assert_eq!(found.failure_tolerance, Some(1), "{field}");
+    }
+}
+
+#[tokio::test]
+async fn member_that_accepts_a_revoked_name_degrades_the_cluster() {
+    let revoked = |replicated: u64| {
+        let list = json!({ "digest": "1", "replicated": replicated });
+        Cluster::new(3).each(|node| node.document["revoked"] = list.clone())
+    };
+    let make_older = |node: &mut Node| node.document["revoked"] = Value::Null;
+
+    revoked(1).is(Verdict::Healthy, "").await;
+    revoked(0).one(3, make_older).is(Verdict::Healthy, "").await;
+    let older = revoked(1).one(3, make_older);
+    older.is(Verdict::Degraded, "still work on h3:1").await;
+    let differing = revoked(0).set(3, ("revoked", "digest"), "2");
+    let advice = "the revoked names differ between h1:1, h2:1 and h3:1";
+    differing.is(Verdict::Degraded, advice).await;
+}
+
+#[tokio::test]
 async fn leader_that_cannot_commit_names_who_lacks_its_entry() {
     let cluster = Cluster::new(3).set(1, ("test", "commit_error"), "no commit");
     let cluster = cluster.set(1, ("raft", "stored"), 8);

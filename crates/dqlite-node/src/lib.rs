@@ -24,6 +24,7 @@ mod node_context;
 mod peer;
 mod replica;
 mod resources;
+mod revocation_list;
 mod server;
 mod session;
 #[cfg(test)]

@@ -26,7 +26,7 @@ from dqlite._core.transaction_control import (
     WriteTransactionControl,
     begin_statement,
 )
-from dqlite.django.client import DatabaseClient
+from dqlite.django.client import DatabaseClient, security_in
 from dqlite.django.creation import DatabaseCreation
 from dqlite.django.features import DatabaseFeatures
 from dqlite.django.introspection import DatabaseIntrospection
@@ -43,7 +43,7 @@ _KNOWN_OPTIONS: Final = frozenset(
             "busy_timeout",
         ),
         *("name", "tls", "statement_cache_size", "max_rows", "max_frame_bytes"),
-        "max_buffered_bytes",
+        *("max_buffered_bytes", "secret", "secret_file"),
         *ReadLevel._fields,
     }
 )
@@ -173,6 +173,10 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if level and self.read_level is None:
             defaults = {"consistency": "leader", "max_staleness": None, "leader_fallback": False}
             self.read_level = ReadLevel(**{**defaults, **level})
+        if params.keys() & {"secret", "secret_file"}:
+            params["tls"] = security_in(params)
+            params.pop("secret", None)
+            params.pop("secret_file", None)
         params["database"] = str(settings["NAME"])
         params["target"] = self._target(settings["HOST"], settings["PORT"])
         return params

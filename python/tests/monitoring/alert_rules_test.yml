@@ -69,6 +69,18 @@ tests:
         values: 0x10
       - series: 'dqlite_cluster_healthy{job="single", instance="c"}'
         values: 1x10
+      - series: 'dqlite_member_online{job="db", instance="a", address="a"}'
+        values: 1x10
+      - series: 'dqlite_member_online{job="db", instance="a", address="b"}'
+        values: 1x10
+      - series: 'dqlite_member_online{job="db", instance="a", address="c"}'
+        values: 0x10
+      - series: 'dqlite_cluster_failure_tolerance{job="single and blocked", instance="d"}'
+        values: 0x10
+      - series: 'dqlite_cluster_healthy{job="single and blocked", instance="d"}'
+        values: 0x10
+      - series: 'dqlite_member_online{job="single and blocked", instance="d", address="d"}'
+        values: 1x10
     alert_rule_test:
       - { eval_time: 4m, alertname: DqliteRedundancyLost }
       - eval_time: 6m
@@ -237,6 +249,25 @@ tests:
             exp_annotations:
               summary: "The own certificate of a expires soon."
               description: "Less than 14 days are left. The node loads new files while it runs."
+
+  - name: a credential that expires in 14 days and 5 minutes, seen by two nodes
+    interval: 1m
+    input_series:
+      - series: 'dqlite_credential_expiry_timestamp_seconds{job="db", instance="a", credential="CN=shop"}'
+        values: 1209900x20
+      - series: 'dqlite_credential_expiry_timestamp_seconds{job="db", instance="b", credential="CN=shop"}'
+        values: 1209900x20
+      - series: 'dqlite_credential_expiry_timestamp_seconds{job="db", instance="a", credential="CN=new"}'
+        values: 99999999x20
+    alert_rule_test:
+      - { eval_time: 10m, alertname: DqliteCredentialExpiring }
+      - eval_time: 12m
+        alertname: DqliteCredentialExpiring
+        exp_alerts:
+          - exp_labels: { job: db, credential: CN=shop, severity: warning }
+            exp_annotations:
+              summary: "The credential CN=shop of db expires soon."
+              description: "Less than 14 days are left. `dqlite sessions` shows who uses it."
 
   - name: old jobs on the leader, and on a follower that lags
     interval: 1m

@@ -53,6 +53,9 @@ def test_node_has_valid_metrics_for_all_rules(tmp_path: Path) -> None:
             with dqlite.connect(address, database=name, secret=secret) as connection:
                 connection.queue('"\\\n').put("x")
                 connection.queue('"\\\n').get().reject("useless")
+        (tmp_path / "secret").write_text(secret)
+        credential = command("secret", "issue", str(tmp_path / "secret"), "--name", "shop").strip()
+        dqlite.connect(address, secret=credential).close()
         holder = node.connect("locked", name='"\\\n')
         holder.execute("BEGIN IMMEDIATE")
         with node.connect("locked", busy_timeout=3.1) as writer, pytest.raises(dqlite.BusyError):

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -105,8 +107,29 @@ def test_shell_keeps_the_secret_off_the_command_line(node, tmp_path):
     assert SECRET not in (tmp_path / "trace").read_text()
 
 
-def test_dbshell_keeps_the_secret_off_the_command_line(node):
-    options = {"tls": node.connection_tls()}
+DJANGO_PROJECT = """
+import json, sys
+from django.conf import settings
+from django.db import connections
+settings.configure(DATABASES=json.loads(sys.argv[1]))
+for connection in connections.all():
+    connection.cursor().execute("SELECT 1")
+"""
+
+
+def test_django_settings_take_a_secret_or_its_file(node, tmp_path):
+    (tmp_path / "secret").write_text(SECRET)
+    common = {"ENGINE": "dqlite.django", "NAME": "app", "HOST": node.address}
+    databases = {
+        "default": common | {"OPTIONS": {"secret": SECRET}},
+        "other": common | {"OPTIONS": {"secret_file": str(tmp_path / "secret")}},
+    }
+    subprocess.run([sys.executable, "-c", DJANGO_PROJECT, json.dumps(databases)], check=True)
+
+
+@pytest.mark.parametrize("option", ["tls", "secret"])
+def test_dbshell_keeps_the_secret_off_the_command_line(node, option):
+    options = {option: node.connection_tls() if option == "tls" else SECRET}
     settings = {"HOST": node.address, "PORT": "", "NAME": "app", "OPTIONS": options}
     command, env = DatabaseClient.settings_to_cmd_args_env(settings, ["-e", "SELECT 6 * 7"])
     assert SECRET not in str(command)

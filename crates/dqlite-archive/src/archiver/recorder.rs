@@ -21,6 +21,8 @@ pub(super) struct Recorder<'a> {
     timeline: Timeline,
     /// The retention time: the given one, or else the stored one if it exceeds the default.
     pub(super) keep: Duration,
+    /// The revoked names at that point.
+    revoked: Option<Vec<String>>,
     next_number: u64,
     /// The last time at which the cluster was seen in the state of that point.
     seen: Reading,
@@ -54,6 +56,7 @@ impl<'a> Recorder<'a> {
             keep: archiver
                 .keep
                 .unwrap_or_else(|| replay.keep.unwrap_or_default().max(DEFAULT_KEEP)),
+            revoked: replay.revoked,
             seen: replay.reading,
             due: Instant::now(),
             changed: Instant::now(),
@@ -108,7 +111,8 @@ impl<'a> Recorder<'a> {
             && movement == Movement::Regular
             && admission == Admission::Continues;
         let point = self.point(&capture, is_unchanged);
-        let is_due = is_last || Instant::now() >= self.due;
+        let revoked = capture.revoked.take().or_else(|| self.revoked.clone());
+        let is_due = is_last || Instant::now() >= self.due || revoked != self.revoked;
         let is_same_leader = timeline.leadership() == self.timeline.leadership();
         if is_unchanged && is_same_leader && !is_due && !point.ends_gap() {
             self.seen = now;
@@ -130,10 +134,12 @@ impl<'a> Recorder<'a> {
                 keep: Some(self.keep),
                 heartbeat: Some(heartbeat),
                 setbacks: Vec::new(),
+                revoked: revoked.clone(),
             },
         };
         self.queue(source, record)?;
         self.announce(point, movement, admission);
+        self.revoked = revoked;
         (self.last, self.seen, self.timeline) = (Some(point), now, timeline);
         (self.next_number, self.due) = (point.number + 1, Instant::now() + heartbeat);
         Ok(())

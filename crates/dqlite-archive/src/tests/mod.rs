@@ -253,6 +253,7 @@ impl Source for Model {
             }),
             lineage: self.lineage.clone(),
             databases: self.databases.iter().map(describe).collect(),
+            revoked: None,
         })
     }
 

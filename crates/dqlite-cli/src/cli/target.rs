@@ -134,6 +134,9 @@ impl ClusterArgs {
         if let Some(tls) = self.tls()? {
             config = config.with_tls(tls);
         }
+        if let Some(warning) = config.expiry_warning() {
+            eprintln!("warning: {warning}");
+        }
         Ok(config.check()?)
     }
 

@@ -99,7 +99,7 @@ pub(crate) enum Command {
     /// Create, show and check certificates.
     #[command(subcommand)]
     Tls(Tls),
-    /// Create a secret that encrypts the connections of a cluster.
+    /// Create the secret of a cluster, and issue, show or revoke limited credentials.
     #[command(subcommand)]
     Secret(Secret),
     /// Decode captures of the wire protocol.

@@ -20,6 +20,7 @@ use crate::restore::all::{self, Outcome};
 use crate::restore::collection::Collection;
 use crate::restore::new_node::NewNode;
 use crate::restore::point::Point;
+use crate::restore::revocations;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -73,6 +74,9 @@ impl Restore {
             }
             if self.all {
                 self.common.refuse_database()?;
+            }
+            self.restore_revocations(config, progress)?;
+            if self.all {
                 return self.restore_all(config, progress);
             }
             if self.point.apply_to(&self.file) {
@@ -85,6 +89,19 @@ impl Restore {
             }
             self.restore_file(config, &Input::open(&self.file, progress)?, progress)
         })
+    }
+
+    fn restore_revocations(&self, config: &Config, progress: &mut Progress) -> Result<()> {
+        if !self.point.apply_to(&self.file) || self.point.output.is_some() {
+            return Ok(());
+        }
+
+        let archive = self.point.open(&self.file)?;
+        let patience = self.common.patience;
+        match self.new_node() {
+            Some(node) => revocations::restore_into_new_node(&archive, &node),
+            None => revocations::restore_into_cluster(&archive, config, patience, progress),
+        }
     }
 
     fn restore_all(&self, config: &Config, progress: &mut Progress) -> Result<Report> {

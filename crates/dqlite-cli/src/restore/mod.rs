@@ -5,6 +5,7 @@ pub(crate) mod collection;
 #[cfg_attr(not(target_os = "linux"), path = "no_new_node.rs")]
 pub(crate) mod new_node;
 pub(crate) mod point;
+pub(crate) mod revocations;
 
 use dqlite_client::Config;
 

@@ -135,6 +135,11 @@ impl NewNode<'_> {
         Ok(Outcome::new(report, collection, &failures, advice))
     }
 
+    /// Makes the node refuse these credentials.
+    pub(crate) fn revoke(&self, names: &[String]) -> Result<()> {
+        self.open()?.revoke(names).map_err(Failure::failed)
+    }
+
     fn next_step(&self) -> String {
         let address = self.address;
         format!("Start it with the address {address}; other nodes join it there")

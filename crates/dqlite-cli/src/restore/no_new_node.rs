@@ -27,6 +27,10 @@ impl NewNode<'_> {
         Err(self.refusal())
     }
 
+    pub(crate) fn revoke(&self, _: &[String]) -> Result<()> {
+        Err(self.refusal())
+    }
+
     /// Says what to use instead.
     fn refusal(&self) -> Failure {
         let directory = self.directory.display();

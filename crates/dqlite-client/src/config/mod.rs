@@ -107,6 +107,17 @@ impl Config {
         self
     }
 
+    /// Takes the warning that the client's credential expires soon, for a program whose log is not
+    /// `tracing`. A process gets the warning once a day.
+    #[cfg(feature = "tls")]
+    #[doc(hidden)]
+    pub fn expiry_warning(&self) -> Option<String> {
+        match &self.security {
+            Security::Tls(tls) => tls.expiry_warning(),
+            Security::Plain => None,
+        }
+    }
+
     /// Returns true if TCP connections use TLS.
     pub const fn is_secure(&self) -> bool {
         !matches!(self.security, Security::Plain)

@@ -206,7 +206,19 @@ fn check_path(value: &Value) -> Result<(), String> {
 }
 
 fn is_name_pattern_value(value: &Value) -> bool {
-    value.as_str().is_some_and(is_name_pattern)
+    value
+        .as_str()
+        .is_some_and(|text| is_name_pattern(text) || is_subject(text))
+}
+
+/// Returns true for a subject as `dqlite sessions` shows it, such as `CN=Jane Doe, O=Example`.
+fn is_subject(text: &str) -> bool {
+    let Some((attribute, value)) = text.split_once('=') else {
+        return false;
+    };
+    ["CN", "C", "L", "ST", "O", "OU"].contains(&attribute)
+        && !value.trim().is_empty()
+        && !value.contains(char::is_control)
 }
 
 /// Returns true for a host name, an IP address, and `*.` followed by a domain.
@@ -243,5 +255,7 @@ mod tests {
         for bad in ["", "*", "*.", "a.*.b", "a b", "**.x", "db*"] {
             assert!(!is_name_pattern(bad), "{bad:?}");
         }
+        assert!(is_subject("CN=shop-0a1b2c3d") && is_subject("O=Example, CN=Jane Doe"));
+        assert!(!is_subject("CN=") && !is_subject("name=shop") && !is_subject("CN=a\nb"));
     }
 }

@@ -3,12 +3,12 @@
 //! | address | connection | needed |
 //! |---|---|---|
 //! | loopback | HTTP | the token if there is one |
-//! | other, node with TLS | HTTPS | the token if there is one, else a client certificate |
+//! | other, node with TLS | HTTPS | the token if there is one, else a certificate of `tls_admin` |
 //! | other, node without TLS | HTTP | the token |
 
 use std::net::IpAddr;
 
-use dqlite_client::tls::Tls;
+use dqlite_client::tls::{Peer, Tls};
 
 use super::token::Token;
 use crate::config::{Complaint, ExtraConfig, NodeConfig, address};
@@ -20,6 +20,7 @@ use crate::tls::{Security, is_loopback};
 pub(super) struct Access {
     address: String,
     tls: Option<Tls>,
+    security: Security,
     pub(super) token: Option<Token>,
     /// The names under which the node may be asked.
     hosts: Vec<String>,
@@ -30,7 +31,7 @@ pub(super) struct Access {
 pub(super) enum Transport {
     Plain,
     Tls,
-    /// TLS with a client certificate that the node accepts.
+    /// TLS with the certificate of an administrator.
     MutualTls,
 }
 
@@ -41,7 +42,7 @@ pub(super) enum Refusal {
     Unencrypted,
     /// The token is missing or wrong.
     Token,
-    /// There is no token, and the client has shown no certificate.
+    /// There is no token, and the client has shown no certificate of an administrator.
     Certificate,
     /// The request is meant for another host.
     Host,
@@ -70,6 +71,7 @@ impl Access {
         Ok(Some(Self {
             address,
             tls,
+            security: security.clone(),
             token,
             hosts,
         }))
@@ -89,6 +91,11 @@ impl Access {
     /// The certificates, if connections use TLS.
     pub(super) fn tls(&self) -> Option<&Tls> {
         self.tls.as_ref()
+    }
+
+    /// The pages show what `tls_admin` keeps from other clients: databases, sessions, statements.
+    pub(super) fn is_admin(&self, peer: &Peer) -> bool {
+        self.security.may_administrate(Some(peer))
     }
 
     /// Checks the headers `Authorization` and `Host`.

@@ -128,6 +128,7 @@ pub(super) fn render(document: &Value) -> String {
     add_queues(&mut text, document);
     add_blocked(&mut text, document);
     add_archives(&mut text, document);
+    add_credentials(&mut text, document);
     let is_failing = truth(document["archive_error"].is_string());
     let help = "1 if the archiver of this node fails.";
     text.add(
@@ -283,6 +284,24 @@ fn add_blocked(text: &mut Text, document: &Value) {
     });
     let help = "For how long writers have waited for this holder of the write lock.";
     text.add("dqlite_writers_blocked_seconds", "gauge", help, samples);
+}
+
+fn add_credentials(text: &mut Text, document: &Value) {
+    // A renewed certificate keeps its subject, and Prometheus takes each series once.
+    let mut earliest = BTreeMap::<String, f64>::new();
+    for credential in list(&document["credentials"]) {
+        if credential["in_use"] == true
+            && let Some(expiry) = number(&credential["not_after"])
+        {
+            let name = labels(&[("credential", word(&credential["subject"]))]);
+            let known = earliest.entry(name).or_insert(expiry);
+            *known = known.min(expiry);
+        }
+    }
+
+    let name = "dqlite_credential_expiry_timestamp_seconds";
+    let help = "When a credential expires that a client has used within the last hour.";
+    text.add(name, "gauge", help, earliest);
 }
 
 fn add_queues(text: &mut Text, document: &Value) {

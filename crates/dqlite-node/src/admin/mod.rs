@@ -65,9 +65,10 @@ impl AdminListener {
             Arc::clone(&observations),
         );
         let (running, stopped) = oneshot::channel();
+        let state = Arc::clone(state);
         let started = thread::Builder::new()
             .name("dqlite-admin".to_owned())
-            .spawn(move || server::run(listener, access, pages, stopped));
+            .spawn(move || server::run(listener, access, state, pages, stopped));
         started.map_err(|reason| HostError::Bug(format!("start the admin listener: {reason}")))?;
         Ok(Some(Self {
             observations,

@@ -24,6 +24,7 @@ use tokio::time::{sleep, timeout};
 use super::access::{Access, Refusal, Transport};
 use super::pages::{Page, Pages, text};
 use crate::peer::log_limiter::LogLimiter;
+use crate::status::node_state::NodeState;
 
 const MAX_CONNECTIONS: usize = 64;
 /// Further connections, for one probe each. A new one takes the place of the oldest.
@@ -40,6 +41,7 @@ const PROBES: [&str; 2] = ["/livez", "/readyz"];
 #[derive(Debug)]
 struct Server {
     access: Access,
+    state: Arc<NodeState>,
     pages: Pages,
     logged: LogLimiter,
 }
@@ -56,6 +58,7 @@ enum Place {
 pub(super) fn run(
     listener: TcpListener,
     access: Access,
+    state: Arc<NodeState>,
     pages: Pages,
     stopped: oneshot::Receiver<()>,
 ) {
@@ -64,6 +67,7 @@ pub(super) fn run(
         .build();
     let server = Arc::new(Server {
         access,
+        state,
         pages,
         logged: LogLimiter::default(),
     });
@@ -121,34 +125,46 @@ impl Server {
     /// A listener with TLS also speaks plain HTTP, because many probes can do nothing else.
     async fn connection(&self, stream: TcpStream, place: Place) {
         let Some(tls) = self.access.tls() else {
-            return self.requests(stream, Transport::Plain, place).await;
+            return self.requests(stream, || Transport::Plain, place).await;
         };
         let mut first = [0];
         let Ok(Ok(1)) = timeout(REQUEST_TIMEOUT, stream.peek(&mut first)).await else {
             return;
         };
         if !is_handshake(&first) {
-            return self.requests(stream, Transport::Plain, place).await;
+            return self.requests(stream, || Transport::Plain, place).await;
         }
         let from = stream.peer_addr().ok();
-        let is_accepted = |peer: Peer| !self.pages.live.revoked().contains(&peer.facts());
         match accept_anybody(&tls.identity(), stream, REQUEST_TIMEOUT).await {
-            Ok(stream) if stream.peer().is_some_and(is_accepted) => {
-                self.requests(stream, Transport::MutualTls, place).await;
+            Ok(stream) => {
+                let peer = stream.peer();
+                let transport = || self.transport_of(peer.as_ref());
+                self.requests(stream, transport, place).await;
             }
-            Ok(stream) => self.requests(stream, Transport::Tls, place).await,
             Err(reason) => self.logged.refused_handshake(from, &reason),
+        }
+    }
+
+    /// Decides for each request, because a certificate may be revoked while its connection lasts.
+    fn transport_of(&self, peer: Option<&Peer>) -> Transport {
+        let revoked = self.state.revocations.refused();
+        match peer {
+            Some(peer) if self.access.is_admin(peer) && !revoked.contains(&peer.facts()) => {
+                Transport::MutualTls
+            }
+            _ => Transport::Tls,
         }
     }
 
     async fn requests(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
-        transport: Transport,
+        transport: impl Fn() -> Transport,
         place: Place,
     ) {
+        let transport = &transport;
         let answer = service_fn(|request| async move {
-            Ok::<_, Infallible>(self.answer(&request, transport, place))
+            Ok::<_, Infallible>(self.answer(&request, transport(), place))
         });
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new())
@@ -226,7 +242,8 @@ fn refused(refusal: Refusal) -> Page {
         ),
         Refusal::Certificate => (
             StatusCode::FORBIDDEN,
-            "this page needs a client certificate, because the node has no admin_token\n",
+            "this page needs a client certificate, because the node has no admin_token; tls_admin \
+             must allow the certificate, and it must not be revoked\n",
         ),
         Refusal::Host => (
             StatusCode::MISDIRECTED_REQUEST,

@@ -16,8 +16,8 @@ use tokio::runtime::Handle;
 
 use super::lineage;
 use crate::peer::cluster_id::INTERNAL_DATABASE;
-use crate::replica::Replica;
 use crate::replica::archive_times::ArchiveName;
+use crate::replica::{Replica, revocation_table};
 
 /// A silent archiver does not keep old pages in memory for longer than twice this time.
 const PIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -68,6 +68,12 @@ impl PageSource {
     pub(crate) fn name_archive(&mut self, place: &str, is_limited: bool) {
         let place = place.chars().take(MAX_PLACE_CHARS).collect();
         self.archive = ArchiveName { place, is_limited };
+    }
+
+    /// `None` if the list cannot be read. The archive then keeps the last one.
+    fn revoked(&self) -> Option<Vec<String>> {
+        let list = revocation_table::read(&self.replica.store).ok()?;
+        Some(list.revoked().map(str::to_owned).collect())
     }
 }
 
@@ -121,6 +127,7 @@ impl Source for PageSource {
             uptime: Some(uptime),
             lineage: Some(lineage),
             databases,
+            revoked: self.revoked(),
         })
     }
 

@@ -1,7 +1,7 @@
 //! Options that can be changed while the node runs.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 use dqlite_control::Options;
@@ -9,7 +9,6 @@ use dqlite_control::options::{ExtraConfig, NodeConfig, TraceSql};
 use serde_json::Value;
 use tracing::Level;
 
-use super::name_patterns::RevokedNames;
 use crate::status::statement_times::StatementTimes;
 
 /// The current values, readable by all threads.
@@ -48,10 +47,6 @@ impl RuntimeOptions {
     pub(crate) fn get<T>(&self, read: impl FnOnce(&NodeConfig, &ExtraConfig) -> T) -> T {
         let (config, extra) = &*self.current.read().unwrap_or_else(PoisonError::into_inner);
         read(config, extra)
-    }
-
-    pub(crate) fn revoked(&self) -> Arc<RevokedNames> {
-        Arc::new(RevokedNames(self.get(|_, extra| extra.tls_revoked.clone())))
     }
 
     pub(crate) fn statement_times(&self) -> Option<&StatementTimes> {

@@ -27,11 +27,13 @@ impl CommandHandler {
         config: &NodeConfig,
         extra: &ExtraConfig,
     ) -> Self {
-        Self {
+        let handler = Self {
             state: Arc::clone(state),
             security: security.clone(),
             live: Arc::new(RuntimeOptions::new(config, extra)),
-        }
+        };
+        handler.apply_tls_revoked();
+        handler
     }
 
     /// Answers the command, or returns it if it needs the running node.
@@ -47,7 +49,10 @@ impl CommandHandler {
                 let _ = tls::reload(&self.security, &self.state);
             }
             Command::Set { n, changes } => {
+                let revoked_before = self.tls_revoked();
                 self.live.change(&changes);
+                self.apply_tls_revoked();
+                self.warn_of_unknown_names(&revoked_before);
                 let changes = Value::Object(changes);
                 tracing::info!("changed while running: {changes}");
                 self.reply(n, json!({}));
@@ -55,6 +60,29 @@ impl CommandHandler {
             other => return Some(other),
         }
         None
+    }
+
+    fn tls_revoked(&self) -> Vec<String> {
+        self.live.get(|_, extra| extra.tls_revoked.clone())
+    }
+
+    fn apply_tls_revoked(&self) {
+        self.state.revocations.set_option(self.tls_revoked());
+    }
+
+    /// A misspelt name must not look like a success. At its start a node has seen no client, so
+    /// only names that are added later can be checked.
+    fn warn_of_unknown_names(&self, before: &[String]) {
+        let seen = self.state.credentials.all();
+        for name in self.tls_revoked() {
+            if !before.contains(&name) && !seen.iter().any(|it| it.is_named(&name)) {
+                let text = format!(
+                    "tls_revoked: {name} matches no credential that this node has seen since its \
+                     start"
+                );
+                self.state.warn("revoked_unknown", text);
+            }
+        }
     }
 
     /// The status document with the settings.

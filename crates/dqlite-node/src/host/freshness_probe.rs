@@ -23,6 +23,7 @@ use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
 use crate::peer::cluster_id::ClusterId;
 use crate::peer::report::Report;
+use crate::status::sessions::PROBE_DATABASE;
 use crate::tls::Security;
 
 /// Pause between two questions while somebody wants to know.
@@ -35,8 +36,6 @@ const LEADER_AGE: Duration = Duration::from_millis(20);
 const POLL: Duration = Duration::from_millis(1);
 /// Pause after a question without a result.
 const RETRY: Duration = Duration::from_millis(10);
-/// Name for the connections to other nodes, which read no database.
-const NO_DATABASE: &str = "position";
 
 /// Keeps the age up to date while somebody wants to know it.
 pub(crate) async fn run(node: Arc<NodeContext>) {
@@ -185,7 +184,7 @@ async fn connect(
     if conflict.is_some() || report.other_address(address).is_some() {
         return Err(io::Error::other("another node answers there").into());
     }
-    peer.call(&Request::open_locally(NO_DATABASE)).await?;
+    peer.call(&Request::open_locally(PROBE_DATABASE)).await?;
     Ok(peer)
 }
 

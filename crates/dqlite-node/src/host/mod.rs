@@ -45,7 +45,7 @@ use crate::session::SessionSettings;
 use crate::status::in_flight::InFlight;
 use crate::status::node_state::NodeState;
 use crate::storage::data_dir::{self, ConfiguredIdentity, DataDir, StartPlan};
-use crate::storage::{former_data, interrupted_copy};
+use crate::storage::{former_data, interrupted_copy, revocation_file};
 use crate::tls::{CertificateReloader, Security};
 
 /// Resources of the process that the node uses.
@@ -80,6 +80,7 @@ pub async fn run(
     let handler = CommandHandler::new(&state, &security, &config, &extra);
     let (dir, plan) = open((&config, &extra), &state).await?;
     dqlite_store::set_data_directory(dir.path());
+    load_revocations(&dir, &state);
     if let Err(reason) = dqlite_store::report_crashes() {
         tracing::warn!("start the thread that reports crashes to clients: {reason}");
     }
@@ -131,6 +132,14 @@ fn load_extensions(paths: &[PathBuf]) -> Result<(), HostError> {
         let reason = format!("cannot be loaded: {error}");
         HostError::Config(vec![Complaint::new("extensions", &path, reason)])
     })
+}
+
+/// A damaged file does not stop the node, because the log and the peers have the same list.
+fn load_revocations(dir: &DataDir, state: &NodeState) {
+    match revocation_file::read(dir.path()) {
+        Ok(list) => state.revocations.learn(&list),
+        Err(reason) => tracing::warn!("cannot read the file of revoked names: {reason}"),
+    }
 }
 
 /// What a replica starts from.

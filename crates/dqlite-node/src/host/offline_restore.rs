@@ -16,7 +16,9 @@ use dqlite_proto::{NodeInfo, Role};
 
 use super::offline_recovery::new_identity;
 use crate::error::HostError;
+use crate::revocation_list::RevocationList;
 use crate::storage::data_dir::{DataDir, DirectoryContents};
+use crate::storage::revocation_file;
 use crate::time::unix_ms;
 
 /// The begin of a snapshot. So many databases follow it.
@@ -48,6 +50,17 @@ impl NewDirectory {
         let is_new = directory.read()? == DirectoryContents::default();
         let address = address.to_owned();
         Ok(is_new.then_some(Self { directory, address }))
+    }
+
+    /// Makes the node refuse these names from its start. It commits them when it leads.
+    pub fn revoke(&self, names: &[String]) -> Result<(), HostError> {
+        let mut list = RevocationList::default();
+        for name in names {
+            list.merge(&list.change(name, true));
+        }
+
+        let written = revocation_file::write(&self.directory, &list);
+        written.map_err(|reason| HostError::data_dir(self.directory.path(), &reason))
     }
 
     /// Takes a complete snapshot from the same file system. The node of this directory then leads a

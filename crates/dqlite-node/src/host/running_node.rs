@@ -21,7 +21,9 @@ use crate::error::HostError;
 use crate::failure_detector;
 use crate::membership::disk_handover;
 use crate::membership::handover::{self, HandoverResult};
-use crate::membership::{MembershipLoop, cluster_record, leader_watch, leave, peer_check};
+use crate::membership::{
+    MembershipLoop, cluster_record, leader_watch, leave, peer_check, revocation_sync,
+};
 use crate::node_context::NodeContext;
 use crate::replica::page_maintenance::Maintenance;
 use crate::resources::memory_limit;
@@ -67,6 +69,7 @@ impl<'a> RunningNode<'a> {
         tasks.spawn(failure_detector::run(Arc::clone(&node), seen.clone()));
         tasks.spawn(peer_check::run(Arc::clone(&node), seen.clone()));
         tasks.spawn(cluster_record::run(Arc::clone(&node)));
+        tasks.spawn(revocation_sync::run(Arc::clone(&node), known.clone()));
         tasks.spawn(freshness_probe::run(Arc::clone(&node)));
         let (disk, state) = (Arc::clone(&node.replica.disk), Arc::clone(&node.state));
         tasks.spawn(disk.watch(node.dir.path().to_owned(), state));

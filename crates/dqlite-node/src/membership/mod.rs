@@ -14,6 +14,7 @@ pub mod leave;
 pub(crate) mod member_health;
 pub(crate) mod peer_check;
 pub(crate) mod replace_self;
+pub(crate) mod revocation_sync;
 pub mod roles;
 pub(crate) mod vacancy;
 

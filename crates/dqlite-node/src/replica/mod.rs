@@ -19,6 +19,7 @@ mod page_check;
 pub(crate) mod page_maintenance;
 pub(crate) mod page_transfer;
 pub(crate) mod repairs;
+pub(crate) mod revocation_table;
 pub(crate) mod sizes;
 pub(crate) mod snapshot_transfer;
 mod sweep_schedule;

@@ -45,10 +45,7 @@ pub(super) async fn run(shared: Arc<Shared>, listeners: Listeners, options: TcpO
         loop {
             sleep(USUAL_INTERVAL).await;
             shared.registry.clear_reserve(Demand::Usual);
-            if let Some(tls) = shared.security.tls() {
-                let revoked = shared.sessions.live.revoked();
-                shared.certified.check(&tls.identity(), &revoked);
-            }
+            shared.check_certificates();
         }
     };
     tokio::join!(tcp, unix, checks);
@@ -103,7 +100,7 @@ fn start_plain(shared: &Arc<Shared>, stream: impl Into<OwnedFd>, place: Place) -
 
 async fn start_tls(shared: Arc<Shared>, tls: Tls, stream: TcpStream, place: Place) {
     let (identity, from) = (tls.identity(), stream.peer_addr().ok());
-    let trust = (&*identity, shared.sessions.live.revoked() as _);
+    let trust = (&*identity, shared.state.revocations.refused() as _);
     let shaken = tokio::select! {
         shaken = stream::accept_for_node(trust, stream, shared.handshake_timeout) => shaken,
         () = place.dismissal() => return shared.counters().refuse(RefusalReason::Connections),

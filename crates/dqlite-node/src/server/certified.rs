@@ -8,7 +8,8 @@ use std::time::SystemTime;
 use dqlite_client::tls::{Facts, Identity, Peer, Revocations as _};
 use parking_lot::Mutex;
 
-use crate::config::name_patterns::RevokedNames;
+use crate::revocation_list::RevokedNames;
+use crate::status::credentials::Credentials;
 use crate::status::sessions::Orders;
 
 /// The open connections that have shown a certificate, by the numbers of their places.
@@ -54,10 +55,17 @@ impl CertifiedConnections {
         Listed(self, number)
     }
 
-    /// Ends each connection that a handshake would now refuse. Call this regularly.
-    pub(super) fn check(&self, identity: &Arc<Identity>, revoked: &Arc<RevokedNames>) {
+    /// Ends each connection that a handshake would now refuse. Call this regularly, because it also
+    /// tells `seen` which credentials are still in use.
+    pub(super) fn check(
+        &self,
+        identity: &Arc<Identity>,
+        revoked: &Arc<RevokedNames>,
+        seen: &Credentials,
+    ) {
         let now = SystemTime::now();
         for entry in self.0.lock().values_mut() {
+            seen.note(&entry.facts);
             let is_current = entry.facts.left(now).is_some() && !revoked.contains(&entry.facts);
             match &entry.state {
                 State::Verified(by) if Arc::ptr_eq(by, identity) && is_current => {}

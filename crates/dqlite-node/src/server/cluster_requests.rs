@@ -5,36 +5,48 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dqlite_proto::framing::HANDSHAKE_LEGACY;
+use dqlite_client::tls::Facts;
+use dqlite_proto::activity::SessionInfo;
+use dqlite_proto::framing::{HANDSHAKE_LEGACY, Limits};
 use dqlite_proto::message::RequestError;
 use dqlite_proto::{
     AnyRequest, Capabilities, Code, Failure, Metadata, NodeInfo, RequestKind, Response, Role,
     activity,
 };
+use dqlite_store::LockProbe;
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::PeerCredentials;
 
 use super::permission::{Level, Permission};
-use super::{Backend, Shared, capture, databases, dump, membership_changes, status_request};
+use super::{
+    Backend, Shared, capture, databases, dump, membership_changes, revoke, status_request,
+};
 use crate::archive::page_source::PageSource;
 use crate::channel::{Channel, Closed, Request};
 use crate::peer::affiliation::Standing;
 use crate::replica::Replica;
 use crate::session::failures::{failure, malformed};
 use crate::status::counters::RefusalReason;
+use crate::status::sessions::{Handles, Listed};
+
+/// The database in the session of an archiver.
+const ALL_DATABASES: &str = "*";
 
 /// One connected client.
 pub(super) struct Client<'a> {
     pub(super) shared: &'a Shared,
     pub(super) channel: Arc<Channel>,
     pub(super) permission: Permission,
-    /// The subject of its certificate.
-    pub(super) credential: Option<String>,
+    pub(super) certificate: Option<Facts>,
     /// The version of the protocol.
     pub(super) version: u64,
     /// Only an archiver has one.
     pub(super) page_source: RefCell<Option<PageSource>>,
+    /// The session of a client that copies databases, and the name of its request.
+    pub(super) copying: RefCell<Option<(Listed<'a>, &'static str)>>,
 }
 
-impl Client<'_> {
+impl<'a> Client<'a> {
     pub(super) fn fail(&self, failure: Failure) {
         self.channel.reply(&Response::Failure(failure));
     }
@@ -53,6 +65,69 @@ impl Client<'_> {
                 };
             }
         };
+
+        let is_copying = self.list_copying(&decoded);
+        let set_active = |is_active| {
+            if is_copying && let Some((session, _)) = &*self.copying.borrow() {
+                session.set_active(is_active);
+            }
+        };
+        set_active(true);
+        let answered = self.run(decoded);
+        set_active(false);
+        answered
+    }
+
+    /// Adds a session of this client to the list for operators.
+    pub(super) fn list(
+        &self,
+        replica: &Replica,
+        mut info: SessionInfo,
+        lock: Option<LockProbe>,
+    ) -> Listed<'a> {
+        let (orders, socket) = self.channel.controls();
+        (info.node, info.peer) = (replica.own.address.clone(), peer_of(&socket));
+        info.credential = self.certificate.as_ref().map(|it| it.subject.clone());
+
+        let handles = Handles {
+            orders,
+            socket,
+            lock,
+        };
+        self.shared.state.sessions.add(info, handles)
+    }
+
+    /// Returns true if the request reads or replaces data without an open database. The client is
+    /// then a session until it disconnects, so that an operator also finds it between its requests.
+    fn list_copying(&self, request: &AnyRequest<'_>) -> bool {
+        let (database, work) = match *request {
+            AnyRequest::Dump { name } => (name, "DUMP"),
+            AnyRequest::CopyDatabase { source, .. } => (source, "COPY_DATABASE"),
+            AnyRequest::Restore { name, .. } => (name, "RESTORE"),
+            AnyRequest::Capture { .. } | AnyRequest::Pages { .. } => (ALL_DATABASES, "CAPTURE"),
+            _ => return false,
+        };
+        let Some(replica) = self.shared.replica() else {
+            return false;
+        };
+
+        // The name is not checked yet, and may be as long as a request.
+        let database = &database[..database.floor_char_boundary(Limits::DATABASE_NAME_MAX)];
+        let mut copying = self.copying.borrow_mut();
+        let is_listed = matches!(
+            &*copying,
+            Some((session, listed)) if session.database() == database && *listed == work
+        );
+        if !is_listed {
+            let mut info = SessionInfo::default();
+            (info.database, info.statement) = (database.to_owned(), Some(work.to_owned()));
+            *copying = Some((self.list(&replica, info, None), work));
+        }
+        true
+    }
+
+    /// Answers a request that the client may send.
+    fn run(&self, decoded: AnyRequest<'_>) -> Result<(), Closed> {
         let sessions = &self.shared.state.sessions;
         let response = match (decoded, self.shared.replica()) {
             (AnyRequest::Client { id }, _) => return self.welcome(id),
@@ -93,6 +168,13 @@ impl Client<'_> {
             }
             (AnyRequest::Pages { name, numbers }, Some(replica)) => {
                 capture::pages(&mut self.page_source(replica), name, numbers)
+            }
+            (AnyRequest::Revoke { name, undo }, Some(replica)) => {
+                let caller = self.certificate.as_ref();
+                match revoke::run(self.shared, &replica, caller, name, undo == 0) {
+                    Ok(()) => Response::Empty,
+                    Err(why) => Response::Failure(why),
+                }
             }
             (request, Some(replica)) => self.administrate(&request, &replica),
         };
@@ -231,6 +313,14 @@ impl Client<'_> {
             .block_on(changed)
             .map_or_else(Response::Failure, |()| Response::Empty)
     }
+}
+
+pub(super) fn peer_of(socket: &socket2::Socket) -> String {
+    if let Some(address) = socket.peer_addr().ok().and_then(|it| it.as_socket()) {
+        return address.to_string();
+    }
+    let process = getsockopt(socket, PeerCredentials);
+    process.map_or_else(|_| "unknown".to_owned(), |it| format!("pid {}", it.pid()))
 }
 
 pub(super) fn no_cluster() -> Failure {

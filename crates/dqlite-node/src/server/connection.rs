@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::thread;
 
 use dqlite_client::tls::stream::is_handshake;
-use dqlite_client::tls::{Peer, TlsError};
+use dqlite_client::tls::{Peer, Revocations as _, TlsError};
 use dqlite_proto::activity::{SessionInfo, application_in};
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::framing::{HANDSHAKE, HANDSHAKE_LEGACY};
@@ -16,20 +16,16 @@ use dqlite_proto::{
     Code, Failure, LOCAL_SESSION, RequestKind, Response, SIZED_TEXT_CLIENT, TransactionStatus,
     outcome,
 };
-use dqlite_store::{Access, Connection};
-use nix::sys::socket::getsockopt;
-use nix::sys::socket::sockopt::PeerCredentials;
+use dqlite_store::Access;
 
-use super::cluster_requests::{Client, no_cluster};
-use super::permission::{Level, Permission};
+use super::cluster_requests::{Client, no_cluster, peer_of};
+use super::permission::{Level, Permission, is_public_or_of_peer};
 use super::registry::{Origin, Place};
 use super::{Shared, databases, peer_streams};
 use crate::channel::{Channel, ClientState, Closed, Request, Socket, Wait};
-use crate::replica::Replica;
 use crate::session::failures::{failure, malformed, not_leader};
 use crate::session::{Session, check_schema, position};
 use crate::status::counters::RefusalReason;
-use crate::status::sessions::{Handles, Listed};
 
 /// A fatal TLS alert that the user's client reports: `no_application_protocol`.
 const NO_TLS_HERE: [u8; 7] = [21, 3, 3, 0, 2, 2, 120];
@@ -67,14 +63,24 @@ fn serve(
     };
     let channel = Channel::new(socket, Arc::clone(settings), place.number).ok()?;
     let _listed = certificate.map(|it| shared.certified.add(place.number, it, channel.controls()));
-    let rights = certificate.and_then(Peer::rights);
+    let (rights, facts) = (
+        certificate.and_then(Peer::rights),
+        certificate.map(Peer::facts),
+    );
+    if let Some(facts) = &facts
+        && shared.state.credentials.note(facts)
+    {
+        let peer = peer_of(&channel.controls().1);
+        tracing::info!("first connection of {:?}, from {peer}", facts.subject);
+    }
     let client = Client {
         shared,
         channel: Arc::new(channel),
         permission: Permission { level, rights },
         version,
-        credential: certificate.map(|it| it.facts().subject.clone()),
+        certificate: facts,
         page_source: RefCell::default(),
+        copying: RefCell::default(),
     };
     let introduced = client.serve(&place);
     if introduced.is_err() && place.is(Origin::Dismissed) {
@@ -125,6 +131,9 @@ impl Client<'_> {
                     }
                 };
             }
+            if !is_public_or_of_peer(request.kind()) {
+                self.check_not_revoked()?;
+            }
             match request.kind() {
                 RequestKind::OPEN | RequestKind::DUMP if !place.become_client() => self.turn_away(),
                 RequestKind::OPEN => self.open(request)?,
@@ -171,12 +180,14 @@ impl Client<'_> {
         };
         self.channel
             .reply_with_status(&Response::Db { id: 0 }, TransactionStatus::Idle);
+        let mut info = SessionInfo::default();
+        (info.database, info.application) = (name, application);
         let mut session = Session::new(
             settings,
             &replica,
             &self.channel,
             &connection,
-            self.list(&replica, &connection, name, application),
+            self.list(&replica, info, connection.lock_probe()),
         );
         loop {
             self.channel.receive(request, session.client_state())?;
@@ -196,27 +207,28 @@ impl Client<'_> {
         }
     }
 
-    /// Adds the session to the list for operators.
-    fn list(
-        &self,
-        replica: &Replica,
-        connection: &Connection,
-        database: String,
-        application: Option<String>,
-    ) -> Listed<'_> {
-        let ((orders, socket), mut info) = (self.channel.controls(), SessionInfo::default());
-        (info.node, info.peer) = (replica.own.address.clone(), peer_of(&socket));
-        (info.database, info.application) = (database, application);
-        info.credential.clone_from(&self.credential);
-        let lock = connection.lock_probe();
-        self.shared.state.sessions.add(
-            info,
-            Handles {
-                orders,
-                socket,
-                lock,
-            },
-        )
+    /// A member that was down lets a client pass the handshake before it has learnt what was
+    /// revoked meanwhile. So the first request for data waits for that.
+    ///
+    /// The handshake itself cannot wait: members that start together ask each other.
+    fn check_not_revoked(&self) -> Result<(), Closed> {
+        let Some(certificate) = &self.certificate else {
+            return Ok(());
+        };
+        if certificate.is_made_from_secret() {
+            return Ok(());
+        }
+
+        let revocations = &self.shared.state.revocations;
+        revocations.wait_until_informed();
+        if !revocations.refused().contains(certificate) {
+            return Ok(());
+        }
+
+        let text = format!("not authorized: {:?} is revoked", certificate.subject);
+        let why = failure(Code::AUTH, text);
+        self.channel.refuse(RefusalReason::Denied, why);
+        Err(Closed)
     }
 
     fn answer_without_database(&self, request: &Request) {
@@ -242,14 +254,6 @@ fn too_many_connections(shared: &Shared) -> String {
         "{} (max_connections = {limit})",
         outcome::TOO_MANY_CONNECTIONS
     )
-}
-
-fn peer_of(socket: &socket2::Socket) -> String {
-    if let Some(address) = socket.peer_addr().ok().and_then(|it| it.as_socket()) {
-        return address.to_string();
-    }
-    let process = getsockopt(socket, PeerCredentials);
-    process.map_or_else(|_| "unknown".to_owned(), |it| format!("pid {}", it.pid()))
 }
 
 /// The database and the access that an OPEN asks for, and the name of the application.

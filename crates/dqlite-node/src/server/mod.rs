@@ -18,6 +18,7 @@ mod membership_changes;
 mod peer_streams;
 mod permission;
 mod registry;
+mod revoke;
 pub(crate) mod status_document;
 mod status_request;
 
@@ -234,6 +235,19 @@ impl Shared {
 
     fn counters(&self) -> &Counters {
         &self.sessions.channels.counters
+    }
+
+    /// Ends the connections whose certificate is no longer valid, and warns of those that expire.
+    fn check_certificates(&self) {
+        let Some(tls) = self.security.tls() else {
+            return;
+        };
+        let (revoked, seen) = (self.state.revocations.refused(), &self.state.credentials);
+
+        self.certified.check(&tls.identity(), &revoked, seen);
+        for warning in seen.due_warnings(&revoked) {
+            self.state.warn("credential_expiring", warning);
+        }
     }
 }
 

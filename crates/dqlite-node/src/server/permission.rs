@@ -5,6 +5,9 @@ use dqlite_proto::{AnyRequest, Code, Failure, RequestKind};
 
 use crate::session::failures::failure;
 
+const ONLY_STATEMENTS: &str = "not authorized: the option tls_admin does not name this client, so \
+     it can only run statements";
+
 /// What a client may do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Permission {
@@ -59,7 +62,7 @@ impl Permission {
         match class(kind) {
             Some(Class::Public | Class::Session) => Ok(()),
             Some(Class::Peer) if rights.is_none() => Ok(()),
-            _ if self.level == Level::Statements => Err(failure(Code::AUTH, "not authorized")),
+            _ if self.level == Level::Statements => Err(failure(Code::AUTH, ONLY_STATEMENTS)),
             Some(Class::WholeDatabases) => Ok(()),
             Some(Class::AllDatabases) if rights.is_none_or(|it| it.databases.is_none()) => Ok(()),
             Some(Class::AllDatabases) => Err(denied("does not cover all databases")),
@@ -93,6 +96,11 @@ impl Permission {
         let refusal = || denied("is read-only");
         self.may_write().then_some(()).ok_or_else(refusal)
     }
+}
+
+/// Returns true for a request that every client may send, or that only nodes send.
+pub(super) const fn is_public_or_of_peer(kind: RequestKind) -> bool {
+    matches!(class(kind), Some(Class::Public | Class::Peer))
 }
 
 /// Nobody may send a request that has no class.
@@ -130,7 +138,8 @@ const fn class(kind: RequestKind) -> Option<Class> {
         | Kind::WEIGHT
         | Kind::SESSIONS
         | Kind::STATEMENTS
-        | Kind::END_SESSION => Class::Cluster,
+        | Kind::END_SESSION
+        | Kind::REVOKE => Class::Cluster,
         Kind::CONNECT | Kind::HEARTBEAT => Class::Peer,
         _ => return None,
     })
@@ -184,7 +193,7 @@ mod tests {
     #[test]
     fn credentials_cannot_administer_or_act_as_nodes() {
         let cluster = "HEARTBEAT CONNECT ADD ASSIGN REMOVE TRANSFER WEIGHT";
-        let sessions = "SESSIONS STATEMENTS END_SESSION";
+        let sessions = "SESSIONS STATEMENTS END_SESSION REVOKE";
         assert_eq!(
             refused(&limited(None, true)),
             format!("{cluster} {sessions}")

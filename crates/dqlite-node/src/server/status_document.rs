@@ -39,7 +39,7 @@ const DISK_USAGE_INTERVAL: Duration = Duration::from_secs(5);
 /// What a client without administration rights sees, besides [`PUBLIC_FIELDS`]. Other requests tell
 /// it most of this. It gets no paths, no certificates, and no texts that may name them.
 const PUBLIC_PARTS: [&str; 5] = ["schema", "now_ms", "leader", "members", "raft"];
-const PUBLIC_FIELDS: [(&str, &[&str]); 3] = [
+const PUBLIC_FIELDS: [(&str, &[&str]); 4] = [
     (
         "node",
         &[
@@ -57,7 +57,10 @@ const PUBLIC_FIELDS: [(&str, &[&str]); 3] = [
     ),
     ("disk", &["state", "ready", "free_bytes", "damaged_count"]),
     ("process", &["rss", "memory_limit"]),
+    ("revoked", &["digest", "replicated"]),
 ];
+/// Stands for a text that may name databases, statements or paths.
+const WITHHELD: &str = "only an administrator sees the details";
 
 /// The status of a node. `raft` is null until it has a replica, and `disk` until it is measured.
 pub(crate) fn document(
@@ -75,6 +78,9 @@ pub(crate) fn document(
     all["node"]["refusal"] = standing.as_ref().and_then(Standing::refusal).into();
     all["node"]["extensions"] = dqlite_store::extension_names().into();
     all.insert("tls".to_owned(), security.described());
+    all.insert("revoked".to_owned(), state.revocations.to_json());
+    let credentials = state.credentials.to_json(&state.revocations.refused());
+    all.insert("credentials".to_owned(), credentials);
     all.insert("exposed".to_owned(), security.is_exposed().into());
     all.insert("process".to_owned(), process(replica));
     all.insert("raft".to_owned(), replica.map(raft).into());
@@ -103,6 +109,15 @@ pub(crate) fn public_part(document: &Map<String, Value>) -> Map<String, Value> {
     for (name, fields) in PUBLIC_FIELDS {
         let part = document.get(name).and_then(Value::as_object);
         public.insert(name.to_owned(), part.map(|part| only(part, fields)).into());
+    }
+
+    // Without these facts, the client would take a degraded cluster for a healthy one.
+    let blocked = document.get("blocked").and_then(Value::as_array);
+    if blocked.is_some_and(|sessions| !sessions.is_empty()) {
+        public.insert("blocked".to_owned(), json!([{ "text": WITHHELD }]));
+    }
+    if document.get("archive_error").is_some_and(Value::is_string) {
+        public.insert("archive_error".to_owned(), WITHHELD.into());
     }
     public
 }

@@ -11,8 +11,10 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Map, Value, json};
 use tokio::sync::mpsc;
 
+use super::credentials::Credentials;
 use super::process::{open_fds, resident_bytes};
 use super::recent_events::RecentEvents;
+use super::revocations::Revocations;
 use super::sessions::Sessions;
 use crate::command::milliseconds;
 use crate::time::unix_ms;
@@ -48,6 +50,8 @@ pub(crate) struct NodeState {
     /// The last measurement of the data directory; null before the first.
     disk_usage: Mutex<Value>,
     pub(crate) sessions: Sessions,
+    pub(crate) credentials: Credentials,
+    pub(crate) revocations: Revocations,
     /// The archiver of the option `archive`.
     pub(crate) archiver: Mutex<Weak<Archiver>>,
 }
@@ -128,6 +132,8 @@ impl NodeState {
             tls_failure_logged: Mutex::default(),
             disk_usage: Mutex::default(),
             sessions: Sessions::default(),
+            credentials: Credentials::default(),
+            revocations: Revocations::default(),
             archiver: Mutex::default(),
         }
     }

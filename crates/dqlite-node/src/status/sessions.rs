@@ -13,6 +13,9 @@ use parking_lot::{Condvar, Mutex};
 
 use super::statement_totals::{Known, RequestStatistics, StatementTotals, Totals};
 
+/// Nodes open a database of this name to ask each other for their positions.
+pub(crate) const PROBE_DATABASE: &str = "position";
+
 /// Ids are random, so that they differ between nodes and restarts, and fit a number of JSON.
 const IDS: Range<u64> = 100_000_000_000..1_000_000_000_000;
 /// A holder blocks writers once they have waited for this time. By default they give up after 5 s.
@@ -62,7 +65,7 @@ pub(crate) struct Listed<'a> {
 
 #[derive(Debug)]
 struct Session {
-    /// The fields that never change.
+    /// The fields that never change. Only a session that copies databases has a statement here.
     identity: SessionInfo,
     begun: Instant,
     handles: Handles,
@@ -106,7 +109,9 @@ impl Sessions {
 
     /// The holders of write locks come first, and then the sessions that have been busy longest.
     pub(crate) fn list(&self) -> Vec<SessionInfo> {
-        let mut list: Vec<_> = self.snapshot().iter().map(|it| it.describe()).collect();
+        let mut sessions = self.snapshot();
+        sessions.retain(|session| !session.is_probe());
+        let mut list: Vec<_> = sessions.iter().map(|it| it.describe()).collect();
         let holders = list.iter().filter(|it| it.holds_lock);
         let holders: BTreeMap<_, _> = holders.map(|it| (it.database.clone(), it.id)).collect();
         for info in &mut list {
@@ -140,12 +145,14 @@ impl Sessions {
         let session = Arc::clone(self.all.lock().get(&id)?);
         // The lock keeps the order from reaching a later statement.
         let work = session.work.lock();
+        // A copy is active without a statement, and only `kill` ends it.
+        let runs_statement = work.is_active && work.statement.is_some();
         session
             .handles
             .orders
             .cancel
-            .store(work.is_active, Ordering::Relaxed);
-        Some(work.is_active)
+            .store(runs_statement, Ordering::Relaxed);
+        Some(runs_statement)
     }
 
     /// Ends a session, and waits a moment for that. Returns false if the session still runs then.
@@ -179,6 +186,15 @@ impl Orders {
 }
 
 impl Session {
+    /// Returns true for another node that asks for positions. A client whose database has the same
+    /// name is listed from its first statement on, so no reader can hide behind the name.
+    fn is_probe(&self) -> bool {
+        self.identity.database == PROBE_DATABASE
+            && self.identity.statement.is_none()
+            && self.handles.lock.is_none()
+            && self.work.lock().statement.is_none()
+    }
+
     fn describe(&self) -> SessionInfo {
         let (work, mut info) = (self.work.lock().clone(), self.identity.clone());
         let state = match (work.is_active, work.transaction_since) {
@@ -187,7 +203,9 @@ impl Session {
             (false, None) => "idle",
         };
         state.clone_into(&mut info.state);
-        info.statement = work.statement.map(|it| it.text.to_string());
+        if let Some(statement) = work.statement {
+            info.statement = Some(statement.text.to_string());
+        }
         (info.age, info.state_age) = (self.begun.elapsed(), work.since.elapsed());
         info.transaction_age = work.transaction_since.map(|it| it.elapsed());
         let position = self.handles.lock.as_ref().and_then(LockProbe::position);
@@ -200,6 +218,12 @@ impl Session {
 impl Listed<'_> {
     pub(crate) fn database(&self) -> &str {
         &self.database
+    }
+
+    /// For a session that copies databases, at the begin and at the end of a request.
+    pub(crate) fn set_active(&self, is_active: bool) {
+        let mut work = self.session.work.lock();
+        (work.is_active, work.since) = (is_active, Instant::now());
     }
 
     pub(crate) fn begin_statement(&mut self, sql: &str, now: Instant) {

@@ -10,5 +10,6 @@ pub mod inspection;
 pub(crate) mod interrupted_copy;
 pub(crate) mod lock;
 pub mod raft_log;
+pub(crate) mod revocation_file;
 
 pub use dqlite_client::info_yaml;

@@ -46,7 +46,7 @@ macro_rules! items {
 }
 
 items! {
-    /// A client that has opened a database.
+    /// A client that has opened a database, or that copies databases.
     SessionInfo {
         /// Identifies the session in its cluster.
         id: u64,
@@ -58,11 +58,12 @@ items! {
         credential: Option<String>,
         /// The name that the client has given itself.
         application: Option<String>,
-        /// The name of the database.
+        /// The name of the database; `*` for an archiver, which reads all.
         database: String,
         /// `active`, `idle` or `idle in transaction`.
         state: String,
-        /// The running statement, or else the last one, without its values.
+        /// The running statement, or else the last one, without its values. A client that copies
+        /// databases has the name of its request here, such as `DUMP`.
         statement: Option<String>,
         /// The age of the session.
         age: Duration,

@@ -250,6 +250,14 @@ requests! {
             /// 0: only its statement ends. 1: the session ends.
             kill: u64 = 0,
         }
+        /// Makes all nodes refuse the credentials and certificates that have a name. Only a leader
+        /// answers. A repetition changes nothing.
+        37 REVOKE Revoke -> EMPTY, Setting {
+            /// The name, or the subject.
+            name: &'a str,
+            /// 0: the name is revoked. 1: it is accepted again.
+            undo: u64 = 0,
+        }
         /// Names the archive to which the times of this connection's CAPTUREs belong.
         38 ARCHIVE Archive -> EMPTY, Read {
             /// Its folder or URL.

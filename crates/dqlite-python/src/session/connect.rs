@@ -25,6 +25,7 @@ pub(crate) fn dial_blocking(
     timeout: f64,
     given_up: Option<&Bound<'_, PyAny>>,
 ) -> PyResult<Connection> {
+    warn_of_expiry(py, config)?;
     let deadline = Instant::now() + duration(timeout);
     let given_up = given_up.map(|asked| asked.clone().unbind());
     let mut raised = None;
@@ -41,6 +42,17 @@ pub(crate) fn dial_blocking(
     dialled
         .map(|link| Connection::over(link, config))
         .map_err(|error| errors::client(py, &error))
+}
+
+/// Logs that the credential expires soon. This comes before the attempt, which would give the
+/// warning to `tracing`, where Python does not see it.
+fn warn_of_expiry(py: Python<'_>, config: &Config) -> PyResult<()> {
+    if let Some(warning) = config.client.expiry_warning() {
+        let logging = py.import("logging")?;
+        let logger = logging.call_method1("getLogger", ("dqlite",))?;
+        logger.call_method1("warning", ("%s", warning))?;
+    }
+    Ok(())
 }
 
 /// Returns the error of a connection attempt that the caller has cancelled.
@@ -72,7 +84,8 @@ struct Shared {
 #[pymethods]
 impl Dial {
     #[new]
-    fn new(config: &Config, timeout: f64) -> PyResult<Self> {
+    fn new(py: Python<'_>, config: &Config, timeout: f64) -> PyResult<Self> {
+        warn_of_expiry(py, config)?;
         let deadline = Instant::now() + duration(timeout);
         let shared = Arc::new(Shared {
             given_up: AtomicBool::new(false),

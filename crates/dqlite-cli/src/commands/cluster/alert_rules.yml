@@ -31,12 +31,13 @@ groups:
           summary: "{{ $labels.job }} has {{ $value }} leaders."
           description: The nodes form different clusters. Stop those of the wrong one.
 
-      # A sound cluster with one voter has no redundancy to lose, unless it had some lately.
+      # A single node and a pair have no redundancy to lose, unless they had some lately.
       - alert: DqliteRedundancyLost
         expr: |
           max by (job) (dqlite_cluster_failure_tolerance) == 0
           and (
             max by (job) (dqlite_cluster_healthy) == 0
+            and count by (job) (count by (job, address) (dqlite_member_online)) >= 3
             or max by (job) (max_over_time(dqlite_cluster_failure_tolerance[1d])) > 0
           )
         for: 5m
@@ -171,3 +172,14 @@ groups:
         annotations:
           summary: The {{ $labels.kind }} certificate of {{ $labels.instance }} expires soon.
           description: Less than 14 days are left. The node loads new files while it runs.
+
+      - alert: DqliteCredentialExpiring
+        expr: |
+          min by (job, credential) (dqlite_credential_expiry_timestamp_seconds) - time()
+          < 14 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The credential {{ $labels.credential }} of {{ $labels.job }} expires soon.
+          description: Less than 14 days are left. `dqlite sessions` shows who uses it.

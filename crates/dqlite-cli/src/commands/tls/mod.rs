@@ -10,7 +10,7 @@ use clap::Subcommand;
 use dqlite_client::Config;
 use dqlite_client::blocking::probe;
 
-use crate::certificates::{self, CertificateOptions, hosts, stem};
+use crate::certificates::{self, CertificateOptions, IssueOptions, hosts, stem};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 
@@ -20,8 +20,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) enum Tls {
     /// Create a CA, a certificate for each node, and one for applications.
     Init(CertificateOptions),
-    /// Create more certificates with the CA of an earlier `init`.
-    Issue(CertificateOptions),
+    /// Create more certificates with the CA of an earlier `init`. To renew one, move its two files
+    /// away first.
+    Issue(IssueOptions),
     /// Print the content of certificates. The exit status is 3 if one is not valid today.
     Show {
         /// PEM files.

@@ -161,7 +161,7 @@ impl Admin {
         /// of each of its clients fails with [`Code::CANTOPEN`].
         pub async fn drop_database(&mut self, name: &str) -> Result<bool> {
             match self
-                .change_database(&AnyRequest::DropDatabase { name })
+                .change_through_leader(&AnyRequest::DropDatabase { name })
                 .await
             {
                 Ok(()) => Ok(true),
@@ -183,7 +183,15 @@ impl Admin {
                 name,
                 replace: existing.to_wire(),
             };
-            self.change_database(&request).await
+            self.change_through_leader(&request).await
+        }
+
+        /// Revokes a name for the whole cluster, or undoes that.
+        #[doc(hidden)]
+        pub async fn revoke(&mut self, name: &str, revokes: bool) -> Result<()> {
+            let undo = (!revokes).into();
+            self.change_through_leader(&AnyRequest::Revoke { name, undo })
+                .await
         }
 
         /// Makes a SQLite file of `bytes` the content of a database, atomically. The file needs
@@ -238,7 +246,7 @@ impl Admin {
     }
 
     /// Repeats the request while nodes refuse it because they do not lead.
-    async fn change_database(&mut self, request: &AnyRequest<'_>) -> Result<()> {
+    async fn change_through_leader(&mut self, request: &AnyRequest<'_>) -> Result<()> {
         let deadline = clock::after(self.config.timeout);
         loop {
             match self.demand_of_leader(request, deadline).await {

@@ -61,6 +61,7 @@ pub(super) struct Credential {
     authority: Vec<u8>,
     certificate: Vec<u8>,
     key: Vec<u8>,
+    rights: Rights,
     /// Empty if the certificate of a node has the name of its host.
     server_name: String,
 }
@@ -163,13 +164,17 @@ impl Credential {
         let parts = parts.strip_suffix(".end")?.split('.').map(decode);
         let [authority, certificate, key, server_name] =
             parts.collect::<Option<Vec<_>>>()?.try_into().ok()?;
-        Rights::of(&certificate)?;
         Some(Self {
+            rights: Rights::of(&certificate)?,
             authority,
             certificate,
             key,
             server_name: String::from_utf8(server_name).ok()?,
         })
+    }
+
+    pub(super) fn described(self) -> (Facts, Rights) {
+        (Facts::read(&self.certificate), self.rights)
     }
 
     /// The certificate of the issuer, in PEM.

@@ -23,8 +23,10 @@ mod certificate;
 mod client_verifier;
 mod credential;
 mod error;
+mod expiry;
 mod files;
 mod identity;
+mod names;
 mod nonblocking;
 mod peer_certificate;
 mod secret;
@@ -45,6 +47,8 @@ pub use credential::{NewCredential, Rights};
 pub use error::TlsError;
 pub use files::{Files, MinVersion, Source};
 pub use identity::Identity;
+#[doc(hidden)]
+pub use names::{canonical_name, name_matches};
 pub(crate) use nonblocking::Channel;
 pub use peer_certificate::Peer;
 pub use secret::{Secret, SecretSource};
@@ -139,8 +143,23 @@ impl Tls {
         })))
     }
 
-    /// The certificates in use.
+    /// The certificates in use. A client logs a warning once a day if its own expires soon.
     pub fn identity(&self) -> Arc<Identity> {
+        if let Some(warning) = self.expiry_warning() {
+            tracing::warn!(target: "dqlite", "{warning}");
+        }
+        self.current_identity()
+    }
+
+    /// Takes the warning that the next connection would log. A node has warnings of its own.
+    pub(crate) fn expiry_warning(&self) -> Option<String> {
+        if self.0.node.is_some() {
+            return None;
+        }
+        expiry::due_warning(self.current_identity().own()?)
+    }
+
+    fn current_identity(&self) -> Arc<Identity> {
         if self.0.node.is_none()
             && self.state().looked.elapsed() >= LOOK_EVERY
             && let Err(error) = self.reload(false)

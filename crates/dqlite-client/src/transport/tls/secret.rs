@@ -20,8 +20,8 @@ use ring::hkdf::{self, HKDF_SHA256};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
-use super::credential::{Credential, NewCredential};
-use super::{Files, Source, TlsError};
+use super::credential::{Credential, NewCredential, Rights};
+use super::{Facts, Files, Source, TlsError};
 
 /// The name in the certificates of all processes. Who knows the secret may be any node, so names
 /// distinguish nothing.
@@ -110,6 +110,17 @@ impl Secret {
         Ok(trusted)
     }
 
+    /// Describes each entry that is a limited credential, also an expired one. `None` stands for
+    /// the secret of a cluster.
+    #[doc(hidden)]
+    pub fn credentials(&self) -> Result<Vec<Option<(Facts, Rights)>>, TlsError> {
+        let mut entries = Vec::new();
+        for text in &self.0 {
+            entries.push(Credential::parse(text)?.map(Credential::described));
+        }
+        Ok(entries)
+    }
+
     /// Returns a new limited credential, which the first secret signs.
     #[doc(hidden)]
     pub fn issue(&self, credential: &NewCredential) -> Result<String, TlsError> {
@@ -153,6 +164,14 @@ impl SecretSource {
                     .map_err(|error| TlsError::new(format!("{}: {error}", path.display())))
             }
         }
+    }
+}
+
+impl Facts {
+    /// Returns true for the certificate that a process with the secret has made for itself.
+    #[doc(hidden)]
+    pub fn is_made_from_secret(&self) -> bool {
+        is_derived(&self.issuer) && self.names == [SERVER_NAME]
     }
 }
 

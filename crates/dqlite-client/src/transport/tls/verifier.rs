@@ -92,7 +92,7 @@ pub(super) fn describe(der: &[u8], reason: &CertificateError, ca: &TrustSource) 
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             format!("certificate is for {}", facts.names_text())
         }
-        CertificateError::Revoked => format!("\"{}\" is revoked (tls_revoked)", facts.subject),
+        CertificateError::Revoked => format!("\"{}\" is revoked", facts.subject),
         other => error::certificate(other),
     }
 }

@@ -1,4 +1,7 @@
-//! `dqlite secret`: creates the secret that a cluster shares, and limited credentials.
+//! `dqlite secret`: creates the secret that a cluster shares, and manages limited credentials.
+
+mod revoke;
+mod show;
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -9,7 +12,7 @@ use dqlite_client::tls::{NewCredential, Rights, Secret as ClusterSecret, SecretS
 use dqlite_proto::Violation;
 use dqlite_proto::database_name::check_database;
 
-use crate::certificates::sign_credential;
+use crate::certificates::{client_name, sign_credential};
 use crate::cli::duration_flags::duration_with_unit;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
@@ -31,9 +34,24 @@ pub(crate) enum Secret {
     },
     /// Create a limited credential, which a client uses in the place of the secret.
     ///
-    /// A credential never administers the cluster, and does not reveal the secret. The node option
-    /// `tls_revoked` revokes it by its name.
+    /// A credential never administers the cluster, and does not reveal the secret.
     Issue(Credential),
+    /// Print the name, the rights and the expiry of a credential.
+    ///
+    /// The exit status is 3 if it is not valid today. Only a cluster knows whether it is revoked.
+    Show {
+        /// The file that contains the credential.
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+        /// Print one JSON document per line.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Make all nodes refuse a credential or a certificate, and close its connections.
+    ///
+    /// The revocation is replicated and archived. The exit status is 1 if a member that answers
+    /// does not follow it.
+    Revoke(revoke::Revoke),
     /// Print the CA certificate that is derived from a secret.
     ///
     /// It is no credential. Prometheus or curl verify the HTTPS of a node with it, under the name
@@ -51,7 +69,7 @@ pub(crate) struct Credential {
     #[arg(value_name = "FROM")]
     from: PathBuf,
     /// Who gets the credential. A random suffix makes the name unique.
-    #[arg(long, value_parser = name)]
+    #[arg(long, value_parser = client_name)]
     name: String,
     /// A database that the credential covers; by default all. Repeat the option for several.
     #[arg(long = "database", value_name = "NAME", value_parser = database)]
@@ -76,6 +94,8 @@ pub(crate) fn run(command: &Secret) -> Result<ExitStatus> {
         Secret::New { file: None } => writeln!(std::io::stdout(), "{}", generate()?)?,
         Secret::New { file: Some(path) } => write_private(path, &(generate()? + "\n"))?,
         Secret::Issue(credential) => issue(credential)?,
+        Secret::Show { file, json } => return show::show(file, *json),
+        Secret::Revoke(revoke) => return revoke.run(),
         Secret::Ca { file } => {
             let secret = SecretSource::File(file.clone()).read()?;
             write!(std::io::stdout(), "{}", secret.authorities()?)?;
@@ -107,16 +127,8 @@ fn issue(options: &Credential) -> Result<()> {
         None => writeln!(std::io::stdout(), "{text}")?,
     }
     let name = credential.name;
-    eprintln!("issued {name}; to revoke it, add this name to the option tls_revoked of each node");
+    eprintln!("issued {name}; `dqlite secret revoke {name} TARGET` revokes it");
     Ok(())
-}
-
-/// The option `tls_revoked` must accept the name, and a common name has at most 64 characters.
-fn name(text: &str) -> Result<String, &'static str> {
-    let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-    let fits = (1..=55).contains(&text.len()) && text.chars().all(is_valid);
-    let rule = "use 1 to 55 letters, digits, `-`, `_` and `.`";
-    fits.then(|| text.to_owned()).ok_or(rule)
 }
 
 fn database(text: &str) -> Result<String, Violation> {

@@ -1,0 +1,203 @@
+//! `dqlite secret revoke`: lets the leader commit a revocation, and checks it on each member.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write as _};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use dqlite_client::Config;
+use dqlite_client::blocking::Admin;
+use dqlite_client::tls::{Facts, canonical_name};
+use serde::Deserialize;
+
+use crate::cli::exit_status::ExitStatus;
+use crate::cli::failure::{Failure, Result};
+use crate::cli::target::ClusterArgs;
+use crate::cli::terminal_text::escaped_line;
+
+/// A member usually learns of a change within a second.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A member that needs longer counts as down.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Revoke {
+    /// A name that `dqlite sessions`, `secret issue`, `secret show` or `tls show` prints. The name
+    /// that was given to `secret issue` stands for all credentials that have it, also later ones.
+    #[arg(value_parser = canonical_name)]
+    name: String,
+    /// Any node of the cluster: HOST:PORT, a URL, or the data directory of a node.
+    #[arg(value_name = "TARGET")]
+    node: Option<String>,
+    /// Accept this name again.
+    #[arg(long)]
+    undo: bool,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+/// The fields of a status document that concern revocation.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct MemberStatus {
+    /// `None` for an older or upstream node.
+    revoked: Option<Revoked>,
+    credentials: Vec<SeenCredential>,
+    /// `None` without TLS.
+    tls: Option<serde_json::Value>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Revoked {
+    names: Vec<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct SeenCredential {
+    subject: String,
+    names: Vec<String>,
+}
+
+/// A member's address, and its answer.
+type Answer = (String, Result<MemberStatus>);
+
+impl Revoke {
+    /// The status is 1 if a member that answers does not follow the change.
+    pub(super) fn run(&self) -> Result<ExitStatus> {
+        let config = self.cluster.config_of(self.node.as_deref())?;
+        let mut admin = Admin::new(&config);
+        let members = admin.cluster()?.into_iter().map(|it| it.address);
+        let members: Vec<String> = members.collect();
+        if self.undo {
+            self.check_is_revoked(&status_of(&config, &admin.leader()?.address)?)?;
+        }
+
+        admin.revoke(&self.name, !self.undo)?;
+        let answers = self.await_members(&config, members);
+
+        let done = if self.undo {
+            format!("undid the revocation of {}", self.name)
+        } else {
+            format!("revoked {}", self.name)
+        };
+        writeln!(io::stdout(), "{}", escaped_line(&done))?;
+        self.report_matches(&answers)?;
+        self.report_members(&answers)
+    }
+
+    fn check_is_revoked(&self, leader: &MemberStatus) -> Result<()> {
+        // An older leader gives its own error.
+        let Some(Revoked { names }) = &leader.revoked else {
+            return Ok(());
+        };
+        if names.contains(&self.name) {
+            return Ok(());
+        }
+
+        let name = &self.name;
+        let text = format!("{name} is not in the list of revoked names: {names:?}");
+        Err(Failure::failed(text))
+    }
+
+    /// Asks each member until it follows the change, or cannot.
+    fn await_members(&self, config: &Config, members: Vec<String>) -> Vec<Answer> {
+        let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
+        let await_member = |address: String| loop {
+            let status = status_of(config, &address);
+            let lags = matches!(&status, Ok(status) if self.is_followed(status) == Some(false));
+            if !lags || Instant::now() >= deadline {
+                return (address, status);
+            }
+            thread::sleep(POLL_INTERVAL);
+        };
+
+        thread::scope(|scope| {
+            let spawn = |address| scope.spawn(move || await_member(address));
+            let threads: Vec<_> = members.into_iter().map(spawn).collect();
+            let answers = threads.into_iter().map(thread::ScopedJoinHandle::join);
+            answers.map(|it| it.expect("no request panics")).collect()
+        })
+    }
+
+    /// `None` if the member is too old for revocations.
+    fn is_followed(&self, status: &MemberStatus) -> Option<bool> {
+        let is_revoked = status.revoked.as_ref()?.names.contains(&self.name);
+        Some(is_revoked != self.undo)
+    }
+
+    /// A misspelt name must not look like a success.
+    fn report_matches(&self, answers: &[Answer]) -> Result<()> {
+        let statuses = answers.iter().filter_map(|(_, it)| it.as_ref().ok());
+        let mut matched = BTreeSet::new();
+        for seen in statuses.flat_map(|status| &status.credentials) {
+            let facts = Facts {
+                subject: seen.subject.clone(),
+                names: seen.names.clone(),
+                ..Facts::default()
+            };
+            if facts.is_named(&self.name) {
+                matched.insert(facts.subject);
+            }
+        }
+
+        for subject in &matched {
+            writeln!(io::stdout(), "  matches {}", escaped_line(subject))?;
+        }
+        if matched.is_empty() && !self.undo {
+            warn(&format!(
+                "{} matches no credential that a member has seen since its start; check the name \
+                 with `dqlite sessions` or `dqlite secret show`",
+                self.name
+            ))?;
+        }
+        Ok(())
+    }
+
+    fn report_members(&self, answers: &[Answer]) -> Result<ExitStatus> {
+        let mut exit = ExitStatus::Success;
+        for (address, status) in answers {
+            match status {
+                Ok(status) => {
+                    if let Some(problem) = self.problem(status) {
+                        warn(&format!("{address} {problem}"))?;
+                        exit = ExitStatus::Failed;
+                    }
+                }
+                Err(reason) => warn(&format!(
+                    "{address} was not checked; it follows the change as soon as it reaches \
+                     another member ({reason})"
+                ))?,
+            }
+        }
+        Ok(exit)
+    }
+
+    fn problem(&self, status: &MemberStatus) -> Option<&'static str> {
+        match (self.is_followed(status), self.undo) {
+            (Some(true), false) if status.tls.is_none() => {
+                Some("has no TLS, so it accepts everybody")
+            }
+            (Some(true), _) | (None, true) => None,
+            (Some(false), false) => Some("still accepts the name; see `dqlite cluster status`"),
+            (Some(false), true) => Some("still refuses the name; check its option tls_revoked"),
+            (None, false) => Some(
+                "is too old for this command, and still accepts the name; upgrade it, and until \
+                 then add the credential's whole name to its option tls_revoked",
+            ),
+        }
+    }
+}
+
+fn status_of(config: &Config, address: &str) -> Result<MemberStatus> {
+    let config = config.clone().with_timeout(ANSWER_TIMEOUT);
+    let admin = Admin::new(&config.with_connect_timeout(ANSWER_TIMEOUT));
+    match admin.status(address)? {
+        Some(document) => Ok(serde_json::from_str(&document)?),
+        None => Ok(MemberStatus::default()),
+    }
+}
+
+fn warn(text: &str) -> io::Result<()> {
+    writeln!(io::stderr(), "warning: {}", escaped_line(text))
+}

@@ -1,0 +1,86 @@
+//! Answers REVOKE.
+
+use dqlite_client::tls::{Facts, Tls, canonical_name, name_matches};
+use dqlite_proto::Failure;
+
+use super::Shared;
+use crate::config::address;
+use crate::replica::{Replica, revocation_table};
+use crate::session::failures::{check_disks, not_leader, of_store, refused};
+
+/// Commits the change, and closes this node's connections that it concerns. `caller` is the
+/// certificate of the client that asks.
+pub(super) fn run(
+    shared: &Shared,
+    replica: &Replica,
+    caller: Option<&Facts>,
+    name: &str,
+    revokes: bool,
+) -> Result<(), Failure> {
+    let name = canonical_name(name).map_err(refused)?;
+    if !replica.affiliation.is_sound() || !replica.wait_for_lease() {
+        return Err(not_leader());
+    }
+    if revokes {
+        check_nobody_is_locked_out(shared, replica, caller, &name)?;
+    }
+    check_disks(replica)?;
+
+    // A new leader may not have read the table since it has applied its predecessor's entries.
+    let revocations = &shared.state.revocations;
+    let failed = |error| of_store(error, replica);
+    revocations.learn(&revocation_table::read(&replica.store).map_err(failed)?);
+
+    // Peers copy what this node has learnt, so it learns the change only after the commit.
+    let change = revocations.list().change(&name, revokes);
+    revocation_table::write(&replica.store, &change).map_err(failed)?;
+    revocations.learn(&change);
+
+    if revokes {
+        tracing::warn!("an administrator has revoked {name:?}");
+    } else {
+        tracing::warn!("an administrator has undone the revocation of {name:?}");
+    }
+    shared.check_certificates();
+    Ok(())
+}
+
+/// Members that refuse each other could not commit the undoing. And as the caller keeps its rights,
+/// one administrator is always left.
+fn check_nobody_is_locked_out(
+    shared: &Shared,
+    replica: &Replica,
+    caller: Option<&Facts>,
+    name: &str,
+) -> Result<(), Failure> {
+    let identity = shared.security.tls().map(Tls::identity);
+    let own = identity.as_ref().and_then(|it| it.own());
+    if own.is_some_and(|own| own.is_made_from_secret() && own.is_named(name)) {
+        return Err(refused(format_args!(
+            "{name:?} names everybody who has the secret, also the nodes; rotate the secret instead"
+        )));
+    }
+
+    let seen = shared.state.credentials.all();
+    for member in replica.members() {
+        let host = address::host(&member.address);
+        let has_host = |facts: &&Facts| facts.names.iter().any(|it| name_matches(&host, it));
+        let own = own.filter(|_| member.id == replica.own.id);
+        let mut certificates = seen.iter().filter(has_host).chain(own);
+        if name_matches(&host, name) || certificates.any(|it| it.is_named(name)) {
+            return Err(refused(format_args!(
+                "{name:?} names the certificate of the member {}; remove that member first, or \
+                 give it a certificate with other names",
+                member.address
+            )));
+        }
+    }
+
+    if caller.is_some_and(|caller| caller.is_named(name)) {
+        return Err(refused(format_args!(
+            "{name:?} names the certificate of this connection; connect with that of another \
+             administrator, or of a node"
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,106 @@
+//! The credentials and certificates that clients have shown to this node since its start.
+//!
+//! Nobody registers a credential with the cluster. So only this list can tell that one expires
+//! soon, or that a name matches none.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant, SystemTime};
+
+use dqlite_client::tls::{Facts, Revocations as _};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use crate::revocation_list::RevokedNames;
+
+/// Beyond this number, the credential that was unused for the longest time is forgotten.
+const MAX_CREDENTIALS: usize = 256;
+/// A credential counts as in use for this time after its last connection. So a job that runs for a
+/// second raises the alert, and the alert ends after the job has got a new credential.
+const IN_USE: Duration = Duration::from_hours(1);
+const WARNING_INTERVAL: Duration = Duration::from_hours(24);
+
+/// By subject and expiry, because a renewed certificate keeps its subject.
+#[derive(Debug, Default)]
+pub(crate) struct Credentials(Mutex<BTreeMap<(String, i64), Seen>>);
+
+#[derive(Debug)]
+struct Seen {
+    facts: Facts,
+    used: Instant,
+    warned: Option<Instant>,
+}
+
+impl Credentials {
+    /// Records that a connection has this credential now. Returns true if it was not known.
+    pub(crate) fn note(&self, facts: &Facts) -> bool {
+        // All who know the secret have the same name, and their certificates do not expire.
+        if facts.is_made_from_secret() {
+            return false;
+        }
+
+        let (mut all, key) = (self.0.lock(), (facts.subject.clone(), facts.not_after));
+        if let Some(seen) = all.get_mut(&key) {
+            seen.used = Instant::now();
+            return false;
+        }
+
+        if all.len() >= MAX_CREDENTIALS {
+            let oldest = all.iter().min_by_key(|(_, seen)| seen.used);
+            if let Some(oldest) = oldest.map(|(key, _)| key.clone()) {
+                all.remove(&oldest);
+            }
+        }
+        let seen = Seen {
+            facts: facts.clone(),
+            used: Instant::now(),
+            warned: None,
+        };
+        all.insert(key, seen);
+        true
+    }
+
+    /// Also those that are no longer in use.
+    pub(crate) fn all(&self) -> Vec<Facts> {
+        self.0.lock().values().map(|it| it.facts.clone()).collect()
+    }
+
+    /// The warnings of expiry that were not returned within the last day.
+    pub(crate) fn due_warnings(&self, revoked: &RevokedNames) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for seen in self.0.lock().values_mut() {
+            if seen
+                .warned
+                .is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
+                && let Some(warning) = seen.warning(revoked)
+            {
+                seen.warned = Some(Instant::now());
+                warnings.push(warning);
+            }
+        }
+        warnings
+    }
+
+    pub(crate) fn to_json(&self, revoked: &RevokedNames) -> Value {
+        let describe = |seen: &Seen| {
+            json!({
+                "subject": seen.facts.subject,
+                "names": seen.facts.names,
+                "not_after": seen.facts.not_after,
+                "in_use": seen.is_in_use(revoked),
+                "warning": seen.warning(revoked),
+            })
+        };
+        self.0.lock().values().map(describe).collect()
+    }
+}
+
+impl Seen {
+    fn is_in_use(&self, revoked: &RevokedNames) -> bool {
+        self.used.elapsed() < IN_USE && !revoked.contains(&self.facts)
+    }
+
+    fn warning(&self, revoked: &RevokedNames) -> Option<String> {
+        let warning = self.facts.expiry_warning(SystemTime::now())?;
+        self.is_in_use(revoked).then_some(warning)
+    }
+}

@@ -1,0 +1,97 @@
+//! The names that this node refuses: those of the cluster's list, and of the option `tls_revoked`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dqlite_client::tls::canonical_name;
+use parking_lot::{Condvar, Mutex};
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+
+use crate::revocation_list::{RevocationList, RevokedNames};
+
+/// The first question to the peers has a shorter timeout, so this one rarely ends a wait.
+const INFORMED_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(crate) struct Revocations {
+    known: Mutex<Known>,
+    informed: Condvar,
+    /// Wakes the loop that stores the list.
+    pub(crate) changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    list: RevocationList,
+    option: Vec<String>,
+    /// The names of both, for handshakes.
+    refused: Arc<RevokedNames>,
+    /// True once the node has asked its peers what was revoked while it was down.
+    is_informed: bool,
+}
+
+impl Revocations {
+    pub(crate) fn refused(&self) -> Arc<RevokedNames> {
+        Arc::clone(&self.known.lock().refused)
+    }
+
+    pub(crate) fn list(&self) -> RevocationList {
+        self.known.lock().list.clone()
+    }
+
+    /// Adds what is newer in a copy of the cluster's list.
+    pub(crate) fn learn(&self, copy: &RevocationList) {
+        let mut known = self.known.lock();
+        if copy.newer_than(&known.list).is_empty() {
+            return;
+        }
+
+        known.list.merge(copy);
+        known.collect_names();
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn set_option(&self, names: Vec<String>) {
+        let mut known = self.known.lock();
+        known.option = names;
+        known.collect_names();
+    }
+
+    pub(crate) fn set_informed(&self) {
+        self.known.lock().is_informed = true;
+        self.informed.notify_all();
+    }
+
+    /// Blocks during the first moments of the node.
+    pub(crate) fn wait_until_informed(&self) {
+        let is_waiting = |known: &mut Known| !known.is_informed;
+        self.informed
+            .wait_while_for(&mut self.known.lock(), is_waiting, INFORMED_TIMEOUT);
+    }
+
+    /// For the status document. With `digest`, a caller that may not see the names can still
+    /// compare the members.
+    pub(crate) fn to_json(&self) -> Value {
+        let known = self.known.lock();
+        let names = &known.refused.0;
+        json!({
+            "names": names,
+            "digest": format!("{:08x}", crc32fast::hash(names.join("\n").as_bytes())),
+            "replicated": known.list.revoked().count(),
+            "changes": known.list,
+        })
+    }
+}
+
+impl Known {
+    fn collect_names(&mut self) {
+        let of_option = self.option.iter().map(String::as_str);
+        let mut names = BTreeSet::new();
+        for name in of_option.chain(self.list.revoked()) {
+            names.insert(canonical_name(name).unwrap_or_else(|_| name.to_owned()));
+        }
+        self.refused = Arc::new(RevokedNames(names.into_iter().collect()));
+    }
+}

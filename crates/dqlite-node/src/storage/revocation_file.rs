@@ -1,0 +1,25 @@
+//! The file `revoked`: a copy of the [`RevocationList`], as JSON.
+//!
+//! A member that starts alone cannot tell which entries of its log are committed. It serves local
+//! reads from its snapshot, which may be older than a revocation that the member has enforced.
+
+use std::path::Path;
+use std::{fs, io};
+
+use super::data_dir::DataDir;
+use crate::revocation_list::RevocationList;
+
+const FILE: &str = "revoked";
+
+/// A missing file has an empty list.
+pub(crate) fn read(directory: &Path) -> io::Result<RevocationList> {
+    match fs::read(directory.join(FILE)) {
+        Ok(text) => Ok(serde_json::from_slice(&text)?),
+        Err(reason) if reason.kind() == io::ErrorKind::NotFound => Ok(RevocationList::default()),
+        Err(reason) => Err(reason),
+    }
+}
+
+pub(crate) fn write(directory: &DataDir, list: &RevocationList) -> io::Result<()> {
+    directory.write(FILE, &serde_json::to_vec(list)?)
+}

@@ -1,0 +1,375 @@
+"""`dqlite secret revoke` and `show`, and what the cluster tells about credentials."""
+
+from __future__ import annotations
+
+import asyncio
+import http.client
+import json
+import shutil
+import ssl
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+import dqlite
+import dqlite.aio
+
+SECRET = "b7e4a90c52d1436f8e0b6fd93c7a1258"
+
+
+class Credential(NamedTuple):
+    file: Path
+    name: str
+
+
+def command(*words):
+    words = [sys.executable, "-m", "dqlite", *map(str, words)]
+    return subprocess.run(words, capture_output=True, text=True, timeout=120, check=False)
+
+
+def url(node, secret=SECRET):
+    option = "secret_file" if isinstance(secret, Path) else "secret"
+    return f"dqlite://{node.address}/app?{option}={secret}"
+
+
+def revoke(node, name, *options):
+    return command("secret", "revoke", name, url(node), *options)
+
+
+def reads(node, credential):
+    """Return whether this very node answers a query; fail for any refusal but a revocation."""
+    try:
+        with dqlite.connect(url(node, credential.file), consistency="local") as conn:
+            conn.fetch("SELECT * FROM sqlite_schema")
+    except dqlite.Error as error:
+        if "revoked" not in str(error):
+            raise
+        return False
+    return True
+
+
+@pytest.fixture
+def issue(tmp_path):
+    (tmp_path / "secret").write_text(SECRET)
+
+    def issue(name, *options):
+        file = tmp_path / f"{len(list(tmp_path.iterdir()))}.credential"
+        done = command("secret", "issue", tmp_path / "secret", "--name", name, *options, "-o", file)
+        assert done.returncode == 0, done.stderr
+        return Credential(file, done.stderr.split()[1].rstrip(";"))
+
+    return issue
+
+
+@pytest.fixture
+def node(addresses, tmp_path):
+    with dqlite.Node(addresses(1)[0], tmp_path / "n", secret=SECRET) as node:
+        with node.connect("app") as conn:
+            conn.execute("CREATE TABLE t (x)")
+        yield node
+
+
+@pytest.fixture
+def cluster(addresses, tmp_path):
+    with ExitStack() as stack:
+
+        def start(size, survives, **options):
+            hosts = addresses(size)
+            options |= {"cluster": hosts, "secret": SECRET, "network_latency_ms": 100}
+            nodes = [dqlite.Node(it, tmp_path / f"n{n}", **options) for n, it in enumerate(hosts)]
+            for node in nodes:
+                stack.callback(node.close)
+                node.start()
+            for node in nodes:
+                node.wait_ready(60, survives=survives)
+            return nodes
+
+        yield start
+
+
+@pytest.fixture
+def certified(addresses, tmp_path):
+    """A node with certificates, which administer if they are those of the node or of `ops`."""
+    (address, admin), certs = addresses(2), tmp_path / "certs"
+    assert command("tls", "init", certs, "--node", address, "--name", "db.example").returncode == 0
+    assert command("tls", "issue", certs, "--client", "ops").returncode == 0
+    with dqlite.Node(
+        address,
+        tmp_path / "n",
+        tls_ca=certs / "ca.pem",
+        tls_cert=certs / "127.0.0.1.pem",
+        tls_key=certs / "127.0.0.1.key",
+        tls_admin=["127.0.0.1", "ops"],
+        # A listener on loopback has no HTTPS, unless its address has an unusual form.
+        admin_address=admin.replace("127.0.0.1", "127.1"),
+    ) as node:
+        node.wait_ready()
+
+        def url_of(name):
+            own = f"cert={certs / name}.pem&key={certs / name}.key"
+            return f"dqlites://{address}/app?ca={certs / 'ca.pem'}&{own}"
+
+        yield url_of, certs, admin
+
+
+def test_member_that_was_down_refuses_from_its_start_also_alone(cluster, issue, until):
+    leaked, other = issue("shop"), issue("shop")
+    *running, absent = nodes = cluster(3, survives=1)
+    absent.stop()
+
+    with dqlite.connect(url(running[0], leaked.file)) as holder:
+        holder.execute("CREATE TABLE t (x)")
+        holder.execute("BEGIN IMMEDIATE")
+        done = revoke(running[0], f"CN={leaked.name}")
+        assert (done.returncode, f"matches CN={leaked.name}" in done.stdout) == (0, True)
+        assert f"{absent.address} was not checked" in done.stderr
+        with pytest.raises(dqlite.Error):
+            holder.execute("COMMIT")
+    assert [reads(node, leaked) for node in running] == [False, False]
+
+    absent.start()
+    assert (reads(absent, leaked), reads(absent, other)) == (False, True)
+
+    # Alone, the member cannot tell that the entry in its log is committed.
+    until((Path(absent.data_dir) / "revoked").exists)
+    for node in nodes:
+        node.stop()
+    absent.start()
+    assert not reads(absent, leaked)
+
+
+def test_spare_follows_a_revocation_and_its_undoing(cluster, issue):
+    leaked = issue("shop")
+    leader, spare = cluster(2, survives=0, two_node="spare")
+    assert spare.role == "spare"
+
+    assert revoke(leader, leaked.name).returncode == 0
+    assert not reads(spare, leaked)
+
+    # The spare returns with an older list, which must not bring the revocation back.
+    spare.stop()
+    assert revoke(leader, leaked.name, "--undo").returncode == 0
+    spare.start()
+    assert reads(leader, leaked)
+    assert spare.status()["revoked"]["names"] == []
+
+
+def test_log_has_the_revocation_without_the_file(node, issue, until):
+    leaked = issue("shop")
+    assert revoke(node, leaked.name).returncode == 0
+    node.stop()
+    (Path(node.data_dir) / "revoked").write_text("damaged")
+
+    node.start()
+    until(lambda: not reads(node, leaked))
+
+
+def test_given_name_revokes_all_its_credentials_and_an_unknown_name_warns(node, issue):
+    first, second, other = issue("shop"), issue("shop"), issue("shop-eu")
+    assert reads(node, first)
+
+    misspelt = revoke(node, "o'shop")
+    assert (misspelt.returncode, "matches no credential" in misspelt.stderr) == (0, True)
+    assert revoke(node, "shop").stderr == ""
+    assert [reads(node, it) for it in (first, second, other)] == [False, False, True]
+
+    refused = revoke(node, first.name, "--undo")
+    assert (refused.returncode, """["o'shop", "shop"]""" in refused.stderr) == (1, True)
+    assert revoke(node, "CN=Shop", "--undo").returncode == 0
+    assert reads(node, first)
+
+
+def test_secret_is_not_revoked_and_a_limited_credential_revokes_nothing(node, issue):
+    for name in "CN=made from the cluster secret", "*.dqlite.internal":
+        done = revoke(node, name)
+        assert (done.returncode, "rotate the secret" in done.stderr) == (1, True)
+    done = command("secret", "revoke", "shop", url(node, issue("writer").file))
+    assert "cannot administer" in done.stderr
+    assert node.status()["revoked"]["names"] == []
+
+    node.set(tls_revoked=["CN=made from the cluster secret"])
+    assert command("sessions", url(node)).returncode == 0
+
+
+def test_certificates_of_members_and_of_the_caller_are_not_revoked(certified):
+    url_of, _, _ = certified
+    for name, reason in (
+        ("127.0.0.1", "the certificate of the member"),
+        ("*.example", "the certificate of the member"),
+        ("ops", "the certificate of this connection"),
+    ):
+        done = command("secret", "revoke", name, url_of("ops"))
+        assert (done.returncode, reason in done.stderr) == (1, True), done.stderr
+    assert "tls_admin" in command("secret", "revoke", "ops", url_of("client")).stderr
+
+    assert command("secret", "revoke", "ops", url_of("127.0.0.1")).returncode == 0
+    assert "revoked" in command("sessions", url_of("ops")).stderr
+
+
+def test_admin_pages_need_an_administrator_that_is_not_revoked(certified):
+    url_of, certs, admin = certified
+
+    def browser(name):
+        context = ssl.create_default_context(cafile=certs / "ca.pem")
+        context.load_cert_chain(certs / f"{name}.pem", certs / f"{name}.key")
+        return closing(http.client.HTTPSConnection(admin, context=context, timeout=60))
+
+    def status_of(connection):
+        connection.request("GET", "/status")
+        answer = connection.getresponse()
+        answer.read()
+        return answer.status
+
+    with browser("client") as application, browser("ops") as operator:
+        assert (status_of(application), status_of(operator)) == (403, 200)
+        assert command("secret", "revoke", "ops", url_of("127.0.0.1")).returncode == 0
+    with browser("ops") as operator:
+        assert status_of(operator) == 403
+
+
+def test_client_certificate_is_renewed(certified, tmp_path):
+    url_of, certs, _ = certified
+    assert command("tls", "issue", certs, "--client").returncode == 5
+    for name in "client.pem", "client.key":
+        shutil.move(certs / name, tmp_path)
+
+    assert command("tls", "issue", certs, "--client").returncode == 0
+    with dqlite.connect(url_of("client")) as conn:
+        assert conn.fetchval("SELECT 1") == 1
+
+
+def test_differing_options_degrade_the_cluster_for_every_caller(cluster, issue, until):
+    monitor = issue("monitor", "--read-only")
+    first, second = cluster(2, survives=0)
+    first.set(tls_revoked=["shop"])
+
+    for secret in SECRET, monitor.file:
+        done = command("cluster", "status", url(first, secret))
+        assert (done.returncode, "the revoked names differ" in done.stdout) == (1, True)
+        assert "shop" not in done.stdout
+
+    second.set(tls_revoked=["CN=shop"])
+    until(lambda: command("cluster", "status", url(first)).returncode == 0)
+
+
+def test_limited_credential_sees_blocked_writers_without_their_names(node, issue):
+    monitor = issue("monitor", "--database", "other")
+    with node.connect("payroll") as holder, node.connect("payroll", busy_timeout=3.1) as writer:
+        holder.execute("BEGIN IMMEDIATE")
+        with pytest.raises(dqlite.BusyError):
+            writer.execute("BEGIN IMMEDIATE")
+        done = command("cluster", "status", url(node, monitor.file))
+    assert (done.returncode, "has blocked writers" in done.stdout) == (1, True)
+    assert "payroll" not in done.stdout
+
+
+def test_limited_credential_sees_a_failing_archive_without_its_place(
+    addresses, issue, tmp_path, until
+):
+    (tmp_path / "file").touch()
+    options = {"secret": SECRET, "archive": tmp_path / "file" / "archive"}
+    with dqlite.Node(addresses(1)[0], tmp_path / "n", **options) as node:
+        until(lambda: node.status()["archive_error"])
+        done = command("cluster", "status", url(node, issue("monitor").file))
+    assert (done.returncode, "has a failing archive" in done.stdout) == (1, True)
+    assert str(tmp_path) not in done.stdout
+
+
+def test_asyncio_node_takes_the_given_name_and_warns_of_an_unknown_one(
+    addresses, issue, tmp_path, until
+):
+    leaked, events = issue("shop"), []
+    options = {"secret": SECRET, "on_event": events.append}
+
+    async def run():
+        async with dqlite.aio.Node(addresses(1)[0], tmp_path / "n", **options) as node:
+            assert reads(node, leaked)
+            await node.set(tls_revoked=["shop", "shpo"])
+            assert not reads(node, leaked)
+
+    asyncio.run(run())
+    (text,) = until(lambda: [it["text"] for it in events if it.get("code") == "revoked_unknown"])
+    assert "shpo" in text
+
+
+def test_both_node_classes_control_a_node_alike():
+    of_one_database = {"open_db", "exec", "query", "begin", "commit", "rollback"}
+    methods = {name for name, it in vars(dqlite.Node).items() if callable(it) and name[0] != "_"}
+    assert methods - of_one_database - set(dir(dqlite.aio.Node)) == set()
+
+
+def test_show_prints_name_rights_and_expiry(issue, tmp_path, until):
+    reader = issue("reports", "--database", "app", "--read-only", "--valid-for", "90d")
+    shown = command("secret", "show", reader.file)
+    assert shown.returncode == 0
+    for part in reader.name, "read-only", '"app"', "days left":
+        assert part in shown.stdout
+
+    document = json.loads(command("secret", "show", reader.file, "--json").stdout)
+    assert (document["name"], document["databases"]) == (reader.name, ["app"])
+    assert round((document["not_after"] - time.time()) / 86400) == 90
+
+    secret = command("secret", "show", tmp_path / "secret").stdout
+    assert ("never expires" in secret, SECRET in secret) == (True, False)
+
+    brief = issue("brief", "--valid-for", "1s")
+    until(lambda: command("secret", "show", brief.file).returncode == 3)
+    assert brief.name in command("secret", "show", brief.file).stdout
+
+
+def test_credential_warns_before_it_expires(node, issue, caplog, until):
+    ending, lasting = issue("ending", "--valid-for", "5d"), issue("lasting")
+    warning = f"the credential {ending.name} expires in 4 days"
+    for credential in ending, ending, lasting:
+        assert reads(node, credential)
+
+    assert [warning in it.message for it in caplog.records if it.name == "dqlite"] == [True]
+    until(lambda: any(warning in it.message for it in caplog.records if it.name == "dqlite.node"))
+    assert warning in command("databases", url(node, ending.file)).stderr
+    status = command("cluster", "status", url(node))
+    assert (status.returncode, warning in status.stdout) == (0, True)
+    assert lasting.name not in status.stdout
+
+    assert revoke(node, ending.name).returncode == 0
+    assert "expires" not in command("cluster", "status", url(node)).stdout
+
+
+def test_archiver_is_a_session_that_can_be_killed(node, issue, tmp_path, until):
+    copier = issue("copier", "--read-only")
+    target = f"{node.address}?secret_file={copier.file}"
+    words = [sys.executable, "-m", "dqlite", "archive", target, "-o", tmp_path / "copy"]
+    with (
+        dqlite.Client([node.address], secret=SECRET) as admin,
+        subprocess.Popen(words) as archiver,
+    ):
+        try:
+            (session,) = until(admin.sessions)
+            assert (session.credential, session.database) == (f"CN={copier.name}", "*")
+            assert command("kill", url(node), session.id).returncode == 0
+            assert session.id not in [it.id for it in admin.sessions()]
+        finally:
+            archiver.kill()
+
+
+def test_probes_of_nodes_are_no_sessions_but_readers_of_that_name_are(cluster):
+    nodes = cluster(3, survives=1)
+    follower = next(node for node in nodes if node.leader != node.address)
+    options = {"consistency": "local", "max_staleness": 5, "secret": SECRET}
+    with (
+        dqlite.connect(follower.address, database="position", name="reader", **options) as conn,
+        dqlite.Client([follower.address], secret=SECRET) as admin,
+    ):
+        conn.fetch("SELECT * FROM sqlite_schema")
+        assert [it.application for it in admin.sessions()] == ["reader"]
+
+
+def test_backup_of_an_uncovered_database_says_so(node, issue, tmp_path):
+    target = url(node, issue("other", "--database", "other").file)
+    done = command("backup", target, "-o", tmp_path / "app.db", "--patience", "1h")
+    assert (done.returncode, "does not cover" in done.stderr) == (1, True)
+    assert "acknowledged" not in done.stderr

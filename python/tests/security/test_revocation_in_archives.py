@@ -1,0 +1,56 @@
+"""A cluster that is restored from an archive refuses what the original has refused."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+
+import dqlite
+
+SECRET = "b7e4a90c52d1436f8e0b6fd93c7a1258"
+
+
+def command(*words):
+    words = [sys.executable, "-m", "dqlite", *map(str, words)]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout.strip()
+
+
+def test_restore_of_an_earlier_point_keeps_the_newest_revocations(
+    addresses, tmp_path, monkeypatch, until
+):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DQLITE_SECRET", SECRET)
+    (tmp_path / "secret").write_text(SECRET)
+    leaked = command("secret", "issue", "secret", "--name", "shop")
+    lost, running, seeded = addresses(3)
+
+    with dqlite.Node(lost, "lost") as node, node.connect("app") as conn:
+        conn.execute("CREATE TABLE t AS SELECT 7")
+    with dqlite.Node(lost, "lost", archive=tmp_path / "archive") as node:
+        until(lambda: node.status()["archived_s"])
+        command("secret", "revoke", "shop", lost)
+        command("secret", "revoke", "mistake", lost)
+        command("secret", "revoke", "mistake", lost, "--undo")
+
+    command("restore", "archive", "app", "--point", 1, "--into", "seeded", "--address", seeded)
+    with (
+        dqlite.Node(running, "running") as first,
+        dqlite.Node(seeded, "seeded", archive=tmp_path / "second") as second,
+    ):
+        command("restore", "archive", running, "--all", "--point", 1)
+        for node in first, second:
+            assert node.status()["revoked"]["names"] == ["shop"]
+            with pytest.raises(dqlite.Error, match="revoked"):
+                dqlite.connect(node.address, database="app", secret=leaked)
+            with node.connect("app") as conn:
+                assert conn.fetchval("SELECT * FROM t") == 7
+        until(lambda: second.status()["archived_s"])
+
+    # The seeded node has committed the names of its file.
+    (tmp_path / "seeded" / "revoked").unlink()
+    with dqlite.Node(seeded, "seeded") as node:
+        until(lambda: node.status()["revoked"]["names"] == ["shop"])
