@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import random
 import sqlite3
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -23,6 +25,9 @@ SCHEMA = f"""
     CREATE TABLE seen (v);
     CREATE TABLE numbers (n INTEGER PRIMARY KEY);
     INSERT INTO numbers VALUES (1), (2), (3);
+    CREATE TABLE many (n INTEGER PRIMARY KEY);
+    WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c LIMIT 150)
+        INSERT INTO many SELECT n FROM c;
     CREATE TRIGGER before_watched BEFORE INSERT ON watched
         BEGIN INSERT INTO seen VALUES (new.name); END;
     CREATE TRIGGER after_watched AFTER INSERT ON watched
@@ -89,7 +94,7 @@ def reply(conn, sql):
         rows = conn.execute(sql).fetchall()
     except sqlite3.IntegrityError as error:
         rows = str(error)
-    return rows, conn.execute("SELECT last_insert_rowid()").fetchall()
+    return rows, conn.execute("SELECT last_insert_rowid(), changes()").fetchall()
 
 
 class Bystander:
@@ -116,7 +121,7 @@ class Bystander:
 
 
 def random_insert(rng, table):
-    """Returns the number of ids that the node keeps free, and the statement for a first id."""
+    """Returns the number of rows, None for a query, and the statement for a first id."""
     verb, upsert = rng.choice([
         ("INSERT", ""),
         ("INSERT OR IGNORE", ""),
@@ -128,6 +133,7 @@ def random_insert(rng, table):
     previous = rng.choice(["7", "last_insert_rowid()", f"(SELECT count(*) FROM {table})"])
     names = [rng.randrange(60) for _ in range(rng.randint(1, 3))]
     names_key, has_query = rng.random() < 0.3, rng.random() < 0.2
+    query_rows = rng.choice([1, 3, 3, 150])
 
     def text(first_id):
         has_key = first_id is not None or (names_key and not has_query)
@@ -135,25 +141,30 @@ def random_insert(rng, table):
         first_id = "NULL" if first_id is None else first_id
         if has_query:
             key = f"iif(n = 1, {first_id}, NULL), " * has_key
-            source = f"SELECT {key}n + {names[0]}, {previous} FROM numbers WHERE true"
+            source = f"SELECT {key}n + {names[0]}, {previous} FROM many WHERE n <= {query_rows}"
         else:
             keys = [f"{key}, " * has_key for key in (first_id, "NULL", "NULL")]
             rows = [f"({key}{name}, {previous})" for key, name in zip(keys, names, strict=False)]
             source = "VALUES " + ", ".join(rows)
         return f"{verb} INTO {table} ({columns}) {source}{ending}"
 
-    return (100 if has_query else len(names)), text
+    return (None if has_query else len(names)), text
 
 
 def id_behind_reserved(sqlite, table, count, reserved):
-    """The first of `count` free ids, or None if SQLite's own choice meets no reserved id."""
+    """The first of `count` free ids, or None if SQLite's own choice meets no reserved id.
+
+    The rows of a query begin behind all reserved ids.
+    """
     (largest,) = sqlite.execute(
         f"SELECT max(coalesce((SELECT max(rowid) FROM {table}), 0), "
         "coalesce((SELECT seq FROM sqlite_sequence WHERE name = ?), 0))",
         [table],
     ).fetchone()
     first = largest + 1
-    while any((table, first + offset) in reserved for offset in range(count)):
+    if count is None:
+        first = max([first, *(rowid + 1 for name, rowid in reserved if name == table)])
+    while any((table, first + offset) in reserved for offset in range(count or 0)):
         first += 1
     return first if first > largest + 1 else None
 
@@ -170,12 +181,15 @@ def other_statements(rng, table, in_transaction):
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_ordinary_client_gets_sqlites_results_and_skips_only_reserved_ids(connect, ordinary, seed):
-    rng = random.Random(seed)
+def test_ordinary_client_gets_sqlites_results_and_skips_only_reserved_ids(connect, seed):
+    rng, ordinary = random.Random(seed), connect()
     bystanders = [Bystander(connect()) for _ in range(1 + seed % 3)]
     skips = 0
     with contextlib.closing(sqlite3.connect(":memory:", isolation_level=None)) as sqlite:
-        sqlite.executescript(SCHEMA)
+        encoding = ["UTF-8", "UTF-16le", "UTF-16be"][seed // 2]
+        for conn in (sqlite, ordinary):
+            conn.executescript(f"PRAGMA encoding = '{encoding}'; BEGIN; {SCHEMA} COMMIT")
+        assert ordinary.execute("PRAGMA encoding").fetchall() == [(encoding,)]
         if seed % 2:
             ordinary.execute("CREATE TEMP TABLE notes (v)")
 
@@ -197,6 +211,101 @@ def test_ordinary_client_gets_sqlites_results_and_skips_only_reserved_ids(connec
             contents = f"SELECT rowid, * FROM {table}"
             assert reply(ordinary, contents) == reply(sqlite, contents)
     assert skips > 0
+
+
+@pytest.mark.parametrize("begin", ["", "BEGIN;", "BEGIN CONCURRENT;"])
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "UPDATE numbers SET n = -n",
+        "DELETE FROM numbers",
+        "INSERT INTO numbers VALUES (7), (8), (9)",
+        "INSERT INTO serial (name) SELECT n FROM numbers ORDER BY n",
+        "INSERT INTO serial (id) VALUES (NULL), (NULL), (-1)",
+    ],
+)
+def test_no_form_of_insert_takes_a_reserved_id_of_autoincrement(ordinary, mine, begin, sql):
+    for event in ("UPDATE", "DELETE", "INSERT"):
+        body = "INSERT INTO serial (name) VALUES (NULL)"
+        ordinary.execute(f"CREATE TRIGGER on_{event} AFTER {event} ON numbers BEGIN {body}; END")
+    mine.execute("BEGIN CONCURRENT")
+    assert insert(mine, "serial") == 1
+
+    (before,) = ordinary.execute("SELECT total_changes()").fetchone()
+    ordinary.executescript(f"{begin} {sql}; {'COMMIT' if begin else ''}")
+    counts = ordinary.execute("SELECT changes(), total_changes() - ?", [before]).fetchall()
+    assert counts == [(3, 3 if "serial" in sql else 6)]
+
+    mine.commit()
+    assert ordinary.execute("SELECT count(*) FROM serial").fetchall() == [(4,)]
+
+
+def test_own_reservation_does_not_move_the_id_of_an_earlier_trigger(ordinary, mine):
+    body = "INSERT INTO serial (name) VALUES ('trigger')"
+    ordinary.execute(f"CREATE TRIGGER one AFTER DELETE ON numbers BEGIN {body}; END")
+    mine.executescript("BEGIN CONCURRENT; DELETE FROM numbers WHERE n = 1")
+    assert insert(mine, "serial") == 2
+    assert mine.execute("SELECT id FROM serial ORDER BY 1").fetchall() == [(1,), (2,)]
+    insert(ordinary, "plain")
+    mine.commit()
+
+
+@pytest.mark.parametrize("is_first", [False, True])
+@pytest.mark.parametrize("table", ["plain", "serial"])
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "INSERT INTO {table} (name) SELECT pause(n) FROM numbers",
+        "UPDATE numbers SET n = pause(n)",
+    ],
+)
+def test_nobody_reserves_an_id_that_a_running_statement_will_take(
+    ordinary, mine, url, *, sql, table, is_first
+):
+    body = f"INSERT INTO {table} (name) VALUES (new.n)"
+    ordinary.execute(f"CREATE TRIGGER one AFTER UPDATE ON numbers BEGIN {body}; END")
+    is_running, may_go_on = threading.Event(), threading.Event()
+
+    def pause(value):
+        is_running.set()
+        assert may_go_on.wait(60)
+        return value
+
+    def load():
+        with dqlite.connect(url) as loader:
+            loader.create_function("pause", 1, pause)
+            loader.execute(sql.format(table=table))
+
+    with ThreadPoolExecutor() as threads:
+        if is_first:
+            mine.execute("BEGIN CONCURRENT")
+        loading = threads.submit(load)
+        assert is_running.wait(60)
+        try:
+            if not is_first:
+                mine.execute("BEGIN CONCURRENT")
+            with pytest.raises(dqlite.BusyError):
+                insert(mine, table)
+        finally:
+            may_go_on.set()
+        loading.result()
+
+    assert insert(mine, table) == 4
+    mine.commit()
+
+
+def test_feed_has_no_row_of_a_failed_insert_beside_a_reservation(ordinary, mine, url):
+    with dqlite.connect(url) as reader:
+        reader.track_changes("serial")
+        cursor = reader.change_cursor()
+        mine.execute("BEGIN CONCURRENT")
+        insert(mine, "serial")
+
+        for verb, name in (("INSERT", "undone"), ("INSERT OR FAIL", "kept")):
+            with pytest.raises(sqlite3.IntegrityError):
+                ordinary.execute(f"{verb} INTO serial (name) VALUES (?1), (?1)", [name])
+        changes = next(reader.changes(after=cursor)).changes
+    assert [(change.new["id"], change.new["name"]) for change in changes] == [(2, "kept")]
 
 
 def test_copy_of_a_table_keeps_the_order_and_the_rowids_of_sqlite(ordinary, mine):

@@ -219,6 +219,79 @@ def test_lone_client_with_an_authorizer_has_no_conflict(mine, other):
         assert is_locked(other)
 
 
+@pytest.mark.parametrize("mode", ["concurrent", "batch"])
+def test_collation_works_after_a_write_to_an_r_tree(mine, mode):
+    mine.create_collation("backwards", lambda a, b: (a < b) - (a > b))
+    mine.executescript("""
+        CREATE VIRTUAL TABLE map USING rtree(id, west, east);
+        CREATE TRIGGER mapped AFTER INSERT ON t BEGIN INSERT INTO map VALUES (new.id, 1, 2); END;
+    """)
+    insert, query = "INSERT INTO t (v) VALUES ('a'), ('b')", "SELECT v FROM t ORDER BY v"
+    query += " COLLATE backwards"
+    if mode == "batch":
+        found = mine.execute_batch([insert, query])[1].rows
+    else:
+        with mine.transaction("concurrent"):
+            mine.execute(insert)
+            found = mine.fetch(query)
+    assert [row[0] for row in found] == ["b", "a"]
+
+
+@pytest.mark.parametrize(
+    "sql", ["PRAGMA table_info(t)", "PRAGMA user_version", "EXPLAIN SELECT 1", "SELECT * FROM none"]
+)
+def test_reader_takes_no_lock_at_a_pragma_or_an_invalid_query(mine, other, sql):
+    with other.transaction(), mine.transaction("concurrent"):
+        other.execute("UPDATE counter SET n = 1")
+        if "none" in sql:
+            with pytest.raises(dqlite.OperationalError, match="no such table"):
+                mine.fetch(sql)
+        else:
+            assert mine.fetch(sql)
+        assert count(mine) == 0
+
+
+@pytest.mark.parametrize(
+    "sql", ["DELETE FROM t", "DELETE FROM none", "DROP TABLE t", "PRAGMA user_version = 1"]
+)
+def test_write_under_query_only_fails_alone(mine, sql):
+    mine.execute("PRAGMA query_only = ON")
+    with mine.transaction("concurrent"):
+        with pytest.raises(dqlite.Error, match=r"readonly|no such table"):
+            mine.execute(sql)
+        assert count(mine) == 0
+
+
+def test_second_run_that_has_become_endless_is_a_conflict(mine, other):
+    up_to_n = (
+        "WITH RECURSIVE c(x) AS (SELECT 0 UNION ALL SELECT x + 1 FROM c, counter WHERE x <> n) "
+        "SELECT count(*) FROM c"
+    )
+    for sql in (up_to_n, f"INSERT INTO t VALUES (1, ({up_to_n}))"):
+        other.execute("UPDATE counter SET n = 3")
+        mine.begin("concurrent")
+        mine.fetch(sql)
+        mine.execute("INSERT INTO named VALUES ('a', 1)")
+        other.execute("UPDATE counter SET n = -1")
+        with pytest.raises(dqlite.BusyError, match=r"result of `.*WITH RECURSIVE"):
+            mine.commit()
+        mine.rollback()
+        assert rows(other, "SELECT * FROM named") == []
+        assert not is_locked(other)
+
+
+def test_first_run_that_takes_long_in_few_instructions_takes_the_lock(mine, other):
+    slow = "SELECT instr(printf('%.*c', 2 * ?1, 'a'), printf('%.*c', ?1, 'a') || 'b')"
+    with mine.transaction("concurrent"):
+        mine.execute("UPDATE counter SET n = 1")
+        for _ in range(500):  # fewer than the limit of statements
+            mine.fetch(slow, [100_000])
+            if is_locked(other):
+                break
+        assert is_locked(other)
+    assert count(other) == 1
+
+
 def test_long_transaction_takes_the_lock(mine, other):
     with mine.transaction("concurrent"):
         for n in range(1, 1501):
@@ -396,6 +469,17 @@ def test_putting_a_job_takes_no_lock(mine, other):
     ]
 
 
+def test_job_of_a_schedule_does_not_take_the_id_of_a_put(mine, other):
+    mine.queue("mail").put("first")
+    with mine.transaction("concurrent"):
+        job_id = mine.queue("mail").put("mine")
+        other.queue("reports").schedule("often", 0, every=0.1)
+        other.queue("reports").get(timeout=30).complete()
+        with other.transaction("concurrent"):
+            other.queue("reports").schedule("rarely", 0, every=3600)
+    assert other.fetchval("SELECT queue FROM _dqlite_jobs WHERE id = ?", [job_id]) == "mail"
+
+
 def test_guard_of_a_lease_takes_the_lock(mine, other):
     with mine.lease("one", ttl=60) as lease, mine.transaction("concurrent"):
         mine.execute("UPDATE counter SET n = 1")
@@ -431,18 +515,71 @@ def test_dbapi_has_the_mode_as_an_isolation_level(url, other):
     assert count(other) == 11
 
 
+def statements(server, database):
+    command = [sys.executable, "-m", "dqlite", "statements", server.address, "--json"]
+    command += ["--limit", "1000"]
+    listed = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
+    return [one for one in listed if one["database"] == database]
+
+
+def ending_of_reader(mine, other, *, has_rival):
+    """Returns how a transaction ends that reads the counter first."""
+    try:
+        with mine.transaction("concurrent"), mine.transaction():
+            seen = count(mine)
+            if is_locked(other):
+                return "locked"
+            if has_rival:
+                other.execute("UPDATE counter SET n = n + 1")
+            mine.execute("INSERT INTO t (v) VALUES (?)", [seen])
+    except dqlite.BusyError:
+        return "conflict"
+    return "committed"
+
+
+def learn(mine, other):
+    assert [ending_of_reader(mine, other, has_rival=True) for _ in range(8)] == ["conflict"] * 8
+
+
+def test_node_locks_where_conflicts_are_frequent_and_tries_again(server, database, mine, other):
+    learn(mine, other)
+    endings = [ending_of_reader(mine, other, has_rival=True) for _ in range(70)]
+    assert endings.count("locked") > 60
+    assert "conflict" in endings
+
+    learned = {one["statement"]: one["learned_locks"] for one in statements(server, database)}
+    assert learned.pop("SELECT n FROM counter") == endings.count("locked")
+    assert not any(learned.values())
+
+    with mine.transaction("concurrent"):
+        mine.execute("INSERT INTO t (v) VALUES (1)")
+        count(mine)
+        assert not is_locked(other)
+
+    endings = [ending_of_reader(mine, other, has_rival=False) for _ in range(150)]
+    assert endings[-10:] == ["committed"] * 10
+
+
+def test_learned_lock_fails_no_reader(mine, other):
+    learn(mine, other)
+    with other.transaction(), mine.transaction("concurrent"):
+        assert count(mine) == 8
+
+    mine.execute("PRAGMA query_only = ON")
+    with mine.transaction("concurrent"):
+        assert count(mine) == 8
+        assert not is_locked(other)
+
+
 def test_statements_count_conflicts_and_early_locks(server, database, mine, other):
     with pytest.raises(dqlite.BusyError), mine.transaction("concurrent"):
         mine.execute("INSERT INTO t (v) VALUES (?)", [count(mine)])
         other.execute("UPDATE counter SET n = 1")
     with mine.transaction("concurrent"):
         mine.execute("DROP TABLE t")
-    command = [sys.executable, "-m", "dqlite", "statements", server.address, "--json"]
-    command += ["--limit", "1000"]
-    listed = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
     counted = {
         one["statement"]: (one["conflicts"], one["early_locks"])
-        for one in listed
-        if one["database"] == database and one["conflicts"] + one["early_locks"]
+        for one in statements(server, database)
+        if one["conflicts"] + one["early_locks"]
     }
     assert counted == {"SELECT n FROM counter": (1, 0), "DROP TABLE t": (0, 1)}

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from itertools import pairwise
 
 import pytest
 
@@ -73,6 +74,79 @@ def test_statement_beyond_its_share_of_memory_fails_alone(small, database, sql):
         other.execute(f'CREATE TABLE "{database}" AS SELECT zeroblob(100000)')
         for conn in other, greedy:
             assert conn.fetchval("SELECT length(hex(zeroblob(8 << 20)))") == 16 << 20
+
+
+def fill(conn, table):
+    """Uses up the memory of a connection."""
+    for size in (4 << 20, 256 << 10, 20 << 10, 2000):
+        with pytest.raises(dqlite.OperationalError, match="share of the node's memory"):
+            for _ in range(10_000):
+                conn.execute(f"INSERT INTO {table} VALUES (zeroblob(?))", [size])
+
+
+@pytest.mark.parametrize(
+    "script",
+    ["DROP TABLE scratch.z", "BEGIN; DELETE FROM scratch.z; COMMIT", "DETACH scratch"],
+)
+def test_connection_without_memory_can_free_some(small, database, script):
+    with dqlite.connect(small.url(database)) as conn:
+        conn.executescript("ATTACH ':memory:' AS scratch; CREATE TABLE scratch.z (x)")
+        fill(conn, "scratch.z")
+        conn.executescript(script)
+        assert conn.fetchval("SELECT 1") == 1
+
+
+def test_connection_without_memory_breaks_no_concurrent_transaction_of_another(tmp_path):
+    with Cluster(tmp_path, size=1, restart="never", memory_limit_bytes=100 << 20) as cluster:
+        with dqlite.connect(cluster.url("a")) as conn:
+            conn.executescript("CREATE TABLE t (x); ATTACH ':memory:' AS s; CREATE TABLE s.z (x)")
+            conn.executescript("BEGIN CONCURRENT; DELETE FROM t; COMMIT")
+            fill(conn, "s.z")
+            conn.execute("BEGIN CONCURRENT")
+            with suppress(dqlite.OperationalError):
+                conn.fetch("SELECT count(*) FROM t")
+
+        with dqlite.connect(cluster.url("a")) as other, other.transaction("concurrent"):
+            assert other.fetchval("SELECT count(*) FROM t") == 0
+
+
+def test_private_pages_of_all_sessions_have_one_budget(tmp_path):
+    options = {"memory_limit_bytes": 128 << 20, "busy_timeout_ms": 0}
+    with Cluster(tmp_path, size=1, restart="never", **options) as cluster, ExitStack() as stack:
+        holder, *uploads = (
+            stack.enter_context(dqlite.connect(cluster.url("a"), busy_timeout=0)) for _ in range(9)
+        )
+        holder.executescript("CREATE TABLE t (x); BEGIN IMMEDIATE")
+
+        def count_private_uploads():
+            count = 0
+            for upload in uploads:
+                upload.begin("concurrent")
+                try:
+                    upload.execute("INSERT INTO t VALUES (zeroblob(4 << 20))")
+                    count += 1
+                except dqlite.BusyError:
+                    upload.rollback()
+            for upload in uploads:
+                upload.rollback()
+            return count
+
+        # The budget is 16 MiB, and the end of a transaction returns its part.
+        assert [count_private_uploads(), count_private_uploads()] == [4, 4]
+
+
+def test_later_commits_return_the_rest_of_a_large_drop_with_auto_vacuum(conn):
+    conn.executescript("PRAGMA auto_vacuum = FULL; CREATE TABLE old (x); CREATE TABLE new (x)")
+    for table in ("old", "new"):
+        conn.execute(f"INSERT INTO {table} VALUES (zeroblob(10 << 20))")
+    pages = [conn.fetchval("PRAGMA page_count")]
+    for sql in ("DROP TABLE old", "PRAGMA user_version = 1", "INSERT INTO new VALUES (1)"):
+        conn.execute(sql)
+        pages.append(conn.fetchval("PRAGMA page_count"))
+
+    assert all(0 < before - after < 1030 for before, after in pairwise(pages)), pages
+    assert conn.fetchval("PRAGMA freelist_count") == 0
+    assert conn.fetchval("PRAGMA integrity_check") == "ok"
 
 
 def test_finished_statements_leave_their_memory_to_others(small, database):

@@ -1,6 +1,7 @@
 //! What a transaction has done without the write lock, so that it can be repeated. PURE.
 
 use std::hash::{BuildHasher as _, DefaultHasher, Hasher as _, RandomState};
+use std::time::Duration;
 
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Failure, Params, ParamsRef, Response};
@@ -11,6 +12,8 @@ use super::verbs::Write;
 /// Statements are repeated under the write lock, so only this much work is kept for that.
 const MAX_STEPS: usize = 1000;
 const MAX_INSTRUCTIONS: u64 = 1_000_000;
+/// One instruction can take long, such as a function or `count(*)`.
+const MAX_TIME: Duration = Duration::from_secs(1);
 const MAX_RESULT_BYTES: usize = 16 << 20;
 /// The most SQL, parameters and inputs that are kept, for the steps and for the opening each.
 const MAX_KEPT_BYTES: usize = 256 << 10;
@@ -62,6 +65,7 @@ pub(super) struct Run<'a> {
     pub(super) inputs: Inputs,
     pub(super) rowids: Option<ReservedRowids>,
     pub(super) instructions: u32,
+    pub(super) time: Duration,
 }
 
 /// What a client has learnt from a statement.
@@ -93,6 +97,7 @@ pub(super) struct Digest {
 #[derive(Clone, Copy, Default)]
 struct Cost {
     instructions: u64,
+    time: Duration,
     kept_bytes: usize,
     result_bytes: usize,
 }
@@ -157,6 +162,17 @@ impl History {
         &self.steps
     }
 
+    /// The time of the first run.
+    pub(super) const fn time(&self) -> Duration {
+        self.cost.time
+    }
+
+    /// The ids that the steps have reserved.
+    pub(super) fn reservations(&self) -> Vec<&ReservedRowids> {
+        let steps = self.steps.iter();
+        steps.filter_map(|step| step.rowids.as_ref()).collect()
+    }
+
     /// Returns false, and changes nothing, if the history has no room for the statement.
     pub(super) fn record_step(&mut self, run: Run<'_>, reply: Reply) -> bool {
         let cost = self.cost.with(&run, &reply);
@@ -201,6 +217,7 @@ impl Cost {
     fn with(mut self, run: &Run<'_>, reply: &Reply) -> Self {
         let rowids = run.rowids.as_ref().map_or(0, |it| size_of_val(it.ids()));
         self.instructions += u64::from(run.instructions);
+        self.time += run.time;
         self.kept_bytes += run.sql.len() + run.params.size(1) + run.inputs.bytes() + rowids;
 
         match reply {
@@ -211,8 +228,9 @@ impl Cost {
         self
     }
 
-    const fn is_bounded(self) -> bool {
+    fn is_bounded(self) -> bool {
         self.instructions <= MAX_INSTRUCTIONS
+            && self.time <= MAX_TIME
             && self.kept_bytes <= MAX_KEPT_BYTES
             && self.result_bytes <= MAX_RESULT_BYTES
     }

@@ -126,9 +126,10 @@ impl<'a> Session<'a> {
         connection: &'a Connection,
         listed: Listed<'a>,
     ) -> Self {
+        let (max_reply_bytes, statements) = (settings.max_reply_bytes, listed.statements());
         Self {
             settings,
-            executor: Executor::new(replica, channel, connection, settings.max_reply_bytes),
+            executor: Executor::new(replica, channel, connection, max_reply_bytes, statements),
             consistency: Consistency::of(connection.access()),
             statements: Statements::default(),
             log: StatementLog::new(&settings.live, settings.in_flight.as_deref(), listed),

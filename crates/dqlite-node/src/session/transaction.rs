@@ -94,6 +94,11 @@ impl Transaction {
         )
     }
 
+    /// Returns true if the transaction has begun with `BEGIN CONCURRENT`, and lacks the write lock.
+    pub(super) const fn is_optimistic(&self) -> bool {
+        matches!(self, Self::Concurrent(_) | Self::Unrepeatable { .. })
+    }
+
     /// Refuses a statement of an aborted transaction, unless the statement ends the transaction.
     ///
     /// BEGIN is such a statement: a client that has noticed the rollback need not send ROLLBACK.

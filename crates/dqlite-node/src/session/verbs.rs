@@ -1,6 +1,6 @@
 //! What the first words of a statement say about it. PURE.
 
-use dqlite_proto::sql::{self, StatementKind, TokenKind, Tokens};
+use dqlite_proto::sql::{self, StatementKind, Token, TokenKind, Tokens};
 
 /// What a statement may write. The first word tells it, so that every statement can afford this.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,9 +23,7 @@ impl Write {
             return Self::Nothing;
         }
 
-        let first = Tokens::new(text.as_bytes())
-            .find(|it| !matches!(it.kind, TokenKind::Comment | TokenKind::Semicolon));
-        match first {
+        match first_word(text) {
             Some(word) if word.is("insert") || word.is("replace") || word.is("with") => {
                 Self::NewRows
             }
@@ -52,6 +50,20 @@ pub(super) fn is_lock_request(text: &str) -> bool {
     pragma.is_some_and(|it| it.is("dqlite_write_lock"))
 }
 
+/// Returns true for a statement that a client needs to free the memory of its session.
+pub(super) fn may_free_memory(text: &str) -> bool {
+    const VERBS: [&str; 7] = [
+        "drop", "delete", "detach", "begin", "commit", "end", "rollback",
+    ];
+    first_word(text).is_some_and(|word| VERBS.iter().any(|verb| word.is(verb)))
+}
+
+/// Returns true for a statement of the form `PRAGMA name = value`.
+pub(super) fn is_assigning_pragma(text: &str) -> bool {
+    let is_equals = |token: Token<'_>| text.get(token.start..token.end()) == Some("=");
+    kind(text) == StatementKind::Pragma && Tokens::new(text.as_bytes()).any(is_equals)
+}
+
 /// The text that SQLite gets. For SQLite, a concurrent transaction is a deferred one.
 pub(super) fn for_sqlite(text: &str) -> &str {
     if sql::is_begin_concurrent(text) {
@@ -65,4 +77,9 @@ pub(super) fn for_sqlite(text: &str) -> &str {
 pub(super) fn kind(text: &str) -> StatementKind {
     let first = sql::statements(text).next();
     first.map_or(StatementKind::Other, |it| it.kind)
+}
+
+fn first_word(text: &str) -> Option<Token<'_>> {
+    let mut tokens = Tokens::new(text.as_bytes());
+    tokens.find(|it| !matches!(it.kind, TokenKind::Comment | TokenKind::Semicolon))
 }

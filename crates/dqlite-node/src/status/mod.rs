@@ -10,5 +10,6 @@ pub(crate) mod process;
 mod recent_events;
 pub(crate) mod revocations;
 pub(crate) mod sessions;
+pub(crate) mod statement_conflicts;
 pub(crate) mod statement_times;
 pub(crate) mod statement_totals;

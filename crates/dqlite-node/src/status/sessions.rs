@@ -11,7 +11,7 @@ use dqlite_proto::activity::SessionInfo;
 use dqlite_store::LockProbe;
 use parking_lot::{Condvar, Mutex};
 
-use super::statement_totals::{Known, RequestStatistics, StatementTotals, Totals};
+use super::statement_totals::{Known, RequestStatistics, StatementFinder, StatementTotals, Totals};
 
 /// Nodes open a database of this name to ask each other for their positions.
 pub(crate) const PROBE_DATABASE: &str = "position";
@@ -215,7 +215,11 @@ impl Session {
     }
 }
 
-impl Listed<'_> {
+impl<'a> Listed<'a> {
+    pub(crate) fn statements(&self) -> StatementFinder<'a> {
+        self.sessions.statements.finder(Arc::clone(&self.database))
+    }
+
     pub(crate) fn database(&self) -> &str {
         &self.database
     }

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use twox_hash::XxHash3_64;
 
 use super::normalized_sql::normalized;
+use super::statement_conflicts::Record;
 
 /// A full table forgets the tenth of its statements that has taken the least time.
 const MAX_STATEMENTS: usize = 1000;
@@ -27,8 +28,15 @@ pub(crate) struct StatementTotals(Mutex<HashMap<Key, Arc<Totals>>>);
 #[derive(Debug, Default)]
 pub(super) struct Known(HashMap<u64, Arc<Totals>>);
 
+/// Finds the totals of the statements of one session.
+pub(crate) struct StatementFinder<'a> {
+    table: &'a StatementTotals,
+    database: Arc<str>,
+    known: Known,
+}
+
 #[derive(Debug, Default)]
-pub(super) struct Totals {
+pub(crate) struct Totals {
     pub(super) text: Arc<str>,
     calls: AtomicU64,
     errors: AtomicU64,
@@ -37,6 +45,9 @@ pub(super) struct Totals {
     lock_wait_ns: AtomicU64,
     pub(super) conflicts: AtomicU64,
     pub(super) early_locks: AtomicU64,
+    learned_locks: AtomicU64,
+    /// The record of the concurrent transactions that begin with this statement.
+    pub(crate) record: Mutex<Record>,
     is_forgotten: AtomicBool,
 }
 
@@ -70,12 +81,21 @@ impl StatementTotals {
                 .map(|it| Duration::from_nanos(it.load(Relaxed)));
             [info.conflicts, info.early_locks] =
                 [&totals.conflicts, &totals.early_locks].map(|it| it.load(Relaxed));
+            info.learned_locks = totals.learned_locks.load(Relaxed);
             info
         };
         let mut list: Vec<_> = self.0.lock().iter().map(describe).collect();
-        list.retain(|it| it.calls + it.conflicts + it.early_locks > 0);
+        list.retain(|it| it.calls + it.conflicts + it.early_locks + it.learned_locks > 0);
         list.sort_by_key(|it| std::cmp::Reverse(it.time));
         list
+    }
+
+    pub(super) fn finder(&self, database: Arc<str>) -> StatementFinder<'_> {
+        StatementFinder {
+            table: self,
+            database,
+            known: Known::default(),
+        }
     }
 
     pub(super) fn find(&self, known: &mut Known, database: &Arc<str>, sql: &str) -> Arc<Totals> {
@@ -116,7 +136,18 @@ impl StatementTotals {
     }
 }
 
+impl StatementFinder<'_> {
+    pub(crate) fn find(&mut self, sql: &str) -> Arc<Totals> {
+        self.table.find(&mut self.known, &self.database, sql)
+    }
+}
+
 impl Totals {
+    /// A transaction has taken the write lock before this statement, because of the record.
+    pub(crate) fn count_learned_lock(&self) {
+        self.learned_locks.fetch_add(1, Relaxed);
+    }
+
     pub(super) fn count(&self, call: &RequestStatistics, time: Duration) {
         let nanos = |time: Duration| time.as_nanos().try_into().unwrap_or(u64::MAX);
         let statistics = [

@@ -3,7 +3,7 @@
 //!
 //! Each reply is FILES with a file for each item. The file has the fields of the item in their
 //! order: a number or a time in microseconds is a word, and a text is a blob. Later fields are
-//! ignored.
+//! ignored. The fields behind `later` in an item are missing in the replies of earlier nodes.
 
 use std::time::Duration;
 
@@ -25,21 +25,29 @@ pub trait Item: Sized {
 }
 
 macro_rules! items {
-    ($($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* })*) => {$(
+    ($(
+        $(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* }
+        $(later { $($(#[$later_doc:meta])* $later:ident: $later_type:ty,)* })?;
+    )*) => {$(
         $(#[$doc])*
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         #[non_exhaustive]
         pub struct $name {
             $($(#[$field_doc])* pub $field: $type,)*
+            $($($(#[$later_doc])* pub $later: $later_type,)*)?
         }
 
         impl Item for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 $(self.$field.put(out);)*
+                $($(self.$later.put(out);)*)?
             }
 
             fn read(reader: &mut Reader<'_>) -> Option<Self> {
-                Some(Self { $($field: Item::read(reader)?,)* })
+                Some(Self {
+                    $($field: Item::read(reader)?,)*
+                    $($($later: Item::read(reader).unwrap_or_default(),)*)?
+                })
             }
         }
     )*};
@@ -76,7 +84,7 @@ items! {
         /// The session that holds the write lock for which this session waits; 0 if the holder is
         /// no session, such as a restore.
         waits_for: Option<u64>,
-    }
+    };
 
     /// The totals of the statements of a database that differ only in their values.
     StatementInfo {
@@ -98,7 +106,11 @@ items! {
         conflicts: u64,
         /// How often it has made a concurrent transaction take the write lock before the COMMIT.
         early_locks: u64,
-    }
+    } later {
+        /// How often a concurrent transaction that began with it has taken the write lock at once,
+        /// because such transactions often had conflicts.
+        learned_locks: u64,
+    };
 }
 
 /// The field `vfs` of an OPEN that names an application.
@@ -214,5 +226,21 @@ mod tests {
         let sessions = [session, SessionInfo::default()];
         assert_eq!(decode(&encode(&sessions)), Some(sessions.to_vec()));
         assert_eq!(decode::<SessionInfo>(&encode(&[7_u64])), None);
+    }
+
+    #[test]
+    fn statement_of_an_earlier_node_has_no_learned_locks() {
+        let statement = StatementInfo {
+            early_locks: 3,
+            learned_locks: 2,
+            ..StatementInfo::default()
+        };
+        let mut bytes = Vec::new();
+        statement.put(&mut bytes);
+        let read = |bytes: &[u8]| StatementInfo::read(&mut Reader::new(bytes)).unwrap();
+        assert_eq!(read(&bytes), statement);
+
+        let earlier = read(&bytes[..bytes.len() - size_of::<u64>()]);
+        assert_eq!((earlier.early_locks, earlier.learned_locks), (3, 0));
     }
 }

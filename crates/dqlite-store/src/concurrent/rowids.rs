@@ -7,15 +7,19 @@
 //! | ids | until |
 //! | --- | --- |
 //! | reserved by a concurrent transaction | it commits or rolls back |
-//! | claimed by the running INSERT of the writer, who holds the write lock | the statement ends |
+//! | claimed by the running statement of the writer, who holds the write lock | it ends |
 //! | inserted by the writer | it commits or rolls back |
 //! | inserted by a commit that the transaction's state lacks | all states have the commit |
+//!
+//! Nothing is reserved during a *pause*. A write that has not looked at the reservations pauses
+//! them, because nobody knows which ids the write will take.
 //!
 //! A counter for each table would be simpler, but it remembers too much. An insert of the id 10^18
 //! would move all later ids, also if the insert is rolled back or its row is deleted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
+use std::ops::Bound;
 
 /// A table keeps so many ranges of inserted ids. Beyond that, the oldest two become one.
 const MAX_RANGES: usize = 256;
@@ -27,7 +31,9 @@ type Name = Box<[u8]>;
 #[derive(Default)]
 pub(crate) struct Rowids {
     reserved: BTreeMap<Name, BTreeMap<i64, Reservation>>,
-    claim: Option<(Name, Range)>,
+    claims: Vec<(Name, Range)>,
+    /// The number of writes that have paused the reservations. Some may wait for the write lock.
+    pauses: usize,
     uncommitted: BTreeMap<Name, Uncommitted>,
     /// The inserts of recent commits, the oldest first.
     published: BTreeMap<Name, VecDeque<Inserted>>,
@@ -85,7 +91,7 @@ impl Rowids {
     }
 
     /// Reserves `count` consecutive ids above `largest`, for a transaction that reads `state`.
-    /// Returns `None` if no free ids are near.
+    /// Returns `None` during a pause, and if no free ids are near.
     pub(crate) fn reserve(
         &mut self,
         table: &[u8],
@@ -97,6 +103,9 @@ impl Rowids {
             state >= self.forgotten_state,
             "the inserts that an open transaction lacks are kept"
         );
+        if self.pauses > 0 {
+            return None;
+        }
 
         // A step past one kind of used ids can land on the other kind, so both are repeated.
         let mut range = Range::behind(largest, count)?;
@@ -150,14 +159,43 @@ impl Rowids {
         Some(range)
     }
 
-    /// Keeps reservations away from the ids that the running INSERT of the writer will get.
-    pub(crate) fn claim(&mut self, table: &[u8], range: Range) {
-        assert!(self.claim.is_none(), "one writer runs one statement");
-        self.claim = Some((table.into(), range));
+    /// The reserved ids that an insert of many rows behind `largest` may meet, in their order.
+    ///
+    /// Ids that lie far away are left out. An open transaction may have inserted the id 10^18 and
+    /// reserved the next one. A writer that skips it would keep the jump, even after a rollback.
+    pub(crate) fn reserved_behind(&self, table: &[u8], largest: i64) -> Vec<i64> {
+        let Some(reservations) = self.reserved.get(table) else {
+            return Vec::new();
+        };
+
+        let mut ids = Vec::new();
+        let mut previous = largest;
+        for (&id, _) in reservations.range((Bound::Excluded(largest), Bound::Unbounded)) {
+            // No id follows the largest integer, so nobody can skip it.
+            if id.saturating_sub(previous) > MAX_SKIPPED || id == i64::MAX {
+                break;
+            }
+            ids.push(id);
+            previous = id;
+        }
+        ids
     }
 
-    pub(crate) fn end_claim(&mut self) {
-        self.claim = None;
+    /// Keeps reservations away from ids that the running statement of the writer may get.
+    pub(crate) fn claim(&mut self, table: &[u8], range: Range) {
+        self.claims.push((table.into(), range));
+    }
+
+    pub(crate) fn end_claims(&mut self) {
+        self.claims.clear();
+    }
+
+    pub(crate) const fn begin_pause(&mut self) {
+        self.pauses += 1;
+    }
+
+    pub(crate) const fn end_pause(&mut self) {
+        self.pauses -= 1;
     }
 
     /// Records an insert of the writer.
@@ -229,10 +267,10 @@ impl Rowids {
             }
         };
 
-        if let Some((claimed_table, claimed)) = &self.claim
-            && **claimed_table == *table
-        {
-            consider(*claimed);
+        for (claimed_table, claimed) in &self.claims {
+            if **claimed_table == *table {
+                consider(*claimed);
+            }
         }
         if let Some(uncommitted) = self.uncommitted.get(table) {
             uncommitted.ranges.iter().copied().for_each(&mut consider);
@@ -267,6 +305,11 @@ impl Uncommitted {
 }
 
 impl Range {
+    pub(crate) const ALL: Self = Self {
+        first: i64::MIN,
+        last: i64::MAX,
+    };
+
     /// The `count` ids that follow `id`. `None` if the ids run out.
     pub(crate) fn behind(id: i64, count: usize) -> Option<Self> {
         assert!(count > 0, "a range is not empty");
@@ -332,8 +375,29 @@ mod tests {
         rowids.claim(TABLE, Range { first, last });
         assert_eq!(first_reserved(&mut rowids, 0, 0), None);
 
-        rowids.end_claim();
+        rowids.end_claims();
         assert_eq!(first_reserved(&mut rowids, 0, 0), Some(1));
+    }
+
+    #[test]
+    fn reservations_resume_after_the_last_pause() {
+        let mut rowids = Rowids::default();
+        rowids.begin_pause();
+        rowids.begin_pause();
+        rowids.end_pause();
+        assert_eq!(first_reserved(&mut rowids, 0, 0), None);
+
+        rowids.end_pause();
+        assert_eq!(first_reserved(&mut rowids, 0, 0), Some(1));
+    }
+
+    #[test]
+    fn writer_does_not_skip_reservations_that_lie_far_away() {
+        let mut rowids = Rowids::default();
+        for largest in [0, 5, 900, 1 << 60] {
+            first_reserved(&mut rowids, 0, largest);
+        }
+        assert_eq!(rowids.reserved_behind(TABLE, 1), [6, 901]);
     }
 
     #[test]

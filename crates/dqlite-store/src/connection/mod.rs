@@ -25,8 +25,8 @@ use crate::commit::write_lock::LockProbe;
 use crate::error::Error;
 use crate::host::Interrupt;
 use crate::sqlite::authorizer::{ClientAuthorizer, Rules};
-use crate::sqlite::functions::{MAX_LENGTH_BYTES, add_functions};
-use crate::sqlite::limits::{Client, Violation, has_violation};
+use crate::sqlite::functions::{MAX_LENGTH_BYTES, add_functions, list_functions};
+use crate::sqlite::limits::{self, Client, Violation, has_violation};
 use crate::sqlite::vfs;
 use crate::sqlite::vfs::change_counts::ChangeCounts;
 #[cfg(target_os = "linux")]
@@ -103,6 +103,8 @@ impl Connection {
         let busy_view = Arc::clone(&view);
         sqlite.busy_handler(Some(move |_| lock(&busy_view).should_retry()))?;
         add_functions(&sqlite)?;
+        list_functions();
+        vfs::auto_vacuum::limit(&sqlite)?;
 
         let polled = Arc::clone(&client);
         // Some aggregates go on after a failed allocation, and report it only with their result.
@@ -149,6 +151,29 @@ impl Connection {
         // `PRAGMA threads` would let a sort use threads that have no limits.
         let _ = self.sqlite.set_limit(Limit::SQLITE_LIMIT_WORKER_THREADS, 0);
         self.client.limit(may_write, work, explain)
+    }
+
+    /// Lets the statements of `work` use a little more memory than the session may have. Without
+    /// that, a session that is at its limit could not free any memory.
+    pub fn with_memory_reserve<T>(&self, work: impl FnOnce() -> T) -> T {
+        limits::memory::with_reserve(work)
+    }
+
+    /// Interrupts the statement that runs on this thread within [`Self::limit`]; returns false if
+    /// there is none. Unlike SQLite's own interrupt, this has no effect on later statements.
+    pub fn interrupt_running_statement() -> bool {
+        limits::record(Violation::Time);
+        has_violation()
+    }
+
+    /// Interrupts the statements of `work`, if they take much longer than their `first_run`.
+    pub fn bound_second_run<T>(&self, first_run: Duration, work: impl FnOnce() -> T) -> T {
+        limits::with_timeout(upgrade::second_run_timeout(first_run), work)
+    }
+
+    /// Returns true if the running second run has used up its time.
+    pub fn is_second_run_too_long(&self) -> bool {
+        limits::is_past_deadline()
     }
 
     /// Keeps the file of the temporary tables small. Call this after a statement that may have
@@ -295,15 +320,17 @@ impl Connection {
     /// Lets the statement of `work` write to private pages, without the write lock. All later
     /// writes of the transaction must use this call. The transaction cannot commit: end it with
     /// ROLLBACK or [`Self::restart`].
-    pub fn write_privately<T>(&self, work: impl FnOnce() -> T) -> T {
+    ///
+    /// A write fails if the private pages of all connections would exceed `budget_bytes`.
+    pub fn write_privately<T>(&self, budget_bytes: u64, work: impl FnOnce() -> T) -> T {
         let set = |writes| {
             lock(&self.view).writes = writes;
             if let Some(rowids) = &self.rowids {
-                rowids.set_private(writes == Writes::Private);
+                rowids.set_private(writes != Writes::Locked);
             }
         };
 
-        set(Writes::Private);
+        set(Writes::Private { budget_bytes });
         let result = work();
         set(Writes::Locked);
         result
@@ -354,7 +381,7 @@ impl Connection {
         let version = view.schema_guard.take_refused()?;
 
         // Otherwise the schema could change again before the second run.
-        let has_fixed_state = view.is_writing() || view.writes == Writes::Private;
+        let has_fixed_state = view.is_writing() || view.writes != Writes::Locked;
         has_fixed_state.then_some(version)
     }
 

@@ -22,8 +22,6 @@ use crate::sync::lock;
 pub const ROWID_FUNCTION: &str = "_dqlite_rowid";
 /// A statement that needs more ids fails with `SQLITE_FULL`.
 const MAX_RESERVED: usize = 100_000;
-/// The writer's INSERT from a query begins where so many ids are free.
-const EXPECTED_QUERY_ROWS: usize = 100;
 
 /// The source of rowids of a connection that may write.
 pub struct RowidSupply {
@@ -56,12 +54,13 @@ pub struct ReservedRowids {
     ids: Vec<i64>,
 }
 
-/// The ids of the writer's running INSERT. Nobody reserves them until this value is dropped.
+/// The ids of the writer's running statement. Nobody reserves them until this value is dropped.
 pub struct RowidClaim<'a> {
     supply: &'a RowidSupply,
-    /// The id of the first row, if SQLite's own choice would meet a reserved id.
-    skips_to: Option<i64>,
 }
+
+/// Nobody reserves an id until this value is dropped.
+struct Pause<'a>(&'a WriteLock);
 
 /// The running INSERT.
 struct Running {
@@ -143,25 +142,16 @@ impl RowidSupply {
         self.supply(Ids::Listed(reserved.ids.clone()), work).0
     }
 
-    /// Chooses consecutive ids that nobody has reserved. The connection holds the write lock.
-    /// `None` if the ids of the table run out, so that SQLite must choose at random.
-    pub fn claim(&self, rows: &NewRows) -> Option<RowidClaim<'_>> {
-        let table = rows.table.as_bytes();
-        let of_sqlite = Range::behind(rows.largest_id, rows.count.unwrap_or(EXPECTED_QUERY_ROWS))?;
+    /// Begins the claim of a statement, without any ids. The connection holds the write lock.
+    pub const fn claim(&self) -> RowidClaim<'_> {
+        RowidClaim { supply: self }
+    }
 
-        let mut rowids = lock(&self.write_lock.rowids);
-        let mut free = rowids.skip_reserved(table, of_sqlite)?;
-        // A query can return any number of rows, so the claim has no end.
-        if rows.count.is_none() {
-            free.last = i64::MAX;
-        }
-        rowids.claim(table, free);
-        drop(rowids);
-
-        Some(RowidClaim {
-            supply: self,
-            skips_to: (free.first != of_sqlite.first).then_some(free.first),
-        })
+    /// Lets nobody reserve an id during `work`, whose statement may take any id without a claim.
+    pub fn pause_reservations<T>(&self, work: impl FnOnce() -> T) -> T {
+        lock(&self.write_lock.rowids).begin_pause();
+        let _pause = Pause(&self.write_lock);
+        work()
     }
 
     /// `committed_state` is the number of a state that is committed before the first read.
@@ -244,18 +234,49 @@ impl ReservedRowids {
 }
 
 impl RowidClaim<'_> {
-    /// Returns true if SQLite's own choice would meet a reserved id.
-    pub const fn must_skip(&self) -> bool {
-        self.skips_to.is_some()
+    /// Claims consecutive ids that nobody has reserved. Returns the first one, if SQLite's own
+    /// choice may meet a reserved id. If the ids of the table run out, SQLite chooses at random.
+    pub fn add_rows(&self, rows: &NewRows) -> Option<i64> {
+        // A query can return any number of rows.
+        let Some(count) = rows.count else {
+            return self.add_table(&rows.table, rows.largest_id, &[]);
+        };
+
+        let table = rows.table.as_bytes();
+        let of_sqlite = Range::behind(rows.largest_id, count)?;
+        let mut rowids = lock(&self.supply.write_lock.rowids);
+        let free = rowids.skip_reserved(table, of_sqlite)?;
+        rowids.claim(table, free);
+        (free != of_sqlite).then_some(free.first)
     }
 
-    /// Gives the first claimed id to the first row of the INSERT in `work`.
+    /// Claims all ids of a table. Returns the id behind its reservations, if the rows behind
+    /// `largest_id` may meet one.
+    ///
+    /// A second run names the reservations of its transaction in `own`. They are a reason to skip
+    /// only if the next row would meet one. Otherwise a trigger that has got the id 1, before its
+    /// transaction reserved 2, would get 3 in the second run.
+    pub fn add_table(&self, table: &str, largest_id: i64, own: &[&ReservedRowids]) -> Option<i64> {
+        let mut rowids = lock(&self.supply.write_lock.rowids);
+        rowids.claim(table.as_bytes(), Range::ALL);
+        let reserved = rowids.reserved_behind(table.as_bytes(), largest_id);
+        drop(rowids);
+        let (&first, &last) = (reserved.first()?, reserved.last()?);
+
+        let of_table = own.iter().filter(|it| it.table() == table);
+        let own_ids = of_table.flat_map(|it| it.ids());
+        let own_count = own_ids.filter(|id| (first..=last).contains(id)).count();
+
+        let must_skip = first == largest_id + 1 || reserved.len() > own_count;
+        must_skip.then_some(last + 1)
+    }
+
+    /// Gives a claimed id to the first row of the INSERT in `work`.
     ///
     /// SQLite chooses the ids of the other rows, so that they follow its rules. For example, a row
     /// that `OR IGNORE` drops leaves its id to the next row, unless the table has AUTOINCREMENT.
-    pub fn skip<T>(&self, work: impl FnOnce() -> T) -> T {
-        let first = Vec::from_iter(self.skips_to);
-        self.supply.supply(Ids::Listed(first), work).0
+    pub fn skip_to<T>(&self, first_id: i64, work: impl FnOnce() -> T) -> T {
+        self.supply.supply(Ids::Listed(vec![first_id]), work).0
     }
 }
 
@@ -273,6 +294,12 @@ impl Drop for ReservedRowids {
 
 impl Drop for RowidClaim<'_> {
     fn drop(&mut self) {
-        lock(&self.supply.write_lock.rowids).end_claim();
+        lock(&self.supply.write_lock.rowids).end_claims();
+    }
+}
+
+impl Drop for Pause<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.rowids).end_pause();
     }
 }

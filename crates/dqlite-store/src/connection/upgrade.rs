@@ -18,6 +18,11 @@ use crate::sync::lock;
 /// Queries are repeated under the write lock, and a cheap query can be endless on the tip.
 const REPEAT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The time for the second run of a concurrent transaction. The margin is for a busy machine.
+pub(crate) fn second_run_timeout(first_run: Duration) -> Duration {
+    REPEAT_TIMEOUT + 2 * first_run
+}
+
 /// See [`Connection::upgrade`](crate::Connection::upgrade).
 pub(crate) fn run(
     sqlite: &Connection,

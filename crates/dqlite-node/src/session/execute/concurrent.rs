@@ -9,17 +9,18 @@
 //! What commits is an ordinary transaction under the lock, and its client has seen exactly its
 //! replies. So it is serializable, and constraints, triggers and the feed need no change.
 //!
-//! Valid queries alone never take the write lock. The transaction takes the lock at the first of
-//! these:
+//! The transaction takes the lock at the first of these:
 //!
 //! 1. A statement of a kind that cannot run on private pages: COMMIT after a write, a change of the
 //!    schema, or the request for the lock. See [`route`].
-//! 2. A PRAGMA, an EXPLAIN or invalid SQL, as soon as it is prepared. See
-//!    [`Executor::leave_history`].
+//! 2. A PRAGMA, an EXPLAIN or invalid SQL, as soon as it is prepared. Before the first write, only
+//!    some of them take the lock. See [`Executor::leave_history`].
 //! 3. A statement that a second run could not repeat or compare, or the guard of an application's
 //!    lease. Each such case returns [`Attempt::NeedsLock`], here or in `rowids`.
 //! 4. The first write, if a query before it could not be recorded. See
 //!    [`Transaction::Unrepeatable`].
+//! 5. The first statement, if transactions that begin with it often have conflicts. Only this case
+//!    can make a transaction wait that has nothing but queries. See `learning`.
 //!
 //! Taking the lock can end in these ways:
 //!
@@ -27,7 +28,7 @@
 //! | --- | --- | --- |
 //! | all replies are the same | the result of its statement | locked, or committed |
 //! | the lock is not free in time | `SQLITE_BUSY` | as before, or in [`Phase::NeedsLock`] |
-//! | a reply differs | `SQLITE_BUSY_SNAPSHOT` | rolled back |
+//! | a reply differs, or the second run takes too long | `SQLITE_BUSY_SNAPSHOT` | rolled back |
 //! | the second run fails, as on a full disk | that error | rolled back |
 
 use dqlite_proto::sql::StatementKind;
@@ -41,7 +42,10 @@ use crate::session::failures;
 use crate::session::history::{Observed, Run};
 use crate::session::plans::Choice;
 use crate::session::transaction::{Concurrent, Phase, SessionValues, Transaction};
-use crate::session::verbs::{Write, is_lock_request, kind};
+use crate::session::verbs::{Write, is_assigning_pragma, is_lock_request, kind};
+
+/// The private pages of all sessions may take the node's memory limit, divided by this number.
+const PRIVATE_PAGES_DIVISOR: u64 = 8;
 
 /// What happens to a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +89,7 @@ impl Executor<'_> {
             counts: self.feed.counts(),
         };
         transaction.make_concurrent(at_begin, registration);
+        self.learning.begin_transaction();
     }
 
     pub(super) fn run_concurrent(
@@ -93,16 +98,26 @@ impl Executor<'_> {
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<(), Failure> {
+        let kind = kind(call.sql);
+        if !kind.controls_transaction() && self.take_learned_lock(transaction, call.sql)? {
+            return self.run_ordinary(transaction, statement, call).map(drop);
+        }
         let Transaction::Concurrent(concurrent) = transaction else {
             return self.run_unrepeatable(transaction, statement, call);
         };
 
-        let kind = kind(call.sql);
         let route = if kind == StatementKind::Pragma && is_lock_request(call.sql) {
             Route::Lock
         } else {
             route(concurrent.phase, kind, !statement.readonly())
         };
+
+        // The statement will fail. A second run would fail as well, and end the transaction.
+        if concurrent.phase == Phase::Reading && route != Route::Read && self.is_query_only() {
+            transaction.forget_steps();
+            return self.run_unrepeatable(transaction, statement, call);
+        }
+
         match route {
             Route::Read => return self.run_read(transaction, kind, statement, call),
             Route::Unrecorded => return self.step(statement, call).map(drop),
@@ -122,13 +137,53 @@ impl Executor<'_> {
         self.run_ordinary(transaction, statement, call).map(drop)
     }
 
-    /// Call this before the client learns or changes something that no history has. A concurrent
-    /// transaction takes the lock, and the result is true then. A deferred transaction can only
-    /// prove its reads by unchanged pages from now on.
-    pub(super) fn leave_history(&self, transaction: &mut Transaction) -> Result<bool, Failure> {
-        let Transaction::Concurrent(concurrent) = transaction else {
-            transaction.forget_steps();
+    /// Takes the write lock before the first statement, if transactions that begin with it often
+    /// have conflicts. Returns true if the transaction has the lock.
+    fn take_learned_lock(&self, transaction: &mut Transaction, sql: &str) -> Result<bool, Failure> {
+        let Some(totals) = self.learning.advises_lock(sql) else {
             return Ok(false);
+        };
+        let Transaction::Concurrent(concurrent) = transaction else {
+            return Ok(false);
+        };
+        if self.is_query_only() {
+            return Ok(false);
+        }
+
+        let locked = self.take_write_lock(concurrent);
+        if let Err(failure) = self.record_lock(transaction, locked) {
+            // The client has not asked for the lock, and may only read. So the client does not get
+            // a timeout, and goes on without the lock.
+            let is_timeout = failure.code == Code::BUSY && !self.is_interrupted();
+            if is_timeout && transaction.is_optimistic() {
+                return Ok(false);
+            }
+            return Err(failure);
+        }
+
+        totals.count_learned_lock();
+        self.counters.count_early_lock();
+        Ok(true)
+    }
+
+    /// Call this before the client learns or changes something that no history has, by `sql`.
+    /// Returns true if the transaction has taken the write lock for that reason.
+    ///
+    /// A concurrent transaction takes the lock if it has written, or if `sql` is meant to change
+    /// something. Any other transaction can only prove its reads by unchanged pages from now on.
+    pub(super) fn leave_history(
+        &self,
+        transaction: &mut Transaction,
+        sql: &str,
+    ) -> Result<bool, Failure> {
+        let is_change = || kind(sql).counts_rows() || is_assigning_pragma(sql);
+        let needs_lock = |phase| phase != Phase::Reading || is_change() && !self.is_query_only();
+        let concurrent = match transaction {
+            Transaction::Concurrent(concurrent) if needs_lock(concurrent.phase) => concurrent,
+            _ => {
+                transaction.forget_steps();
+                return Ok(false);
+            }
         };
 
         let locked = self.take_write_lock(concurrent);
@@ -323,7 +378,9 @@ impl Executor<'_> {
 
         let with_feed = || self.feed.run(&self.functions, sql, step);
         let with_inputs = || Inputs::record(with_feed);
-        let privately = || self.connection.write_privately(with_inputs);
+        let memory_limit = self.replica.memory.limit().unwrap_or(u64::MAX);
+        let budget_bytes = memory_limit / PRIVATE_PAGES_DIVISOR;
+        let privately = || self.connection.write_privately(budget_bytes, with_inputs);
         let (attempt, inputs) = self.functions.without_calls(privately);
 
         let stepped = match attempt {

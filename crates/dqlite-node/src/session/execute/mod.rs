@@ -8,7 +8,7 @@
 //! | `run_recorded`, or `concurrent` | the history, until the transaction has the write lock |
 //! | `run_ordinary` | a second attempt on the tip, after an `upgrade` |
 //! | `run_with_feed` | the change feed, and the check of the schema |
-//! | `rowids` | ids that no concurrent transaction has reserved |
+//! | `skipping` | ids that no concurrent transaction has reserved |
 //! | `step` | parameters, limits and rows |
 //!
 //! A statement on private pages, and a second run, skip `run_ordinary` and `run_with_feed`. They
@@ -16,8 +16,10 @@
 
 mod concurrent;
 mod counters;
+mod learning;
 mod prepare;
 mod rowids;
+mod skipping;
 mod step;
 mod upgrade;
 
@@ -32,6 +34,7 @@ use dqlite_store::rusqlite::{self, Statement, TransactionState};
 use dqlite_store::{Access, Connection, Inputs};
 
 use self::counters::Counters;
+use self::learning::Learning;
 use self::step::Call;
 use super::failures;
 use super::feed::Feed;
@@ -41,10 +44,11 @@ use super::plans::Plans;
 use super::rows::RowFormat;
 use super::transaction::Transaction;
 use super::vacuum;
-use super::verbs::{Write, for_sqlite, kind};
+use super::verbs::{Write, for_sqlite, kind, may_free_memory};
 use crate::channel::Channel;
 use crate::replica::Replica;
-use crate::status::statement_totals::RequestStatistics;
+use crate::status::statement_conflicts::Ending;
+use crate::status::statement_totals::{RequestStatistics, StatementFinder};
 
 /// A larger buffer for rows is freed after its statement.
 const KEPT_BYTES: usize = 8 << 10;
@@ -89,6 +93,7 @@ pub(super) struct Executor<'a> {
     buffer: RefCell<Vec<u8>>,
     digest_key: RandomState,
     counters: Counters,
+    learning: Learning<'a>,
 }
 
 impl<'a> Executor<'a> {
@@ -97,6 +102,7 @@ impl<'a> Executor<'a> {
         channel: &'a Arc<Channel>,
         connection: &'a Connection,
         max_reply_bytes: usize,
+        statements: StatementFinder<'a>,
     ) -> Self {
         Self {
             replica,
@@ -113,6 +119,7 @@ impl<'a> Executor<'a> {
             buffer: RefCell::default(),
             digest_key: RandomState::new(),
             counters: Counters::default(),
+            learning: Learning::new(statements),
         }
     }
 
@@ -165,12 +172,16 @@ impl<'a> Executor<'a> {
 
         let before = transaction.status();
         self.channel.note_renewal(sql, params);
-        let result = self.run_admitted(transaction, prepared, params, output);
+        let run = || self.run_admitted(transaction, prepared, params, output);
+        let result = self.with_reserve_for(sql, run);
         if result.is_ok() {
             self.channel.note_guard(sql, params);
         }
 
         transaction.end_statement(before, sql, result.is_ok(), self.in_transaction());
+        if !transaction.is_optimistic() {
+            self.learning.end_transaction(Ending::NoConflict);
+        }
         result
     }
 
@@ -413,6 +424,33 @@ impl<'a> Executor<'a> {
                 .limit(may_write, work, failures::of_violation)
         };
         self.functions.watch(may_write, limited)
+    }
+
+    /// Lets a statement that may free memory run although the session has none left.
+    fn with_reserve_for<T>(&self, sql: &str, work: impl FnOnce() -> T) -> T {
+        if may_free_memory(sql) {
+            self.connection.with_memory_reserve(work)
+        } else {
+            work()
+        }
+    }
+
+    /// Prepares or runs what the client has not asked for, within the limits of its statements.
+    fn on_own_behalf<T>(&self, work: impl FnOnce() -> rusqlite::Result<T>) -> Result<T, Failure> {
+        let work = || work().map_err(failures::of_sqlite);
+        self.functions.without_calls(|| self.guard(false, work)).0
+    }
+
+    /// Returns true if SQLite refuses all writes of this session, and so the write lock.
+    fn is_query_only(&self) -> bool {
+        let sqlite = self.connection.sqlite();
+        let read = || sqlite.query_row("PRAGMA query_only", [], |row| row.get(0));
+        self.functions.without_calls(read) == Ok(true)
+    }
+
+    /// Returns true if the running statement is cancelled, or the leadership has ended.
+    fn is_interrupted(&self) -> bool {
+        self.channel.cancellation().is_some() || self.connection.has_lost_leadership()
     }
 
     /// Returns true if the open transaction has begun to write to the database.

@@ -10,7 +10,7 @@ use dqlite_store::rusqlite::{self, Statement};
 use super::Executor;
 use crate::session::failures;
 use crate::session::transaction::Transaction;
-use crate::session::verbs::{for_sqlite, kind};
+use crate::session::verbs::{for_sqlite, is_lock_request, kind};
 
 /// `Ok(None)` if the text has no statement.
 type Preparation<'a> = Result<Option<Statement<'a>>, Failure>;
@@ -18,7 +18,8 @@ type Preparation<'a> = Result<Option<Statement<'a>>, Failure>;
 impl<'a> Executor<'a> {
     /// Prepares a text of one statement; `None` if it has none.
     pub(in crate::session) fn prepare(&self, sql: &str) -> Preparation<'a> {
-        self.prepare_in(&mut self.transaction.borrow_mut(), sql)
+        let transaction = &mut *self.transaction.borrow_mut();
+        self.with_reserve_for(sql, || self.prepare_in(transaction, sql))
     }
 
     fn prepare_in(&self, transaction: &mut Transaction, sql: &str) -> Preparation<'a> {
@@ -55,27 +56,29 @@ impl<'a> Executor<'a> {
         finished
     }
 
-    /// A concurrent transaction takes the lock before a statement that acts when it is prepared.
-    /// Otherwise `PRAGMA case_sensitive_like = ON` would change the second run of earlier queries.
+    /// A concurrent transaction leaves its history before a statement acts by being prepared.
+    /// Otherwise `PRAGMA reverse_unordered_selects = ON` would change the second run of earlier
+    /// queries. The request for the lock acts only when it runs.
     fn prepare_with_effects(&self, transaction: &mut Transaction, sql: &str) -> Preparation<'a> {
         if matches!(transaction, Transaction::Concurrent(_))
             && matches!(kind(sql), StatementKind::Pragma | StatementKind::Explain)
+            && !is_lock_request(sql)
         {
-            self.leave_history(transaction)?;
+            self.leave_history(transaction, sql)?;
         }
         self.prepare_in_sqlite(sql)
     }
 
     /// No second run can compare a failed prepare. After "no such table", for example, another
-    /// client may create that table. So a concurrent transaction takes the lock, and its client
-    /// gets the result on the tip.
+    /// client may create that table. If a concurrent transaction takes the lock for that reason,
+    /// its client gets the result on the tip.
     fn prepare_after_failure(
         &self,
         transaction: &mut Transaction,
         sql: &str,
         failure: Failure,
     ) -> Preparation<'a> {
-        let has_moved_to_tip = self.leave_history(transaction)?;
+        let has_moved_to_tip = self.leave_history(transaction, sql)?;
         if has_moved_to_tip {
             self.prepare_in_sqlite(sql)
         } else {

@@ -1,5 +1,7 @@
 //! Steps a statement to its end, and sends or hashes its rows.
 
+use std::time::{Duration, Instant};
+
 use dqlite_proto::sql;
 use dqlite_proto::{Code, Failure, ParamsRef};
 use dqlite_store::Inputs;
@@ -29,6 +31,10 @@ pub(super) struct Call<'c, 'o> {
     pub(super) needs_digest: bool,
     /// True once the statement has needed a function of the client.
     pub(super) has_called: bool,
+    /// The time of the last attempt, also of a failed one.
+    time: Duration,
+    /// The part of that time in which rows were sent. A second run sends none.
+    send_time: Duration,
 }
 
 impl<'c, 'o> Call<'c, 'o> {
@@ -47,6 +53,8 @@ impl<'c, 'o> Call<'c, 'o> {
             buffer,
             needs_digest: false,
             has_called: false,
+            time: Duration::ZERO,
+            send_time: Duration::ZERO,
         }
     }
 
@@ -60,6 +68,7 @@ impl<'c, 'o> Call<'c, 'o> {
             inputs,
             rowids: None,
             instructions: stepped.as_ref().map_or(0, |it| it.instructions),
+            time: self.time.saturating_sub(self.send_time),
         }
     }
 
@@ -79,10 +88,13 @@ impl Executor<'_> {
         let before = statement.get_status(StatementStatus::VmStep);
         let may_write = !statement.readonly();
 
+        let started = Instant::now();
+        call.send_time = Duration::ZERO;
         let (stepped, has_called) = match bind(statement, call.params, call.is_query()) {
             Ok(()) => self.guard(may_write, || self.fetch_rows(statement, call)),
             Err(failure) => (Err(failure), false),
         };
+        call.time = started.elapsed();
 
         // A cached statement would keep its copy of a large parameter. And the next run may bind
         // fewer values, whose places must then be NULL.
@@ -180,7 +192,10 @@ impl Executor<'_> {
                 if is_second_run {
                     return Ok(());
                 }
+
+                let started = Instant::now();
                 let sent = self.channel.send(messages);
+                call.send_time += started.elapsed();
                 sent.map_err(|_| failures::cancelled(Cancellation::ClientGone))
             })
         })?;

@@ -13,13 +13,14 @@ use std::iter;
 
 use dqlite_proto::{Code, Failure};
 use dqlite_store::rusqlite::Statement;
-use dqlite_store::{Error, Restart};
+use dqlite_store::{Error, ReservedRowids, Restart};
 
 use super::step::Call;
 use super::{Executor, Output};
 use crate::session::failures;
 use crate::session::history::{History, Observed, Reads, Reply, Step};
 use crate::session::transaction::{Concurrent, Transaction};
+use crate::status::statement_conflicts::Ending;
 
 impl Executor<'_> {
     /// Prepares the second attempt of a statement that has not seen the newest state.
@@ -43,13 +44,9 @@ impl Executor<'_> {
         };
 
         // A deferred transaction stays open on its former state, as in SQLite.
-        let has_begun_concurrent = matches!(
-            transaction,
-            Transaction::Concurrent(_) | Transaction::Unrepeatable { .. }
-        );
         match upgraded {
             Ok(()) => Ok(()),
-            Err(Error::BusySnapshot) if has_begun_concurrent => Err(self.conflict(None)),
+            Err(Error::BusySnapshot) if transaction.is_optimistic() => Err(self.conflict(None)),
             Err(error) => Err(failures::of_store(error, self.replica)),
         }
     }
@@ -57,6 +54,8 @@ impl Executor<'_> {
     /// Ends the concurrent part of a transaction, which is an ordinary one from then on. If the
     /// lock is not free in time, the transaction stays as it is. Any other failure rolls it back.
     pub(super) fn take_write_lock(&self, concurrent: &Concurrent) -> Result<(), Failure> {
+        let first_state = self.connection.state_number();
+
         // The lock comes before the rollback. So a client can send its COMMIT again after a
         // timeout, and still has its private pages.
         let restart = self.functions.without_calls(|| self.connection.restart());
@@ -64,7 +63,15 @@ impl Executor<'_> {
 
         let second_run = || {
             self.open_again(&restart, concurrent)?;
-            self.first_changed_step(&concurrent.history)
+            let history = &concurrent.history;
+            let compare = || self.first_changed_step(history);
+
+            // On the same state, the steps do the same work. A clock would only give a lone client
+            // a conflict when the machine stalls. On another state, a cheap query can be endless.
+            if self.connection.state_number() == first_state {
+                return compare();
+            }
+            self.connection.bound_second_run(history.time(), compare)
         };
         match self.functions.without_calls(second_run) {
             Ok(None) => Ok(()),
@@ -133,18 +140,21 @@ impl Executor<'_> {
         Ok(())
     }
 
-    /// Runs the steps again, until one has another reply than in its first run.
+    /// Runs the steps again, until one has another reply than in its first run, or no time is left.
     fn first_changed_step<'h>(&self, history: &'h History) -> Result<Option<&'h Step>, Failure> {
+        let own = history.reservations();
         for step in history.steps() {
-            if !self.repeat(step)? {
+            // SQLite does not look for an interrupt in a statement of few instructions.
+            if self.connection.is_second_run_too_long() || !self.repeat(step, &own)? {
                 return Ok(Some(step));
             }
         }
         Ok(None)
     }
 
-    /// Runs a step again, and returns true if its reply is the same.
-    fn repeat(&self, step: &Step) -> Result<bool, Failure> {
+    /// Runs a step again, and returns true if its reply is the same. `own` has the reservations of
+    /// all steps.
+    fn repeat(&self, step: &Step, own: &[&ReservedRowids]) -> Result<bool, Failure> {
         let output = if step.is_query {
             Output::Digest
         } else {
@@ -154,13 +164,14 @@ impl Executor<'_> {
         let params = step.params.as_ref();
         let mut call = Call::new(&step.sql, step.write, params, output, &mut buffer);
 
-        let with_inputs = || step.inputs.repeat(|| self.step_again(step, &mut call));
+        let with_inputs = || step.inputs.repeat(|| self.step_again(step, own, &mut call));
         let stepped = match self.feed.run(&self.functions, &step.sql, with_inputs) {
             Ok(Some(observed)) => Ok(observed),
             // A reserved rowid is taken.
             Ok(None) => return Ok(false),
             // A violated constraint is a reply like any other, and may have been the first one.
             Err(failure) if is_about_data(&failure) => Err(failure),
+            Err(failure) if self.is_end_of_time(&failure) => return Ok(false),
             Err(failure) => return Err(failure),
         };
 
@@ -173,14 +184,22 @@ impl Executor<'_> {
         Ok(reply.as_ref() == Some(&step.reply))
     }
 
+    /// Returns true if the bound of the second run is the only reason for this failure.
+    fn is_end_of_time(&self, failure: &Failure) -> bool {
+        failure.code == Code::INTERRUPT
+            && self.connection.is_second_run_too_long()
+            && !self.is_interrupted()
+    }
+
     /// `None` if a reserved rowid is taken.
     fn step_again(
         &self,
         step: &Step,
+        own: &[&ReservedRowids],
         call: &mut Call<'_, '_>,
     ) -> Result<Option<Observed>, Failure> {
-        if let Some(reserved) = &step.rowids {
-            return self.repeat_insert(reserved, call);
+        if step.write.counts_rows() {
+            return self.repeat_write(step.rowids.as_ref(), own, call);
         }
 
         // Other writers wait meanwhile, so a statement that is still prepared saves them time.
@@ -202,6 +221,7 @@ impl Executor<'_> {
         }
 
         self.counters.count_conflict(sql);
+        self.learning.end_transaction(Ending::Conflict);
         failures::conflict(sql)
     }
 }

@@ -186,10 +186,10 @@ impl<'a> Feed<'a> {
             return Ok(());
         }
 
-        // A failed statement outside a transaction has unpublished writes only if SQLite kept them.
+        // The writes may be those of earlier statements, or the node's own to `sqlite_sequence`.
         let rows = collected?;
         let mut data = Vec::new();
-        if has_succeeded || sqlite.is_autocommit() || rows.are_kept(sqlite)? {
+        if has_succeeded || rows.are_kept(sqlite)? {
             rows.encode(&mut data);
         }
         self.follow_schema(verb, &mut data).map_err(of_sqlite)?;

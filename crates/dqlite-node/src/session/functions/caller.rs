@@ -5,6 +5,7 @@ use std::sync::Arc;
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::function::{Call, Method};
 use dqlite_proto::{Code, Failure, Params, ParamsRef, ValueRef};
+use dqlite_store::Connection;
 use dqlite_store::rusqlite::InterruptHandle;
 use parking_lot::Mutex;
 
@@ -92,9 +93,14 @@ impl Caller {
 
     /// Ends the statement, because its order is wrong from now on.
     pub(super) fn fail_collation(&self, why: String) {
-        let fault = &mut self.state.lock().report.fault;
-        fault.get_or_insert(Fault::Collation(why));
-        self.interrupt.interrupt();
+        let mut state = self.state.lock();
+        state.report.fault.get_or_insert(Fault::Collation(why));
+
+        // An attempt without calls is followed by another one. But SQLite's interrupt lasts while
+        // any statement is active, and an R-tree keeps one active until its transaction ends.
+        if state.is_enabled || !Connection::interrupt_running_statement() {
+            self.interrupt.interrupt();
+        }
     }
 }
 

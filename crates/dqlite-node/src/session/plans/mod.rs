@@ -1,10 +1,11 @@
 //! Decides whether a statement can run twice, and how an INSERT gets reserved rowids.
 
 mod insert;
+mod numbering;
 mod tables;
 mod triggers;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use dqlite_proto::sql::StatementKind;
@@ -13,6 +14,7 @@ use dqlite_store::rusqlite::{Connection, Result, Statement};
 use dqlite_store::{NewRows, ReservedRowids, Use, is_own_function};
 
 use self::insert::{Key, Shape};
+pub(super) use self::numbering::{Numbering, RaisedSequence};
 use self::tables::Table;
 use super::verbs::kind;
 
@@ -33,6 +35,8 @@ pub(super) struct Plan<'a> {
     /// The client's own statement.
     pub(super) statement: Statement<'a>,
     method: Method<'a>,
+    /// The tables that get rows from its triggers, or from an INSERT that cannot be rewritten.
+    numbered_by_sqlite: Vec<Numbering<'a>>,
 }
 
 enum Method<'a> {
@@ -43,8 +47,7 @@ enum Method<'a> {
 
 /// An INSERT whose rowids the node can choose.
 pub(super) struct Insert<'a> {
-    table: Arc<str>,
-    has_autoincrement: bool,
+    pub(super) numbering: Numbering<'a>,
     is_strict: bool,
     /// `None` if the rows come from a query.
     row_count: Option<usize>,
@@ -53,7 +56,6 @@ pub(super) struct Insert<'a> {
     /// The rewritten statement. Most ordinary inserts never need it, so its first use prepares it.
     pub(super) statement: Option<Statement<'a>>,
     lookup: Statement<'a>,
-    largest_ids: Statement<'a>,
 }
 
 /// How a statement runs with certain parameters.
@@ -95,10 +97,42 @@ impl<'a> Plans<'a> {
         let (statement, uses) = Use::record(|| sqlite.prepare(sql));
         let statement = statement?;
         let method = self.method(sqlite, &statement, sql, &uses)?;
+        let numbered_by_sqlite = self.numberings(sqlite, sql, &method, &uses)?;
 
+        let plan = Plan {
+            statement,
+            method,
+            numbered_by_sqlite,
+        };
         self.sql_bytes += sql.len();
-        self.by_sql.insert(sql.into(), Plan { statement, method });
+        self.by_sql.insert(sql.into(), plan);
         Ok(())
+    }
+
+    /// The tables for `Plan::numbered_by_sqlite`. Nobody reserves the ids of other kinds of tables.
+    fn numberings(
+        &mut self,
+        sqlite: &'a Connection,
+        sql: &str,
+        method: &Method<'a>,
+        uses: &[Use],
+    ) -> Result<Vec<Numbering<'a>>> {
+        let mut inserted = uses.iter().filter_map(|it| match it {
+            Use::Insert(name) => Some(name),
+            _ => None,
+        });
+        // The method covers the statement's own insert, which is the first one.
+        if is_insert(sql) && !matches!(method, Method::NeedsLock) {
+            inserted.next();
+        }
+
+        let mut numberings = Vec::new();
+        for name in inserted.collect::<BTreeSet<_>>() {
+            if let Table::WithRowids(shape) = self.table(sqlite, name)? {
+                numberings.push(Numbering::new(sqlite, shape)?);
+            }
+        }
+        Ok(numberings)
     }
 
     fn method(
@@ -122,7 +156,7 @@ impl<'a> Plans<'a> {
         }
 
         // The statement's own insert comes before those of its triggers.
-        let is_insert = matches!(kind(sql), StatementKind::Insert | StatementKind::Replace);
+        let is_insert = is_insert(sql);
         let target = uses.iter().find_map(|it| match it {
             Use::Insert(name) if is_insert => self.tables.get(name),
             _ => None,
@@ -156,6 +190,16 @@ impl<'a> Plan<'a> {
             },
         }
     }
+
+    /// The tables in which SQLite may choose any number of ids that the node cannot replace.
+    pub(super) fn numbered_by_sqlite(&mut self, params: ParamsRef<'_>) -> Vec<&mut Numbering<'a>> {
+        let needs_lock = matches!(self.choose(params), Choice::NeedsLock);
+        let mut tables: Vec<_> = self.numbered_by_sqlite.iter_mut().collect();
+        if needs_lock && let Method::Insert(insert, _) = &mut self.method {
+            tables.push(&mut insert.numbering);
+        }
+        tables
+    }
 }
 
 impl Insert<'_> {
@@ -169,18 +213,9 @@ impl Insert<'_> {
 
     /// Reads where SQLite would put the new rows, in the state that the connection shows.
     pub(super) fn new_rows(&mut self) -> Result<NewRows> {
-        let (largest, sequence): (Option<i64>, Option<i64>) = self
-            .largest_ids
-            .query_row([], |row| Ok((row.get(0)?, row.get(1)?)))?;
-
-        // Without AUTOINCREMENT, the row behind the id -5 gets the id -4.
-        let mut largest_id = largest.unwrap_or(0);
-        if self.has_autoincrement {
-            largest_id = largest_id.max(sequence.unwrap_or(0));
-        }
         Ok(NewRows {
-            table: Arc::clone(&self.table),
-            largest_id,
+            table: Arc::clone(&self.numbering.table),
+            largest_id: self.numbering.largest_id()?,
             count: self.row_count,
         })
     }
@@ -188,7 +223,7 @@ impl Insert<'_> {
     /// Returns true if the ids are for this table, and no row has had one of them. A taken id must
     /// never reach a conflict clause, which would replace the other row or ignore the new one.
     pub(super) fn can_use(&mut self, reserved: &ReservedRowids) -> Result<bool> {
-        if reserved.table() != &*self.table || reserved.is_taken() {
+        if reserved.table() != &*self.numbering.table || reserved.is_taken() {
             return Ok(false);
         }
 
@@ -199,6 +234,10 @@ impl Insert<'_> {
         }
         Ok(true)
     }
+}
+
+fn is_insert(sql: &str) -> bool {
+    matches!(kind(sql), StatementKind::Insert | StatementKind::Replace)
 }
 
 fn plan_insert<'a>(
@@ -220,19 +259,17 @@ fn plan_insert<'a>(
     }
 
     let lookup = sqlite.prepare(&shape.lookup());
-    let (Ok(lookup), Ok(largest_ids)) = (lookup, sqlite.prepare(&shape.largest_ids())) else {
+    let (Ok(lookup), Ok(numbering)) = (lookup, Numbering::new(sqlite, shape)) else {
         return Method::NeedsLock;
     };
 
     let insert = Insert {
-        table: shape.name.as_str().into(),
-        has_autoincrement: shape.has_autoincrement,
+        numbering,
         is_strict: shape.is_strict,
         row_count: new.row_count,
         sql: new.sql,
         statement: None,
         lookup,
-        largest_ids,
     };
     Method::Insert(Box::new(insert), new.keys)
 }

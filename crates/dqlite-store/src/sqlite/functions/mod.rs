@@ -34,6 +34,14 @@ use crate::sqlite::limits;
 const VOLATILE: FunctionFlags = FunctionFlags::SQLITE_UTF8.union(FunctionFlags::SQLITE_INNOCUOUS);
 const PURE: FunctionFlags = VOLATILE.union(FunctionFlags::SQLITE_DETERMINISTIC);
 
+/// The functions of SQLite and of the store.
+static OWN_NAMES: LazyLock<Vec<String>> = LazyLock::new(|| names_where("true"));
+/// The functions of the store that an index can use.
+static DETERMINISTIC_NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let deterministic = FunctionFlags::SQLITE_DETERMINISTIC.bits();
+    names_where(&format!("NOT builtin AND flags & {deterministic}"))
+});
+
 /// Adds the built-in functions to a connection.
 pub fn add_functions(sqlite: &Connection) -> Result<()> {
     regexp::add(sqlite)?;
@@ -63,19 +71,21 @@ pub fn add_functions(sqlite: &Connection) -> Result<()> {
     add_uuid("uuidv7", || uuid7().simple().to_string())
 }
 
+/// Fills the lists of names. Call this before the first statement of a client: all sessions share
+/// the lists, and within a statement, that client's limits could refuse the memory for them.
+pub(crate) fn list_functions() {
+    LazyLock::force(&OWN_NAMES);
+    LazyLock::force(&DETERMINISTIC_NAMES);
+}
+
 /// Returns true for a function of SQLite or of the store, and false for one of an extension.
 pub fn is_own_function(name: &str) -> bool {
-    static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| names_where("true"));
-    name.eq_ignore_ascii_case("declared_types") || find(&NAMES, name).is_some()
+    name.eq_ignore_ascii_case("declared_types") || find(&OWN_NAMES, name).is_some()
 }
 
 /// Finds the built-in function of this name, in any case, if an index can use the function.
 pub fn built_in_function(name: &str) -> Option<&'static str> {
-    static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
-        let deterministic = FunctionFlags::SQLITE_DETERMINISTIC.bits();
-        names_where(&format!("NOT builtin AND flags & {deterministic}"))
-    });
-    find(&NAMES, name)
+    find(&DETERMINISTIC_NAMES, name)
 }
 
 /// The functions of a connection without extensions that meet a condition.

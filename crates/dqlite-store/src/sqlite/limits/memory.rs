@@ -8,9 +8,12 @@ use crate::host::Host;
 
 /// Each session may use this much without a grant, so small statements work on a full node.
 const BASE_BYTES: u64 = 8 << 20;
+/// A statement that frees memory may exceed the limit of its session by this much.
+const RESERVE_BYTES: u64 = 4 << 20;
 
 thread_local! {
     static USED_BYTES: Cell<u64> = const { Cell::new(0) };
+    static HAS_RESERVE: Cell<bool> = const { Cell::new(false) };
     static GRANT: RefCell<Option<Grant>> = const { RefCell::new(None) };
 }
 
@@ -61,6 +64,14 @@ impl Drop for Grant {
     }
 }
 
+/// Lets the statements of `work` use [`RESERVE_BYTES`].
+pub(crate) fn with_reserve<T>(work: impl FnOnce() -> T) -> T {
+    let outer = HAS_RESERVE.replace(true);
+    let result = work();
+    HAS_RESERVE.set(outer);
+    result
+}
+
 /// Returns true if this thread may allocate so many more bytes.
 pub(crate) fn admit(bytes: u64) -> bool {
     // SQLite allocates all the time, so this is also the place to check the stack and the time.
@@ -104,7 +115,8 @@ fn reserve(needed: u64) -> Result<(), Violation> {
             host: Arc::clone(&client.host),
             bytes: 0,
         });
-        if needed <= BASE_BYTES + grant.bytes || grant.resize_for(needed) {
+        let reserve = if HAS_RESERVE.get() { RESERVE_BYTES } else { 0 };
+        if needed <= BASE_BYTES + grant.bytes + reserve || grant.resize_for(needed) {
             Ok(())
         } else {
             Err(Violation::Memory(needed))

@@ -79,11 +79,7 @@ impl Client {
 
     #[inline]
     pub(crate) fn must_end(&self) -> bool {
-        self.has_lost_leadership()
-            || self.interrupt.is_requested()
-            || DEADLINE
-                .get()
-                .is_some_and(|deadline| Instant::now() >= deadline)
+        self.has_lost_leadership() || self.interrupt.is_requested() || is_past_deadline()
     }
 
     /// See [`Connection::limit`](crate::Connection::limit).
@@ -143,6 +139,13 @@ pub(crate) fn with_timeout<T>(timeout: Duration, work: impl FnOnce() -> T) -> T 
     let result = work();
     DEADLINE.set(outer);
     result
+}
+
+/// Returns true within [`with_timeout`], after the timeout.
+#[inline]
+pub(crate) fn is_past_deadline() -> bool {
+    let deadline = DEADLINE.get();
+    deadline.is_some_and(|deadline| Instant::now() >= deadline)
 }
 
 /// Returns true if the running statement of this thread has exceeded a limit.

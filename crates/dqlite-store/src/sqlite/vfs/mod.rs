@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | the methods of files | `file` for the main file, `temporary` for all others |
 //! | SQLite's memory | `allocator`, which asks the [`limits`](crate::sqlite::limits) |
-//! | hooks | `insert_hook`, `preupdate`, and the authorizer in this file |
+//! | hooks | `auto_vacuum`, `insert_hook`, `preupdate`, and the authorizer in this file |
 //! | functions that need the C interface | `change_counts`, `declared_types`, `repeatable` |
 //! | the process | `extensions`, `crash` |
 
@@ -15,6 +15,7 @@
 
 #[cfg(target_os = "linux")]
 mod allocator;
+pub(crate) mod auto_vacuum;
 pub(crate) mod change_counts;
 #[cfg(target_os = "linux")]
 pub(crate) mod crash;

@@ -79,10 +79,10 @@ impl View {
 
     /// SQLite's RESERVED lock: begins a transaction on the tip, or on private pages.
     pub(crate) fn begin_write(&mut self) -> Result<(), Refusal> {
-        if self.writes == Writes::Private {
+        if let Writes::Private { budget_bytes } = self.writes {
             let state = self.state.clone().ok_or(Refusal::Gone)?;
             self.check_schema(&state)?;
-            self.activity = Activity::WritingPrivately(PrivatePages::new(state));
+            self.activity = Activity::WritingPrivately(PrivatePages::new(state, budget_bytes));
             return Ok(());
         }
 

@@ -69,7 +69,10 @@ enum Activity {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Writes {
     Locked,
-    Private,
+    /// The private pages of all connections may have so many bytes.
+    Private {
+        budget_bytes: u64,
+    },
 }
 
 /// Four fields carry a statement to its end:

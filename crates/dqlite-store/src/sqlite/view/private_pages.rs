@@ -1,6 +1,7 @@
 //! Pages that a connection has written without the write lock.
 
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::commit::transaction::Transaction;
 use crate::error::Error;
@@ -12,18 +13,28 @@ use crate::state::State;
 /// The work on private pages is done twice, so a larger transaction takes the write lock.
 const MAX_PAGES: usize = (16 << 20) / PAGE_BYTES;
 
+/// The private pages of all connections of the process. Each session has some memory without a
+/// grant, so the limit of a session does not keep many sessions from filling the node.
+static ALL_BYTES: AtomicU64 = AtomicU64::new(0);
+
 /// A [`Transaction`] that cannot be committed: this type has no way to its changes.
 pub(crate) struct PrivatePages {
     transaction: Transaction,
     /// The pages count for the memory of the session.
     charge: Charge,
+    /// The most for [`ALL_BYTES`].
+    budget_bytes: u64,
+    /// The part of [`ALL_BYTES`] that these pages are.
+    counted_bytes: u64,
 }
 
 impl PrivatePages {
-    pub(crate) fn new(base: State) -> Self {
+    pub(crate) fn new(base: State, budget_bytes: u64) -> Self {
         Self {
             transaction: Transaction::new(base, 0),
             charge: Charge::default(),
+            budget_bytes,
+            counted_bytes: 0,
         }
     }
 
@@ -45,11 +56,13 @@ impl PrivatePages {
         let before = self.transaction.written_pages();
         self.transaction.write(number, bytes, host)?;
         let after = self.transaction.written_pages();
+        let all_bytes = self.count();
         if after <= before {
             return Ok(());
         }
 
-        if after > MAX_PAGES || !self.charge.resize(after * PAGE_BYTES) {
+        let fits = after <= MAX_PAGES && all_bytes <= self.budget_bytes;
+        if !fits || !self.charge.resize(after * PAGE_BYTES) {
             return Err(Error::LacksMemory);
         }
         Ok(())
@@ -57,5 +70,21 @@ impl PrivatePages {
 
     pub(crate) fn truncate(&mut self, page_count: u32) {
         self.transaction.truncate(page_count);
+        self.count();
+    }
+
+    /// Brings [`ALL_BYTES`] up to date, and returns it.
+    fn count(&mut self) -> u64 {
+        let bytes = (self.transaction.written_pages() * PAGE_BYTES) as u64;
+        // The sum wraps, so this also subtracts.
+        let change = bytes.wrapping_sub(self.counted_bytes);
+        self.counted_bytes = bytes;
+        ALL_BYTES.fetch_add(change, Relaxed).wrapping_add(change)
+    }
+}
+
+impl Drop for PrivatePages {
+    fn drop(&mut self) {
+        ALL_BYTES.fetch_sub(self.counted_bytes, Relaxed);
     }
 }

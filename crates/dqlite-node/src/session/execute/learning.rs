@@ -1,0 +1,66 @@
+//! Tells the node how the concurrent transactions of one session begin and end.
+//!
+//! [`statement_conflicts`](crate::status::statement_conflicts) decides from that which
+//! transactions take the write lock at their start.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::time::Instant;
+
+use crate::status::statement_conflicts::{Ending, Start};
+use crate::status::statement_totals::{StatementFinder, Totals};
+
+pub(super) struct Learning<'a> {
+    statements: RefCell<StatementFinder<'a>>,
+    stage: Cell<Stage>,
+}
+
+#[derive(Default)]
+enum Stage {
+    /// The session has no transaction that could teach anything.
+    #[default]
+    Idle,
+    /// The transaction has no statement yet, except for its BEGIN and savepoints.
+    Begun,
+    /// The transaction has run its first statement, which has these totals, without the lock.
+    Started(Arc<Totals>, Start),
+}
+
+impl<'a> Learning<'a> {
+    pub(super) fn new(statements: StatementFinder<'a>) -> Self {
+        Self {
+            statements: RefCell::new(statements),
+            stage: Cell::default(),
+        }
+    }
+
+    /// Call this after `BEGIN CONCURRENT`.
+    pub(super) fn begin_transaction(&self) {
+        self.stage.set(Stage::Begun);
+    }
+
+    /// Call this before each statement. If it is the first one, and should run under the write
+    /// lock, the result has its totals.
+    pub(super) fn advises_lock(&self, sql: &str) -> Option<Arc<Totals>> {
+        let stage = self.stage.take();
+        if !matches!(stage, Stage::Begun) {
+            self.stage.set(stage);
+            return None;
+        }
+
+        let totals = self.statements.borrow_mut().find(sql);
+        let start = totals.record.lock().begin(Instant::now());
+        if start == Start::Locked {
+            return Some(totals);
+        }
+        self.stage.set(Stage::Started(totals, start));
+        None
+    }
+
+    /// Call this when the transaction has ended, or has got the lock. Only the first call counts.
+    pub(super) fn end_transaction(&self, ending: Ending) {
+        if let Stage::Started(totals, start) = self.stage.take() {
+            totals.record.lock().end(start, ending, Instant::now());
+        }
+    }
+}

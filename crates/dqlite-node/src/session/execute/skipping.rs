@@ -1,0 +1,210 @@
+//! Keeps the writes of the lock's holder away from the ids that `rowids` has reserved.
+//!
+//! The client has not asked for concurrent transactions, so they must not fail its statement, and
+//! its SQL stays as it is wherever SQLite allows that:
+//!
+//! | new rows | skip the reserved ids by |
+//! | --- | --- |
+//! | in a table with AUTOINCREMENT, also those of triggers | a larger value in `sqlite_sequence` |
+//! | in another table, of an INSERT that can be rewritten | an id for the first row, in the text |
+//! | all others | nothing: if a row takes a reserved id, the owner of that id has a conflict |
+//!
+//! In each case, nobody can reserve an id that the running statement may take.
+
+use dqlite_proto::{Code, Failure};
+use dqlite_store::rusqlite::{self, Statement};
+use dqlite_store::{ReservedRowids, RowidClaim, RowidSupply, Use};
+
+use super::Executor;
+use super::step::Call;
+use crate::session::failures;
+use crate::session::history::Observed;
+use crate::session::plans::{Choice, Insert, MAX_SQL_BYTES, Numbering, RaisedSequence};
+
+type Stepped = Result<Observed, Failure>;
+
+/// What the node has prepared for the running statement.
+pub(super) struct Skips<'r> {
+    claim: RowidClaim<'r>,
+    raised: Vec<RaisedSequence>,
+}
+
+impl<'a> Executor<'a> {
+    /// Steps a statement whose writes hold the lock.
+    pub(super) fn step_under_lock(
+        &self,
+        statement: &mut Statement<'_>,
+        call: &mut Call<'_, '_>,
+    ) -> Stepped {
+        let Some(rowids) = self
+            .connection
+            .rowids()
+            .filter(|_| call.write.counts_rows())
+        else {
+            return self.step(statement, call);
+        };
+
+        // Without concurrent transactions, a write needs no plan. But one can begin while the write
+        // waits or runs. The second look finds one that has begun before the pause.
+        let is_alone = || !rowids.has_concurrent_transactions();
+        let step_if_alone = || is_alone().then(|| self.step(statement, call));
+        if is_alone()
+            && let Some(stepped) = rowids.pause_reservations(step_if_alone)
+        {
+            return stepped;
+        }
+
+        // The client's authorizer must see the client's own statement.
+        if call.sql.len() <= MAX_SQL_BYTES && !self.functions.has_authorizer() {
+            if !self.lock_tip_for_insert(call.sql)? {
+                return self.step(statement, call);
+            }
+            if let Some(observed) = self.step_skipping(rowids, statement, call)? {
+                return Ok(observed);
+            }
+        }
+        rowids.pause_reservations(|| self.step(statement, call))
+    }
+
+    /// Claims these tables, and raises their sequences behind the reserved ids. `own` has the
+    /// reservations of the transaction itself.
+    pub(super) fn skip_in_tables<'r>(
+        &self,
+        rowids: &'r RowidSupply,
+        tables: Vec<&mut Numbering<'_>>,
+        own: &[&ReservedRowids],
+    ) -> Result<Skips<'r>, Failure> {
+        let mut skips = Skips {
+            claim: rowids.claim(),
+            raised: Vec::new(),
+        };
+
+        for numbering in tables {
+            // The table may have been dropped since the plan. The store then refuses the write,
+            // and the feed repeats it with a new plan.
+            let Ok(largest_id) = self.on_own_behalf(|| numbering.largest_id()) else {
+                continue;
+            };
+            let next_id = skips.claim.add_table(&numbering.table, largest_id, own);
+            if let Some(next_id) = next_id
+                && numbering.has_autoincrement
+            {
+                skips.raised.push(self.raise(numbering, next_id)?);
+            }
+        }
+        Ok(skips)
+    }
+
+    /// Ends the claim, and returns the result of the statement.
+    pub(super) fn end_skips(&self, skips: Skips<'_>, stepped: Stepped) -> Stepped {
+        // A violated constraint is common, and should cost no ids, as in SQLite. After any other
+        // error, a raised sequence may stay, and leave a gap.
+        let is_violation = |failure: &Failure| failure.code.primary() == Code::CONSTRAINT;
+        if stepped.as_ref().is_err_and(is_violation) && self.connection.has_unpublished_writes() {
+            for raised in skips.raised {
+                self.write_unnoticed(|| raised.lower(self.connection.sqlite()))?;
+            }
+        }
+        stepped
+    }
+
+    /// Takes the write lock before the ids are chosen, because the tip and the reservations change
+    /// during the wait. Returns false if the statement will not insert into the tip.
+    fn lock_tip_for_insert(&self, sql: &str) -> Result<bool, Failure> {
+        if self.has_written() {
+            return Ok(true);
+        }
+
+        // Neither a write that SQLite will refuse nor one to a temporary table may wait.
+        if self.is_query_only() {
+            return Ok(false);
+        }
+        if !self.connection.has_only_main() {
+            let sqlite = self.connection.sqlite();
+            let (_, uses) = Use::record(|| self.on_own_behalf(|| sqlite.prepare(sql)));
+            if !uses.iter().any(|it| matches!(it, Use::Insert(_))) {
+                return Ok(false);
+            }
+        }
+
+        let locked = self.connection.lock_tip();
+        locked.map_err(|error| failures::of_store(error, self.replica))
+    }
+
+    /// Steps a write on the tip. `None` if it has no valid plan, and so has not run.
+    fn step_skipping(
+        &self,
+        rowids: &RowidSupply,
+        statement: &mut Statement<'_>,
+        call: &mut Call<'_, '_>,
+    ) -> Result<Option<Observed>, Failure> {
+        let Ok(mut plan) = self.plan(call.sql) else {
+            return Ok(None);
+        };
+        let mut skips = self.skip_in_tables(rowids, plan.numbered_by_sqlite(call.params), &[])?;
+
+        let stepped = match plan.choose(call.params) {
+            Choice::Rewritten(insert) => self.insert_skipping(insert, &mut skips, statement, call),
+            Choice::Unchanged | Choice::NeedsLock => Some(self.step(statement, call)),
+        };
+        let Some(stepped) = stepped else {
+            drop(plan);
+            self.plans.borrow_mut().clear();
+            return Ok(None);
+        };
+        self.end_skips(skips, stepped).map(Some)
+    }
+
+    /// Steps an INSERT whose rows have no ids. `None` if its plan does not fit the schema.
+    fn insert_skipping(
+        &self,
+        insert: &mut Insert<'a>,
+        skips: &mut Skips<'_>,
+        statement: &mut Statement<'_>,
+        call: &mut Call<'_, '_>,
+    ) -> Option<Stepped> {
+        let rows = self.new_rows(insert)?;
+        let Some(first_id) = skips.claim.add_rows(&rows) else {
+            return Some(self.step(statement, call));
+        };
+
+        if insert.numbering.has_autoincrement {
+            match self.raise(&mut insert.numbering, first_id) {
+                Ok(raised) => skips.raised.push(raised),
+                Err(failure) => return Some(Err(failure)),
+            }
+            return Some(self.step(statement, call));
+        }
+
+        // The rows get the ids that SQLite chooses, and not the claimed ones.
+        if insert.fails_differently() {
+            skips.claim.add_table(&rows.table, rows.largest_id, &[]);
+            return Some(self.step(statement, call));
+        }
+
+        let rewritten = self.rewritten(insert)?;
+        let stepped = skips.claim.skip_to(first_id, || self.step(rewritten, call));
+        (!self.is_outdated(insert, &stepped)).then_some(stepped)
+    }
+
+    /// Outside a transaction, SQLite commits this write at once. But the store publishes it only
+    /// together with the client's statement.
+    fn raise(&self, numbering: &mut Numbering<'_>, id: i64) -> Result<RaisedSequence, Failure> {
+        self.write_unnoticed(|| numbering.raise(self.connection.sqlite(), id))
+    }
+
+    /// Writes without a change of `last_insert_rowid()`, `changes()` and `total_changes()`.
+    fn write_unnoticed<T>(
+        &self,
+        write: impl FnOnce() -> rusqlite::Result<T>,
+    ) -> Result<T, Failure> {
+        let sqlite = self.connection.sqlite();
+        let (rowid, counts) = (sqlite.last_insert_rowid(), self.feed.counts());
+
+        let written = self.on_own_behalf(write);
+
+        self.connection.set_last_insert_rowid(rowid);
+        self.connection.change_counts().set(sqlite, counts);
+        written
+    }
+}
