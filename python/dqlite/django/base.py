@@ -6,14 +6,15 @@ from __future__ import annotations
 import decimal
 import os
 import sys
-from collections.abc import Generator, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import contextmanager
 from itertools import tee
+from types import FrameType
 from typing import Any, ClassVar, Final, cast
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3 import base as sqlite
-from django.db.transaction import TransactionManagementError
+from django.db.transaction import Atomic, TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
 from dqlite import dbapi
@@ -26,6 +27,8 @@ from dqlite._core.transaction_control import (
     WriteTransactionControl,
     begin_statement,
 )
+from dqlite._query_log import LoggedQuery
+from dqlite.django._attempt import Attempt
 from dqlite.django.client import DatabaseClient, security_in
 from dqlite.django.creation import DatabaseCreation
 from dqlite.django.features import DatabaseFeatures
@@ -91,6 +94,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     _needs_rollback = False
     _requested_rollback: int | None = None
     """The depth of the block that the program has marked by ``set_rollback(True)``, from 0."""
+    _attempt: Attempt | None = None
+    """The run of a request that `RetryMiddleware` watches."""
 
     @property
     def needs_rollback(self) -> bool:
@@ -135,6 +140,40 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             self._check_commit(depth)
             raise
         self._check_commit(depth)
+
+    @contextmanager
+    def reporting_to(self, attempt: Attempt) -> Generator[None]:
+        """Tell the attempt about commits, and let it decide which blocks take the write lock."""
+        # The driver's loggers also see what passes Django's cursors by, such as a task's job.
+        outer, self._attempt = self._attempt, attempt
+        if self.connection is not None:
+            self._driver.add_query_logger(self._report)
+        try:
+            yield
+        finally:
+            # A view can make a request of its own, with a test client for example.
+            self._attempt = outer
+            if outer is not None:
+                outer.has_effects |= attempt.has_effects
+            elif self.connection is not None:
+                self._driver.remove_query_logger(self._report)
+
+    def _report(self, query: LoggedQuery) -> None:
+        if self._attempt is not None:
+            in_transaction = self.connection is not None and self._driver.in_transaction
+            self._attempt.note(query, in_transaction=in_transaction)
+
+    def on_commit(self, func: Callable[[], object], robust: bool = False) -> None:
+        """Call the function after the commit, or at once outside `atomic`."""
+        if self._attempt is not None and not self.in_atomic_block:
+            self._attempt.has_effects = True
+        super().on_commit(func, robust)
+
+    def run_and_clear_commit_hooks(self) -> None:
+        """Call the functions of `on_commit`. A block without statements may have sent no COMMIT."""
+        if self._attempt is not None and self.run_on_commit:
+            self._attempt.has_effects = True
+        super().run_and_clear_commit_hooks()
 
     def _check_commit(self, depth: int) -> None:
         if self._requested_rollback == depth:
@@ -234,6 +273,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         self._set_up_sessions(connection)
         if not self._reads_locally():  # else the first write searches the leader
             connection.open()
+        if self._attempt is not None:
+            connection.add_query_logger(self._report)
         self._process = os.getpid()
         return connection
 
@@ -314,13 +355,25 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """Begin the transaction of `atomic`."""
         self._early_savepoints = {}
         self._requested_rollback = None
-        if self.transaction_mode == _FIRST_WRITE:
+        if self._must_not_conflict():
+            self.cursor().execute("BEGIN IMMEDIATE")
+        elif self.transaction_mode == _FIRST_WRITE:
             self._driver.isolation_level = "IMMEDIATE"
             self._driver.autocommit = False
         elif self.is_concurrent():
             self.cursor().execute(begin_statement(_CONCURRENT))
         else:
             super()._start_transaction_under_autocommit()
+
+    def _must_not_conflict(self) -> bool:
+        """Return whether the outermost block takes the write lock at once, despite the mode."""
+        if self.transaction_mode not in {_CONCURRENT, "DEFERRED"}:
+            return False
+
+        # A request gets no second conflict. And once it has committed, it cannot run again.
+        if self._attempt is not None and (self._attempt.is_retry or self._attempt.has_effects):
+            return True
+        return self.is_concurrent() and _is_block_of_django()
 
     def _is_before_first_write(self) -> bool:
         driver = self.connection and self._driver
@@ -404,6 +457,23 @@ class CursorWrapper(dbapi.Cursor):
             return super().executemany(
                 _converted(query), ([_bindable(value) for value in params] for params in sets)
             )
+
+
+def _is_block_of_django() -> bool:
+    """Return whether Django's own code is entering `atomic`, as in ``delete()`` or the admin.
+
+    No program can retry such a block, and ``get_or_create()`` expects an IntegrityError where a
+    concurrent transaction has a conflict. Django tells a backend nothing about the block, so this
+    looks at the caller. For a decorated function that is `contextlib`, also with ATOMIC_REQUESTS.
+    """
+    entering = Atomic.__enter__.__code__
+    frame: FrameType | None = sys._getframe()  # noqa: SLF001 - documented
+    while frame is not None and frame.f_code is not entering:
+        frame = frame.f_back
+
+    if frame is None or frame.f_back is None:
+        return False
+    return str(frame.f_back.f_globals.get("__name__")).startswith("django.")
 
 
 def _converted(query: str) -> str:

@@ -114,6 +114,10 @@ def test_run_atomic_stores_the_time_of_its_token(check: Check) -> None:
     check("token_has_its_time")
 
 
+def test_blocks_of_djangos_own_calls_are_not_concurrent(check: Check) -> None:
+    check("blocks_of_django", transaction_mode="CONCURRENT")
+
+
 def test_concurrent_mode_loses_no_update(check: Check) -> None:
     own = ("concurrent_inserts", "concurrent_retry", "savepoints", "foreign_keys")
     check(*RACES, *own, transaction_mode="CONCURRENT")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import sys
+import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -280,6 +281,9 @@ def catchers() -> list[Any]:
 
 def write_and_ignore(end: Callable[[], None], catcher: Any) -> None:
     """Write a row, and catch the error that ends the transaction."""
+    if end is end_by_conflict:
+        # The node would soon lock the transactions that begin alike, and none would conflict.
+        ask(f"SELECT 1 AS n{uuid.uuid4().hex}")
     Item.objects.create(name="lost")
     with contextlib.suppress(django.db.Error), catcher():
         end()
@@ -445,6 +449,29 @@ def concurrent_retry() -> None:
 
     race(lambda: run_atomic(work))
     assert (locked, Item.objects.get().n) == ([False, False, True], 2)
+
+
+def blocks_of_django() -> None:
+    """The blocks of Django's own calls hold the lock, unless a block of the program is around."""
+    locked = []
+
+    def watch(execute, sql, *rest):
+        result = execute(sql, *rest)
+        if sql.startswith(("INSERT", "UPDATE", "DELETE")):
+            locked.append(is_locked())
+        return result
+
+    def calls() -> None:
+        item, _ = Item.objects.get_or_create(name="new")
+        Item.objects.bulk_update([item], ["n"])
+        Item.objects.filter(name="new").delete()
+
+    with connection.execute_wrapper(watch):
+        calls()
+        transaction.atomic(calls)()
+        with transaction.atomic():
+            calls()
+    assert locked == [True] * 3 + [False] * 6, locked
 
 
 def token_has_its_time() -> None:

@@ -1,0 +1,102 @@
+# pyright: basic
+"""Gives a request the state that it had before its first run."""
+
+from __future__ import annotations
+
+import io
+from itertools import chain
+from tempfile import SpooledTemporaryFile
+from typing import IO, Any
+
+from django.conf import settings
+
+
+class SavedRequest:
+    """The attributes and the body of a request."""
+
+    def __init__(self, request: Any) -> None:
+        """Save the request, and begin to keep what is read of its body."""
+        self._request = request
+
+        # WSGI gives the body only once. ASGI has stored it already.
+        stream = vars(request).get("_stream")
+        if stream is not None and not stream.seekable():
+            request._stream = _RecordedStream(stream)  # noqa: SLF001 - Django has no public way
+
+        self._attributes = dict(vars(request))
+        self._meta = dict(request.META)
+
+    def restore(self) -> None:
+        """Undo what a run has done to the request.
+
+        Middleware and views keep objects there, such as the user. If the first run has subtracted
+        5 from the balance of that object, the second run must not subtract 5 more.
+        """
+        attributes = vars(self._request)
+        body = attributes.get("_body")
+        if "_files" not in self._attributes:
+            for upload in _uploads(attributes):
+                upload.close()
+
+        attributes.clear()
+        attributes.update(self._attributes)
+        self._request.META.clear()
+        self._request.META.update(self._meta)
+
+        # Django closes the stream after it has read the whole body.
+        if body is not None:
+            attributes.update(_body=body, _stream=io.BytesIO(body))
+        elif "_stream" in attributes:
+            attributes["_stream"].seek(0)
+        # An outer middleware may have parsed the form.
+        for upload in _uploads(attributes):
+            upload.seek(0)
+
+
+def _uploads(attributes: dict[str, Any]) -> list[Any]:
+    # The REST framework stores a plain dictionary without files there, too.
+    files = attributes.get("_files")
+    if not files:
+        return []
+    return list(chain.from_iterable(uploads for _, uploads in files.lists()))
+
+
+class _RecordedStream(io.IOBase):
+    """Reads a stream, and can return to a part that it has read."""
+
+    def __init__(self, source: IO[bytes]) -> None:
+        self._source = source
+        # A size of 0 would mean that the copy never moves to a file.
+        max_bytes = max(settings.FILE_UPLOAD_MAX_MEMORY_SIZE, 1)
+        self._copy = SpooledTemporaryFile(  # noqa: SIM115 - `close` closes it
+            max_bytes, dir=settings.FILE_UPLOAD_TEMP_DIR
+        )
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        if size is None or size < 0:
+            return self._copy.read() + self._record(self._source.read())
+
+        data = self._copy.read(size)
+        if len(data) == size:
+            return data
+        return data + self._record(self._source.read(size - len(data)))
+
+    def readline(self, size: int | None = -1, /) -> bytes:
+        limit = -1 if size is None else size
+        line = self._copy.readline(limit)
+        if line.endswith(b"\n") or len(line) == limit:
+            return line
+        rest = -1 if limit < 0 else limit - len(line)
+        return line + self._record(self._source.readline(rest))
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
+        """Move within the copy. `seekable` stays false, or Django would take its end for a size."""
+        return self._copy.seek(offset, whence)
+
+    def close(self) -> None:
+        self._copy.close()
+        super().close()
+
+    def _record(self, data: bytes) -> bytes:
+        self._copy.write(data)
+        return data
