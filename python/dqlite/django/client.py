@@ -10,7 +10,7 @@ from typing import Any
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.base.client import BaseDatabaseClient
 
-from dqlite._connect_options import SecretTLS
+from dqlite._connect_options import SecretTLS, Security
 
 
 class DatabaseClient(BaseDatabaseClient):
@@ -24,7 +24,7 @@ class DatabaseClient(BaseDatabaseClient):
     ) -> tuple[list[str], dict[str, str] | None]:
         """Return the command line. `parameters` are further arguments of ``dqlite shell``."""
         args = [sys.executable, "-m", "dqlite", "shell"]
-        tls = settings_dict["OPTIONS"].get("tls")
+        tls = security_in(settings_dict["OPTIONS"])
         if hosts := _hosts(settings_dict["HOST"], settings_dict["PORT"]):
             # With `True`, the certificates come from the environment or the system.
             args.append(f"{'dqlites' if tls is True else 'dqlite'}://{hosts}")
@@ -34,6 +34,21 @@ class DatabaseClient(BaseDatabaseClient):
             env = {"DQLITE_SECRET": secret or "", "DQLITE_SECRET_FILE": file or ""}
             return [*args, *parameters], env
         return [*args, *_tls(tls), *parameters], None
+
+
+def security_in(options: dict[str, Any]) -> Security:
+    """Return what ``tls``, ``secret`` or ``secret_file`` of a database's OPTIONS says."""
+    tls: Security = options.get("tls")
+    secret, file = options.get("secret"), options.get("secret_file")
+    if [bool(tls), secret is not None, file is not None].count(True) > 1:
+        text = "OPTIONS of a database takes only one of tls, secret and secret_file"
+        raise ImproperlyConfigured(text)
+
+    if secret is not None:
+        return SecretTLS.of(secret)
+    if file is not None:
+        return SecretTLS(None, os.fspath(file))
+    return tls
 
 
 def _hosts(host: str, port: str | int) -> str:
