@@ -106,7 +106,7 @@ def certified(addresses, tmp_path):
         tls_key=certs / "127.0.0.1.key",
         tls_admin=["127.0.0.1", "ops"],
         # A listener on loopback has no HTTPS, unless its address has an unusual form.
-        admin_address=admin.replace("127.0.0.1", "127.1"),
+        admin_address=admin.replace("127.0.0.1", "[::ffff:127.0.0.1]"),
     ) as node:
         node.wait_ready()
 
