@@ -1,4 +1,4 @@
-"""The executor of a redirected connection: progress handlers, and other journal modes."""
+"""The executor of a redirected connection: progress handlers, and tuning of local files."""
 
 from __future__ import annotations
 
@@ -16,6 +16,17 @@ from dqlite._sql.text import pragma
 _MIN_INTERVAL_S: Final = 0.05
 """Longer than a round trip, so that a handler does not take the network for SQLite's work."""
 _INSTRUCTIONS_PER_SECOND: Final = 10_000_000
+
+_NO_RESULT: Final = "PRAGMA fullfsync = 0"
+_FILE_TUNING: Final = {
+    "data_store_directory": _NO_RESULT,
+    "journal_mode": "SELECT 'wal' AS journal_mode",
+    "locking_mode": "SELECT 'normal' AS locking_mode",
+    "page_size": _NO_RESULT,
+    "soft_heap_limit": "SELECT 0 AS soft_heap_limit",
+    "temp_store_directory": _NO_RESULT,
+}
+"""PRAGMAs that nodes refuse and that only tune a local file, with what runs in their place."""
 
 
 class ProgressHandler:
@@ -68,10 +79,10 @@ class StandardExecutor(BlockingExecutor):
     progress: ProgressHandler | None = None
 
     def replace_pragma(self, error: exceptions.Error, sql: str) -> str | None:
-        """Answer another journal mode with the current one, as SQLite does if it cannot switch."""
+        """Ignore the tuning of a file. As in SQLite, the answer has the setting that applies."""
         found = pragma(sql) if error.sqlite_errorname == "SQLITE_AUTH" else None
-        if found is not None and found.name == "journal_mode":
-            return "SELECT 'wal' AS journal_mode"
+        if found is not None and found.name in _FILE_TUNING:
+            return _FILE_TUNING[found.name]
         return super().replace_pragma(error, sql)
 
     def read_on(self, session: _native.Connection, stream: _native.Stream) -> None:
