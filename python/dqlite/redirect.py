@@ -8,6 +8,7 @@ from typing import Any
 
 from dqlite import exceptions
 from dqlite._connect_options import Target
+from dqlite._redirect.existence import update_placeholders
 from dqlite._redirect.names import named_file
 from dqlite._redirect.paths import RedirectedPath
 from dqlite._redirect.registry import REGISTRY
@@ -22,12 +23,16 @@ def redirect_sqlite3(paths: Mapping[Any, Target], /, **options: Any) -> Redirect
         cache = diskcache.Cache("cache")
 
     All other paths still open files. It applies to the whole process, and also to
-    ``sqlite3.Connection(path)``, aiosqlite and SQLAlchemy. `options` are those of
-    `dqlite.dbapi.connect`, such as `secret`. The files are neither read nor changed.
+    ``sqlite3.Connection(path)``, subclasses, aiosqlite and SQLAlchemy. `options` are those of
+    `dqlite.dbapi.connect`, such as `secret`.
 
-    Other ways to open these files with ``sqlite3`` raise `dqlite.NotSupportedError`: a subclass of
-    ``Connection``, or a ``connect`` that was imported before this call. ATTACH, VACUUM INTO, other
-    bindings of SQLite and other processes still reach the files. If they write, a `RuntimeWarning`
+    A path without a file gets a placeholder, a short text: now if its database has a schema, and
+    otherwise at the first connection. So this call asks each cluster, and waits up to 3 seconds or
+    `connect_timeout` for one that does not answer. Other files are never changed.
+
+    A ``connect`` or ``Connection`` that was imported before this call raises
+    `dqlite.NotSupportedError` for these paths. ATTACH, VACUUM INTO, other bindings of SQLite and
+    other processes fail at a placeholder. If they write another file there, a `RuntimeWarning`
     follows at the next connection to the path, or when the redirection ends.
     """
     return Redirection(paths, options)
@@ -46,10 +51,14 @@ class Redirection:
                 raise exceptions.ProgrammingError(text, outcome="not_sent")
             self._paths.append(RedirectedPath(file.path, target, options))
 
+        update_placeholders(self._paths)
         REGISTRY.add(self._paths)
 
     def undo(self) -> None:
-        """Let new connections open the files again. Open connections stay with the cluster."""
+        """Let new connections open the files again. Open connections stay with the cluster.
+
+        Other processes may need a placeholder, so it stays until this process opens its path.
+        """
         REGISTRY.remove(self._paths)
 
     def __enter__(self) -> Redirection:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import sqlite3
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Final, TypeAlias
@@ -38,7 +38,7 @@ def dump(file: Path) -> Iterator[str]:
             yield from source.iterdump()
             return
         has_orphans = source.execute("PRAGMA foreign_key_check").fetchone()
-    for sql in _dump_of_shell(file):
+    for sql in dump_of_shell(file):
         # Programs that run these statements one by one keep their foreign keys, if possible.
         if sql != _FOREIGN_KEYS_OFF or has_orphans:
             yield sql
@@ -46,7 +46,8 @@ def dump(file: Path) -> Iterator[str]:
             yield f"{_DEFER};"
 
 
-def _dump_of_shell(file: Path) -> Iterator[str]:
+def dump_of_shell(file: Path) -> Generator[str]:
+    """Yield the statements of ``.dump``, which keep row ids and sequences."""
     pipe = subprocess.PIPE
     with subprocess.Popen(  # noqa: S603 - our own executable
         [executable(), "dump-file", file], stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe

@@ -1,18 +1,41 @@
-# ruff: noqa: N805 - ruff cannot tell that `_SubstituteType` is a metaclass
-"""Replaces ``sqlite3.connect`` and ``sqlite3.Connection``, and restores them."""
+"""Replaces ``connect``, ``Connection`` and ``Cursor`` of ``sqlite3``, and restores them."""
 
 from __future__ import annotations
 
+import _sqlite3
 import sqlite3
 import sqlite3.dbapi2
 from collections.abc import Callable
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple
 
-Opener = Callable[..., Any]
-"""Takes the replaced callable, and then the arguments of ``sqlite3.connect``."""
+from dqlite._redirect.backup import backup
+from dqlite._redirect.connection import Connection
+from dqlite._redirect.served import served_by
+from dqlite._redirect.subclasses import (
+    NATIVE_CONNECTION,
+    ForwardingConnection,
+    ForwardingCursor,
+    Serve,
+    with_forwarding,
+)
+from dqlite._redirect.substitute_type import substitute_for
 
 _MODULES: Final[tuple[Any, ...]] = (sqlite3, sqlite3.dbapi2)
+
+_FACTORY_INDEX: Final = 4
+"""The place of `factory` among the arguments of ``sqlite3.connect`` that follow the name."""
+
+
+def _local_backup(self: Any, target: Any, **options: Any) -> None:
+    """Copy the database into that of another connection."""
+    backup(partial(NATIVE_CONNECTION.backup, self), target, options)
+
+
+_LocalConnection: Final = substitute_for(
+    NATIVE_CONNECTION, (NATIVE_CONNECTION,), backup=_local_backup
+)
+"""A connection to a file. The ``backup`` of the C class takes no redirected target."""
 
 
 class _Replacement(NamedTuple):
@@ -28,18 +51,25 @@ class _Replacement(NamedTuple):
 class EntryPoints:
     """The public names by which a program opens a database with ``sqlite3``."""
 
-    def __init__(self, opener: Opener) -> None:
-        """Change nothing yet."""
-        self._opener = opener
+    def __init__(self, serve: Serve, is_redirected: Callable[[Any], bool]) -> None:
+        """Change nothing in ``sqlite3`` yet."""
+        self._serve = serve
+        self._is_redirected = is_redirected
         self._replacements: list[_Replacement] = []
+        ForwardingConnection._dqlite_serve = serve  # noqa: SLF001 - hidden from subclasses
 
     def replace(self) -> None:
-        """Let each name call the opener, unless it does so already."""
-        for name, make in (("connect", _substitute_function), ("Connection", _substitute_class)):
+        """Let each name serve redirected paths, unless it does so already."""
+        makers = {
+            "connect": self._substitute_connect,
+            "Connection": self._substitute_connection,
+            "Cursor": _substitute_cursor,
+        }
+        for name, make in makers.items():
             if any(made.name == name and made.is_in_place() for made in self._replacements):
                 continue
 
-            substitute = make(getattr(sqlite3, name), self._opener)
+            substitute = make(getattr(sqlite3, name))
             for module in _MODULES:
                 original = getattr(module, name)
                 self._replacements.append(_Replacement(module, name, original, substitute))
@@ -52,69 +82,70 @@ class EntryPoints:
             if made.is_in_place():
                 setattr(made.module, made.name, made.original)
 
+    def _substitute_connect(self, original: Callable[..., Any]) -> Any:
+        @wraps(original)
+        def connect(database: Any, *args: Any, **kwargs: Any) -> Any:
+            factory = _factory_among(args, kwargs)
+            if _is_plain(factory):
+                served = self._serve(database, *args, **kwargs)
+                if served is not None:
+                    return served
 
-def _substitute_function(original: Callable[..., Any], opener: Opener) -> Any:
-    @wraps(original)
-    def connect(database: Any, *args: Any, **kwargs: Any) -> Any:
-        return opener(original, database, *args, **kwargs)
+                # A program's own wrapper around `connect` may take no factory, or pass one itself.
+                if factory == NATIVE_CONNECTION and original is _sqlite3.connect:
+                    args, kwargs = with_factory(_LocalConnection, args, kwargs)
+            elif self._is_redirected(database):
+                # The factory connects, when it calls the `__init__` of its base class.
+                factory = with_forwarding(factory, ForwardingConnection)
+                args, kwargs = with_factory(factory, args, kwargs)
 
-    return connect
+            return original(database, *args, **kwargs)
+
+        return connect
+
+    def _substitute_connection(self, original: Any) -> Any:
+        open_file = _LocalConnection if original is NATIVE_CONNECTION else original
+
+        def connect(database: Any, *args: Any, **kwargs: Any) -> Any:
+            served = self._serve(database, *args, **kwargs)
+            return open_file(database, *args, **kwargs) if served is None else served
+
+        return _substitute_class(original, ForwardingConnection, connect)
 
 
-def _substitute_class(original: Any, opener: Opener) -> Any:
+def with_factory(
+    factory: Any, args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Set the factory among the arguments of ``sqlite3.connect`` that follow the name."""
+    if len(args) > _FACTORY_INDEX:
+        return (*args[:_FACTORY_INDEX], factory, *args[_FACTORY_INDEX + 1 :]), kwargs
+    return args, {**kwargs, "factory": factory}
+
+
+def _factory_among(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    if len(args) > _FACTORY_INDEX:
+        return args[_FACTORY_INDEX]
+    return kwargs.get("factory", NATIVE_CONNECTION)
+
+
+def _is_plain(factory: Any) -> bool:
+    """Return whether a factory adds nothing to the connections that a redirect gives."""
+    return factory == NATIVE_CONNECTION or factory is Connection
+
+
+def _substitute_cursor(original: Any) -> Any:
+    def cursor(connection: Any, /) -> Any:
+        kind = original if served_by(connection) is None else ForwardingCursor
+        return kind(connection)
+
+    return _substitute_class(original, ForwardingCursor, cursor)
+
+
+def _substitute_class(original: Any, forwarding: Any, make: Callable[..., Any]) -> Any:
+    """Return a class whose call is `make`, and whose subclasses derive from `forwarding`."""
     if not isinstance(original, type):  # a mock
-        return _substitute_function(original, opener)
+        return wraps(original)(make)
 
-    members = {
-        "__module__": original.__module__,
-        "__doc__": original.__doc__,
-        "__slots__": (),
-        "_is_protocol": False,  # before Python 3.12, the type of protocols needs this
-        "_dqlite_open": partial(opener, original),
-    }
-    return _SubstituteType(original.__name__, (original,), members)
-
-
-if TYPE_CHECKING:  # the class has no public name
-    from abc import ABCMeta as _ProtocolType
-else:
-    _ProtocolType = type(Protocol)
-
-
-class _SubstituteType(_ProtocolType):
-    """The type of a class that passes for its base in checks and comparisons.
-
-    The class has no instances: a call gives a connection of the base, or one to a cluster. A
-    program's subclasses inherit this type, and behave as ordinary classes. The type derives from
-    that of protocols, so that a subclass can also have an ABC or a protocol as a base.
-    """
-
-    def __call__(cls, *args: Any, **kwargs: Any) -> Any:
-        if _original_of(cls) is None:
-            return super().__call__(*args, **kwargs)
-        return vars(cls)["_dqlite_open"](*args, **kwargs)
-
-    def __instancecheck__(cls, instance: Any) -> bool:
-        if (original := _original_of(cls)) is None:
-            return super().__instancecheck__(instance)
-        return isinstance(instance, original)
-
-    def __subclasscheck__(cls, subclass: type) -> bool:
-        if (original := _original_of(cls)) is None:
-            return super().__subclasscheck__(subclass)
-        return issubclass(subclass, original)
-
-    def __eq__(cls, other: object) -> bool:
-        if (original := _original_of(cls)) is None:
-            return super().__eq__(other)
-        return other is cls or other == original
-
-    def __hash__(cls) -> int:
-        if (original := _original_of(cls)) is None:
-            return super().__hash__()
-        return hash(original)
-
-
-def _original_of(cls: type) -> type | None:
-    """Return the class that `cls` passes for; None for a program's subclass."""
-    return cls.__base__ if "_dqlite_open" in vars(cls) else None
+    # A program may have put a subclass there, or the class of another binding of SQLite.
+    base = with_forwarding(original, forwarding)
+    return substitute_for(original, (base,), _dqlite_open=make)

@@ -6,12 +6,10 @@ import os
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from dqlite._connect_options import Target
-
-# SQLite's smallest page. A shorter file has no data: some libraries only touch the path.
-_MIN_DATABASE_BYTES: Final = 512
+from dqlite._redirect.placeholder import MIN_DATABASE_BYTES
 
 
 class RedirectedPath:
@@ -53,7 +51,7 @@ class RedirectedPath:
         for suffix in ("", "-wal"):
             with suppress(OSError):
                 status = Path(f"{file}{suffix}").stat()
-                if status.st_size >= _MIN_DATABASE_BYTES:
+                if status.st_size >= MIN_DATABASE_BYTES:  # no placeholder, and not only touched
                     version.add((suffix, status.st_size, status.st_mtime_ns))
         return version
 

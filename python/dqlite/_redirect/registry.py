@@ -2,9 +2,9 @@
 
 | way to the path | result |
 |---|---|
-| the names in `entry_points` | a connection to the cluster |
+| the names in `entry_points`, and subclasses | a connection to the cluster |
 | any other call of ``sqlite3``'s C class | an audit hook refuses it |
-| ATTACH, other bindings, other processes | Python is not told; a warning follows a write |
+| ATTACH, other bindings, other processes | SQLite refuses a placeholder; else a warning follows |
 
 An authorizer on each local connection could refuse some ATTACH statements. But it does not see a
 bound name, and it can deadlock threads that share a connection.
@@ -16,12 +16,15 @@ import atexit
 import sys
 import threading
 import warnings
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 from dqlite import exceptions
-from dqlite._redirect.entry_points import EntryPoints
+from dqlite._redirect import placeholder
+from dqlite._redirect.connection import Connection
+from dqlite._redirect.entry_points import EntryPoints, with_factory
 from dqlite._redirect.names import named_file
 from dqlite._redirect.paths import RedirectedPath, resolved
 from dqlite.dbapi import _standard
@@ -35,7 +38,9 @@ class Registry:
         self._lock = threading.RLock()
         # The newest comes first. The tuple is replaced as a whole, so readers need no lock.
         self._paths: tuple[RedirectedPath, ...] = ()
-        self._entry_points = EntryPoints(self._open)
+        self._ended_files: set[Path] = set()
+        """The files of redirections that have ended; their placeholders may still exist."""
+        self._entry_points = EntryPoints(self._serve, self._is_redirected)
         self._has_hooks = False
 
     def add(self, paths: Sequence[RedirectedPath]) -> None:
@@ -52,6 +57,7 @@ class Registry:
         with self._lock:
             ended = set(paths).intersection(self._paths)
             self._paths = tuple(path for path in self._paths if path not in ended)
+            self._ended_files.update(resolved(path.absolute) for path in ended)
             if not self._paths:
                 self._entry_points.restore()
 
@@ -63,30 +69,35 @@ class Registry:
 
         # Python calls this for every event, even for `id`. A bound method would be much slower.
         def audit(event: str, args: tuple[Any, ...]) -> None:
-            if event == "sqlite3.connect" and self._paths:
+            if event == "sqlite3.connect":
                 self._check_local_opening(args[0])
 
         sys.addaudithook(audit)
         atexit.register(lambda: _warn_of_local_changes(self._paths))
         self._has_hooks = True
 
-    def _open(
-        self, open_file: Callable[..., Any], /, database: Any, *args: Any, **kwargs: Any
-    ) -> Any:
-        """Connect to the cluster if the name is redirected, and call `open_file` otherwise."""
+    def _is_redirected(self, database: Any) -> bool:
+        file = named_file(database)
+        return file is not None and self._find(file.path) is not None
+
+    def _serve(self, /, database: Any, *args: Any, **kwargs: Any) -> Any:
+        """Connect to the cluster if the name is redirected, and return None otherwise."""
         file = named_file(database)
         path = file and self._find(file.path)
         if file is None or path is None:
-            return open_file(database, *args, **kwargs)
+            return None
 
         _warn_of_local_changes([path])
-        made = _standard.connect(path.target, *args, **{**kwargs, **path.options})
+        args, kwargs = with_factory(Connection, args, {**kwargs, **path.options})
+        made = _standard.connect(path.target, *args, **kwargs)
         if file.is_read_only:
             made.execute("PRAGMA query_only = 1")
+        else:
+            placeholder.create(resolved(path.absolute))  # SQLite creates its file at this point
         return made
 
     def _check_local_opening(self, database: Any) -> None:
-        """Raise if ``sqlite3`` is about to open a redirected file."""
+        """Raise if ``sqlite3`` is about to open a redirected file, and make way for others."""
         file = named_file(database)
         if file is None:
             return
@@ -95,12 +106,17 @@ class Registry:
             text = (
                 f"{str(path.absolute)!r} is redirected to a cluster, but this call would open the "
                 "local file; nothing was opened. Call redirect_sqlite3 before the library is "
-                "imported, and connect with sqlite3.connect or sqlite3.Connection, not with a "
-                "subclass. To open the file itself, do so outside the redirection"
+                "imported. To open the file itself, do so outside the redirection"
             )
             raise exceptions.NotSupportedError(text, outcome="not_sent")
 
         self._warn_of_other_directory(Path(file.path))
+
+        # After its redirection, a path must open as a file again.
+        if self._ended_files and not file.is_read_only:
+            with suppress(OSError):  # as in `_find`
+                if (local := resolved(file.path)) in self._ended_files:
+                    placeholder.remove(local)
 
     def _find(self, name: str) -> RedirectedPath | None:
         """Return the redirected path that a file's name leads to."""

@@ -47,14 +47,13 @@ def test_only_the_chosen_path_is_redirected_until_undo(url, conn, tmp_path, monk
             reader.execute("DROP TABLE t0")
     assert sqlite3.connect is sqlite3.dbapi2.connect is before
     assert [row[0] for row in conn.fetch("SELECT name FROM sqlite_master")] == ["t0", "t1", "t2"]
-    assert [path.name for path in tmp_path.iterdir()] == ["other.db"]
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["app.db", "other.db"]
+    assert (tmp_path / "app.db").read_text().startswith("dqlite placeholder")
 
 
-def test_what_cannot_be_redirected_is_refused(redirected, url):
+def test_what_cannot_be_redirected_is_refused(url):
     with pytest.raises(dqlite.ProgrammingError, match="paths of files"):
         redirect_sqlite3({":memory:": url})
-    with pytest.raises(sqlite3.NotSupportedError, match="would open a file"):
-        sqlite3.connect("app.db", factory=type("Own", (sqlite3.Connection,), {}))
 
 
 def test_defaults_adapters_and_converters_are_those_of_sqlite3(redirected, monkeypatch):
@@ -186,6 +185,31 @@ def test_connection_cursor_and_row_pass_type_checks(redirected):
 def test_other_journal_modes_are_answered_with_wal(redirected):
     assert redirected.execute("PRAGMA main.journal_mode = DELETE").fetchall() == [("wal",)]
     redirected.executescript("PRAGMA journal_mode = OFF; CREATE TABLE t (a)")
+
+
+@pytest.mark.parametrize(
+    ("setting", "answer"),
+    [
+        ("page_size = 8192", []),
+        ("main.locking_mode = EXCLUSIVE", [("normal",)]),
+        ("soft_heap_limit = 1000000", [(0,)]),
+        ("temp_store_directory = '.'", []),
+        ("data_store_directory = '.'", []),
+    ],
+)
+def test_tuning_of_a_local_file_is_ignored(redirected, conn, setting, answer):
+    redirected.executescript(f"PRAGMA {setting}; CREATE TABLE t (a)")
+    with redirected:
+        redirected.execute("INSERT INTO t VALUES (1)")
+        assert redirected.execute(f"PRAGMA {setting}").fetchall() == answer
+    assert conn.fetchval("SELECT count(*) FROM t") == 1
+    assert redirected.execute("PRAGMA page_size").fetchall() == [(4096,)]
+
+
+@pytest.mark.parametrize("setting", ["hard_heap_limit", "ignore_check_constraints"])
+def test_setting_that_changes_results_is_still_refused(redirected, setting):
+    with pytest.raises(sqlite3.DatabaseError, match="not authorized"):
+        redirected.execute(f"PRAGMA {setting} = 1")
 
 
 def test_setconfig_sets_or_ignores_or_refuses(redirected):

@@ -9,6 +9,7 @@ import sqlite3
 import subprocess
 import sys
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from sqlite3 import Connection as EarlyConnection
 from sqlite3 import connect as early_connect
@@ -29,6 +30,11 @@ class EarlySubclass(sqlite3.Connection):
     pass
 
 
+class EarlySubclassWithInit(sqlite3.Connection):
+    def __init__(self, name):
+        sqlite3.Connection.__init__(self, name)
+
+
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
     """An empty current directory."""
@@ -47,9 +53,19 @@ def tables(conn):
     return [row[0] for row in conn.fetch("SELECT name FROM sqlite_master")]
 
 
+def local_databases(folder):
+    """Return the names of all files other than placeholders."""
+    files = [file for file in folder.iterdir() if b"dqlite placeholder" not in file.read_bytes()]
+    return [file.name for file in files]
+
+
 def public_names():
-    modules = (sqlite3, sqlite3.dbapi2)
-    return [id(getattr(module, name)) for module in modules for name in ("connect", "Connection")]
+    modules, names = (sqlite3, sqlite3.dbapi2), ("connect", "Connection", "Cursor")
+    return [id(getattr(module, name)) for module in modules for name in names]
+
+
+def later_subclass():
+    return type("Own", (sqlite3.Connection,), {})
 
 
 SERVED = {
@@ -57,6 +73,10 @@ SERVED = {
     "class of dbapi2": lambda: sqlite3.dbapi2.Connection(database=Path("app.db")),
     "class as factory": lambda: early_connect("app.db", factory=sqlite3.Connection),
     "early class as factory": lambda: sqlite3.connect("app.db", factory=EarlyConnection),
+    "later subclass": lambda: later_subclass()("app.db"),
+    "later subclass as factory": lambda: early_connect("app.db", factory=later_subclass()),
+    "early subclass as factory": lambda: sqlite3.connect("app.db", 5, 0, "", True, EarlySubclass),
+    "function as factory": lambda: sqlite3.connect("app.db", factory=partial(later_subclass())),
     "uri without the argument": lambda: sqlite3.connect("file:app.db?mode=rwc"),
     "uri as bytes": lambda: sqlite3.connect(b"file:app.db"),
 }
@@ -66,7 +86,7 @@ SERVED = {
 def test_way_reaches_the_cluster(url, conn, folder, way):
     with redirect_sqlite3({"app.db": url}):
         write(SERVED[way]())
-    assert (tables(conn), list(folder.iterdir())) == (["orders"], [])
+    assert (tables(conn), local_databases(folder)) == (["orders"], [])
 
 
 def test_positional_uri_keeps_its_mode(url):
@@ -94,7 +114,7 @@ def test_uri_names_the_file_that_sqlite_opens(url, conn, folder, uri):
 
     with redirect_sqlite3({file: url}):
         write(sqlite3.connect(uri, uri=True))
-    assert (tables(conn), list(folder.iterdir())) == (["orders"], [])
+    assert (tables(conn), local_databases(folder)) == (["orders"], [])
 
 
 def test_redirected_path_may_be_a_uri(url, conn):
@@ -130,18 +150,11 @@ def test_relative_path_stays_in_its_directory_and_its_namesake_warns(url, conn, 
     assert (tables(conn), Path("app.db").exists()) == (["orders"], True)
 
 
-def connect_with_later_subclass(name):
-    class Own(sqlite3.Connection):
-        pass
-
-    return Own(name)
-
-
 REFUSED = {
     "early connect": early_connect,
     "early class": EarlyConnection,
     "early subclass": EarlySubclass,
-    "later subclass": connect_with_later_subclass,
+    "early subclass with __init__": EarlySubclassWithInit,
     "private module": _sqlite3.connect,
     "uri": lambda name: early_connect(f"file:{name}", uri=True),
 }
@@ -167,7 +180,7 @@ def test_way_is_refused_and_the_existing_file_stays(url, way):
     "script",
     ["ATTACH 'app.db' AS app; CREATE TABLE app.t (a)", f"{WRITE}; VACUUM INTO 'app.db'"],
 )
-def test_write_by_a_local_statement_is_reported_once_at_the_next_connection(url, script):
+def test_local_write_before_the_placeholder_is_reported_once_at_the_next_connection(url, script):
     with redirect_sqlite3({"app.db": url}), closing(sqlite3.connect(":memory:")) as local:
         local.executescript(script)
         with pytest.warns(RuntimeWarning, match="cluster does not have these changes"):
@@ -218,10 +231,16 @@ def test_class_passes_for_the_original(url):
                 assert isinstance(connection, sqlite3.Connection)
                 assert isinstance(connection, EarlyConnection)
                 assert isinstance(connection, Own) == (connection is own)
-            assert type(local) is EarlyConnection
+            assert type(local) == EarlyConnection == sqlite3.Connection  # noqa: E721
             assert {sqlite3.Connection: "found"}[type(local)] == "found"
             assert issubclass(EarlySubclass, sqlite3.Connection)
             assert not issubclass(EarlySubclass, Own)
+
+
+def test_wrapper_of_the_program_still_opens_local_files(url, monkeypatch):
+    monkeypatch.setattr(sqlite3, "connect", lambda name: early_connect(name, factory=EarlySubclass))
+    with redirect_sqlite3({"app.db": url}), closing(sqlite3.connect("other.db")) as local:
+        assert type(local) is EarlySubclass
 
 
 def test_redirections_end_in_any_order(url, conn):
@@ -233,7 +252,7 @@ def test_redirections_end_in_any_order(url, conn):
         write(sqlite3.connect("first.db"))
         write(imported_meanwhile("second.db"))
     assert public_names() == before
-    assert (tables(conn), [path.name for path in Path().iterdir()]) == (["orders"], ["first.db"])
+    assert (tables(conn), local_databases(Path())) == (["orders"], ["first.db"])
 
 
 def test_later_redirection_of_a_path_wins_until_it_ends(url):

@@ -1,0 +1,81 @@
+"""``backup`` with a redirected connection as its target."""
+
+from __future__ import annotations
+
+import _sqlite3
+import re
+import tempfile
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any, Final
+
+from dqlite import _native
+from dqlite._backup.dump import dump_of_shell
+from dqlite._connect_options import NO_FOREIGN_KEYS
+from dqlite._core.executor import RUN, Executor
+from dqlite._core.transaction import Block
+from dqlite._redirect.served import served_by
+
+# Virtual tables come before the others, because each drops its own shadow tables.
+_OLD_OBJECTS: Final = """SELECT type, name FROM sqlite_master
+    WHERE type IN ('view', 'table') AND name NOT GLOB 'sqlite_*' ORDER BY rootpage <> 0"""
+
+_INSERT: Final = re.compile(r'(INSERT INTO (?:"[^"]*"|[^" ])+ VALUES)(\(.*\));', re.DOTALL)
+_STATEMENT_CHARS: Final = 256 * 1024
+"""Rows are joined to statements of about this length, because each takes a round trip."""
+
+
+def backup(copy_to: Callable[..., None], target: Any, options: dict[str, Any]) -> None:
+    """Call the ``backup`` of a source, `copy_to`, with a target that may be redirected."""
+    served = served_by(target)
+    if served is None:
+        copy_to(target, **options)
+        return
+
+    with tempfile.TemporaryDirectory(prefix="dqlite-") as folder:
+        file = Path(folder) / "copy.db"
+        with closing(_sqlite3.connect(file)) as copy:
+            copy_to(copy, **options)
+        served.replace_content(file)
+
+
+async def replace_content(core: Executor, file: Path) -> None:
+    """Replace the schema and the rows of a database by those of a file, in one transaction."""
+    # With foreign keys, DROP TABLE would check them, and the order of the rows would matter.
+    await core.perform(RUN, NO_FOREIGN_KEYS, ())
+
+    async with Block(core, "immediate", force_rollback=False, timeout=...):
+        for kind, name in await core.perform(core.projections.all, _OLD_OBJECTS, ()):
+            await core.perform(RUN, f"DROP {kind} IF EXISTS {_native.quote_identifier(name)}", ())
+
+        # The dump names these only if they are not 0.
+        await core.perform(RUN, "PRAGMA user_version = 0", ())
+        await core.perform(RUN, "PRAGMA application_id = 0", ())
+
+        # The dump's own COMMIT is left out: only its end tells whether the dump is complete.
+        with closing(dump_of_shell(file)) as statements:
+            for sql in _with_joined_rows(statements):
+                if _native.statement_kind(sql) not in {"begin", "commit", "rollback"}:
+                    await core.perform(RUN, sql, ())
+
+
+def _with_joined_rows(statements: Iterable[str]) -> Iterator[str]:
+    """Yield the statements of a dump, with successive rows of a table in one INSERT."""
+    head, chars = "", 0
+    rows: list[str] = []
+    for sql in statements:
+        insert = _INSERT.fullmatch(sql)
+        if rows and (insert is None or insert[1] != head or chars >= _STATEMENT_CHARS):
+            yield head + ",".join(rows)
+            rows, chars = [], 0
+
+        if insert is None:
+            yield sql
+        else:
+            head = insert[1]
+            rows.append(insert[2])
+            chars += len(insert[2])
+
+    if rows:
+        yield head + ",".join(rows)

@@ -1,0 +1,77 @@
+"""The connection that a program gets for a redirected path."""
+
+from __future__ import annotations
+
+import weakref
+from pathlib import Path
+from typing import Any
+
+from dqlite import exceptions
+from dqlite._blocking.executor import finish
+from dqlite._redirect.backup import backup, replace_content
+from dqlite._redirect.served import served_by
+from dqlite._redirect.subclasses import new_cursor
+from dqlite.dbapi import _standard
+from dqlite.rows import RowFactory
+
+
+class Cursor(_standard.Cursor):
+    """A cursor that may stand behind one of the program's own class."""
+
+    program_cursor: weakref.ref[Any] | None = None
+    """That cursor. A cycle would keep an abandoned query running until the next collection."""
+
+    @property
+    def _dqlite_served(self) -> Cursor:
+        return self
+
+    def _row_maker(self) -> RowFactory:
+        make, program_cursor = super()._row_maker(), self.program_cursor
+        if program_cursor is None:
+            return make
+        return lambda _cursor, row: make(program_cursor(), row)
+
+
+class Connection(_standard.Connection):
+    """A connection that takes subclasses of ``sqlite3.Cursor``, and is a target of ``backup``."""
+
+    @property
+    def _dqlite_served(self) -> Connection:
+        return self
+
+    def cursor(self, factory: Any = Cursor) -> Any:
+        """Return a new cursor of the class `factory`."""
+        self._check_open()
+        return Cursor(self) if factory is Cursor else new_cursor(self, factory)
+
+    def cursor_for(self, program_cursor: Any) -> Cursor:
+        """Return the cursor to which an object of the program's class forwards its calls."""
+        self._check_open()
+        made = Cursor(self)
+        made.program_cursor = weakref.ref(program_cursor)
+        made.row_factory = None  # in sqlite3, only `Connection.cursor` passes it on
+        return made
+
+    def backup(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, target: Any, **options: Any
+    ) -> None:
+        """Copy the database into a local or a redirected connection, or into a file."""
+        if served_by(target) is self:
+            text = "target cannot be the same connection instance"
+            raise ValueError(text)
+
+        backup(super().backup, target, options)
+
+    def replace_content(self, file: Path) -> None:
+        """Replace the database by that of a file, in one transaction. For `backup`."""
+        self._check_open()
+        if self.in_transaction:
+            text = "destination database is in use: commit or roll back before the backup"
+            raise exceptions.OperationalError(text, outcome="not_sent")
+
+        # In this session, a temporary table would take the rows of its namesake in the file.
+        other = self._core.another(self._core.options)
+        try:
+            finish(replace_content(other, file))
+        finally:
+            other.close()

@@ -1,0 +1,128 @@
+"""``redirect_sqlite3``: ``backup`` into a redirected connection replaces its database."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from dqlite.redirect import redirect_sqlite3
+
+NEW = """
+    PRAGMA application_id = 9;
+    CREATE TABLE child (parent REFERENCES "a "" VALUES(b");
+    CREATE TABLE "a "" VALUES(b" (id INTEGER PRIMARY KEY AUTOINCREMENT);
+    CREATE TABLE t (a, b AS (typeof(a)));
+    CREATE INDEX by_a ON t (a);
+    CREATE VIEW v AS SELECT * FROM t;
+    CREATE VIRTUAL TABLE words USING fts5(text);
+    INSERT INTO child VALUES (1), (99);
+    INSERT INTO "a "" VALUES(b" VALUES (1), (2), (7);
+    DELETE FROM "a "" VALUES(b" WHERE id = 7;
+    INSERT INTO t (rowid, a) VALUES
+        (3, 'a' || char(0, 10) || ');'), (5, 0.1 + 0.2), (6, x'00'), (8, 1), (9, '1'), (10, NULL);
+    INSERT INTO words (rowid, text) VALUES (4, 'tea'), (6, 'green tea');
+    CREATE TRIGGER counted AFTER INSERT ON t BEGIN INSERT INTO child VALUES (1); END;
+"""
+OLD = """
+    PRAGMA user_version = 3;
+    CREATE TABLE t (old INTEGER PRIMARY KEY AUTOINCREMENT);
+    CREATE TABLE gone (old REFERENCES t);
+    CREATE VIEW also_gone AS SELECT 1;
+    CREATE VIRTUAL TABLE words USING fts4(text);
+    INSERT INTO t VALUES (1);
+    INSERT INTO gone VALUES (1);
+"""
+QUERIES = [
+    "SELECT type, name, sql FROM sqlite_master ORDER BY name",
+    "SELECT * FROM pragma_user_version, pragma_application_id",
+    "SELECT rowid, * FROM main.t ORDER BY rowid",
+    "SELECT * FROM child",
+    'SELECT * FROM "a "" VALUES(b"',
+    "SELECT * FROM sqlite_sequence",
+    "SELECT rowid FROM words WHERE words MATCH 'tea'",
+]
+
+
+@pytest.fixture
+def target(url, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with redirect_sqlite3({"app.db": url}), closing(sqlite3.connect("app.db")) as connection:
+        connection.executescript(OLD)
+        yield connection
+
+
+@pytest.fixture
+def source(target):
+    with closing(sqlite3.connect(":memory:")) as connection:
+        connection.executescript(NEW)
+        yield connection
+
+
+def content(connection):
+    return [connection.execute(sql).fetchall() for sql in QUERIES]
+
+
+def test_target_gets_exactly_the_content_of_the_source(source, target, conn):
+    conn.track_changes("t")
+    target.executescript("PRAGMA foreign_keys = ON; CREATE TEMP TABLE t (a)")
+    remaining = []
+
+    source.backup(target, pages=1, progress=lambda _status, left, _total: remaining.append(left))
+
+    assert content(target) == content(source)
+    assert remaining == list(reversed(range(source.execute("PRAGMA page_count").fetchone()[0])))
+    assert target.execute("PRAGMA foreign_keys").fetchone() == (1,)
+
+
+def test_subclasses_and_redirected_connections_are_sources_and_targets(source, target, url):
+    class Own(sqlite3.Connection):
+        pass
+
+    with (
+        redirect_sqlite3({"other.db": f"{url}-other"}),
+        closing(Own("file.db")) as local,
+        closing(Own("other.db")) as other,
+    ):
+        source.backup(local)
+        local.backup(other)
+        other.backup(target)
+        with pytest.raises(ValueError, match="same connection"):
+            other.backup(other)
+    assert content(target) == content(source)
+
+
+def test_many_rows_take_few_statements(source, target, relay):
+    source.executemany("INSERT INTO child VALUES (?)", ([n] for n in range(50_000)))
+    source.commit()
+
+    with redirect_sqlite3({"app.db": relay}), closing(sqlite3.connect("app.db")) as relayed:
+        source.backup(relayed)
+        assert content(relayed) == content(source)
+    assert relay.heard.count(b"INSERT INTO child") < 10
+
+
+def test_failure_leaves_the_old_database(source, target, conn):
+    source.create_function("only_local", 1, abs, deterministic=True)
+    source.execute("CREATE INDEX needs_function ON child (only_local(parent))")
+    with pytest.raises(sqlite3.Error, match="only_local"):
+        source.backup(target)
+    assert conn.fetchval("SELECT count(*) FROM gone") == 1
+
+    target.create_function("only_local", 1, abs, deterministic=True)
+    source.backup(target)
+    assert content(target) == content(source)
+
+
+def test_target_that_is_read_only_or_in_a_transaction_is_refused(source, target):
+    with (
+        closing(sqlite3.connect("file:app.db?mode=ro", uri=True)) as reader,
+        pytest.raises(sqlite3.OperationalError, match="readonly"),
+    ):
+        source.backup(reader)
+
+    target.execute("INSERT INTO gone VALUES (1)")
+    with pytest.raises(sqlite3.OperationalError, match="destination database is in use"):
+        source.backup(target)
+    assert target.execute("SELECT count(*) FROM gone").fetchone() == (2,)

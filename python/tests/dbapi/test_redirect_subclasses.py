@@ -1,0 +1,147 @@
+"""``redirect_sqlite3``: subclasses of ``Connection`` and ``Cursor`` behave as on a file."""
+
+from __future__ import annotations
+
+import _sqlite3
+import gc
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+import dqlite.dbapi
+from dqlite.redirect import redirect_sqlite3
+
+
+def cursor_class():
+    class Eager(sqlite3.Cursor):
+        __slots__ = ("_closed", "_rows")  # our cursors have these names too
+
+        def __init__(self, connection):
+            sqlite3.Cursor.__init__(self, connection)
+            self._closed, self._rows = "mine", []
+
+        def execute(self, sql, values=()):
+            result = sqlite3.Cursor.execute(self, sql.replace("%s", "?"), values)
+            self._rows = super().fetchall()
+            return result
+
+        @property
+        def label(self):
+            return self._closed
+
+        def fetchall(self):
+            return self._rows
+
+    return Eager
+
+
+def connection_class():
+    class Counting(sqlite3.Connection):
+        def __init__(self, *args, **kwargs):
+            super().__init__(*args, **kwargs)
+            self.timeout, self.commits = "mine", 0
+            self.row_factory = sqlite3.Row
+            self.create_function("twice", 1, lambda value: value * 2)
+
+        def commit(self):
+            self.commits += 1
+            sqlite3.Connection.commit(self)
+
+    return Counting
+
+
+EARLY = {"cursor": cursor_class(), "connection": connection_class()}
+
+
+@pytest.fixture(autouse=True)
+def _redirected(url, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with redirect_sqlite3({"app.db": url}):
+        yield
+
+
+@pytest.fixture(params=["file.db", "app.db"])
+def path(request):
+    """A local path, to show what is expected, and the redirected one."""
+    return request.param
+
+
+@pytest.mark.parametrize("is_early", [False, True])
+def test_cursor_subclass(path, is_early):
+    kind = EARLY["cursor"] if is_early else cursor_class()
+    with closing(sqlite3.connect(path)) as connection:
+        connection.row_factory = lambda cursor, row: (cursor.label, cursor.description[0][0], row)
+        cursor = connection.cursor(factory=kind)
+        assert isinstance(cursor, kind)
+        assert cursor.connection is connection
+
+        assert cursor.executescript("CREATE TABLE t (a)") is cursor
+        assert cursor.execute("INSERT INTO t VALUES (%s)", [7]) is cursor
+        assert (cursor.lastrowid, cursor.rowcount, connection.in_transaction) == (1, 1, True)
+        assert cursor.execute("SELECT a FROM t").fetchall() == [("mine", "a", (7,))]
+
+        cursor.close()
+        with pytest.raises(sqlite3.Error, match="closed"):
+            cursor.execute("SELECT 1")
+
+
+@pytest.mark.parametrize("is_early", [False, True])
+def test_connection_subclass(path, conn, is_early):
+    kind = EARLY["connection"] if is_early else connection_class()
+    with closing(sqlite3.connect(path, isolation_level="IMMEDIATE", factory=kind)) as connection:
+        assert isinstance(connection, kind)
+        assert (connection.isolation_level, connection.timeout) == ("IMMEDIATE", "mine")
+
+        connection.executescript("CREATE TABLE t (a)")
+        connection.executemany("INSERT INTO t VALUES (twice(?))", [[1], [2]])
+        connection.commit()
+        with pytest.raises(ZeroDivisionError), connection as entered:
+            entered.execute("DELETE FROM t")
+            _ = 1 / 0
+
+        cursor = connection.execute("SELECT a FROM t")
+        assert ([row["a"] for row in cursor], connection.commits) == ([2, 4], 1)
+        assert entered is cursor.connection is connection
+        assert connection.cursor(cursor_class()).execute("SELECT %s AS b", [3]).fetchall()[0]["b"]
+
+    with pytest.raises(sqlite3.Error, match="closed"):
+        connection.execute("SELECT 1")
+    assert conn.fetchval("SELECT count(*) FROM sqlite_master") == (path == "app.db")
+
+
+def test_classes_can_be_called_directly(path):
+    with closing(sqlite3.connect(path)) as connection:
+        connection.row_factory = sqlite3.Row
+        for kind in (sqlite3.Cursor, cursor_class()):
+            assert kind(connection).execute("SELECT 1").fetchall() == [(1,)]
+
+        cursor = sqlite3.Connection.cursor(connection)
+        assert sqlite3.Cursor.execute(cursor, "SELECT 1 AS a").fetchone()["a"] == 1
+        assert sqlite3.Cursor.fetchall(connection.execute("SELECT 2"))[0][0] == 2
+        with pytest.raises(TypeError, match="must return a cursor"):
+            connection.cursor(lambda _: None)
+
+
+def test_cursor_class_of_dqlite_is_still_accepted():
+    with closing(sqlite3.connect("app.db")) as connection:
+        assert connection.cursor(dqlite.dbapi.Cursor).execute("SELECT 1").fetchall() == [(1,)]
+
+
+def test_c_code_gets_an_error_from_a_subclass_instead_of_a_file():
+    with closing(connection_class()("app.db")) as connection:
+        with pytest.raises(sqlite3.ProgrammingError, match="closed database"):
+            _sqlite3.Cursor(connection).execute("CREATE TABLE t (a)")
+        assert tuple(sqlite3.Row(connection.cursor(), (1,))) == (1,)
+
+
+def test_dropped_subclass_releases_the_write_lock_without_a_collection(conn):
+    gc.disable()
+    try:
+        connection = type("Own", (sqlite3.Connection,), {})("app.db")
+        connection.execute("BEGIN IMMEDIATE")
+        with pytest.warns(ResourceWarning):
+            del connection
+        conn.execute("CREATE TABLE t (a)")
+    finally:
+        gc.enable()
