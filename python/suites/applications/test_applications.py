@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from itertools import count, takewhile
-from pathlib import Path
 
 import pytest
 
@@ -29,6 +28,10 @@ class Place:
         """Nothing is sent."""
         self._cluster = cluster
         self.url = cluster.url(database)
+
+    def url_of(self, database: str) -> str:
+        """Return the URL of another database of the cluster."""
+        return self._cluster.url(database)
 
     def fail_over(self, write: Callable[[int], object], stored: str, rows: int = 1) -> None:
         """Kill two leaders while this thread calls `write` with rising numbers, without a pause.
@@ -76,7 +79,20 @@ def place(tmp_path, monkeypatch) -> Iterator[Place]:
     monkeypatch.chdir(tmp_path)
     with Cluster(tmp_path / "nodes") as cluster:
         yield Place(cluster, "app")
-    assert not [path for path in tmp_path.rglob("*.db") if "nodes" not in path.parts]
+
+    # No library has a local database. beets makes copies before it migrates.
+    for path in tmp_path.rglob("*"):
+        if path.is_file() and "nodes" not in path.parts and path.suffix != ".bak":
+            assert not path.read_bytes().startswith(b"SQLite format 3"), path
+
+
+def page(application: Callable[..., object], path: str, **environment: str) -> str:
+    """Call a WSGI application in this process, and return its page."""
+    from webob import Request
+
+    response = Request.blank(path, environment).get_response(application)
+    assert response.status_code == 200, response.text
+    return response.text
 
 
 def test_peewee(place):
@@ -264,7 +280,7 @@ def test_datasette(place):
     from datasette.app import Datasette
 
     with redirect_sqlite3({"app.sqlite": place.url}), closing(asyncio.new_event_loop()) as loop:
-        Path("app.sqlite").touch()  # Datasette shows the size of the file
+        sqlite3.connect("app.sqlite").close()  # Datasette serves only files that exist
         site, run = Datasette(["app.sqlite"]), loop.run_until_complete
         write = site.get_database("app").execute_write
         run(write("CREATE TABLE t (id INTEGER PRIMARY KEY, n)"))
@@ -291,3 +307,121 @@ def test_openai_agents_session(place):
         items = run(session.get_items())
         assert (items[0]["content"], run(session.pop_item())) == ("0", items[-1])
         session.close()
+
+
+def test_trac(place, tmp_path):
+    path = tmp_path / "project"
+    file = path / "db" / "trac.db"
+
+    with redirect_sqlite3({file: place.url}):
+        from trac.env import Environment
+        from trac.ticket.model import Ticket
+        from trac.ticket.query import Query
+        from trac.web.main import dispatch_request
+
+        def write(number: int) -> None:
+            ticket = Ticket(project)
+            ticket.populate({"summary": str(number), "reporter": "ada", "status": "new"})
+            ticket.insert()
+
+        project = Environment(str(path), create=True)
+        place.fail_over(write, "SELECT summary FROM ticket")
+        project.shutdown()
+
+    file.unlink()  # as on a second machine
+    with redirect_sqlite3({file: place.url}):
+        project = Environment(str(path))
+        assert not project.needs_upgrade()
+        found = Query.from_string(project, "reporter=ada").count()
+        assert found == place.value("SELECT count(*) FROM ticket")
+        assert "ada" in page(dispatch_request, "/ticket/1", **{"trac.env_path": str(path)})
+        project.shutdown()
+
+
+def test_pydal(place):
+    from pydal import DAL, Field
+
+    def write(number: int) -> None:
+        try:
+            for _ in range(2):
+                db.book.insert(number=number, published=dt.date(1843, 9, 1))
+            db.commit()
+        except sqlite3.Error:
+            db.rollback()
+            raise
+
+    with redirect_sqlite3({"storage.sqlite": place.url}):
+        db = DAL("sqlite://storage.sqlite", folder=".")
+        db.define_table("book", Field("number", "integer"), Field("published", "date"))
+        place.fail_over(write, "SELECT number FROM book", rows=2)
+        book = db(db.book.published.year() == 1843).select(orderby=db.book.id).first()
+        assert (book.number, book.published) == (0, dt.date(1843, 9, 1))
+        db.close()
+
+
+def test_roundup(place, tmp_path):
+    from roundup import instance
+    from roundup.admin import AdminTool
+    from roundup.cgi.wsgi_handler import RequestDispatcher
+
+    home = tmp_path / "tracker"
+    paths = {home / "db" / f"db-{name}": place.url_of(name) for name in ("otk", "session")}
+    paths[home / "db" / "db"] = place.url
+
+    def write(number: int) -> None:
+        with closing(tracker.open("admin")) as db:
+            db.issue.create(title=str(number))
+            db.commit()
+
+    with redirect_sqlite3(paths):
+        admin = AdminTool()
+        admin.force = True
+        settings = "tracker_web=http://localhost/,mail_domain=localhost,mail_debug=mail.log"
+        admin.do_install(str(home), ["install", "classic", "sqlite", settings])
+        admin.do_initialise(str(home), ["initialise", "password"])
+        tracker = instance.open(str(home))
+        place.fail_over(write, "SELECT _title FROM _issue")
+
+    (home / "db" / "db").unlink()  # as on a second machine
+    with redirect_sqlite3(paths):
+        tracker = instance.open(str(home))
+        assert tracker.exists()
+        with closing(tracker.open("admin")) as db:
+            assert len(db.issue.list()) == place.value("SELECT count(*) FROM _issue")
+        assert "issue1" in page(RequestDispatcher(str(home)), "/issue")
+
+
+def test_devpi_server(place, tmp_path):
+    from devpi_server.config import get_pluginmanager, parseoptions
+    from devpi_server.init import init
+    from devpi_server.main import xom_from_config
+
+    file = tmp_path / "server" / ".sqlite"
+    arguments = ["devpi-server", "--serverdir", str(file.parent)]
+
+    def start():
+        return xom_from_config(parseoptions(get_pluginmanager(), [*arguments, "--offline-mode"]))
+
+    def write(number: int) -> None:
+        with server.keyfs.write_transaction():
+            server.model.create_user(f"n{number}", password=None)
+
+    with redirect_sqlite3({file: place.url}):
+        assert init(argv=[*arguments, "--no-root-pypi"]) == 0
+        server = start()
+        place.fail_over(write, "SELECT substr(key, 2) + 0 FROM kv WHERE key GLOB 'n*/.config'")
+
+    file.unlink()  # as on a second machine
+    with redirect_sqlite3({file: place.url}):
+        assert '"n0"' in page(start().create_app(), "/n0", HTTP_ACCEPT="application/json")
+
+
+def test_sqlitedict_with_autocommit(place):
+    from sqlitedict import SqliteDict
+
+    with (
+        redirect_sqlite3({"dict.db": place.url}),
+        SqliteDict("dict.db", autocommit=True) as stored,
+    ):
+        place.fail_over(lambda n: stored.update({str(n): [n]}), "SELECT key FROM unnamed")
+        assert stored["0"] == [0]
