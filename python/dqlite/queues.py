@@ -80,15 +80,17 @@ class Queue:
         offset: float = 0.0,
         cron: str | None = None,
         zone: str | None = None,
+        priority: int = 0,
     ) -> None:
         """Add or change a schedule, which gives one job each time, whoever else makes this call.
 
         It fires when the seconds since 1970 in UTC are `offset` after a multiple of `every`. Or it
         follows the expression `cron`, such as ``"0 9 * * MON-FRI"``, in `zone`, by default UTC.
+        Its jobs have the `priority` of `put`.
         """
         times = schedule_times(every, offset, cron, zone)
         with self._caller() as caller:
-            finish(self._core.schedule(caller, name, payload, times))
+            finish(self._core.schedule(caller, name, payload, times, priority))
 
     def unschedule(self, name: str) -> bool:
         """Remove a schedule; return False if there is none with this name."""

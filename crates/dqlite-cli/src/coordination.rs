@@ -3,6 +3,7 @@
 use dqlite_client::blocking::{Admin, Connection};
 use dqlite_client::coordination::calls::Trouble;
 use dqlite_client::coordination::lease;
+use dqlite_client::coordination::queue::listing::{self, time};
 use dqlite_client::coordination::queue::statistics;
 use dqlite_client::{Config, Row, ToParam, params};
 use dqlite_proto::Value;
@@ -46,10 +47,7 @@ pub(crate) fn queues(db: &mut Connection) -> Result<Vec<Row>> {
              LEFT JOIN jobs USING (queue) ORDER BY queue"
         )
     };
-    let versions = [
-        "SELECT queue FROM _dqlite_paused_queues",
-        "SELECT '' AS queue WHERE 0",
-    ];
+    let versions = [listing::PAUSED, "SELECT '' AS queue WHERE 0"];
     query(db, &versions.map(select), &params)
 }
 
@@ -88,31 +86,13 @@ pub(crate) fn job(db: &mut Connection, id: i64) -> Result<Row> {
 }
 
 pub(crate) fn schedules(db: &mut Connection) -> Result<Vec<Row>> {
-    let select = |schedules: &str| {
-        format!(
-            "WITH schedules (queue, name, cron, zone, period_ms, error, resume_at) \
-             AS ({schedules}), \
-             jobs AS (SELECT queue, schedule AS name, period_ms, due_at FROM _dqlite_jobs \
-             WHERE schedule IS NOT NULL) SELECT queue, name, cron, zone, \
-             coalesce(jobs.period_ms, schedules.period_ms) / 1000.0 AS every_s, {} AS next_run, \
-             error FROM (SELECT queue, name FROM schedules UNION SELECT queue, name FROM jobs) \
-             LEFT JOIN schedules USING (queue, name) LEFT JOIN jobs USING (queue, name) \
-             ORDER BY queue, name",
-            time("coalesce(resume_at, due_at)")
-        )
-    };
-    let versions = [
-        "SELECT queue, name, cron, zone, period_ms, error, resume_at FROM _dqlite_schedules",
-        "SELECT queue, name, cron, zone, period_ms, error, NULL FROM _dqlite_schedules",
-        "SELECT 0, 0, 0, 0, 0, 0, 0 WHERE 0",
-    ];
-    query(db, &versions.map(select), &[])
+    let unplanned = query(db, &[listing::UNPLANNED], &[])?;
+    let unplanned = unplanned.iter().map(values).collect::<Result<Vec<_>>>()?;
+    query(db, &listing::schedules(&unplanned), &[])
 }
 
 pub(crate) fn leases(db: &mut Connection) -> Result<Vec<Row>> {
-    let older = "SELECT name, token, NULL AS process, ttl_ms / 1000.0 AS ttl_s, NULL AS silent_s, \
-                 NULL AS value FROM _dqlite_leases WHERE holder IS NOT NULL ORDER BY name";
-    query(db, &[lease::HOLDERS, older], &[])
+    query(db, &lease::HOLDERS, &[])
 }
 
 pub(crate) fn retry(db: &mut Connection, id: i64) -> Result<String> {
@@ -162,10 +142,6 @@ pub(crate) fn resume(db: &mut Connection, queue: &str) -> Result<String> {
 
 /// Only a waiting job has its due time in this column.
 const DUE_AT: &str = "iif(state = 'waiting', due_at, NULL)";
-
-fn time(column: &str) -> String {
-    format!("strftime('%Y-%m-%dT%H:%M:%SZ', {column} / 1000, 'unixepoch')")
-}
 
 fn values(row: &Row) -> Result<Vec<Value>> {
     (0..row.len()).map(|column| Ok(row.get(column)?)).collect()

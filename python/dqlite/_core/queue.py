@@ -38,21 +38,28 @@ class QueueCore:
     ) -> int | None:
         """Add a job and return its id; None if its key is in use."""
         sql = _native.put_statement(key, bool(rerun))
-        given: Any = priority
-        if not isinstance(given, int):
-            text = f"the priority of a job is an integer, not {priority!r}"
-            raise exceptions.ProgrammingError(text, outcome="not_sent")
+        _check_priority(priority)
         args = (self.name, encoded(payload), priority, _native.millis(delay), key)
         rows = (await tables.run(caller, _native.JOB_SCHEMA, sql, args)).rows
         return rows[0][0] if rows else None
 
     async def schedule(
-        self, caller: Caller, name: str, payload: Any, times: tuple[Any, ...]
+        self, caller: Caller, name: str, payload: Any, times: tuple[Any, ...], priority: int
     ) -> None:
         """Add or change a schedule. `times` is the result of `schedule_times`."""
         _native.check_name("the name of a schedule", name)
-        args = (self.name, name, encoded(payload), *times)
-        await tables.run(caller, _native.JOB_SCHEMA, _native.JOB_SQL["SCHEDULE"], args)
+        _check_priority(priority)
+        definition = (self.name, name, encoded(payload), *times, priority)
+        schema, statements = _native.JOB_SCHEMA, _native.JOB_SQL
+
+        # A change of the times keeps an overdue run only if that run has its job.
+        args = (self.name, name, *times)
+        for row in (await tables.run(caller, schema, statements["FORMER_TIMES"], args)).rows:
+            if plan := _native.plan_statement(row):
+                sql, params, _ = plan
+                await tables.run(caller, schema, sql, params)
+
+        await tables.run(caller, schema, statements["SCHEDULE"], definition)
 
     async def change(self, caller: Caller, statements: str, *which: int | str) -> bool:
         """Run the statements with this name; return whether the last one has changed a row."""
@@ -89,3 +96,9 @@ def schedule_times(
         return _native.cron_columns(cron, "UTC" if zone is None else str(zone))
     text = "a schedule takes either `every` and perhaps `offset`, or `cron` and perhaps `zone`"
     raise exceptions.ProgrammingError(text, outcome="not_sent")
+
+
+def _check_priority(priority: object) -> None:
+    if not isinstance(priority, int):
+        text = f"the priority of a job is an integer, not {priority!r}"
+        raise exceptions.ProgrammingError(text, outcome="not_sent")

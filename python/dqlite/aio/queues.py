@@ -76,15 +76,17 @@ class Queue:
         offset: float = 0.0,
         cron: str | None = None,
         zone: str | None = None,
+        priority: int = 0,
     ) -> None:
         """Add or change a schedule, which gives one job each time, whoever else makes this call.
 
         It fires when the seconds since 1970 in UTC are `offset` after a multiple of `every`. Or it
         follows the expression `cron`, such as ``"0 9 * * MON-FRI"``, in `zone`, by default UTC.
+        Its jobs have the `priority` of `put`.
         """
         times = schedule_times(every, offset, cron, zone)
         async with self._caller() as caller:
-            await self._core.schedule(caller, name, payload, times)
+            await self._core.schedule(caller, name, payload, times, priority)
 
     async def unschedule(self, name: str) -> bool:
         """Remove a schedule; return False if there is none with this name."""

@@ -60,7 +60,8 @@ _OVERDUE: Final = (
 )
 _FORGET: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND worker = ?"
 _DEFINITIONS: Final = (
-    "SELECT name, payload, period_ms, offset_ms, cron, zone FROM _dqlite_schedules WHERE queue = ?"
+    "SELECT name, payload, {priority}, period_ms, offset_ms, cron, zone FROM _dqlite_schedules"
+    " WHERE queue = ?"
 )
 
 _PROGRAM_ID: Final = uuid4().hex
@@ -192,15 +193,19 @@ def _log_removals(queue: Queue, names: list[str]) -> None:
 
 
 def _stored_definitions(conn: Connection, queue: Queue) -> dict[str, tuple[Any, ...]]:
-    if not _has_table(conn, "_dqlite_schedules"):
+    table = {column[1] for column in conn.fetch("PRAGMA table_info(_dqlite_schedules)")}
+    if not table:
         return {}
-    return {name: tuple(columns) for name, *columns in conn.fetch(_DEFINITIONS, [queue.name])}
+
+    # A worker of version 0.1 stores no priority, and its table has no such column.
+    query = _DEFINITIONS.format(priority="coalesce(priority, 0)" if "priority" in table else "0")
+    return {name: tuple(columns) for name, *columns in conn.fetch(query, [queue.name])}
 
 
 def _columns(arguments: dict[str, Any]) -> tuple[Any, ...]:
     """Return a definition as `_stored_definitions` would."""
-    times = {key: value for key, value in arguments.items() if key != "payload"}
-    return encoded(arguments["payload"]), *schedule_times(**times)
+    times = {key: value for key, value in arguments.items() if key not in {"payload", "priority"}}
+    return encoded(arguments["payload"]), arguments["priority"], *schedule_times(**times)
 
 
 def _has_table(conn: Connection, name: str) -> bool:

@@ -262,7 +262,7 @@ def _schedule_of(given: dict[str, Any]) -> tuple[str, dict[str, Any]]:
     times["zone"] = given.get("zone", cron and settings.TIME_ZONE)
     schedule_times(**times)
     payload = _payload(task, given.get("args", []), given.get("kwargs", {}), None)
-    return task.queue_name, {"payload": payload, **times}
+    return task.queue_name, {"payload": payload, "priority": int(task.priority), **times}
 
 
 def _local(moment: datetime | None) -> datetime | None:

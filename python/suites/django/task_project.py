@@ -49,6 +49,11 @@ def add(first, second):
     return first + second
 
 
+@task(priority=50)
+def urgent():
+    pass
+
+
 @task
 def fork():
     if os.fork() == 0:

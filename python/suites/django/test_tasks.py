@@ -160,6 +160,19 @@ class Deployments(unittest.TestCase):
         _schedules.renew(self.driver, self.queue, {})
         self.assertEqual(self.stored(), NEW_RELEASE)
 
+    def test_scheduled_task_has_its_priority_also_after_a_worker_of_a7e9b047(self):
+        backend = task_backends["released"]
+        given = {"task": "task_project.urgent", "every": 3600}
+        with mock.patch.dict(backend.options, schedules={"urgent": given}):
+            wanted = backend.schedules()["default"]
+
+        # That worker has stored the same schedule, without a priority.
+        self.queue.schedule("urgent", wanted["urgent"]["payload"], every=3600)
+        self.driver.execute("UPDATE _dqlite_schedules SET priority = NULL")
+        _schedules.store(self.driver, self.queue, wanted)
+        next_job = "SELECT priority FROM _dqlite_jobs WHERE schedule = 'urgent'"
+        self.assertEqual(self.driver.fetchval(next_job), 50)
+
     def test_renewal_without_a_change_begins_no_transaction(self):
         wanted = task_backends["timed"].schedules()["default"]
         _schedules.store(self.driver, self.queue, wanted)

@@ -81,6 +81,19 @@ def test_overdue_run_survives_a_change_of_the_times(conn):
     assert next_job(conn, queue).payload == "next"
 
 
+@pytest.mark.parametrize("times", [{"every": 0.1}, {"cron": "* * * * * *"}], ids=str)
+def test_each_job_has_the_priority_of_its_schedule(conn, times):
+    queue = conn.queue("q")
+    for priority in 3, 7:
+        queue.schedule("tick", priority=priority, **times)
+        for _ in range(2):
+            with queue.get() as job:
+                assert queue.find(job.id).priority == priority
+
+    with pytest.raises(dqlite.ProgrammingError, match="integer"):
+        queue.schedule("tick", priority="high", **times)
+
+
 def test_negative_offset_counts_back(conn):
     queue = conn.queue("q")
     queue.schedule("daily", every=DAY, offset=-2 * 3600)
@@ -172,6 +185,10 @@ def test_stored_jobs_leases_and_feed_open_whole(stored, conn, url):
         ({"cron": ""}, "the fields are"),
         ({"cron": "0 25 * * *"}, "the fields are"),
         ({"cron": "0 9 * *"}, "the fields are"),
+        ({"cron": "0 0 9 * * * 2040"}, "the fields are"),
+        ({"cron": "5/15 * * * *"}, "the fields are"),
+        ({"cron": "0 9 * * FRI-MON"}, "the fields are"),
+        ({"cron": "@reboot"}, "the fields are"),
         ({"cron": "0 0 30 2 *"}, "never fires"),
         ({"cron": "0 9 * * *", "zone": "Berlin"}, "no such time zone"),
         ({"cron": "0 9 * * *", "zone": "localtime"}, "no such time zone"),

@@ -28,6 +28,7 @@ DAY_S = 24 * 3600
 YEAR = 366
 HOUR_MS = 3_600_000
 OLD = json.loads((Path(__file__).parents[1] / "stored_data/a7e9b047-statements.json").read_text())
+NEXT_JOB = "SELECT id FROM _dqlite_jobs WHERE schedule IS NOT NULL"
 
 SHIFTED_CLOCK = """
 #define _GNU_SOURCE
@@ -54,6 +55,9 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 """
 
 daily = pytest.mark.parametrize("times", [{"every": DAY_S}, {"cron": "0 0 * * *"}], ids=str)
+twice_daily = pytest.mark.parametrize(
+    "other", [{"every": DAY_S / 2}, {"cron": "0 0,12 * * *"}], ids=str
+)
 
 
 class Clock:
@@ -109,6 +113,17 @@ def work(queue, clock):
 
 def day_of(job) -> float:
     return (job.due_at - START) / timedelta(days=1)
+
+
+def define(conn, version: str, times: dict) -> None:
+    """Define the schedule `daily` as a process of this version does."""
+    if version == "ours":
+        conn.queue("q").schedule("daily", **times)
+    elif "every" in times:
+        period_ms = int(times["every"] * 1000)
+        conn.execute(OLD["SCHEDULE"], ["q", "daily", None, period_ms, 0, None, None])
+    else:
+        conn.execute(OLD["SCHEDULE"], ["q", "daily", None, None, None, times["cron"], "UTC"])
 
 
 def listed(url, *command: str) -> dict:
@@ -179,6 +194,109 @@ def test_cancelled_run_stays_skipped(conn, queue, work, times, days):
     assert work(0.55) == []
     assert queue.cancel(conn.fetchval("SELECT id FROM _dqlite_jobs"))
     assert work(*days, 1.1, 2.1) == [2]
+
+
+@daily
+@pytest.mark.parametrize("end", ["cancel", "delete"])
+@pytest.mark.parametrize("version", ["ours", "a7e9b047"])
+def test_skipped_run_does_not_return_with_the_same_definition(
+    conn, queue, work, *, times, end, version
+):
+    queue.schedule("daily", **times)
+    assert work(0.55) == []
+    assert getattr(queue, end)(conn.fetchval(NEXT_JOB))
+
+    define(conn, version, times)
+    assert work(0.6, 1.1, 2.1) == [2]
+
+
+@daily
+@twice_daily
+@pytest.mark.parametrize("version", ["ours", "a7e9b047"])
+@pytest.mark.parametrize("returns", [False, True], ids=["changed", "changed back"])
+def test_skipped_run_does_not_return_with_other_times(
+    conn, queue, work, clock, *, times, other, version, returns
+):
+    clock.set(0.25)
+    queue.schedule("daily", **times)
+    assert work(0.3) == []
+    assert queue.cancel(conn.fetchval(NEXT_JOB))
+
+    define(conn, version, other)
+    assert work(0.6) == [0.5]
+    if returns:
+        define(conn, version, times)
+    assert work(0.7, 1.1, 1.6, 2.1) == ([2] if returns else [1.5, 2])
+
+
+@daily
+@twice_daily
+def test_replaced_job_is_no_skipped_run(queue, work, times, other):
+    for definition in times, other, times:
+        queue.schedule("daily", **definition)
+        assert work(0.6) == []
+    assert work(1.1) == [1]
+
+
+@daily
+@pytest.mark.parametrize("then", [None, {"every": 100 * DAY_S}, {"cron": "0 0 1 6 *"}], ids=str)
+@pytest.mark.parametrize("last", ["completed", "cancelled"])
+def test_run_that_no_worker_has_planned_survives_a_deployment(
+    conn, queue, work, clock, *, times, then, last
+):
+    queue.schedule("daily", "old", **times)
+    assert work(0.55) == []
+    if last == "cancelled":
+        assert queue.cancel(conn.fetchval(NEXT_JOB))
+    else:
+        clock.set(1.1)
+        queue.get(timeout=0).complete()
+
+    clock.set(3.5)
+    queue.schedule("daily", "new", **(then or times))
+    job = queue.get(timeout=0)
+    assert (day_of(job), job.payload) == (2, "old" if then else "new")
+    job.complete()
+    assert work(3.6) == []
+
+
+@daily
+@twice_daily
+def test_other_times_do_not_repeat_the_last_run_after_a_small_step_back(
+    queue, work, clock, times, other
+):
+    queue.schedule("daily", **times)
+    assert work(1 + 5 / DAY_S) == [1]
+    clock.set(1 - 30 / DAY_S)
+    queue.schedule("daily", **other)
+    assert work(1.1, 1.6) == [1.5]
+
+
+def test_run_is_not_lost_while_a_worker_cannot_compute_the_times(conn, queue, work, url):
+    queue.schedule("daily", cron="0 0 * * *")
+    conn.execute("UPDATE _dqlite_schedules SET zone = 'Mars/Olympus'")
+    assert work(0.9, 1.1) == []
+    assert listed(url)["due"] == 1
+
+    conn.execute("UPDATE _dqlite_schedules SET zone = 'UTC'")
+    assert work(1.2, 1.3, 2.1) == [1, 2]
+
+
+@daily
+def test_operator_sees_the_last_and_the_next_run(conn, queue, work, clock, url, *, times):
+    def runs() -> list:
+        row = listed(url, "schedules")
+        return [row["last_run"] and row["last_run"][5:13], row["last_state"], row["next_run"][5:13]]
+
+    queue.schedule("daily", **times)
+    assert runs() == [None, None, "01-02T00"]
+    clock.set(1.26)
+    queue.get(timeout=0).reject("useless")
+    assert runs() == ["01-02T06", "dead", "01-03T00"]
+
+    assert work(1.3) == []
+    queue.cancel(conn.fetchval(NEXT_JOB))
+    assert runs() == ["01-02T06", "dead", "01-04T00"]
 
 
 @daily

@@ -113,6 +113,34 @@ def test_worker_of_a7e9b047_defines_plans_and_claims_after_our_migration(conn, u
     assert following.due_at > retried.due_at
 
 
+def test_run_that_was_cancelled_before_our_migration_stays_skipped(conn):
+    conn.executescript("; ".join(PREVIOUS["SCHEMA"]))
+    week_ms = 7 * 24 * HOUR_MS
+    offset_ms = conn.fetchval("SELECT unixepoch() * 1000") + 24 * HOUR_MS
+    conn.execute(PREVIOUS["SCHEDULE"], ["q", "weekly", None, week_ms, offset_ms, None, None])
+    assert conn.queue("q").cancel(1)
+
+    conn.queue("q").schedule("weekly", every=2 * week_ms / 1000, offset=offset_ms / 1000)
+    next_run = conn.fetchval("SELECT due_at FROM _dqlite_jobs WHERE state = 'waiting'")
+    assert next_run == offset_ms + 2 * week_ms
+
+
+def test_older_processes_keep_the_priority_and_a_cancellation(conn, old):
+    queue, period_ms = conn.queue("q"), 100_000 * HOUR_MS
+    waiting = "SELECT priority FROM _dqlite_jobs WHERE state = 'waiting'"
+    queue.schedule("rare", every=period_ms / 2000, priority=5)
+
+    for statement in PREVIOUS["SCHEMA"]:  # it has found no tables, just before our migration
+        with suppress(dqlite.OperationalError):
+            conn.execute(statement)
+    conn.execute(PREVIOUS["SCHEDULE"], ["q", "rare", None, period_ms, 0, None, None])
+    assert conn.fetchval(waiting) == 5
+
+    assert queue.cancel(conn.fetchval("SELECT id FROM _dqlite_jobs"))
+    old("SCHEDULE", "rare", None, period_ms, 0)
+    assert conn.fetch(waiting) == []
+
+
 def test_both_versions_share_a_lease(conn, old, until):
     def take() -> int | None:
         with suppress(dqlite.StatementTimeoutError), conn.lease("q", timeout=0) as lease:

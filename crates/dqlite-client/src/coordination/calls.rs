@@ -106,6 +106,7 @@ impl Trouble {
             "no such column",
             "no such index",
             "table _dqlite_jobs has no",
+            "table _dqlite_schedules has no",
         ];
         match message {
             "no such table: _dqlite_jobs" => Some(Self::NoJobs),

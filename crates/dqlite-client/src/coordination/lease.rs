@@ -56,13 +56,18 @@ pub const READ: &str = concat!(
 /// Returns token, process and value of the holder, or no row. It takes only the name.
 pub const HOLDER: &str = "SELECT token, process, value FROM _dqlite_leases \
     LEFT JOIN _dqlite_lease_holders USING (name, token) WHERE name = ?1 AND holder IS NOT NULL";
-/// Returns all held leases, for operators. It has no parameters.
+/// Returns all held leases, for operators. It has no parameters. The second version is for older
+/// tables.
 #[rustfmt::skip]
-pub const HOLDERS: &str = concat!(
-    "SELECT name, token, process, ttl_ms / 1000.0 AS ttl_s, (", now!(), " - renewed_at) / 1000.0 \
-     AS silent_s, value FROM _dqlite_leases LEFT JOIN _dqlite_lease_holders USING (name, token) \
-     WHERE holder IS NOT NULL ORDER BY name"
-);
+pub const HOLDERS: [&str; 2] = [
+    concat!(
+        "SELECT name, token, process, ttl_ms / 1000.0 AS ttl_s, \
+         (", now!(), " - renewed_at) / 1000.0 AS silent_s, value FROM _dqlite_leases \
+         LEFT JOIN _dqlite_lease_holders USING (name, token) WHERE holder IS NOT NULL ORDER BY name"
+    ),
+    "SELECT name, token, NULL AS process, ttl_ms / 1000.0 AS ttl_s, NULL AS silent_s, \
+     NULL AS value FROM _dqlite_leases WHERE holder IS NOT NULL ORDER BY name",
+];
 /// Takes the lease if its row has not changed. More parameters: ttl, token and renewals as seen,
 /// and the process.
 #[rustfmt::skip]

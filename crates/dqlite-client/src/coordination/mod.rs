@@ -27,6 +27,22 @@ macro_rules! latest_past {
     };
 }
 
+/// The time that the next run follows, for a schedule without a job. A worker that cannot compute
+/// the times raises `plan_at`, but that must neither skip a run nor hide an overdue one.
+macro_rules! plan_start {
+    () => {
+        "min(plan_at, coalesce(postponed_from, plan_at))"
+    };
+}
+
+/// The columns of a schedule that [`schedule::plan`] takes.
+#[rustfmt::skip]
+macro_rules! plan_columns {
+    () => {
+        concat!("id, plan_at, period_ms, offset_ms, cron, zone, ", plan_start!())
+    };
+}
+
 pub mod blocking;
 pub mod calls;
 pub mod holder;

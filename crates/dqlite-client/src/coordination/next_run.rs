@@ -21,9 +21,9 @@ use crate::error::Result;
 /// A query for the given values, followed by the columns of [`NextRun::of`].
 #[rustfmt::skip]
 macro_rules! select_next_runs {
-    ($first:literal, $resume_at:literal) => {
+    ($first:literal, $resume_at:literal, $plan_at:expr) => {
         concat!(
-            "SELECT ", $first, ", ", now!(), ", ", $resume_at, ", due_at, plan_at, \
+            "SELECT ", $first, ", ", now!(), ", ", $resume_at, ", due_at, ", $plan_at, ", \
              schedules.period_ms, offset_ms, cron, zone FROM _dqlite_schedules AS schedules \
              LEFT JOIN _dqlite_jobs AS jobs ON jobs.queue = schedules.queue AND schedule = name "
         )
@@ -34,7 +34,7 @@ macro_rules! select_next_runs {
 /// queue.
 #[rustfmt::skip]
 pub(super) const READ: &str = concat!(
-    select_next_runs!("schedules.id, counted_from", "resume_at"),
+    select_next_runs!("schedules.id, counted_from", "resume_at", "plan_at"),
     "WHERE schedules.id = coalesce(\
      (SELECT id FROM _dqlite_schedules WHERE queue = ?1 AND resume_at <= ", now!(), "), \
      (SELECT id FROM _dqlite_schedules WHERE queue = ?1 AND counted_from > ", latest_past!(), "))"
@@ -42,18 +42,24 @@ pub(super) const READ: &str = concat!(
 pub(super) const READ_COLUMNS: usize = 10;
 
 /// Returns the queue and the [`NextRun`] of each schedule that may be overdue without a due job.
-/// The second version is for tables without `resume_at`.
+/// The second version is for older tables.
 #[rustfmt::skip]
 pub(super) const READ_UNSETTLED: [&str; 2] = [
     concat!(
-        select_next_runs!("schedules.queue", "resume_at"),
+        select_next_runs!("schedules.queue", "resume_at", plan_start!()),
         "WHERE plan_at IS NOT NULL OR resume_at IS NOT NULL OR created_at > ", latest_past!()
     ),
     concat!(
-        select_next_runs!("schedules.queue", "NULL"),
+        select_next_runs!("schedules.queue", "NULL", "plan_at"),
         "WHERE plan_at IS NOT NULL OR created_at > ", latest_past!()
     ),
 ];
+
+/// Returns the id and the [`NextRun`] of each schedule that has no job yet.
+pub(super) const READ_UNPLANNED: &str = concat!(
+    select_next_runs!("schedules.id", "NULL", "plan_at"),
+    "WHERE plan_at IS NOT NULL"
+);
 
 /// Ends a review. Takes id, `counted_from` and `resume_at` as read, and the new values of the two.
 const END_REVIEW: &str = "UPDATE _dqlite_schedules SET counted_from = ?4, resume_at = ?5 \
@@ -105,6 +111,16 @@ pub(super) fn overdue(row: &[Value]) -> Option<(&str, Option<i64>)> {
         return None;
     };
     Some((queue, NextRun::of(columns)?.overdue_ms()))
+}
+
+/// Returns the id of a row of [`READ_UNPLANNED`], and the next two times of that schedule.
+pub(super) fn upcoming(row: &[Value]) -> Option<[i64; 3]> {
+    let [Integer(id), columns @ ..] = row else {
+        return None;
+    };
+    let run = NextRun::of(columns)?;
+    let first = run.due_at().ok()?;
+    Some([*id, first, run.times.next_after(first).ok()?])
 }
 
 /// What the tables say about the next run of a schedule. Times are milliseconds since 1970.

@@ -4,25 +4,50 @@ use std::time::Duration;
 
 use dqlite_proto::Value::{self, Integer, Null, Text};
 
+use super::calls::Statement;
 use super::millis;
 use crate::error::{Error, Result};
 
 /// The shortest period of a schedule.
 pub const MIN_PERIOD: Duration = Duration::from_millis(100);
 
-/// Returns id, `plan_at` and [`Times`] of the schedule of a queue that needs its next job first.
-pub(super) const READ: &str = "SELECT id, plan_at, period_ms, offset_ms, cron, zone \
-    FROM _dqlite_schedules WHERE queue = ?1 AND plan_at IS NOT NULL ORDER BY plan_at LIMIT 1";
-/// Puts the next job, unless the schedule has changed. Takes the row of [`READ`], and the due time.
-pub(super) const PLAN: &str = "UPDATE _dqlite_schedules \
+/// Returns the row for [`plan`] of the schedule of a queue that needs its next job first.
+#[rustfmt::skip]
+pub(super) const READ: &str = concat!(
+    "SELECT ", plan_columns!(), " FROM _dqlite_schedules \
+     WHERE queue = ?1 AND plan_at IS NOT NULL ORDER BY plan_at LIMIT 1"
+);
+pub(super) const READ_COLUMNS: usize = 7;
+/// Puts the next job, unless the schedule has changed. Takes id, `plan_at` and [`Times`] as read,
+/// and the due time.
+const PLAN: &str = "UPDATE _dqlite_schedules \
     SET plan_at = NULL, error = NULL, planned_for = ?7 \
     WHERE id = ?1 AND (plan_at, period_ms, offset_ms, cron, zone) IS (?2, ?3, ?4, ?5, ?6)";
-/// Leaves the schedule to any worker a minute later. Takes the row of [`READ`], and the error.
-pub(super) const POSTPONE: &str = concat!(
-    "UPDATE _dqlite_schedules SET error = ?7, plan_at = 60000 + ",
-    now!(),
+/// Leaves the schedule to any worker a minute later, who also finds the runs of that minute. Takes
+/// the error instead of the due time.
+#[rustfmt::skip]
+const POSTPONE: &str = concat!(
+    "UPDATE _dqlite_schedules SET error = ?7, postponed_from = coalesce(postponed_from, plan_at), \
+     plan_at = 60000 + ", now!(),
     " WHERE id = ?1 AND (plan_at, period_ms, offset_ms, cron, zone) IS (?2, ?3, ?4, ?5, ?6)"
 );
+
+/// Returns the write that puts the next job of a schedule, unless there is no row.
+///
+/// A schedule whose times this `process` cannot compute must not stop the queue, so the write then
+/// postpones it.
+pub fn plan(row: &[Value], process: &str) -> Option<Statement> {
+    let [id, plan_at, times @ .., Integer(start)] = row else {
+        return None;
+    };
+
+    let (sql, result) = match Times::of(times).and_then(|it| it.next_after(*start)) {
+        Ok(due_at) => (PLAN, Integer(due_at)),
+        Err(error) => (POSTPONE, Text(format!("{process}: {error}"))),
+    };
+    let seen = [id, plan_at].into_iter().chain(times).cloned();
+    Some(Statement::new(sql, seen.chain([result])))
+}
 
 /// When a schedule fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -156,6 +181,39 @@ mod tests {
             runs("30 * * * *", autumn),
             ["31T00:30", "31T01:30", "31T02:30"]
         );
+    }
+
+    /// The examples of the manual. 1 January 2027 is a Friday.
+    #[test]
+    fn expressions_of_the_manual_fire_on_their_days() {
+        for (expression, expected) in [
+            ("0 9 * * MON-FRI", "01-01 01-04 01-05"),
+            ("0 9 * * sat-sun", "01-02 01-03 01-09"),
+            ("0 9 ? * 7", "01-03 01-10 01-17"),
+            ("0 9 1,15 JAN-JUN/3 *", "01-01 01-15 04-01"),
+            ("0 9 L * *", "01-31 02-28 03-31"),
+            ("0 9 LW * *", "01-29 02-26 03-31"),
+            ("0 9 15W 5,8 *", "05-14 08-16 05-15"),
+            ("0 9 * * MON#2", "01-11 02-08 03-08"),
+            ("0 9 * * FRI#L", "01-29 02-26 03-26"),
+            ("0 9 * * 5L", "01-29 02-26 03-26"),
+            ("0 9 13 * FRI", "01-01 01-08 01-13"),
+            ("0 9 13 * +FRI", "08-13 10-13 04-13"),
+            ("0 9 */2 * MON", "01-01 01-03 01-04"),
+            ("0 9 */2 * +MON", "01-11 01-25 02-01"),
+            ("@yearly", "01-01 01-01 01-01"),
+            ("@monthly", "02-01 03-01 04-01"),
+            ("@weekly", "01-03 01-10 01-17"),
+            ("@daily", "01-02 01-03 01-04"),
+        ] {
+            let start: Timestamp = "2027-01-01T00:00:00Z".parse().unwrap();
+            let mut time = start.as_millisecond();
+            let days = [(); 3].map(|()| {
+                time = Times::Cron(expression, "UTC").next_after(time).unwrap();
+                Timestamp::from_millisecond(time).unwrap().to_string()[5..10].to_owned()
+            });
+            assert_eq!(days.join(" "), expected, "{expression}");
+        }
     }
 
     #[test]

@@ -201,6 +201,21 @@ fn clones_of_a_queue_wait_together_and_run_a_cron_schedule() {
 }
 
 #[test]
+fn overdue_run_without_a_job_survives_another_expression() {
+    let (_node, config) = node();
+    let db = &mut Connection::open(&config).unwrap();
+    let mut queue = db.queue("q");
+    queue.schedule_cron(db, "s", 1, "0 0 1 1 *", "UTC").unwrap();
+    db.execute("UPDATE _dqlite_schedules SET plan_at = 0", ())
+        .unwrap();
+
+    queue.schedule_cron(db, "s", 2, "0 0 1 2 *", "UTC").unwrap();
+    let job = queue.get(Duration::ZERO).unwrap().expect("the overdue run");
+    assert_eq!(job.payload::<i64>().unwrap(), 1);
+    assert_eq!(job.due_at(), UNIX_EPOCH + 365 * 24 * HOUR);
+}
+
+#[test]
 fn holder_publishes_a_value_and_is_told_of_its_loss() {
     let (_node, config) = node();
     let db = &mut Connection::open(&config).unwrap();

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::coordination::calls::{self, Action, Call, Ending, Finish, Statement, Trouble};
 use dqlite_client::coordination::queue::statements as sql;
-use dqlite_client::coordination::schedule::Times;
+use dqlite_client::coordination::schedule::{self, Times};
 use dqlite_client::coordination::{blocking, holder, lease, queue};
 use dqlite_client::{ErrorKind, coordination};
 use dqlite_proto::Value;
@@ -19,6 +19,7 @@ use crate::session::config::Config;
 /// Adds the classes, functions and statements to the module.
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let queries = [
+        ("FORMER_TIMES", sql::FORMER_TIMES),
         ("SCHEDULE", sql::SCHEDULE),
         ("FIND", sql::FIND),
         ("DEAD_LETTERS", sql::DEAD_LETTERS),
@@ -48,6 +49,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(check_payload, module)?)?;
     module.add_function(wrap_pyfunction!(millis, module)?)?;
     module.add_function(wrap_pyfunction!(put_statement, module)?)?;
+    module.add_function(wrap_pyfunction!(plan_statement, module)?)?;
     module.add_function(wrap_pyfunction!(period_columns, module)?)?;
     module.add_function(wrap_pyfunction!(cron_columns, module)?)?;
     module.add_function(wrap_pyfunction!(schema_trouble, module)?)
@@ -302,6 +304,14 @@ fn put_statement(py: Python<'_>, key: Option<&str>, rerun: bool) -> PyResult<&'s
     let mut options = queue::PutOptions::default().with_rerun(rerun);
     options.key = key;
     checked(py, options.statement())
+}
+
+#[pyfunction]
+fn plan_statement<'py>(row: &Bound<'py, PyTuple>) -> PyResult<Option<Bound<'py, PyAny>>> {
+    let columns = row.iter().map(|column| value(&column));
+    let columns = columns.collect::<PyResult<Vec<_>>>()?;
+    let plan = schedule::plan(&columns, &coordination::process_name());
+    plan.map(|plan| statement(row.py(), &plan)).transpose()
 }
 
 #[pyfunction]

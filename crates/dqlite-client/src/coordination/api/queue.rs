@@ -4,7 +4,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_proto::ValueRef;
+use dqlite_proto::{Value, ValueRef};
 
 use super::job::Job;
 use super::mode::{calls, complete, example, output};
@@ -16,8 +16,8 @@ use crate::coordination::queue::{
     PutOptions, QueueOptions, SCHEMA, check_payload, statements as sql,
 };
 use crate::coordination::record::JobRecord;
-use crate::coordination::schedule::Times;
-use crate::coordination::{check_name, millis, now_millis};
+use crate::coordination::schedule::{self, Times};
+use crate::coordination::{check_name, millis, now_millis, process_name};
 use crate::error::{Error, Result};
 use crate::types::from_row::FromRow as _;
 use crate::types::row::Row;
@@ -234,15 +234,20 @@ impl Queue {
     ) -> Result<()> {
         check_name("the name of a schedule", name)?;
         let [every, offset, cron, zone] = times.columns(now_millis())?;
-        let params = params![
-            self.name(),
-            name,
-            sized(payload)?,
-            every,
-            offset,
-            cron,
-            zone
-        ];
+        let (queue, payload) = (self.name(), sized(payload)?);
+
+        let params = params![queue, name, every, offset, cron, zone];
+        for row in self.add(db, sql::FORMER_TIMES, params).await? {
+            let columns = (0..row.len()).map(|column| row.get(column));
+            let columns = columns.collect::<Result<Vec<Value>>>()?;
+            if let Some(plan) = schedule::plan(&columns, &process_name()) {
+                let params: Vec<&dyn ToParam> = plan.params.iter().map(as_param).collect();
+                self.add(db, &plan.sql, &params).await?;
+            }
+        }
+
+        let priority = Value::Null;
+        let params = params![queue, name, payload, every, offset, cron, zone, priority];
         self.add(db, sql::SCHEDULE, params).await.map(drop)
     }
 
@@ -283,6 +288,10 @@ impl Clone for Queue {
     fn clone(&self) -> Self {
         self.with_workers(Arc::clone(&self.workers))
     }
+}
+
+fn as_param(value: &Value) -> &dyn ToParam {
+    value
 }
 
 /// Returns a payload if it is within the limit.

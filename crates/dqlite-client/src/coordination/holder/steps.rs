@@ -9,9 +9,8 @@ use super::{Awaited, Holder, State, Step, Subject};
 use crate::coordination::calls::{Action, Call, Ending, Finish, Statement};
 use crate::coordination::lease::{self, Seen, Silence};
 use crate::coordination::queue::{self, attempts};
-use crate::coordination::schedule::{self, Times};
 use crate::coordination::{
-    MIN_WRITE_TIMEOUT, keepalive_timeout, millis, next_run, renewal_timeout,
+    MIN_WRITE_TIMEOUT, keepalive_timeout, millis, next_run, renewal_timeout, schedule,
 };
 
 impl Holder {
@@ -159,7 +158,10 @@ impl Holder {
         let statement = match task {
             Task::None => return self.first_step(),
             Task::Wait(time) => return self.wait(time),
-            Task::Plan => return (Awaited::Schedule, self.by_name(schedule::READ).reading(6)),
+            Task::Plan => {
+                let read = self.by_name(schedule::READ);
+                return (Awaited::Schedule, read.reading(schedule::READ_COLUMNS));
+            }
             Task::Review => {
                 let read = self.by_name(next_run::READ);
                 return (Awaited::NextRun, read.reading(next_run::READ_COLUMNS));
@@ -174,20 +176,11 @@ impl Holder {
         (Awaited::Nothing, Action::Run(statement))
     }
 
-    /// A schedule whose times this worker cannot compute must not stop the queue.
     pub(super) fn after_schedule(&self, row: &[Value]) -> Step {
-        let [_, Integer(plan_at), times @ ..] = row else {
-            return self.first_step();
-        };
-        let (sql, result) = match Times::of(times).and_then(|it| it.next_after(*plan_at)) {
-            Ok(due_at) => (schedule::PLAN, Integer(due_at)),
-            Err(error) => (
-                schedule::POSTPONE,
-                Text(format!("{}: {error}", self.process)),
-            ),
-        };
-        let params = row.iter().cloned().chain([result]);
-        (Awaited::Nothing, Action::Run(Statement::new(sql, params)))
+        match schedule::plan(row, &self.process) {
+            Some(statement) => (Awaited::Nothing, Action::Run(statement)),
+            None => self.first_step(),
+        }
     }
 
     pub(super) fn after_next_run(&self, row: &[Value]) -> Step {

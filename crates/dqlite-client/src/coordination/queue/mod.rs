@@ -51,7 +51,21 @@ macro_rules! end {
     };
 }
 
+/// The time after which new times of a schedule give their first run. That is the present, unless a
+/// small step back of the clock has put the last run into the future: that run must not repeat.
+#[rustfmt::skip]
+macro_rules! start_of_times {
+    ($queue:literal, $name:literal) => {
+        concat!(
+            "coalesce((SELECT last_run_at FROM _dqlite_schedules WHERE queue = ", $queue,
+            " AND name = ", $name, " AND last_run_at BETWEEN ", now!(), " AND ", latest_past!(),
+            "), ", now!(), ")"
+        )
+    };
+}
+
 pub mod attempts;
+pub mod listing;
 mod schema;
 pub mod statements;
 pub mod statistics;

@@ -43,6 +43,46 @@ macro_rules! has_other_times {
     };
 }
 
+/// Puts the first job of the schedule `new`, if that has a period and no job.
+///
+/// With unchanged times, a `plan_at` stays for a worker. It follows a cancelled run, so the next
+/// time from now may be that very run, or lie behind an overdue one.
+///
+/// The statement passes over a skipped run by itself. `_dqlite_jobs_stay_skipped` would leave only
+/// a `plan_at`, which the update from a cron expression to a period then clears.
+#[rustfmt::skip]
+macro_rules! put_first_job {
+    () => {
+        concat!(
+            "INSERT INTO _dqlite_jobs (queue, schedule, period_ms, priority, payload, created_at, \
+             due_at) SELECT new.queue, new.name, new.period_ms, \
+             coalesce(new.priority, stored.priority, 0), new.payload, ", now!(), ", \
+             first_run + iif(first_run IS stored.skipped_at, new.period_ms, 0) FROM (SELECT \
+             start - (start + new.period_ms - new.offset_ms % new.period_ms) % new.period_ms \
+             + new.period_ms AS first_run \
+             FROM (SELECT ", start_of_times!("new.queue", "new.name"), " AS start)) \
+             LEFT JOIN _dqlite_schedules AS stored \
+             ON stored.queue = new.queue AND stored.name = new.name \
+             WHERE new.period_ms IS NOT NULL AND NOT (stored.plan_at IS NOT NULL \
+             AND stored.period_ms IS new.period_ms \
+             AND (stored.offset_ms - new.offset_ms) % new.period_ms IS 0) \
+             AND NOT EXISTS (SELECT 1 FROM _dqlite_jobs \
+             WHERE queue = new.queue AND schedule = new.name)"
+        )
+    };
+}
+
+/// Records that the run of the row `old` is skipped, unless its time has passed.
+#[rustfmt::skip]
+macro_rules! record_skip {
+    () => {
+        concat!(
+            "UPDATE _dqlite_schedules SET skipped_at = old.due_at \
+             WHERE queue = old.queue AND name = old.schedule AND old.due_at > ", now!()
+        )
+    };
+}
+
 /// The first value of `counted_from` in a row of `_dqlite_schedules`.
 macro_rules! init_counted_from {
     () => {
@@ -130,26 +170,39 @@ pub const SCHEMA: &[&str] = &[
      plan_at INTEGER, planned_for INTEGER, error TEXT, payload, UNIQUE (queue, name))",
     "CREATE INDEX IF NOT EXISTS _dqlite_schedules_plans ON _dqlite_schedules (queue, plan_at) \
      WHERE plan_at IS NOT NULL",
-    // An overdue run survives a change of the times.
+    // A writer that knows no priority inserts NULL, and so keeps the stored one.
+    "ALTER TABLE _dqlite_schedules ADD COLUMN priority INTEGER",
+    "ALTER TABLE _dqlite_schedules ADD COLUMN last_run_at INTEGER",
+    "ALTER TABLE _dqlite_schedules ADD COLUMN last_job INTEGER",
+    "ALTER TABLE _dqlite_schedules ADD COLUMN skipped_at INTEGER",
+    "ALTER TABLE _dqlite_schedules ADD COLUMN postponed_from INTEGER",
+    "DROP TRIGGER IF EXISTS _dqlite_schedules_define",
     concat!(
-        "CREATE TRIGGER IF NOT EXISTS _dqlite_schedules_define BEFORE INSERT ON _dqlite_schedules \
-         BEGIN UPDATE _dqlite_jobs SET schedule = NULL WHERE due_at <= ", now!(), " AND ",
-        has_other_times!(), "; DELETE FROM _dqlite_jobs WHERE ", has_other_times!(), "; \
-         UPDATE _dqlite_jobs SET payload = new.payload \
-         WHERE queue = new.queue AND schedule = new.name; \
-         INSERT INTO _dqlite_jobs (queue, schedule, period_ms, priority, payload, created_at, \
-         due_at) SELECT new.queue, new.name, new.period_ms, 0, new.payload, now, \
-         now - (now + new.period_ms - new.offset_ms % new.period_ms) % new.period_ms \
-         + new.period_ms FROM (SELECT ", now!(), " AS now) WHERE new.period_ms IS NOT NULL \
-         AND NOT EXISTS (SELECT 1 FROM _dqlite_jobs \
-         WHERE queue = new.queue AND schedule = new.name); END"
+        "CREATE TRIGGER _dqlite_schedules_define BEFORE INSERT ON _dqlite_schedules BEGIN ",
+        // An overdue run survives a change of the times, as an ordinary job.
+        "UPDATE _dqlite_jobs SET schedule = NULL WHERE due_at <= ", now!(), " AND ",
+        has_other_times!(), "; ",
+        // A future job is replaced. It first loses its time, or its run would count as skipped.
+        "UPDATE _dqlite_jobs SET due_at = -1 WHERE ", has_other_times!(), "; \
+         DELETE FROM _dqlite_jobs WHERE queue = new.queue AND schedule = new.name AND due_at = -1; \
+         UPDATE _dqlite_jobs SET payload = new.payload, \
+         priority = coalesce(new.priority, priority) \
+         WHERE queue = new.queue AND schedule = new.name; ",
+        put_first_job!(), "; END"
     ),
+    "DROP TRIGGER IF EXISTS _dqlite_schedules_plan",
     concat!(
-        "CREATE TRIGGER IF NOT EXISTS _dqlite_schedules_plan AFTER UPDATE OF planned_for \
+        "CREATE TRIGGER _dqlite_schedules_plan AFTER UPDATE OF planned_for \
          ON _dqlite_schedules BEGIN INSERT INTO _dqlite_jobs (queue, schedule, period_ms, \
-         priority, payload, created_at, due_at) VALUES (new.queue, new.name, new.period_ms, 0, \
-         new.payload, ", now!(), ", new.planned_for) ON CONFLICT DO NOTHING; END"
+         priority, payload, created_at, due_at) VALUES (new.queue, new.name, new.period_ms, \
+         coalesce(new.priority, 0), new.payload, ", now!(), ", new.planned_for) \
+         ON CONFLICT DO NOTHING; END"
     ),
+    // `postponed_from` keeps the first `plan_at` while workers cannot compute the times.
+    "CREATE TRIGGER IF NOT EXISTS _dqlite_schedules_settle AFTER UPDATE OF plan_at \
+     ON _dqlite_schedules WHEN new.postponed_from IS NOT NULL \
+     AND (new.plan_at IS NULL OR (new.cron, new.zone) IS NOT (old.cron, old.zone)) \
+     BEGIN UPDATE _dqlite_schedules SET postponed_from = NULL WHERE id = new.id; END",
     "CREATE TRIGGER IF NOT EXISTS _dqlite_schedules_delete AFTER DELETE ON _dqlite_schedules \
      BEGIN DELETE FROM _dqlite_jobs WHERE queue = old.queue AND schedule = old.name; END",
     // The claim of a job with a period puts the next job, so older workers continue its schedule.
@@ -166,6 +219,34 @@ pub const SCHEMA: &[&str] = &[
     concat!(
         "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_delete AFTER DELETE ON _dqlite_jobs \
          WHEN old.ended_at IS NULL BEGIN ", pass_key!(), " ", request_plan!(), "; END"
+    ),
+
+    // The migration of an older version replaces `_dqlite_jobs_fire`, so these are separate.
+    concat!(
+        "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_run AFTER UPDATE OF schedule ON _dqlite_jobs \
+         WHEN old.schedule IS NOT NULL AND new.schedule IS NULL AND new.state <> 'dead' \
+         BEGIN UPDATE _dqlite_schedules SET last_job = old.id, last_run_at = ", now!(),
+        " WHERE queue = old.queue AND name = old.schedule; END"
+    ),
+    concat!(
+        "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_skip_cancelled AFTER UPDATE OF schedule \
+         ON _dqlite_jobs WHEN old.schedule IS NOT NULL AND new.state = 'dead' BEGIN ",
+        record_skip!(), "; END"
+    ),
+    concat!(
+        "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_skip_deleted AFTER DELETE ON _dqlite_jobs \
+         WHEN old.schedule IS NOT NULL BEGIN ", record_skip!(), "; END"
+    ),
+    // A change of the times forgets `plan_at`, and the new times may include the skipped run. So
+    // do the former times, which return when an old worker restarts during a deployment.
+    "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_stay_skipped AFTER INSERT ON _dqlite_jobs \
+     WHEN new.schedule IS NOT NULL BEGIN DELETE FROM _dqlite_jobs \
+     WHERE queue = new.queue AND schedule = new.schedule AND due_at = (SELECT skipped_at \
+     FROM _dqlite_schedules WHERE queue = new.queue AND name = new.schedule); END",
+    // In older tables, only a `plan_at` in the future tells of a skipped run.
+    concat!(
+        "UPDATE _dqlite_schedules SET skipped_at = plan_at \
+         WHERE skipped_at IS NULL AND error IS NULL AND plan_at > ", now!()
     ),
 
     // `counted_from` is the latest time from which a next run was counted. While it lies in the

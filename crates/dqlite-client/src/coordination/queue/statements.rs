@@ -81,13 +81,27 @@ pub const PAUSE: &[&str] = &["INSERT OR IGNORE INTO _dqlite_paused_queues VALUES
 /// Ends a pause.
 pub const RESUME: &[&str] = &["DELETE FROM _dqlite_paused_queues WHERE queue = ?1"];
 
-/// Adds or changes a schedule. Takes name, payload, period, offset, cron expression, time zone.
+/// Precedes [`SCHEDULE`], and returns a row for [`plan`](crate::coordination::schedule::plan) if
+/// the schedule gets other times while it has no job. SQL cannot compute a cron expression, so only
+/// a job shows whether the former times have an overdue run. Takes name, period, offset, cron
+/// expression, time zone.
+///
+/// It changes nothing. As a write, it sees the leader's state at any consistency level.
+#[rustfmt::skip]
+pub const FORMER_TIMES: &str = concat!(
+    "UPDATE _dqlite_schedules SET error = error WHERE queue = ?1 AND name = ?2 \
+     AND plan_at IS NOT NULL AND (period_ms, offset_ms, cron, zone) IS NOT (?3, ?4, ?5, ?6) \
+     RETURNING ", plan_columns!()
+);
+/// Adds or changes a schedule. Takes name, payload, period, offset, cron expression, time zone, and
+/// the priority, which stays if it is NULL.
 #[rustfmt::skip]
 pub const SCHEDULE: &str = concat!(
     "INSERT INTO _dqlite_schedules (queue, name, payload, period_ms, offset_ms, cron, zone, \
-     plan_at) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, iif(?6 IS NULL, NULL, ", now!(), ")) \
+     priority, plan_at) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, \
+     iif(?6 IS NULL, NULL, ", start_of_times!("?1", "?2"), ")) \
      ON CONFLICT (queue, name) DO UPDATE SET payload = ?3, period_ms = ?4, offset_ms = ?5, \
-     cron = ?6, zone = ?7, error = NULL, plan_at = CASE \
+     cron = ?6, zone = ?7, priority = coalesce(?8, priority), error = NULL, plan_at = CASE \
      WHEN EXISTS (SELECT 1 FROM _dqlite_jobs WHERE queue = ?1 AND schedule = ?2) THEN NULL \
      WHEN (cron, zone) IS (?6, ?7) THEN coalesce(plan_at, excluded.plan_at) \
      ELSE excluded.plan_at END"
