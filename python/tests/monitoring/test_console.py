@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import json
+import os
 import re
+import secrets
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -61,41 +65,58 @@ def emulate(browser: Any, width: int, scheme: str) -> None:
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
 
 
-def test_page_shows_the_cluster(browser: Any, tmp_path: Path) -> None:
+def start_cluster(
+    stack: contextlib.ExitStack, folder: Path, **options: Any
+) -> tuple[list[dqlite.Node], list[str]]:
+    """Return three nodes, and the addresses of their admin listeners."""
     addresses = free_addresses(6)
     cluster, admins = addresses[:3], addresses[3:]
+    options.update(cluster=cluster, ready_grace=0)
+    nodes = [
+        stack.enter_context(dqlite.Node(it, folder / str(n), admin_address=admins[n], **options))
+        for n, it in enumerate(cluster)
+    ]
+    for node in nodes:
+        node.wait_ready(30, survives=1)
+    return nodes, admins
+
+
+def text_of(browser: Any, selector: str) -> str:
+    # One call, because the page replaces its elements at any time.
+    script = "return [...document.querySelectorAll(arguments[0])].map(one => one.innerText)"
+    return "\n".join(browser.execute_script(script, selector))
+
+
+def activity(url: str, token: str | None = None) -> dict[str, Any]:
+    """Return the page `/activity`, once it lists a failed job."""
+    headers = {"Authorization": f"Bearer {token}"} if token else {}
+    request = urllib.request.Request(f"{url}/activity", headers=headers)
+    page: dict[str, Any] = {}
+
+    def has_job() -> bool:
+        with urllib.request.urlopen(request, timeout=30) as answer:
+            page.update(json.load(answer))
+        return bool(page["members"] and page["databases"] and page["databases"]["failed_jobs"])
+
+    eventually(has_job, "failed job")
+    return page
+
+
+def test_page_shows_the_cluster(browser: Any, tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
-        nodes = [
-            stack.enter_context(
-                dqlite.Node(
-                    address,
-                    tmp_path / str(n),
-                    cluster=cluster,
-                    admin_address=admins[n],
-                    ready_grace=0,
-                )
-            )
-            for n, address in enumerate(cluster)
-        ]
-        for node in nodes:
-            node.wait_ready(30, survives=1)
+        nodes, admins = start_cluster(stack, tmp_path)
+        cluster = [node.address for node in nodes]
         with dqlite.connect(cluster, database=HOSTILE) as connection:
             connection.execute("CREATE TABLE t (a)")
         leader = next(node for node in nodes if node.is_leader)
         shown = admins[nodes.index(leader)]
         browser.get(f"http://{shown}/")
 
-        def texts(selector: str) -> list[str]:
-            # One call, because the page replaces its elements at any time.
-            script = "return [...document.querySelectorAll(arguments[0])].map(one => one.innerText)"
-            return browser.execute_script(script, selector)
-
-        def text(selector: str) -> str:
-            return "".join(texts(selector))
+        text = partial(text_of, browser)
 
         def leader_is(address: str) -> bool:
-            marked = texts(".member.leader")
-            return len(marked) == 1 and address in marked[0]
+            marked = text(".member.leader")
+            return marked.count("★ leader") == 1 and address in marked
 
         eventually(lambda: text("#verdict strong") == "Healthy", "verdict")
         eventually(lambda: leader_is(leader.address), "mark of the leader")
@@ -124,6 +145,72 @@ def test_page_shows_the_cluster(browser: Any, tmp_path: Path) -> None:
         leader.stop()
         eventually(lambda: text("#fresh").startswith("no answer for"), "notice")
         assert leader_is(follower.address), "the last picture stays"
+
+
+def test_page_shows_what_the_commands_know(browser: Any, tmp_path: Path) -> None:
+    text = partial(text_of, browser)
+
+    def shows(selector: str, pattern: str) -> None:
+        eventually(lambda: bool(re.search(pattern, text(selector), re.DOTALL)), pattern)
+
+    with contextlib.ExitStack() as stack:
+        nodes, admins = start_cluster(stack, tmp_path)
+        shown, other = (node for node in nodes if not node.is_leader)
+        browser.get(f"http://{admins[nodes.index(shown)]}/")
+        shows("#sessions", "No client has opened a database")
+        assert not browser.find_element(By.ID, "schedules").is_displayed()
+
+        conn = stack.enter_context(shown.connect("app", name=HOSTILE))
+        queue, hostile = conn.queue(HOSTILE), re.escape(HOSTILE)
+        queue.schedule("tick", cron="* * * * * *")
+        queue.get().reject(f"first line\n{HOSTILE}")
+        queue.schedule("tick", cron="0 0 1 1 *")
+        conn.queue("idle").pause()
+        stack.enter_context(conn.lease(HOSTILE))
+        conn.execute("SELECT 'a value', 1 AS \"<img src=x>\"")
+
+        shows("#sessions", re.escape(HOSTILE[:64]))
+        shows("#statements", "UPDATE _dqlite_jobs")
+        shows("#queues", r"app / idle\s*paused")
+        shows("#schedules", rf"tick.*{hostile}.*0 0 1 1 \*.* ago.*failed.*\d{{4}}-.*in \d")
+        shows("#leases", rf"{hostile}.*:{os.getpid()}")
+        shows("#failed", "first line.*dead letter")
+
+        browser.execute_script("document.querySelector('#failed summary').click()")
+        shows("#failed h2, #failed pre", hostile)
+        assert not browser.find_elements(By.CSS_SELECTOR, "img")
+        assert "a value" not in text("main")
+        for width in 1280, 360:
+            emulate(browser, width, "dark")
+            overflow = "return document.documentElement.scrollWidth - innerWidth"
+            assert browser.execute_script(overflow) <= 0, width
+
+        other.stop()
+        shows("#sessions", f"{re.escape(HOSTILE[:64])}.*{other.address} is left out")
+        browser.get("about:blank")
+
+
+@pytest.mark.parametrize("has_secret", [False, True])
+def test_token_opens_no_data_that_a_secret_protects(tmp_path: Path, has_secret: bool) -> None:
+    address, admin = free_addresses(2)
+    token, secret = "correct horse battery", secrets.token_hex(32) if has_secret else None
+    options: dict[str, Any] = {"admin_address": admin, "admin_token": token, "secret": secret}
+    with dqlite.Node(address, tmp_path, **options) as node, node.connect("app") as conn:
+        with conn.lease("held") as lease:
+            lease.publish("private value")
+            conn.queue("q").schedule("s", "private payload", every=3600)
+            conn.queue("q").put("private payload", key="private key")
+            conn.queue("q").get().fail(KeyError("ada"))
+            page = activity(f"http://{admin}", token)
+
+        with pytest.raises(urllib.error.HTTPError, match="401"):
+            activity(f"http://{admin}")
+
+    (job,) = page["databases"]["failed_jobs"]
+    assert job["error"] == ("KeyError" if has_secret else "KeyError: 'ada'")
+    assert [it["name"] for it in page["databases"]["leases"]["rows"]] == ["held"]
+    assert "private" not in json.dumps(page)
+    assert all(bool(it["credential"]) == has_secret for it in page["members"]["sessions"])
 
 
 def test_page_needs_the_token(tmp_path: Path) -> None:

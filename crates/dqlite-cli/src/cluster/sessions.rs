@@ -1,11 +1,10 @@
 //! Asks all nodes of a cluster about their sessions. This works without a leader, too.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::thread;
 
 use dqlite_client::Config;
-use dqlite_client::admin::StatementInfo;
+use dqlite_client::admin::{StatementInfo, sum_statements};
 use dqlite_client::blocking::Admin;
 
 use crate::cli::failure::{Failure, Result};
@@ -40,24 +39,8 @@ pub(crate) fn ask_all<T: Send>(
 
 /// Adds the totals of all nodes. Those with the most time come first.
 pub(crate) fn statements(config: &Config) -> Result<Vec<StatementInfo>> {
-    let mut sums = BTreeMap::<_, StatementInfo>::new();
-    for one in ask_all(config, Admin::statements_from)?.concat() {
-        let add = |sum: &mut StatementInfo| {
-            sum.calls = sum.calls.saturating_add(one.calls);
-            sum.errors = sum.errors.saturating_add(one.errors);
-            sum.rows = sum.rows.saturating_add(one.rows);
-            sum.time = sum.time.saturating_add(one.time);
-            sum.lock_wait = sum.lock_wait.saturating_add(one.lock_wait);
-            sum.conflicts = sum.conflicts.saturating_add(one.conflicts);
-            sum.early_locks = sum.early_locks.saturating_add(one.early_locks);
-            sum.learned_locks = sum.learned_locks.saturating_add(one.learned_locks);
-        };
-        let key = (one.database.clone(), one.statement.clone());
-        sums.entry(key).and_modify(add).or_insert(one);
-    }
-    let mut sums: Vec<_> = sums.into_values().collect();
-    sums.sort_by_key(|it| std::cmp::Reverse(it.time));
-    Ok(sums)
+    let answers = ask_all(config, Admin::statements_from)?;
+    Ok(sum_statements(answers.concat()))
 }
 
 /// Ends a session or its statement, on whichever node has the session.

@@ -7,6 +7,7 @@ mod databases;
 mod dump;
 mod membership_change;
 pub(crate) mod reply;
+mod statement_sums;
 
 pub mod blocking;
 #[cfg(feature = "tokio")]
@@ -22,6 +23,8 @@ use crate::transport::exchange::{Exchange, unexpected};
 pub use databases::{DatabaseInfo, IfExists};
 pub use dqlite_proto::activity::{SessionInfo, StatementInfo};
 pub use dump::{Dump, Piece};
+#[doc(hidden)]
+pub use statement_sums::sum_statements;
 
 /// A node and its address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -3,6 +3,7 @@
 //! ```text
 //!  node's runtime:  counters ──────────┐
 //!                   observer ──────────┴─► Observations ──┐
+//!                   on demand ───────────► Activity ──────┤
 //!  thread dqlite-admin:  requests ─► access ─► pages ◄────┴── NodeState
 //! ```
 //!
@@ -10,7 +11,9 @@
 //! both are busy.
 
 mod access;
+mod activity;
 mod console;
+mod local_reader;
 mod metrics;
 mod observations;
 mod pages;
@@ -27,19 +30,21 @@ use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 
 use self::access::Access;
+use self::activity::{Activity, Sight};
 use self::observations::Observations;
 use self::pages::Pages;
 use crate::config::runtime::RuntimeOptions;
-use crate::config::{ExtraConfig, NodeConfig};
+use crate::config::{ExtraConfig, NodeConfig, address};
 use crate::error::HostError;
 use crate::node_context::NodeContext;
 use crate::status::node_state::NodeState;
-use crate::tls::Security;
+use crate::tls::{Security, is_loopback};
 
 /// The running listener. It ends when this is dropped.
 #[derive(Debug)]
 pub(crate) struct AdminListener {
     observations: Arc<Observations>,
+    activity: Arc<Activity>,
     _running: oneshot::Sender<()>,
 }
 
@@ -58,11 +63,14 @@ impl AdminListener {
         let listener = bind(&address).map_err(|reason| HostError::bind_admin(&address, &reason))?;
         state.set_admin_url(access.url());
         let observations = Arc::<Observations>::default();
+        let activity = Arc::<Activity>::default();
         let pages = Pages::new(
             Arc::clone(state),
             security.clone(),
             Arc::clone(live),
             Arc::clone(&observations),
+            Arc::clone(&activity),
+            sight_without_certificate(&address, security),
         );
         let (running, stopped) = oneshot::channel();
         let state = Arc::clone(state);
@@ -72,6 +80,7 @@ impl AdminListener {
         started.map_err(|reason| HostError::Bug(format!("start the admin listener: {reason}")))?;
         Ok(Some(Self {
             observations,
+            activity,
             _running: running,
         }))
     }
@@ -85,7 +94,19 @@ impl AdminListener {
     pub(crate) fn observe(&self, node: Arc<NodeContext>) {
         let observations = || Arc::clone(&self.observations);
         tokio::spawn(observations::count_jobs(Arc::clone(&node), observations()));
+        tokio::spawn(Arc::clone(&self.activity).run(Arc::clone(&node)));
         tokio::spawn(observations::run(node, observations()));
+    }
+}
+
+/// Without TLS, whoever reaches the node's port reads all data. But other machines may reach only
+/// this listener.
+fn sight_without_certificate(listener: &str, security: &Security) -> Sight {
+    let reaches_node = security.is_exposed() || is_loopback(&address::host(listener));
+    if security.tls().is_none() && reaches_node {
+        Sight::Data
+    } else {
+        Sight::Names
     }
 }
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use tokio::time::sleep;
 
-use super::queues;
+use super::{local_reader, queues};
 use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
 use crate::replica::Replica;
@@ -22,8 +22,6 @@ use dqlite_health::{
 
 /// The pause between two surveys. It ends early if this node sees a change.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Counting the jobs takes at most this part of the time.
-const COUNT_PARTS: u32 = 50;
 const CHANGE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// An older diagnosis is not shown. A survey takes less, even if all its requests time out.
@@ -191,11 +189,12 @@ pub(super) async fn count_jobs(node: Arc<NodeContext>, observations: Arc<Observa
             .lock()
             .parts
             .insert("queues".to_owned(), queues.into());
-        sleep(INTERVAL.max(begun.elapsed() * COUNT_PARTS)).await;
+        sleep(local_reader::pause_after(begun, INTERVAL)).await;
     }
 }
 
-fn is_current(node: &NodeContext) -> bool {
+/// Returns false once the node stops, or has taken another id.
+pub(super) fn is_current(node: &NodeContext) -> bool {
     node.state.current() != State::Draining && node.state.id() == node.id
 }
 

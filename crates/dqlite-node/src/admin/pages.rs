@@ -12,6 +12,7 @@ use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, Header
 use hyper::{Response, StatusCode};
 use serde_json::Value;
 
+use super::activity::{Activity, Sight};
 use super::observations::Observations;
 use super::{console, metrics};
 use crate::config::runtime::RuntimeOptions;
@@ -25,7 +26,7 @@ const MAX_SESSIONS: usize = 50;
 
 /// The loop of the node sends a sign of life every second. After this time it hangs.
 const MAX_SILENCE: Duration = Duration::from_secs(30);
-const PATHS: &str = "/ /livez /readyz /leader /status /metrics /events\n";
+const PATHS: &str = "/ /livez /readyz /leader /status /metrics /events /activity\n";
 
 pub(super) type Page = Response<Full<Bytes>>;
 
@@ -36,6 +37,9 @@ pub(super) struct Pages {
     security: Security,
     pub(super) live: Arc<RuntimeOptions>,
     observations: Arc<Observations>,
+    activity: Arc<Activity>,
+    /// What a caller without a client certificate may see.
+    sight: Sight,
 }
 
 impl Pages {
@@ -44,12 +48,16 @@ impl Pages {
         security: Security,
         live: Arc<RuntimeOptions>,
         observations: Arc<Observations>,
+        activity: Arc<Activity>,
+        sight: Sight,
     ) -> Self {
         Self {
             state,
             security,
             live,
             observations,
+            activity,
+            sight,
         }
     }
 
@@ -62,6 +70,7 @@ impl Pages {
             "/readyz" => self.ready(has("noleader"), has("replicating")),
             "/leader" => self.leader(),
             "/status" => json(&self.document()),
+            "/activity" => self.activity(self.sight),
             "/metrics" => {
                 let kind = "text/plain; version=0.0.4; charset=utf-8";
                 with_type(metrics::render(&self.document()), kind, None)
@@ -76,6 +85,11 @@ impl Pages {
                 format!("not found; there are {PATHS}"),
             ),
         }
+    }
+
+    /// Returns the page `/activity`.
+    pub(super) fn activity(&self, sight: Sight) -> Page {
+        json(&self.activity.document(sight))
     }
 
     /// Fails if a restart would help.

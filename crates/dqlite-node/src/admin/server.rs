@@ -22,6 +22,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::access::{Access, Refusal, Transport};
+use super::activity::Sight;
 use super::pages::{Page, Pages, text};
 use crate::peer::log_limiter::LogLimiter;
 use crate::status::node_state::NodeState;
@@ -191,10 +192,10 @@ impl Server {
         let header = |name: HeaderName| request.headers().get(name)?.to_str().ok();
         let (authorization, host) = (header(AUTHORIZATION), header(HOST));
         let Err(refusal) = self.access.check(transport, authorization, host) else {
-            return self.page(request);
+            return self.page(request, transport);
         };
         let mut page = if is_probe {
-            verdict_only(&self.page(request))
+            verdict_only(&self.page(request, transport))
         } else {
             refused(refusal)
         };
@@ -206,7 +207,7 @@ impl Server {
         page
     }
 
-    fn page(&self, request: &Request<Incoming>) -> Page {
+    fn page(&self, request: &Request<Incoming>, transport: Transport) -> Page {
         if ![Method::GET, Method::HEAD].contains(request.method()) {
             let mut page = text(
                 StatusCode::METHOD_NOT_ALLOWED,
@@ -215,6 +216,10 @@ impl Server {
             let allowed = HeaderValue::from_static("GET, HEAD");
             page.headers_mut().insert(ALLOW, allowed);
             return page;
+        }
+        // A certificate that this listener accepts also opens all databases.
+        if transport == Transport::MutualTls && request.uri().path() == "/activity" {
+            return self.pages.activity(Sight::Data);
         }
         self.pages.get(request.uri().path(), request.uri().query())
     }

@@ -1,0 +1,119 @@
+//! The page `/activity`: what `dqlite sessions`, `statements`, `jobs` and `leases` show.
+//!
+//! These facts take requests to all members, and queries. So the node gathers them only while
+//! somebody asks for the page, and a request gets the last result without waiting.
+
+mod coordination;
+mod sessions;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::local_reader;
+use super::observations::is_current;
+use crate::node_context::NodeContext;
+
+/// The shortest pause between two refreshes. The console asks as often.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Without a request for so long after a pause, a result is forgotten. The next reader would take
+/// it for the present.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A list has at most so many rows.
+const MAX_ROWS: usize = 100;
+/// A statement or an error is cut after so many characters.
+const MAX_TEXT_CHARS: usize = 1000;
+
+/// Whether a caller could read the databases through the node's own port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sight {
+    /// The caller gets no error texts of jobs, because these often quote data.
+    Names,
+    Data,
+}
+
+/// The parts of the page. They refresh separately, so a silent member delays no list of jobs.
+#[derive(Debug, Default)]
+pub(super) struct Activity {
+    members: Part<Value>,
+    databases: Part<coordination::Lists>,
+}
+
+#[derive(Debug)]
+struct Part<T> {
+    latest: Mutex<Option<Arc<T>>>,
+    asked: Notify,
+}
+
+impl Activity {
+    /// Returns the page, and asks for a refresh. A part is null until its first refresh has ended.
+    pub(super) fn document(&self, sight: Sight) -> Value {
+        json!({
+            "members": self.members.ask().as_deref(),
+            "databases": self.databases.ask().map(|lists| lists.describe(sight)),
+        })
+    }
+
+    /// Refreshes the parts on demand, until the node stops or takes another id.
+    pub(super) async fn run(self: Arc<Self>, node: Arc<NodeContext>) {
+        let members = self.members.run(&node, || async {
+            (sessions::gather(&node).await, INTERVAL)
+        });
+        let databases = self.databases.run(&node, || async {
+            let begun = Instant::now();
+            let lists = coordination::gather(&node.replica).await;
+            (lists, local_reader::pause_after(begun, INTERVAL))
+        });
+        tokio::join!(members, databases);
+    }
+}
+
+impl<T> Part<T> {
+    fn ask(&self) -> Option<Arc<T>> {
+        self.asked.notify_one();
+        self.latest.lock().clone()
+    }
+
+    /// `gather` returns the result and the pause after it.
+    async fn run<F>(&self, node: &NodeContext, gather: impl Fn() -> F)
+    where
+        F: Future<Output = (Option<T>, Duration)>,
+    {
+        while is_current(node) {
+            if timeout(IDLE_TIMEOUT, self.asked.notified()).await.is_err() {
+                *self.latest.lock() = None;
+                continue;
+            }
+
+            let (result, pause) = gather().await;
+            *self.latest.lock() = result.map(Arc::new);
+            sleep(pause).await;
+        }
+    }
+}
+
+impl<T> Default for Part<T> {
+    fn default() -> Self {
+        Self {
+            latest: Mutex::new(None),
+            asked: Notify::new(),
+        }
+    }
+}
+
+/// Cuts a long text in the middle. A traceback has its cause at the end, and SQL its kind in front.
+fn shorten(value: &mut Value) {
+    let Some(text) = value.as_str() else {
+        return;
+    };
+    let count = text.chars().count();
+    if count > MAX_TEXT_CHARS {
+        let start: String = text.chars().take(MAX_TEXT_CHARS / 2).collect();
+        let end: String = text.chars().skip(count - MAX_TEXT_CHARS / 2).collect();
+        *value = format!("{start} … {end}").into();
+    }
+}
