@@ -205,7 +205,7 @@ def _stored_definitions(conn: Connection, queue: Queue) -> dict[str, tuple[Any, 
 def _columns(arguments: dict[str, Any]) -> tuple[Any, ...]:
     """Return a definition as `_stored_definitions` would."""
     times = {key: value for key, value in arguments.items() if key not in {"payload", "priority"}}
-    return encoded(arguments["payload"]), arguments["priority"], *schedule_times(**times)
+    return encoded(arguments["payload"]), arguments.get("priority", 0), *schedule_times(**times)
 
 
 def _has_table(conn: Connection, name: str) -> bool:
