@@ -195,7 +195,10 @@ def test_token_opens_no_data_that_a_secret_protects(tmp_path: Path, has_secret: 
     address, admin = free_addresses(2)
     token, secret = "correct horse battery", secrets.token_hex(32) if has_secret else None
     options: dict[str, Any] = {"admin_address": admin, "admin_token": token, "secret": secret}
-    with dqlite.Node(address, tmp_path, **options) as node, node.connect("app") as conn:
+    with (
+        dqlite.Node(address, tmp_path, **options),
+        dqlite.connect(address, database="app", secret=secret) as conn,
+    ):
         with conn.lease("held") as lease:
             lease.publish("private value")
             conn.queue("q").schedule("s", "private payload", every=3600)
@@ -210,7 +213,7 @@ def test_token_opens_no_data_that_a_secret_protects(tmp_path: Path, has_secret: 
     assert job["error"] == ("KeyError" if has_secret else "KeyError: 'ada'")
     assert [it["name"] for it in page["databases"]["leases"]["rows"]] == ["held"]
     assert "private" not in json.dumps(page)
-    assert all(bool(it["credential"]) == has_secret for it in page["members"]["sessions"])
+    assert {bool(it["credential"]) for it in page["members"]["sessions"]} == {has_secret}
 
 
 def test_page_needs_the_token(tmp_path: Path) -> None:

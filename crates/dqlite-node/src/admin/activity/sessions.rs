@@ -1,6 +1,5 @@
 //! The sessions and the costliest statements of all members.
 
-use std::cmp::Reverse;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,8 +76,8 @@ fn describe(mut answers: Vec<(Answer, String)>) -> Value {
         }
     }
 
-    // The busy ones come first. The rest go by their age, so that they keep their places.
-    sessions.sort_by_key(|it| Reverse((it.holds_lock, it.state != "idle", it.age)));
+    // The busy ones come first. The rest go by their id, so that they keep their places.
+    sessions.sort_by_key(|it| (!it.holds_lock, it.state == "idle", it.id));
     let statements = sum_statements(statements);
 
     let shortened = |mut row: Value| {
