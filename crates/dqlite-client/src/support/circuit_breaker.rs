@@ -3,7 +3,8 @@
 //! A client that repeats such a statement would crash one node after the other. A single crash
 //! proves nothing, because a killed leader interrupts every running statement. Therefore a
 //! statement is blocked after two sessions in a row ended while it ran, if the second session began
-//! after the first one had ended and the statement did not succeed in between.
+//! after the first one had ended and no server has answered the statement in between. An error is
+//! an answer too, and so are the first rows of a result that the caller does not read to its end.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -49,11 +49,12 @@ impl<D: Driver> ConnectionCore<D> {
             return Err(Error::usage(text));
         }
         let statement = Statement::new(sql, &parsed);
-        let fingerprint = statement.fingerprint(0);
+        let width = parsed.parameters.count as usize;
+        let fingerprint = statement.fingerprint(width);
         self.check_breaker(fingerprint)?;
         self.driver.ready(deadline).await?;
         self.forget_lost_statements();
-        let (width, known) = (parsed.parameters.count as usize, self.cache.id(sql));
+        let known = self.cache.id(sql);
         let session = self.driver.session_mut();
         let mut many = ExecuteMany {
             executions: Executions::start(session, &statement, width, known, grouping)?,

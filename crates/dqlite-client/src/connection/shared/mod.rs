@@ -314,6 +314,10 @@ impl<D: Driver> ConnectionCore<D> {
     pub(crate) fn detach(&mut self, stream: &Stream) {
         if !stream.ended {
             self.driver.abandon();
+            // A caller that only wants the first row never sees the end of the result.
+            if stream.statement.has_rows() {
+                self.record_success(stream.call);
+            }
             if stream.call.effect == Effect::Read {
                 self.state = stream.call.before.after_part_of_read();
             }
@@ -349,9 +353,7 @@ impl<D: Driver> ConnectionCore<D> {
     fn settle(&mut self, call: PendingStatement, error: Option<&Error>) {
         let Some(error) = error else {
             self.state = call.before;
-            if let Some(statement) = call.statement {
-                self.config.leader_cache.record_success(statement);
-            }
+            self.record_success(call);
             return;
         };
         // Errors without an address occur before anything is sent.
@@ -378,6 +380,15 @@ impl<D: Driver> ConnectionCore<D> {
         }
         if self.is_lost() {
             self.config.forget(self.driver.address());
+        } else if was_cancelled || error.failure().is_some() {
+            self.record_success(call);
+        }
+    }
+
+    /// Tells the circuit breaker that a server has survived the statement, even if that has failed.
+    fn record_success(&self, call: PendingStatement) {
+        if let Some(statement) = call.statement {
+            self.config.leader_cache.record_success(statement);
         }
     }
 

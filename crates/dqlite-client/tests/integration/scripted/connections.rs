@@ -715,6 +715,66 @@ fn crashing_statement_is_blocked() {
     );
 }
 
+/// A server that ends the session under the first, third and fifth statement with "flaky" in it,
+/// and answers the others with `answer`.
+fn flaky_server(answer: fn() -> Act) -> FakeServer {
+    let mut count = 0;
+    server(move |call| match call.request {
+        Request::ExecSql { sql, .. } | Request::QuerySql { sql, .. } if sql.contains("flaky") => {
+            count += 1;
+            let ends = matches!(count, 1 | 3 | 5);
+            Some(if ends { Act::close() } else { answer() })
+        }
+        _ => None,
+    })
+}
+
+#[test]
+fn refused_statement_is_not_blocked_by_lost_sessions_around_it() {
+    let server = flaky_server(|| Act::failure(Code::ERROR, "no such table: flaky"));
+    let config = config(&[server.address()]);
+
+    for expected in [ErrorKind::Lost, ErrorKind::Rejected].repeat(3) {
+        let mut connection = Connection::open(&config).unwrap();
+        let error = connection.execute("DELETE FROM flaky", ()).unwrap_err();
+        assert_eq!(error.kind(), expected);
+    }
+}
+
+/// This is also how `fetch_one` of sqlx reads.
+#[test]
+fn half_read_stream_is_not_blocked_by_lost_sessions_around_it() {
+    let server = flaky_server(|| Act::reply(&rows(&["n"], &[&[1], &[2]], false)));
+    let config = config(&[server.address()]);
+    let first_row = || -> Result<i64, Error> {
+        let mut connection = Connection::open(&config)?;
+        let mut stream = connection.query_stream("SELECT n FROM flaky", ())?;
+        let row = stream.next().expect("a row or an error")?;
+        row.get(0)
+    };
+
+    for _ in 0..3 {
+        assert_eq!(first_row().unwrap_err().kind(), ErrorKind::Lost);
+        assert_eq!(first_row().unwrap(), 1);
+    }
+}
+
+#[test]
+fn single_execution_clears_the_lost_sessions_of_execute_many() {
+    // Only `execute_many` sends EXEC, because a new connection has no prepared statement.
+    let server = server(|call| matches!(call.request, Request::Exec { .. }).then(Act::close));
+    let config = config(&[server.address()]);
+
+    for _ in 0..3 {
+        let mut connection = Connection::open(&config).unwrap();
+        let error = connection.execute_many(INSERT, [(1,)]).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Lost);
+
+        let mut connection = Connection::open(&config).unwrap();
+        connection.execute(INSERT, (1,)).unwrap();
+    }
+}
+
 #[test]
 fn linearizable_read_without_barriers_writes_fence() {
     let server = server(|_| None);

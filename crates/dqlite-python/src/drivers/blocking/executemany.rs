@@ -48,7 +48,7 @@ impl BorrowedSocket<'_> {
                 many.fill(py, |executions| executions.queue(link.session_mut()));
                 if many.executions.is_over() {
                     many.finalize(link.session_mut());
-                    return many.finish(py);
+                    return self.home.finish_many(py, &mut many);
                 }
             }
             match self.next_event(py, until, None) {

@@ -107,7 +107,8 @@ pub(crate) fn advance(slf: PyConnection<'_, '_>) {
     pending.many.finalize(link.session_mut());
     drop(state);
     flush_or_report(slf);
-    resolve(py, &pending.future, pending.many.finish(py));
+    let result = connection.finish_many(py, &mut pending.many);
+    resolve(py, &pending.future, result);
 }
 
 /// Cancels the `executemany` of a cancelled future. Returns false if there is none.

@@ -141,6 +141,19 @@ impl Connection {
             .ok_or(Loss::Closed)
     }
 
+    /// Ends an `executemany` whose replies have all arrived.
+    ///
+    /// Only now does the circuit breaker count a success. If each reply counted, a statement that
+    /// crashes servers with its second set would never be blocked.
+    pub(crate) fn finish_many(
+        &self,
+        py: Python<'_>,
+        many: &mut ExecuteMany,
+    ) -> PyResult<Py<PyAny>> {
+        self.circuit_breaker.record_success(&many.call.statement);
+        many.finish(py)
+    }
+
     /// Ends an `executemany` whose replies will not arrive, and returns its first error.
     pub(crate) fn lose_many(
         &self,

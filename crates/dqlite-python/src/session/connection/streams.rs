@@ -125,6 +125,9 @@ impl Connection {
         ticket: Ticket,
         call: &mut PendingStatement,
     ) -> PyResult<Py<Stream>> {
+        // The caller may never read to the end, and the loss of a stream does not count as a crash.
+        self.circuit_breaker.record_success(&call.statement);
+
         let stream = Stream::of(py, call.collector.take(), self.limits.buffered_bytes)?;
         self.state().streams.push_back(OpenStream {
             ticket,

@@ -1,0 +1,80 @@
+"""A statement that is answered between two lost sessions is not blocked, however it runs."""
+
+from __future__ import annotations
+
+import inspect
+
+import pytest
+
+import dqlite
+import dqlite.aio
+
+INSERT = "insert into t values (?)"
+SETS = [("flaky",), ("other",)]
+LONG = "with recursive flaky(n) as (select 1 union all select n + 1 from flaky) select n from flaky"
+
+
+async def done(result):
+    return await result if inspect.isawaitable(result) else result
+
+
+async def first_row(conn):
+    if isinstance(conn, dqlite.Connection):
+        cursor = conn.execute(LONG)
+        cursor.fetchone()
+    else:
+        cursor = await conn.cursor().execute(LONG)
+        await cursor.fetchone()
+    await done(cursor.close())
+
+
+async def refused_executemany(conn):
+    try:
+        await done(conn.executemany(INSERT, [*SETS, (None,)]))
+    except dqlite.IntegrityError:
+        return
+    pytest.fail("NULL was stored")
+
+
+WAYS = {
+    "execute": lambda conn: conn.execute(INSERT, "flaky"),
+    "executemany": lambda conn: conn.executemany(INSERT, SETS),
+    "refused executemany": refused_executemany,
+    "fetchmany": lambda conn: conn.fetchmany(f"{INSERT} returning a", SETS),
+    "bulk_load": lambda conn: conn.bulk_load("t", SETS, columns=["a"]),
+    "batch": lambda conn: conn.execute_batch([(INSERT, values) for values in SETS]),
+    "half-read cursor": first_row,
+}
+
+
+@pytest.mark.parametrize("connect", [dqlite.connect, dqlite.aio.connect], ids=["sync", "aio"])
+@pytest.mark.parametrize("way", WAYS)
+async def test_answered_statement_is_not_blocked(relay, database, connect, way):
+    conn = await done(connect(relay, database=database))
+    try:
+        await done(conn.execute("create table t(a not null)"))
+        for _ in range(3):
+            # In a transaction, the client does not repeat a read by itself.
+            if way == "half-read cursor":
+                await done(conn.begin())
+            relay.poison_once = b"flaky"
+            with pytest.raises(dqlite.ConnectionFailedError):
+                await done(WAYS[way](conn))
+            await done(conn.rollback())
+
+            await done(WAYS[way](conn))
+    finally:
+        await done(conn.close())
+
+
+def test_executemany_that_ends_sessions_with_a_later_set_is_blocked(relay, database):
+    sets = [("harmless",)] * 2000 + [("fatal",)]
+    with dqlite.connect(relay, database=database) as conn:
+        conn.execute("create table t(a)")
+        relay.poison = b"fatal"
+        for _ in range(2):
+            with pytest.raises(dqlite.ConnectionFailedError):
+                conn.executemany(INSERT, sets)
+
+        with pytest.raises(dqlite.PoisonStatementError):
+            conn.executemany(INSERT, sets)
