@@ -282,13 +282,18 @@ class ConnectionBase(ErrorAttributes):
             raise InterfaceError(text)
 
     async def _run(
-        self, core: Executor, verb: str, sql: str, values: tuple[Any, ...]
+        self,
+        core: Executor,
+        verb: str,
+        sql: str,
+        values: tuple[Any, ...],
+        only_if: Callable[[], bool] | None = None,
     ) -> StatementResult:
         """Run one statement; wait up to `busy_timeout` for the write lock."""
         until, pauses = None, None
         while True:
             try:
-                result = await self._perform(core, sql, values)
+                result = await self._perform(core, sql, values, only_if)
                 break
             except OperationalError as error:
                 until = until or monotonic() + self._busy_timeout
@@ -309,10 +314,12 @@ class ConnectionBase(ErrorAttributes):
         return StatementResult.of(verb, result)
 
     async def _perform(
-        self, core: Executor, sql: str, values: tuple[Any, ...]
+        self, core: Executor, sql: str, values: tuple[Any, ...], only_if: Callable[[], bool] | None
     ) -> _native.Result | None:
         try:
-            result: _native.Result | None = await core.perform(TYPED, sql, (values,))
+            result: _native.Result | None = await core.perform(
+                TYPED, sql, (values,), only_if=only_if
+            )
         except Error as error:
             if self._closed:
                 text = f"Connection force-closed during operation (id={id(self)})"
@@ -332,10 +339,11 @@ class ConnectionBase(ErrorAttributes):
         if self._core is None:
             return
 
-        self._core.check_end(verb.upper())
+        sql = verb.upper()
+        self._core.check_end(sql)
         try:
             if self._core.in_transaction:
-                await self._run(self._core, verb, verb.upper(), ())
+                await self._run(self._core, verb, sql, (), self._core.still_open(sql))
         except OperationalError as error:
             if verb == "commit" or not is_no_transaction_error(error):
                 raise

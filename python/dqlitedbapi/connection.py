@@ -7,7 +7,9 @@ import threading
 from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
+from dqlite._blocking.connection_lock import ConnectionLock
 from dqlite._blocking.executor import finish
+from dqlite._core.functions import Callee
 from dqlite._discovery.dial_bridge import DialBridgeThread
 from dqlite.connection import Connection as Native
 from dqlite.exceptions import Error, ProgrammingError
@@ -75,7 +77,7 @@ class Connection(UnsupportedMethods, ConnectionCalls):
         self._thread = threading.get_ident() if same else None
         self._native: Native | None = None
         self._bridge: DialBridgeThread | None = None
-        self._opening = threading.Lock()
+        self._opening = ConnectionLock(self._database, Callee())
 
     def connect(self) -> None:
         """Find the leader and open the database now."""
@@ -181,7 +183,10 @@ class Connection(UnsupportedMethods, ConnectionCalls):
 
     def _session(self) -> Native:
         self.check_usable()
-        with self._opening:
+        if self._native is not None:
+            return self._native
+
+        with self._opening.turn(None):
             if self._native is None:
                 native = Native(self._options(self._open_bridge() or self._address))
                 native.set_trace_callback(self._trace)
@@ -189,6 +194,6 @@ class Connection(UnsupportedMethods, ConnectionCalls):
                     native.open()
                     if self._session_mode == "read_only":
                         native.perform(TYPED, "PRAGMA query_only = 1", ())
-                self._native = native
                 self._core = native._core  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+                self._native = native
         return self._native

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Coroutine, Generator, Iterable
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from threading import get_ident
 from time import monotonic
 from typing import Any, Final, TypeVar
 
 from dqlite import _native, exceptions
-from dqlite._blocking.connection_lock import ConnectionLock
+from dqlite._blocking.connection_lock import ConnectionLock, refuse_nested_call
 from dqlite._connect_options import Options, Timeout, seconds_left
 from dqlite._core.executor import Executor
 from dqlite._core.functions import Callee
 from dqlite._core.transaction import all_or_nothing
 from dqlite._core.transaction_control import TransactionControl
+from dqlite._exception_bridge import reclassify
 
 T = TypeVar("T")
 
@@ -36,6 +37,28 @@ def finish(work: Coroutine[Any, Any, T]) -> T:
         raise
     text = "a synchronous call has waited for an event loop"
     raise RuntimeError(text)
+
+
+def _is_from_python(error: BaseException) -> bool:
+    """Return whether Python code has raised an error that was caught around a native call."""
+    return error.__traceback__ is not None and error.__traceback__.tb_next is not None
+
+
+def _interrupted_by(error: exceptions.Error, sql: str) -> exceptions.Error:
+    """Return the error of a statement whose wait has ended with the error of a signal handler.
+
+    The handler's error describes the handler's call. If it says "not sent", or allows a retry, the
+    interrupted write could be applied twice.
+    """
+    text = f"interrupted by an error in a signal handler: {error}"
+    code = _native.code_names()["SQLITE_INTERRUPT"]
+    own: exceptions.Error = exceptions.StatementTimeoutError(
+        text, code, outcome="unknown", retry="no"
+    )
+    if _native.statement_verb(sql) == "commit":
+        own = reclassify(own, exceptions.AmbiguousCommitError)
+    own.__cause__ = error
+    return own
 
 
 class Call:
@@ -73,6 +96,10 @@ class BlockingExecutor(Executor):
         control: TransactionControl | None,
     ) -> Any:
         """Do what `perform` does. If nothing watches the statement, send it without a coroutine."""
+        # The statements of `exclusive` use `perform`, so this one would come between them.
+        if self.lock.has_call:
+            self.check_outside_call()
+
         is_watched = self.readonly or self.loggers or self.trace is not None or self.on_success
         if is_watched or (control and control.manual) or self.options.consistency == "linearizable":
             return finish(self.perform(projection, sql, args, timeout, control))
@@ -89,9 +116,10 @@ class BlockingExecutor(Executor):
             try:
                 return session.run(projection, sql, args, seconds_left(deadline))
             except exceptions.Error as error:
-                return finish(self._resume(error, projection, sql, args, deadline, begun=begun))
-            except BaseException as error:
-                self._after_signal(session, sql, error)
+                own = _interrupted_by(error, sql) if _is_from_python(error) else error
+                return finish(self._resume(own, projection, sql, args, deadline, begun=begun))
+            except BaseException:
+                self._after_signal(session, sql)
                 raise
         finally:
             if taken:
@@ -106,9 +134,10 @@ class BlockingExecutor(Executor):
         control: TransactionControl | None,
     ) -> Any:
         """Run one statement with each set of parameters; all take effect or none."""
+        remaining = iter(sets)  # before the lock, because `__iter__` may query this connection
 
         def send() -> Awaitable[Any]:
-            return self.perform_sets(projection, sql, sets, self.seconds(timeout))
+            return self.perform_sets(projection, sql, remaining, self.seconds(timeout))
 
         with self.one_call():
             return finish(all_or_nothing(self, sql, send, timeout, control))
@@ -149,6 +178,22 @@ class BlockingExecutor(Executor):
 
     one_call = limited
 
+    def exclusive(self, timeout: Timeout) -> AbstractContextManager[object]:
+        """Return a block between whose statements no other thread uses the connection."""
+        return self.lock.call(self.seconds(timeout))
+
+    def is_in_call(self) -> bool:
+        """Return whether the caller has interrupted a call of its own thread."""
+        session = self.session
+        is_waiting = session is not None and session.in_use and self.lock.is_inside()
+        return is_waiting or self.lock.is_in_call()
+
+    def check_outside_call(self) -> None:
+        """Raise InterfaceError if the caller has interrupted a call of its own thread."""
+        if self.is_in_call():
+            self.callee.check_outside()
+            refuse_nested_call()
+
     async def take_turn(self, seconds: float | None) -> ConnectionLock | None:
         """Lock the connection for one statement; return the lock, unless a block holds it."""
         lock = self.lock
@@ -182,7 +227,7 @@ class BlockingExecutor(Executor):
     ) -> Generator[_native.Connection]:
         """Lock the connection within `seconds`, and provide a session that is ready."""
         with self.lock.turn(seconds):
-            self._discard_old_interrupts()
+            self._start_request()
             yield finish(self.ready(deadline))
 
     def read_on(self, session: _native.Connection, stream: _native.Stream) -> None:
@@ -205,8 +250,8 @@ class BlockingExecutor(Executor):
 
     def start_statement(self) -> None:
         """Count a statement that has got the lock."""
+        self._start_request()
         self.statements += 1
-        self._discard_old_interrupts()
 
     def was_interrupted(self) -> bool:
         """Return whether an interrupt has ended the call of this thread."""
@@ -238,8 +283,12 @@ class BlockingExecutor(Executor):
         self._count_write(sql)
         try:
             return session.run(projection, sql, args, seconds_left(deadline), barrier=barrier)
-        except BaseException as error:
-            self._after_signal(session, sql, error)
+        except exceptions.Error as error:
+            if _is_from_python(error):
+                raise _interrupted_by(error, sql) from error
+            raise
+        except BaseException:
+            self._after_signal(session, sql)
             raise
 
     async def _send_sets(
@@ -254,21 +303,33 @@ class BlockingExecutor(Executor):
         self._count_write(sql)
         try:
             return session.run_many(projection, sql, sets, seconds_left(deadline))
-        except BaseException as error:
-            self._after_signal(session, sql, error)
+        except exceptions.Error as error:
+            # `sets` runs Python code as well, but its errors leave no request unanswered.
+            if _is_from_python(error) and session.draining:
+                raise _interrupted_by(error, sql) from error
+            raise
+        except BaseException:
+            self._after_signal(session, sql)
             raise
 
     def _count_write(self, sql: str) -> None:
         if self.writes is not None and _native.statement_kind(sql) != "read":
             self.writes += 1
 
-    def _after_signal(self, session: _native.Connection, sql: str, error: BaseException) -> None:
+    def _after_signal(self, session: _native.Connection, sql: str) -> None:
         """Abandon a statement that was sent before Ctrl-C or another signal ended the wait."""
-        if not isinstance(error, exceptions.Error) and session.draining:
+        if session.draining:
             self.abandoned(sql)
 
     def _is_inside_transaction_block(self) -> bool:
         return self.lock.is_inside()
+
+    def _start_request(self) -> None:
+        """Prepare a request that has got the lock."""
+        # Inside a block, the lock also lets in a signal handler that has interrupted a statement.
+        if self.session is not None and self.session.in_use:
+            refuse_nested_call()
+        self._discard_old_interrupts()
 
     def _discard_old_interrupts(self) -> None:
         """Discard interrupts that came before the running call.

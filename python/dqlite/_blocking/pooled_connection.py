@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import selectors
+import threading
 import warnings
 from collections.abc import Callable
 from time import monotonic
@@ -78,10 +79,18 @@ class Lender(SessionPool):
             connection.detach()
             self.forget(member)
             raise
+
+        # From here on, the caller may pass the connection to another thread.
+        member.connection.lock.thread = threading.get_ident()
+        member.holder = None
         return connection
 
     def reclaim(self, lent: PooledConnection, member: SessionMember) -> None:
         """Clean a connection and return it to the pool."""
+        member.holder = threading.get_ident()
+        if member.connection.is_in_call():
+            member.connection.close()  # the interrupted call would go on beside the next borrower
+
         reset = self.settings.reset
         try:
             lent.clean()
@@ -186,6 +195,15 @@ class PooledConnection(Connection):
     def execute_whole(self, sql: str, params: tuple[Any, ...], timeout: Timeout) -> Cursor:
         """Run one statement and return a cursor that holds all its rows."""
         return _CompleteCursor(self).run(sql, params, timeout)
+
+    def __enter__(self) -> PooledConnection:
+        """Return the connection itself."""
+        # Web frameworks enter and leave the block of a generator in different worker threads. So
+        # only the main thread, in which signal handlers run, is sure to leave its block itself.
+        thread = threading.get_ident()
+        if self._lender is not None and thread == threading.main_thread().ident:
+            self._member.holder = thread
+        return self
 
     def __exit__(
         self,

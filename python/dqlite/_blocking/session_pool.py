@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import threading
+from threading import get_ident
 from time import monotonic
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
+from dqlite import exceptions
 from dqlite._blocking.executor import BlockingExecutor
 from dqlite._connect_options import Options
 from dqlite._core import after_fork
@@ -19,6 +21,7 @@ class _Waiter:
 
     def __init__(self, ticket: int) -> None:
         self.ticket = ticket
+        self._thread = get_ident()
         self.done = threading.Lock()
         self.done.acquire()
         self.served = False
@@ -28,6 +31,8 @@ class _Waiter:
         return not self.served
 
     def serve(self, member: SessionMember | None) -> None:
+        if member is not None:
+            member.holder = self._thread
         self.served, self.member = True, member
         self.done.release()
 
@@ -35,10 +40,26 @@ class _Waiter:
         self.serve(None)
 
 
+def _is_held_by_caller(member: SessionMember) -> bool:
+    """Return whether only the current thread can return a borrowed connection."""
+    if member.holder == get_ident() or member.connection.lock.is_used_by_caller():
+        return True
+    return _is_with_caller(member) and threading.active_count() == 1
+
+
+def _is_with_caller(member: SessionMember) -> bool:
+    """Return whether the current thread has a borrowed connection, as far as the pool can tell."""
+    lock = member.connection.lock
+    thread = lock.thread if member.holder is None else member.holder
+    return thread == get_ident() or lock.is_used_by_caller()
+
+
 class SessionPool(PoolState[BlockingExecutor, _Waiter]):
     """The sessions of a `ConnectionPool`. Nothing here connects: the borrower opens the session.
 
     The methods of this class take `lock`; callers of inherited ones that change the state must.
+    A signal handler or a finalizer may call them while its thread has the lock, or has borrowed a
+    connection. No method waits for either.
     """
 
     def __init__(self, options: Options, limits: PoolLimits) -> None:
@@ -61,6 +82,7 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
 
     def acquire(self, timeout: float | None) -> SessionMember:
         """Return an idle member or a new one; wait up to `timeout` seconds if all are in use."""
+        is_nested = self._is_locked_by_caller()
         with self.lock:
             self.check_open()
             turn = self.ask()
@@ -68,7 +90,16 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
                 return turn or self.borrow(self._new_member())
             waiter = _Waiter(turn)
             self.enqueue(waiter)
+
+            if not waiter.served and (is_nested or self._are_all_held_by_caller()):
+                self.cancel(waiter)
+                raise self._waits_for_itself()
         return self._wait(waiter, timeout)
+
+    def borrow(self, member: SessionMember) -> SessionMember:
+        """Record that the current thread has borrowed a connection."""
+        member.holder = get_ident()
+        return super().borrow(member)
 
     def take_back(self, member: SessionMember) -> None:
         """Return a member that is ready for the next borrower."""
@@ -78,6 +109,7 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
                 self.put_back(member)
                 self.remove_idle()
             self._returned.notify_all()
+        self._continue_close()
 
     def forget(self, member: SessionMember) -> None:
         """Remove a borrowed member whose session is lost or in an unknown state."""
@@ -85,12 +117,15 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
             if member.connection in self.borrowed:
                 self.remove(member)
             self._returned.notify_all()
+        self._continue_close()
 
     def add_missing(self) -> list[SessionMember]:
         """Borrow new members for the places that are missing up to `min_size`."""
         with self.lock:
             self.check_open()
             members = [self._new_member() for _ in range(self.reserve_missing())]
+            for member in members:
+                member.holder = get_ident()
             self.borrowed.update({member.connection: member for member in members})
             return members
 
@@ -105,19 +140,70 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
             super().leader_lost(address)
 
     async def close(self, timeout: float | None) -> None:
-        """Refuse further use, block until no connection is borrowed, close everything."""
-        with self.lock:
-            self.refuse()
-            self._returned.wait_for(lambda: not self.borrowed, timeout)
-        self.terminate()
+        """Refuse further use, and block until other threads have returned their connections.
+
+        With a timeout, everything is closed afterwards. Without one, the connections of the caller
+        are closed at their return, so that a statement which a signal has interrupted can finish.
+        """
+        # The caller may have passed a connection on to a thread that has not used it yet. A wait
+        # with a timeout allows for that; one without could last forever.
+        is_own = _is_with_caller if timeout is None else _is_held_by_caller
+
+        if self._is_locked_by_caller():
+            self.closed = True  # see `_continue_close`
+        else:
+            with self.lock:
+                self.refuse()
+                self._returned.wait_for(lambda: all(map(is_own, self._lent())), timeout)
+                self.remove_idle(list(self.idle))
+
+        if timeout is not None:
+            self.terminate()
 
     def terminate(self) -> None:
         """Close everything at once."""
-        with self.lock:
-            self.refuse()
-            members = self.take_all()
+        if self._is_locked_by_caller():
+            self.closed = True  # see `_continue_close`
+            members = [*self.idle.values(), *self.borrowed.values()]
+        else:
+            with self.lock:
+                self.refuse()
+                members = self.take_all()
+
         for member in members:
             member.connection.close()
+
+    def _continue_close(self) -> None:
+        """Do what a `close` has left, because it had interrupted a change of the state.
+
+        That change may have chosen an idle connection or a waiter, which it must still find.
+        """
+        if self.closed and not self._is_locked_by_caller():
+            with self.lock:
+                self.refuse()
+                self.remove_idle(list(self.idle))
+
+    def _is_locked_by_caller(self) -> bool:
+        lock: Any = self.lock
+        return bool(lock._is_owned())  # noqa: SLF001 - `threading.Condition` relies on it, too
+
+    def _lent(self) -> list[SessionMember]:
+        """Return a copy, because a finalizer may return a connection during a loop."""
+        return list(self.borrowed.values())
+
+    def _are_all_held_by_caller(self) -> bool:
+        members = self._lent()
+        return len(members) == self.size and all(map(_is_held_by_caller, members))
+
+    def _waits_for_itself(self) -> exceptions.PoolTimeoutError:
+        self.counters.timeouts += 1
+        text = (
+            "no connection of the pool can become free while this thread waits "
+            f"(max_size={self.limits.max_size}, in use={len(self.borrowed)}): the thread has "
+            "borrowed all of them, or has interrupted a call of the pool; return a connection "
+            "first, or raise max_size"
+        )
+        return exceptions.PoolTimeoutError(text)
 
     def _wait(self, waiter: _Waiter, timeout: float | None) -> SessionMember:
         started = monotonic()
@@ -125,18 +211,27 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
             waiter.done.acquire(timeout=-1 if timeout is None else max(timeout, 0.0))
         except BaseException:
             with self.lock:
-                if not waiter.served:
-                    self.cancel(waiter)
-                elif waiter.member is not None or not self.closed:
-                    self.decline(waiter.member)
+                self._withdraw(waiter)
             raise
+
         with self.lock:
             self.counters.wait_seconds_total += monotonic() - started
-            self.check_open()
-            if not waiter.served:
-                self.cancel(waiter)
+            if self.closed or not waiter.served:
+                self._withdraw(waiter)
+                self.check_open()
                 raise self.timed_out(timeout)
             return waiter.member or self.borrow(self._new_member())
+
+    def _withdraw(self, waiter: _Waiter) -> None:
+        """Remove a waiter, and take back what it has received; `close` may be waiting for that."""
+        if not waiter.served:
+            self.cancel(waiter)
+        elif waiter.member is None:
+            if not self.closed:
+                self.decline(None)
+        elif waiter.member.connection in self.borrowed:  # not after `terminate`
+            self.decline(waiter.member)
+        self._returned.notify_all()
 
     def _new_member(self) -> SessionMember:
         return Member(BlockingExecutor(self.options), self.leader_lost)

@@ -53,10 +53,12 @@ async def _run(
         reply = await core.perform(_REPLY, sql, (request,), seconds)
         if reply:
             return [StatementResult(*one) for one in request.results(core.projections.all, reply)]
-    await core.imply_begin(sql, control)
+
     mode = "immediate" if "write" in kinds or "other" in kinds else "deferred"
-    async with Block(core, mode, force_rollback=False, timeout=seconds_left(deadline)):
-        return [await _run_one(core, index, *one, deadline) for index, one in enumerate(split)]
+    with core.exclusive(seconds_left(deadline)):
+        await core.imply_begin(sql, control)
+        async with Block(core, mode, force_rollback=False, timeout=seconds_left(deadline)):
+            return [await _run_one(core, index, *one, deadline) for index, one in enumerate(split)]
 
 
 def _request(split: list[tuple[str, tuple[Any, ...]]], *, strict: bool) -> _native.Batch:

@@ -61,6 +61,8 @@ class Executor(SessionState, ABC):
         """Called with a temporary executor for each new session."""
         self.on_success: Callable[[str, Executor, float | None], Awaitable[None]] | None = None
         """Called with each statement that `perform` has run and its deadline, under the lock."""
+        self._lost_transactions = 0
+        """The number of transactions outside of blocks that a failure has ended."""
 
     async def perform(
         self,
@@ -69,11 +71,14 @@ class Executor(SessionState, ABC):
         args: tuple[Any, ...],
         timeout: Timeout = ...,
         control: TransactionControl | None = None,
+        *,
+        only_if: Callable[[], bool] | None = None,
     ) -> Any:
         """Run one statement and return its result in the shape of `projection`.
 
         Waits for earlier statements, sends the BEGIN that `control` implies, connects and retries
-        where necessary; `timeout` limits all of it.
+        where necessary; `timeout` limits all of it. `only_if` is asked after the wait; if it says
+        no, the result is None.
         """
         seconds = self.seconds(timeout)
         deadline = None if seconds is None else monotonic() + seconds
@@ -81,6 +86,9 @@ class Executor(SessionState, ABC):
         begin = None
         turn = await self.take_turn(seconds)
         try:
+            if only_if is not None and not only_if():
+                return None
+
             self.start_statement()
             if self.readonly:
                 check_readonly(sql)
@@ -154,7 +162,10 @@ class Executor(SessionState, ABC):
         self.close()
 
     async def imply_begin(self, sql: str, control: TransactionControl | None) -> bool:
-        """Send the BEGIN that must precede `sql`; return whether a BEGIN was needed."""
+        """Send the BEGIN that must precede `sql`; return whether a BEGIN was needed.
+
+        The caller must be inside `exclusive`, or two threads could both send one.
+        """
         if control is None or not control.manual:
             return False
         begin = control.implicit_begin(sql, in_transaction=self.in_transaction)
@@ -185,16 +196,41 @@ class Executor(SessionState, ABC):
     async def commit(self) -> None:
         """Commit the open transaction; nothing happens without one."""
         if self.in_transaction:
-            await self.perform(RUN, "COMMIT", ())
+            self.check_outside_call()
+            await self.perform(RUN, "COMMIT", (), only_if=self.still_open("COMMIT"))
 
-    async def rollback(self) -> None:
+    async def rollback(self, *, is_part_of_call: bool = False) -> None:
         """Roll back the open transaction; nothing happens without one."""
+        if not self.in_transaction:
+            return
+        if not is_part_of_call:
+            self.check_outside_call()
+
         try:
-            if self.in_transaction:
-                await self.perform(RUN, "ROLLBACK", ())
+            await self.perform(RUN, "ROLLBACK", (), only_if=self.still_open("ROLLBACK"))
         except exceptions.OperationalError:
             if self.in_transaction:  # otherwise the server had ended the transaction
                 raise
+
+    def still_open(self, sql: str) -> Callable[[], bool]:
+        """Return `only_if` for a COMMIT or ROLLBACK, whose transaction another caller may end.
+
+        A COMMIT raises if a failure has ended the transaction during its wait, because its caller
+        would otherwise take lost rows for stored.
+        """
+        lost_before = self._lost_transactions
+
+        def is_open() -> bool:
+            self.check_end(sql)
+            if sql == "COMMIT" and self._lost_transactions != lost_before:
+                text = (
+                    "the transaction has failed in another call on this connection while this "
+                    "commit waited; that call's error tells whether it may have been committed"
+                )
+                raise exceptions.OperationalError(text, outcome="unknown", retry="no")
+            return self.in_transaction or self.closed  # the statement reports a close
+
+        return is_open
 
     async def end_if_aborted(self, error: BaseException, timeout: Timeout) -> None:
         """Handle a transaction that the server has rolled back in `perform_sets`, if it has."""
@@ -448,7 +484,13 @@ class Executor(SessionState, ABC):
             error.message += "; the transaction has now ended"
         elif not self.in_transaction and _has_ended_transaction(error):
             self._has_failed_commit = True
+            self._count_lost_transaction()
             self.settings_changed()
+
+    def _count_lost_transaction(self) -> None:
+        # Other callers wait for the end of a block, so its transaction has none of their rows.
+        if not self._is_in_block():
+            self._lost_transactions += 1
 
     def _may_recover(self) -> bool:
         """Return whether a broken transaction may end without the caller's rollback."""
@@ -460,6 +502,7 @@ class Executor(SessionState, ABC):
 
     async def _end_broken(self, deadline: float | None) -> None:
         """Roll back a transaction that is broken, or that a borrower has left."""
+        self._count_lost_transaction()
         self.mark(broken=False)
         session = self.session
         if session is None or session.closed:
@@ -569,7 +612,15 @@ class Executor(SessionState, ABC):
     async def _drain(self, session: _native.Connection, deadline: float | None) -> None:
         """Wait until the responses to abandoned statements have arrived, unless `_send` does."""
 
-    # For threads: interrupts.
+    # For threads: calls of several statements, signal handlers, and interrupts.
+
+    def exclusive(self, timeout: Timeout) -> AbstractContextManager[object]:
+        """Return a block between whose statements no other thread uses the connection."""
+        del timeout
+        return nullcontext()
+
+    def check_outside_call(self) -> None:
+        """Raise if the caller has interrupted a call, of which it would commit or undo a part."""
 
     def one_call(self, deadline: float | None = None) -> AbstractContextManager[object]:
         """Return a block whose statements end together, at `deadline` or an interrupt."""

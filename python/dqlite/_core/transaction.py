@@ -214,14 +214,16 @@ async def all_or_nothing(
     """
     if core.readonly:
         check_readonly(sql)
-    has_begun = await core.imply_begin(sql, control)
-    block = Block(core, "immediate", force_rollback=False, timeout=timeout)
-    try:
-        async with block:
-            return await send()
-    except BaseException as error:
-        if block.is_savepoint:
-            await core.end_if_aborted(error, timeout)
-        if has_begun and core.withdraws_begin(control, error):
-            await core.rollback()
-        raise
+
+    with core.exclusive(timeout):
+        has_begun = await core.imply_begin(sql, control)
+        block = Block(core, "immediate", force_rollback=False, timeout=timeout)
+        try:
+            async with block:
+                return await send()
+        except BaseException as error:
+            if block.is_savepoint:
+                await core.end_if_aborted(error, timeout)
+            if has_begun and core.withdraws_begin(control, error):
+                await core.rollback(is_part_of_call=True)
+            raise

@@ -473,7 +473,9 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
     async def close(self, timeout: float | None = None) -> None:
         """Refuse further use, wait for borrowed connections, close everything; idempotent.
 
-        After `timeout` seconds, connections that are still borrowed are closed as well.
+        After `timeout` seconds, connections that are still borrowed are closed as well. A
+        `ConnectionPool` does not wait for those of the calling thread. Without a timeout, it closes
+        them at their return.
         """
         for other in list(self._others.values()):
             await other.close(timeout)

@@ -71,6 +71,8 @@ impl<'i> Attempts<'i> {
 impl Probes for Attempts<'_> {
     type Link = Link;
 
+    const BLOCKS: bool = true;
+
     fn now() -> Instant {
         Instant::now()
     }

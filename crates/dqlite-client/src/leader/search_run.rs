@@ -17,6 +17,9 @@ pub(super) type Ended<L> = Vec<(Probe, ProbeResult<L>)>;
 pub(super) trait Probes {
     type Link;
 
+    /// True if a search occupies its thread until it ends.
+    const BLOCKS: bool;
+
     fn now() -> Instant;
 
     /// Starts a probe without waiting. Returns the probe if it has ended at once.
@@ -61,10 +64,15 @@ pub(super) async fn search<P: Probes>(
     let (started, mut permit) = (P::now(), None);
     let mut first = config.first_server();
     let mut search = config.search(first.as_ref(), deadline);
+
+    // A signal handler of Python may connect in the middle of a search of its own thread. That
+    // search cannot end before this one does, so this one must not wait for it.
+    let is_nested = P::BLOCKS && config.leader_cache.is_searched_by_this_thread();
+
     loop {
         let now = P::now();
         let step = lock(&search).next(now);
-        if permit.is_none() && lock(&search).is_wide() {
+        if permit.is_none() && !is_nested && lock(&search).is_wide() {
             match config.start_or_join_search(&search, first.as_ref()) {
                 Ok(granted) => permit = Some(granted),
                 Err(other) => {

@@ -47,6 +47,8 @@ pub(crate) async fn connect(config: &Config, node: &Address, until: Instant) -> 
 impl Probes for Tasks {
     type Link = TokioLink;
 
+    const BLOCKS: bool = false;
+
     fn now() -> Instant {
         clock::now()
     }

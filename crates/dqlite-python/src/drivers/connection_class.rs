@@ -89,6 +89,11 @@ impl Connection {
         self.state().drain_until.is_some()
     }
 
+    #[getter]
+    fn in_use(&self) -> bool {
+        matches!(self.state().link, SocketState::Borrowed(_))
+    }
+
     fn attach(
         slf: &Bound<'_, Self>,
         event_loop: &Bound<'_, PyAny>,

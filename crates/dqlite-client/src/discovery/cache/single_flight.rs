@@ -12,7 +12,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Wake, Waker};
-use std::thread::Thread;
+use std::thread::{self, Thread, ThreadId};
 
 use super::LeaderCache;
 use crate::address::Address;
@@ -28,6 +28,8 @@ pub(crate) struct SearchSlot(Mutex<SlotState>);
 #[derive(Debug, Default)]
 struct SlotState {
     running: Option<SharedSearch>,
+    /// The thread that has started the latest search.
+    starter: Option<ThreadId>,
     waiters: Vec<Waker>,
 }
 
@@ -49,10 +51,17 @@ impl LeaderCache {
             return Err(Arc::clone(running));
         }
         state.running = Some(Arc::clone(search));
+        state.starter = Some(thread::current().id());
         Ok(SearchPermit {
             leader_cache: Arc::clone(self),
             search: Arc::clone(search),
         })
+    }
+
+    /// Returns true if a search is running that the current thread has started.
+    pub(crate) fn is_searched_by_this_thread(&self) -> bool {
+        let state = self.search_slot.state();
+        state.running.is_some() && state.starter == Some(thread::current().id())
     }
 
     /// A server has confirmed that it leads. This ends the search for all callers, before the
@@ -118,7 +127,7 @@ pub(crate) struct Unpark(Thread);
 impl Unpark {
     /// A waker for the current thread.
     pub(crate) fn waker() -> Waker {
-        Arc::new(Self(std::thread::current())).into()
+        Arc::new(Self(thread::current())).into()
     }
 }
 

@@ -1,0 +1,339 @@
+"""Signal handlers and finalizers that use the connection or the pool of the call they interrupt."""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import dqlite
+import dqlite.dbapi
+import dqlitedbapi
+
+HOUR = 3600.0
+NESTED = "in the middle of a call"
+
+
+class Interruption(threading.Event):
+    """Replaces `Relay.flows`: the next request waits until a signal handler has run."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._once = threading.Lock()
+
+    def wait(self, timeout=None):
+        if self._once.acquire(blocking=False):
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+        return super().wait(timeout)
+
+
+@pytest.fixture
+def during_next_request(relay):
+    """Run a function as a signal handler while the next request waits for its reply."""
+    before = signal.getsignal(signal.SIGUSR1)
+
+    def arrange(work):
+        flows = relay.flows = Interruption()
+
+        def handler(*_):
+            flows.set()
+            work()
+
+        signal.signal(signal.SIGUSR1, handler)
+
+    yield arrange
+    signal.signal(signal.SIGUSR1, before)
+
+
+def outcome_of(call, seen):
+    """Return a function that appends the result or the error of `call` to `seen`."""
+
+    def run(*_):
+        try:
+            seen.append(call())
+        except dqlite.Error as error:
+            seen.append(error)
+
+    return run
+
+
+def open_transaction(relay, database):
+    conn = dqlite.dbapi.connect(relay, statement_timeout=HOUR)
+    conn.execute(f"create table {database}(a)")
+    conn.execute(f"insert into {database} values (1)")
+    return conn
+
+
+CALLS = {
+    "commit": lambda conn: conn.commit(),
+    "rollback": lambda conn: conn.rollback(),
+    "execute": lambda conn: conn.execute("select 1"),
+    "executemany": lambda conn: conn.executemany("delete from missing where ?", [(1,)]),
+    "transaction": lambda conn: conn.transaction().start(),
+}
+
+
+@pytest.mark.parametrize("in_block", [False, True])
+@pytest.mark.parametrize("name", CALLS)
+def test_nested_call_fails_and_the_interrupted_one_goes_on(
+    relay, database, during_next_request, name, in_block
+):
+    seen = []
+    with contextlib.closing(open_transaction(relay, database)) as conn:
+        with conn.transaction() if in_block else contextlib.nullcontext():
+            during_next_request(outcome_of(lambda: CALLS[name](conn), seen))
+            conn.execute(f"insert into {database} values (2)")
+        conn.commit()
+        assert conn.fetchval(f"select sum(a) from {database}") == 3
+
+    (error,) = seen
+    assert isinstance(error, dqlite.InterfaceError)
+    assert NESTED in str(error)
+    assert error.outcome == "not_sent"
+
+
+def test_commit_without_transaction_does_nothing_in_handler(relay, during_next_request):
+    seen = []
+    with dqlite.connect(relay, timeout=HOUR) as conn:
+        during_next_request(outcome_of(conn.commit, seen))
+        assert conn.fetchval("select 1") == 1
+    assert seen == [None]
+
+
+@pytest.mark.parametrize("is_many", [False, True])
+def test_uncaught_error_of_handler_is_not_taken_for_that_of_the_write(
+    relay, database, during_next_request, is_many
+):
+    """The handler's error would allow a retry, which would store the row twice."""
+
+    def fail():
+        text = "another database is locked"
+        raise dqlite.BusyError(text, 5, outcome="refused", retry="here")
+
+    with dqlite.connect(relay, database=database, timeout=HOUR) as conn:
+        conn.execute("create table t(a)")
+
+        def sets():
+            during_next_request(fail)
+            yield (1,)
+
+        with pytest.raises(dqlite.OutcomeUnknownError, match="signal handler") as caught:
+            if is_many:
+                conn.executemany("insert into t values (?)", sets())
+            else:
+                conn.execute("insert into t values (?)", next(sets()))
+
+        assert (caught.value.outcome, caught.value.retry) == ("unknown", "no")
+        assert isinstance(caught.value.__cause__, dqlite.BusyError)
+        assert conn.fetchval("select count(*) from t") <= 1
+
+
+def test_commit_that_a_failing_handler_interrupts_is_ambiguous(
+    relay, database, during_next_request
+):
+    with contextlib.closing(open_transaction(relay, database)) as conn:
+        during_next_request(lambda: conn.execute("select 1"))
+        with pytest.raises(dqlite.AmbiguousCommitError, match=NESTED):
+            conn.commit()
+        assert conn.fetchval("select 1") == 1
+
+
+def test_finalizer_in_the_middle_of_a_call_fails(url):
+    seen = []
+    with dqlite.connect(url, timeout=HOUR) as conn:
+
+        class Saver:
+            __del__ = outcome_of(lambda: conn.fetchval("select 2"), seen)
+
+        garbage = [Saver()]
+        conn.set_trace_callback(lambda _sql: garbage.clear())
+        assert conn.fetchval("select 1") == 1
+        Saver()
+
+    assert NESTED in str(seen[0])
+    assert seen[1] == 2
+
+
+def test_half_of_a_batch_cannot_be_committed(conn):
+    conn.execute("create table t(a unique)")
+    conn.begin()
+    seen = []
+    commit = outcome_of(conn.commit, seen)
+    conn.set_trace_callback(lambda sql: "(2)" in sql and commit())
+
+    with pytest.raises(dqlite.IntegrityError):
+        conn.execute_batch([f"insert into t values ({a})" for a in (1, 2, 1)])
+
+    conn.commit()
+    assert NESTED in str(seen[0])
+    assert conn.fetchval("select count(*) from t") == 0
+
+
+def test_write_cannot_come_between_the_statements_of_executemany(url):
+    """The write would begin the transaction that `executemany` is about to begin."""
+    seen = []
+    with contextlib.closing(dqlite.dbapi.connect(url)) as conn:
+        conn.execute("create table t(a)")
+        with at_call_of("perform", outcome_of(lambda: conn.execute("delete from t"), seen)):
+            conn.executemany("insert into t values (?)", [(1,)])
+        assert conn.fetchval("select count(*) from t") == 1
+    assert NESTED in str(seen[0])
+
+
+def test_executemany_takes_its_sets_from_its_own_connection(conn):
+    numbers = "with recursive n(i) as (select 1 union all select i+1 from n limit 20000) "
+
+    class Lazy:
+        def __iter__(self):
+            return (tuple(row) for row in conn.execute(f"{numbers} select i from n"))
+
+    conn.execute("create table t(a)")
+    assert conn.executemany("insert into t values (?)", Lazy()).rowcount == 20000
+
+
+def test_handler_during_first_connect_of_dqlitedbapi_fails(server, database):
+    seen = []
+    with contextlib.closing(dqlitedbapi.connect(server.address, database=database)) as conn:
+        nested = outcome_of(lambda: conn.execute("select 2"), seen)
+        with at_call_of("set_up", nested):
+            assert conn.execute("select 1").fetchall() == [(1,)]
+    assert NESTED in str(seen[0])
+
+
+@contextlib.contextmanager
+def at_call_of(name, work):
+    """Run `work` once at the start of a function, which is where Python runs signal handlers."""
+
+    def profile(frame, event, _argument):
+        if event == "call" and frame.f_code.co_name == name:
+            sys.setprofile(None)
+            work()
+
+    sys.setprofile(profile)
+    try:
+        yield
+    finally:
+        sys.setprofile(None)
+
+
+def test_pool_closes_in_handler_and_the_statement_finishes(
+    relay, database, conn, during_next_request
+):
+    conn.execute("create table t(a)")
+    pool = dqlite.ConnectionPool(relay, database=database, min_size=2)
+
+    during_next_request(pool.close)
+    assert pool.execute("insert into t values (1)").rowcount == 1
+
+    assert pool.closed
+    assert pool.get_size() == 0
+    assert conn.fetchval("select count(*) from t") == 1
+
+
+@pytest.mark.parametrize("timeout", [None, HOUR])
+@pytest.mark.parametrize("place", ["_granted", "borrow", "open_by", "put_back", "remove_idle"])
+def test_pool_closes_at_any_step_of_its_own_call(url, place, timeout):
+    pool = dqlite.ConnectionPool(url, min_size=2)
+
+    with at_call_of(place, lambda: pool.close(timeout)), contextlib.suppress(dqlite.InterfaceError):
+        assert pool.fetchval("select 1") == 1
+
+    assert pool.closed
+    assert pool.get_size() == 0
+
+
+def test_close_waits_for_other_threads_only(url, until):
+    pool = dqlite.ConnectionPool(url)
+    own, passed_on = pool.acquire(), pool.acquire()
+    is_used = threading.Event()
+
+    def work():
+        with passed_on:
+            passed_on.fetchval("select 1")
+            is_used.set()
+            until(lambda: pool.closed)
+            return passed_on.fetchval("select 2")
+
+    with ThreadPoolExecutor(1) as threads:
+        result = threads.submit(work)
+        assert is_used.wait(60)
+        pool.close()
+        assert pool.get_size() == 1
+        assert result.result() == 2
+
+    assert own.fetchval("select 3") == 3
+    pool.release(own)
+    assert pool.get_size() == 0
+
+
+def test_close_right_after_a_waiting_thread_was_served(url, until):
+    pool = dqlite.ConnectionPool(url, max_size=1)
+    held = pool.acquire()
+    with ThreadPoolExecutor(1) as threads:
+        waiting = threads.submit(pool.acquire)
+        until(lambda: pool.get_stats()["waiting"] == 1)
+
+        # The return hands the connection to the waiter, which wakes up in a closed pool.
+        with at_call_of("notify_all", pool.close):
+            pool.release(held)
+        with pytest.raises(dqlite.InterfaceError, match="closed"):
+            waiting.result()
+
+    assert pool.get_size() == 0
+
+
+@pytest.mark.parametrize("max_size", [1, 2])
+def test_handler_borrows_another_connection_or_fails(relay, during_next_request, max_size):
+    seen = []
+    with dqlite.ConnectionPool(relay, max_size=max_size, acquire_timeout=HOUR) as pool:
+        during_next_request(outcome_of(lambda: pool.fetchval("select 2"), seen))
+        assert pool.fetchval("select 1") == 1
+        assert pool.fetchval("select 3") == 3
+
+    if max_size == 1:
+        assert isinstance(seen[0], dqlite.PoolTimeoutError)
+        assert "borrowed all of them" in str(seen[0])
+    else:
+        assert seen == [2]
+
+
+def test_block_does_not_wait_for_its_own_connection(url):
+    with dqlite.ConnectionPool(url, max_size=1, acquire_timeout=HOUR) as pool:
+        with pool.acquire(), pytest.raises(dqlite.PoolTimeoutError, match="borrowed all of them"):
+            pool.acquire()
+        assert pool.fetchval("select 1") == 1
+
+
+def test_worker_thread_waits_for_a_block_that_another_thread_leaves(url, until):
+    """A web framework runs the two halves of a generator in any of its threads."""
+    with dqlite.ConnectionPool(url, max_size=1) as pool, ThreadPoolExecutor(1) as worker:
+        block = contextlib.ExitStack()
+        worker.submit(lambda: block.enter_context(pool.acquire())).result()
+        second = worker.submit(pool.fetchval, "select 1")
+
+        until(lambda: pool.get_stats()["waiting"] == 1)
+        block.close()
+        assert second.result() == 1
+
+
+def test_connection_that_a_handler_returns_is_not_lent_again(relay, during_next_request):
+    with dqlite.ConnectionPool(relay, max_size=1) as pool:
+        conn = pool.acquire()
+        during_next_request(lambda: pool.release(conn))
+        with pytest.raises(dqlite.Error):
+            conn.fetchval("select 1")
+
+        assert pool.get_size() == 0
+        assert pool.fetchval("select 2") == 2
+
+
+def test_handler_does_not_wait_for_the_leader_search_of_its_thread(relay, during_next_request):
+    seen = []
+    with dqlite.ConnectionPool(relay, min_size=0, connect_timeout=HOUR, timeout=HOUR) as pool:
+        during_next_request(outcome_of(lambda: pool.fetchval("select 2"), seen))
+        assert pool.fetchval("select 1") == 1
+    assert seen == [2]
