@@ -73,7 +73,8 @@ class NodeMetadata:
 class ClusterClient:
     """Finds the leader through the nodes of a store and sends requests to it.
 
-    `redirect_policy` decides whether an address that a node reports may be used.
+    `redirect_policy` decides whether an address that a node reports may be used. It is asked about
+    every leader, also about one that is in the store.
     """
 
     def __init__(

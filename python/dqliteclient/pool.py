@@ -7,15 +7,17 @@ import contextlib
 import os
 import warnings
 from collections.abc import AsyncGenerator, Sequence
+from functools import partial
 from types import TracebackType
 from typing import Any, Final, NoReturn
 
 from dqlite import exceptions as canonical
 from dqlite._connect_options import options
 from dqlite._core.pool_state import PoolLimits
-from dqlite._discovery.dial_bridge import DialBridge, reject_all
+from dqlite._discovery.dial_bridge import DialBridge, check_redirect, reject_all
 from dqlite._discovery.leader_request import DialFunc
 from dqlite._exception_bridge import reclassify
+from dqlite.aio._executor import Executor
 from dqlite.aio._executor_pool import ExecutorPool
 from dqliteclient._errors import connect_errors, drop_raw_message, no_raw_message, package_errors
 from dqliteclient._guards import LoopAffinity, ResultLimits
@@ -279,6 +281,7 @@ class ConnectionPool:
         executors = ExecutorPool(
             checked, PoolLimits(min_size, max_size, 0, _NO_LIMIT_S, _NO_LIMIT_S)
         )
+        executors.on_connect = partial(_check_leader, self._cluster.redirect_policy)
         with connect_errors(leader, self._cluster.attempt_timeout):
             await executors.open()
         return executors
@@ -295,6 +298,12 @@ class ConnectionPool:
 
     def _is_closed(self) -> DqliteConnectionError:
         return DqliteConnectionError(f"Pool is closed (id={id(self)})")
+
+
+async def _check_leader(policy: RedirectPolicy | None, executor: Executor) -> None:
+    """Ask the policy about the node of a new session, which may be a node of the store."""
+    if executor.session is not None:
+        check_redirect(policy, executor.session.address)
 
 
 def _timed_out(text: str) -> DqliteConnectionError:

@@ -10,13 +10,14 @@ from typing import NamedTuple, TypeVar
 from dqlite import Role, _native
 from dqlite import exceptions as canonical
 from dqlite._connect_options import Host
-from dqlite._discovery.dial_bridge import DialBridge, reject_all
+from dqlite._discovery.dial_bridge import DialBridge, check_redirect, reject_all
 from dqlite._discovery.leader_request import DialFunc
 from dqliteclient._errors import package_errors
 from dqliteclient._redirect_policy import RedirectPolicy
+from dqliteclient._validate import validate_positive_int_or_none
 from dqliteclient.node_store import NodeInfo
 
-__all__ = ["AdminConnection"]
+__all__ = ["AdminConnection", "validate_positive_int_or_none"]
 
 T = TypeVar("T")
 
@@ -48,28 +49,28 @@ class AdminConnection:
 
     async def get_leader(self) -> tuple[int, str]:
         """Return id and address of the leader."""
-        return await self._call(_native.Admin.leader)
+        return await self._call(self._accepted_leader)
 
     async def cluster(self) -> list[NodeInfo]:
         """Return the members."""
-        members = await self._call(_native.Admin.cluster)
+        members = await self._call_leader(_native.Admin.cluster)
         return [NodeInfo(node_id, address, Role(role)) for node_id, address, role in members]
 
     async def add(self, node_id: int, address: str, role: Role = Role.SPARE) -> None:
         """Add a node."""
-        await self._call(lambda admin: admin.add(node_id, address, int(role), False))
+        await self._call_leader(lambda admin: admin.add(node_id, address, int(role), False))
 
     async def assign(self, node_id: int, role: Role) -> None:
         """Change the role of a member."""
-        await self._call(lambda admin: admin.assign(node_id, int(role)))
+        await self._call_leader(lambda admin: admin.assign(node_id, int(role)))
 
     async def remove(self, node_id: int) -> None:
         """Remove a member."""
-        await self._call(lambda admin: admin.remove(node_id))
+        await self._call_leader(lambda admin: admin.remove(node_id))
 
     async def transfer(self, target_node_id: int) -> None:
         """Make another voter the leader."""
-        await self._call(lambda admin: admin.transfer(target_node_id))
+        await self._call_leader(lambda admin: admin.transfer(target_node_id))
 
     async def describe(self, address: str | None = None) -> Description:
         """Return failure domain and weight of a node, by default of the first one."""
@@ -85,7 +86,23 @@ class AdminConnection:
 
     async def dump(self, database: str) -> dict[str, bytes]:
         """Return the files of a database by name."""
-        return await self._call(lambda admin: admin.dump(database))
+        return await self._call_leader(lambda admin: admin.dump(database))
+
+    def _accepted_leader(self, admin: _native.Admin) -> tuple[int, str]:
+        """Find the leader and ask the policy, which the search asks only about new addresses."""
+        node_id, address = admin.leader()
+        check_redirect(self._redirect_policy, address)
+        return node_id, address
+
+    async def _call_leader(self, request: Callable[[_native.Admin], T]) -> T:
+        """Run a request that goes to the leader, if the policy accepts that node."""
+
+        def checked(admin: _native.Admin) -> T:
+            if self._redirect_policy is not None:
+                self._accepted_leader(admin)
+            return request(admin)
+
+        return await self._call(checked)
 
     async def _call(self, request: Callable[[_native.Admin], T]) -> T:
         """Run a request in a thread, so that it does not block the event loop."""

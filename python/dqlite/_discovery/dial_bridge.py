@@ -35,6 +35,20 @@ def reject_all(_address: str) -> bool:
     return False
 
 
+def check_redirect(policy: RedirectPolicy | None, address: str) -> None:
+    """Raise ClusterPolicyError if the policy rejects the address of a leader, or fails."""
+    if policy is None:
+        return
+
+    text = f"redirect to {address} rejected by the redirect policy"
+    try:
+        is_accepted = policy(address)
+    except Exception as error:
+        raise ClusterPolicyError(text, address=address, outcome="not_sent") from error
+    if not is_accepted:
+        raise ClusterPolicyError(text, address=address, outcome="not_sent")
+
+
 class DialBridge:
     """Unix sockets that forward to node addresses; for one event loop."""
 
@@ -95,22 +109,11 @@ class DialBridge:
                 except ConnectionFailedError as error:
                     failed = error
         if leader:
-            self._check_redirect(leader)
+            if leader not in self._sockets:
+                check_redirect(self._redirect_policy, leader)
             await self._listen_for(leader)
         elif failed is not None:
             raise failed
-
-    def _check_redirect(self, address: str) -> None:
-        policy = self._redirect_policy
-        if address in self._sockets or policy is None:
-            return
-        text = f"redirect to {address} rejected by the redirect policy"
-        try:
-            is_accepted = policy(address)
-        except Exception as error:
-            raise ClusterPolicyError(text, address=address) from error
-        if not is_accepted:
-            raise ClusterPolicyError(text, address=address)
 
     async def _listen_for(self, address: str) -> None:
         if address in self._sockets:

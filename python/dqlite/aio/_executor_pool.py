@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import weakref
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from time import monotonic
 from typing import Any, NoReturn, TypeAlias
 
@@ -31,6 +31,8 @@ class ExecutorPool(PoolState[Executor, Waiter]):
     ) -> None:
         """Start empty; `open` connects."""
         super().__init__(options, limits)
+        self.on_connect: Callable[[Executor], Awaitable[None]] | None = None
+        """Called for each new session, also for one that a statement opens after a failover."""
         self.hooks = hooks
         self._timeouts = WaiterTimeouts(self.waiters)
         self._resetting: set[_Member] = set()
@@ -226,6 +228,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
     async def _open(self, deadline: float | None) -> _Member:
         """Open a connection in a reserved place."""
         member = Member(Executor(self.options), self.leader_lost)
+        member.connection.on_connect = self.on_connect
         try:
             await self._connect(member, deadline)
             self.check_open()

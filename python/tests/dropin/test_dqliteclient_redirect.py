@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+import dqlite
 from dqliteclient import ClusterClient, ClusterPolicyError, allowlist_policy, create_pool
 
 LEADER, CLIENT = 0, 1
@@ -143,3 +144,32 @@ async def test_cancelled_search_stops(name: str) -> None:
     await asyncio.sleep(1.5)  # the longest pause between two rounds of a search is a second
     assert connections == before
     server.close()
+
+
+@pytest.mark.parametrize("dial_func", [None, dial])
+@pytest.mark.parametrize("name", CALLS)
+async def test_policy_is_asked_about_a_leader_of_the_store(
+    server: dqlite.Node, name: str, dial_func: Any
+) -> None:
+    client = ClusterClient.from_addresses(
+        [server.address], redirect_policy=allowlist_policy([]), dial_func=dial_func
+    )
+    with pytest.raises(ClusterPolicyError, match=f"{server.address} rejected"):
+        await CALLS[name](client)
+
+
+@pytest.mark.parametrize("dial_func", [None, dial])
+async def test_pool_asks_the_policy_about_each_new_session(
+    server: dqlite.Node, dial_func: Any
+) -> None:
+    allowed = {server.address}
+    pool = await create_pool(
+        [server.address], redirect_policy=allowed.__contains__, dial_func=dial_func
+    )
+    async with pool, pool.acquire():
+        allowed.clear()
+        with pytest.raises(ClusterPolicyError, match=f"{server.address} rejected"):
+            await pool.fetchval("SELECT 1")
+
+        allowed.add(server.address)
+        assert await pool.fetchval("SELECT 1") == 1
