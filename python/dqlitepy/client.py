@@ -7,7 +7,7 @@ from types import TracebackType
 import dqlite
 from dqlite import LeaderAddress, Role
 from dqlitepy import exceptions
-from dqlitepy._errors import client_errors
+from dqlitepy._errors import advice_for_add, client_errors
 
 __all__ = ["Client", "NodeInfo"]
 
@@ -48,8 +48,11 @@ class Client:
             return self._open("client_leader").leader()
 
     def add(self, node_id: int, address: str) -> None:
-        """Add a node as a voter. It must be running and reachable at this address."""
-        with client_errors("client_add"):
+        """Add a node as a voter. It must be running and reachable at this address.
+
+        The node needs a `node_id` of its own: a node without one forms another cluster.
+        """
+        with client_errors("client_add"), advice_for_add():
             self._open("client_add").add(node_id, address, Role.VOTER)
 
     def remove(self, node_id: int) -> None:

@@ -6,13 +6,15 @@ rolls back, and closes the connection.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from types import TracebackType
-from typing import Final
+from typing import Any, Final, cast
 
 import dqlite
 from dqlite import dbapi
-from dqlite._connect_options import options
+from dqlite._connect_options import Timeout, options
 from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL, TransactionControl
+from dqlite._sql.parameters import Params
 from dqlite.dbapi import (
     BINARY,
     DATETIME,
@@ -20,7 +22,6 @@ from dqlite.dbapi import (
     ROWID,
     STRING,
     Binary,
-    Cursor,
     DatabaseError,
     DataError,
     Date,
@@ -38,10 +39,35 @@ from dqlite.dbapi import (
     TimestampFromTicks,
     Warning,  # noqa: A004 - PEP 249 demands the name
 )
+from dqlitepy._errors import advice_for_open
 
 apilevel: Final = "2.0"
 threadsafety: Final = 1
 paramstyle: Final = "qmark"
+
+
+class Cursor(dbapi.Cursor):
+    """`dqlite.dbapi.Cursor` with the argument names of dqlitepy."""
+
+    def execute(
+        self, operation: str, parameters: Params | None = None, *, timeout: Timeout = ...
+    ) -> Cursor:
+        """Run one statement, drop the previous result, and return this cursor."""
+        super().execute(operation, () if parameters is None else parameters, timeout=timeout)
+        return self
+
+    def executemany(
+        self, operation: str, seq_of_parameters: Iterable[Params], *, timeout: Timeout = ...
+    ) -> Cursor:
+        """Run a statement once for each set of parameters; all take effect or none."""
+        super().executemany(operation, seq_of_parameters, timeout=timeout)
+        return self
+
+    def setinputsizes(self, sizes: Any) -> None:
+        """Do nothing; PEP 249 requires this method."""
+
+    def setoutputsize(self, size: Any, column: Any = None) -> None:
+        """Do nothing; PEP 249 requires this method."""
 
 
 class Connection(dbapi.Connection):
@@ -55,7 +81,12 @@ class Connection(dbapi.Connection):
         )
         self.node = node
         """The node of this connection."""
-        self.open()
+        with advice_for_open(node):
+            self.open()
+
+    def cursor(self, factory: Callable[[dbapi.Connection], Any] = Cursor, /) -> Cursor:
+        """Return a new cursor of the class `factory`."""
+        return cast("Cursor", super().cursor(factory))
 
     def __exit__(
         self,

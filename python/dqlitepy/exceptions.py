@@ -248,6 +248,22 @@ class NoLeaderError(ClientError, ClusterError, NodeError, canonical.NoLeaderErro
 
     severity = ErrorSeverity.WARNING
 
+    def __init__(
+        self,
+        code: int,
+        context: str,
+        message: str | None = None,
+        node_id: int | BaseException | None = None,
+        node_address: str | None = None,
+        *,
+        cause: BaseException | None = None,
+    ) -> None:
+        """Take the arguments of NodeError, or those of ClientError, whose fourth is the cause."""
+        if isinstance(node_id, BaseException):
+            node_id, cause = None, node_id
+        super().__init__(code, context, message, node_id, node_address)
+        self.cause = cause
+
 
 class ResourceError(DqliteError):
     """An error of memory or file descriptors."""

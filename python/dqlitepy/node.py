@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import Any
 
 import dqlite
-from dqlitepy._errors import node_errors
+from dqlitepy._errors import advice_for_open, node_errors
 
 __all__ = ["Node"]
 
@@ -83,7 +83,7 @@ class Node(dqlite.Node):
 
     def open_db(self, db_name: str = "db.sqlite") -> None:
         """Open a database, or select an open one; it is created if it does not exist."""
-        with self._errors("node_open_db"):
+        with self._errors("node_open_db"), advice_for_open(self):
             super().open_db(db_name)
 
     def exec(self, sql: str, params: Any = ()) -> tuple[int, int]:

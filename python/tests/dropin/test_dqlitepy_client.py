@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from functools import partial
 
 import pytest
 
@@ -103,3 +104,29 @@ def test_context_manager_propagates_exceptions(trio) -> None:
         raise KeyError
     with pytest.raises(dqlitepy.ClientClosedError):
         client.leader()
+
+
+def test_add_of_a_node_with_its_own_cluster_names_the_way_out(addresses, tmp_path) -> None:
+    one, two = addresses(2)
+    with Node(one, tmp_path / "1"), Client([one]) as client:
+        with Node(two, tmp_path / "2") as second:
+            for node_id in (second.id, 5):
+                with pytest.raises(dqlitepy.ClusterJoinError, match=r"unique node_id.*cluster=\["):
+                    client.add(node_id, two)
+
+        with Node(two, tmp_path / "empty", node_id=2) as second:
+            client.add(second.id, two)
+            assert len(client.cluster()) == 2
+
+
+def test_first_node_says_what_it_waits_for(addresses, tmp_path, monkeypatch) -> None:
+    members = addresses(3)
+    with Node(members[0], tmp_path / "0", cluster=members) as node, monkeypatch.context() as patch:
+        patch.setattr(node, "connect", partial(node.connect, connect_timeout=0.2))
+        with pytest.raises(dqlitepy.NoLeaderError, match="start the first node without cluster"):
+            node.open_db()
+
+    with Node(members[0], tmp_path / "1") as first:
+        first.open_db()
+        with Node(members[1], tmp_path / "2", cluster=members[:1]) as second:
+            second.open_db()

@@ -64,3 +64,16 @@ def test_registered_node_is_found_by_name(server: dqlite.Node, database: str) ->
     with engine.connect() as conn:
         assert conn.execute(sa.text("SELECT 1")).scalar_one() == 1
     engine.dispose()
+
+
+def test_cursor_takes_the_published_arguments(server: dqlite.Node, database: str) -> None:
+    with dbapi.connect(server, database) as conn:
+        cursor = conn.cursor()
+        assert isinstance(cursor, dbapi.Cursor)
+        cursor.setinputsizes(sizes=[1])
+        cursor.setoutputsize(size=1, column=0)
+
+        cursor.execute("CREATE TABLE t(a)", None)
+        cursor.executemany(operation="INSERT INTO t VALUES (?)", seq_of_parameters=[(1,), (2,)])
+        cursor.execute(operation="SELECT a FROM t WHERE a > ?", parameters=(1,))
+        assert cursor.fetchall() == [(2,)]

@@ -166,3 +166,10 @@ def test_constructors_do_not_log(caplog) -> None:
         old.SegmentationFault("x")
         old.NodeError(1, "x")
     assert not caplog.records
+
+
+def test_no_leader_error_takes_a_cause() -> None:
+    cause = OSError("refused")
+    assert dqlitepy.NoLeaderError(5, "leader", "none", cause).cause is cause
+    assert dqlitepy.NoLeaderError(5, "leader", cause=cause).cause is cause
+    assert dqlitepy.NoLeaderError(5, "leader", "none", 7, "h:1").node_id == 7
