@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import sqlite3
+
 import pytest
 
 import dqlite
 import dqliteclient
 import dqlitewire
+from dqlite import wire
 from dqlitewire.constants import NodeRole
 
 
@@ -31,3 +34,27 @@ async def test_server_errors_have_wire_codes(server: dqlite.Node, database: str)
         with pytest.raises(dqliteclient.OperationalError) as raised:
             await conn.execute("SELECT * FROM missing")
         assert raised.value.code == dqlitewire.SQLITE_ERROR
+
+
+def test_result_codes_are_those_of_sqlite3() -> None:
+    names = [name for name in dqlitewire.__all__ if name.isupper() and hasattr(sqlite3, name)]
+    assert len(names) == 33
+    assert {"SQLITE_CONSTRAINT_UNIQUE", "SQLITE_FULL"} < set(names)
+    for name in names:
+        assert getattr(dqlitewire, name) == getattr(sqlite3, name), name
+
+
+def test_package_has_all_constants_of_its_module() -> None:
+    assert set(dqlitewire.constants.__all__) < set(dqlitewire.__all__)
+    assert dqlitewire.MAX_ADDRESS_SIZE == dqlitewire.limits.MAX_ADDRESS_SIZE == 256
+
+
+def test_numbers_of_the_protocol_are_those_on_the_wire() -> None:
+    request = wire.encode("QUERY_SQL", sql="SELECT 1")
+    assert request[4] == dqlitewire.RequestType.QUERY_SQL
+
+    reply = wire.encode("ROWS", columns=["a"], rows=[(1,)], done=False)
+    words = int.from_bytes(reply[:4], "little")
+    assert len(reply) == dqlitewire.HEADER_SIZE + words * dqlitewire.WORD_SIZE
+    assert reply[4] == dqlitewire.ResponseType.ROWS
+    assert int.from_bytes(reply[-8:], "little") == dqlitewire.ROW_PART_MARKER
