@@ -118,7 +118,7 @@ verify-python: build lint-tools
 	$(STAGE) ruff bash -c '$(BIN)/ruff check && $(BIN)/ruff format --check'
 	$(STAGE) "generated Python" $(BIN)/python tools/generate-python --check
 	$(STAGE) pyright $(BIN)/pyright
-	DJANGO_SETTINGS_MODULE=django.conf.global_settings $(STAGE) stubtest $(BIN)/python -m mypy.stubtest dqlite dqlitepy dqliteclient dqlitedbapi dqlitewire --concise --mypy-config-file python/tests/typing/stubtest.ini --allowlist python/tests/typing/stubtest-allow.txt
+	DJANGO_SETTINGS_MODULE=django.conf.global_settings $(STAGE) stubtest $(BIN)/python -m mypy.stubtest dqlite dqlitepy dqliteclient dqlitedbapi dqlitewire sqlalchemydqlite --concise --mypy-config-file python/tests/typing/stubtest.ini --allowlist python/tests/typing/stubtest-allow.txt
 	$(STAGE) mypy $(BIN)/mypy --strict python/tests/typing
 	$(STAGE) typos $(BIN)/typos
 

@@ -670,6 +670,9 @@ class Connection:
         """Whether the last failure has aborted the transaction; None if the server did not say."""
     @property
     def draining(self) -> bool: ...
+    @property
+    def in_use(self) -> bool:
+        """Whether a synchronous call is using the socket."""
     def attach(self, event_loop: _loop.Loop, selector: _loop.Selector) -> None:
         """Register with the running loop; from then on the connection belongs to it."""
     def submit(
