@@ -8,6 +8,9 @@ use serde_json::{Map, Value, json};
 use super::report::{Memory, Report};
 use super::survey::{Answer, Silence, SilenceKind, Survey};
 
+/// A problem names no more databases than these. The status of the node has the others.
+const MAX_DAMAGED_NAMES: usize = 5;
+
 /// One member in a survey. A figure is `None` if it is unknown.
 #[derive(Clone, Debug)]
 pub struct MemberHealth<'s> {
@@ -133,6 +136,7 @@ impl<'s> MemberHealth<'s> {
             .or_else(|| state_problem(report))
             .or_else(|| self.lag_problem())
             .or_else(|| memory_problem(report))
+            .or_else(|| damage_problem(report))
     }
 
     /// Returns true if the node at its address is not this member, as after the loss of a disk.
@@ -201,6 +205,22 @@ fn disk_problem(report: &Report) -> Option<Problem> {
     // The words before a colon repeat the state.
     let detail = detail.split_once(": ").map_or(detail, |(_, rest)| rest);
     Some(Problem::new(format!("has a {state} disk"), detail))
+}
+
+fn damage_problem(report: &Report) -> Option<Problem> {
+    let disk = report.disk.as_ref().filter(|disk| disk.damaged_count > 0)?;
+
+    let shown = disk.damaged.iter().take(MAX_DAMAGED_NAMES);
+    let mut names: Vec<String> = shown.map(|name| format!("{name:?}")).collect();
+    if (names.len() as u64) < disk.damaged_count {
+        names.push(format!("{} in all", disk.damaged_count));
+    }
+
+    let detail = format!(
+        "{}. Check its disk; if no other member supplies the pages, restore or drop each",
+        names.join(", ")
+    );
+    Some(Problem::new("has damaged databases", detail))
 }
 
 fn state_problem(report: &Report) -> Option<Problem> {

@@ -84,6 +84,11 @@ pub(super) struct Disk {
     pub(super) free_bytes: Option<u64>,
     #[serde(skip_serializing)]
     ready: Option<bool>,
+    /// The number of damaged databases. Only an administrator gets their names.
+    #[serde(default, skip_serializing)]
+    pub(super) damaged_count: u64,
+    #[serde(default, skip_serializing)]
+    pub(super) damaged: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]

@@ -214,6 +214,17 @@ async fn blocked_writers_and_a_failing_archive_cost_no_redundancy() {
 }
 
 #[tokio::test]
+async fn damaged_database_is_named_and_costs_the_redundancy() {
+    let counted = || Cluster::new(3).set(2, ("disk", "damaged_count"), 1);
+    let advice = "h2:1 has damaged databases: 1 in all";
+    counted().is(Verdict::Degraded, advice).await;
+
+    let named = counted().set(2, ("disk", "damaged"), json!(["app"]));
+    let found = named.is(Verdict::Degraded, "databases: \"app\".").await;
+    assert_eq!(found.failure_tolerance, Some(0));
+}
+
+#[tokio::test]
 async fn member_that_accepts_a_revoked_name_degrades_the_cluster() {
     let revoked = |replicated: u64| {
         let list = json!({ "digest": "1", "replicated": replicated });

@@ -197,6 +197,21 @@ tests:
               summary: "The disk of a is full, stalls or has failed."
               description: "The node stores no writes. Its log tells the reason."
 
+  - name: damage that no peer mends
+    interval: 1m
+    input_series:
+      - series: 'dqlite_database_damaged{job="db", instance="a", database="app"}'
+        values: 0 1 0 1x5
+    alert_rule_test:
+      - { eval_time: 2m, alertname: DqliteDatabaseDamaged }
+      - eval_time: 5m
+        alertname: DqliteDatabaseDamaged
+        exp_alerts:
+          - exp_labels: { job: db, instance: a, database: app, severity: critical }
+            exp_annotations:
+              summary: "The database app is damaged on a."
+              description: "Start the other members, or restore or drop the database. Check the disk."
+
   - name: less free space than data
     interval: 1m
     input_series:

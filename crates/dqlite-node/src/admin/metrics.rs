@@ -257,13 +257,23 @@ fn add_members(text: &mut Text, document: &Value) {
 fn add_databases(text: &mut Text, document: &Value) {
     // Names that are not UTF-8 can look alike, and Prometheus takes each series once.
     let (mut sizes, mut backups) = (BTreeMap::<String, f64>::new(), BTreeMap::new());
+    let mut damaged = BTreeMap::new();
     for database in list(&document["databases"]) {
         let name = labels(&[("database", word(&database["name"]))]);
+        damaged.insert(name.clone(), 0.0);
         backups.extend(number(&database["last_backup_s"]).map(|time| (name.clone(), time)));
         if let Some(size) = number(&database["size_bytes"]) {
             *sizes.entry(name).or_default() += size;
         }
     }
+
+    // These have a sample also if they are not among the listed databases.
+    for name in list(&document["disk"]["damaged"]) {
+        damaged.insert(labels(&[("database", word(name))]), 1.0);
+    }
+    let help = "1 if this node cannot read some pages of a database.";
+    text.add("dqlite_database_damaged", "gauge", help, damaged);
+
     let help = "Size of a database on this node.";
     text.add("dqlite_database_size_bytes", "gauge", help, sizes);
     let help = "When the last backup of a database was finished.";

@@ -94,6 +94,15 @@ groups:
           summary: The disk of {{ $labels.instance }} is full, stalls or has failed.
           description: The node stores no writes. Its log tells the reason.
 
+      - alert: DqliteDatabaseDamaged
+        expr: dqlite_database_damaged == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: The database {{ $labels.database }} is damaged on {{ $labels.instance }}.
+          description: Start the other members, or restore or drop the database. Check the disk.
+
       # A new snapshot is written before an old one is deleted.
       - alert: DqliteDiskNearlyFull
         expr: dqlite_data_dir_free_bytes < clamp_min(dqlite_data_dir_bytes, 1e9)

@@ -254,7 +254,7 @@ impl DiskSpace {
         // A failed snapshot needs all space for its next attempt.
         if !log_lacks_space
             && writes.failed_snapshot_bytes.is_none()
-            && let Err(reason) = self.extend_reserve()
+            && let Err(reason) = self.resize_reserve()
         {
             tracing::debug!("reserve space for the next snapshot: {reason}");
         }
@@ -356,10 +356,18 @@ impl DiskSpace {
         self.measure_files();
     }
 
-    /// The file never shrinks, so a busy node extends it only a few times.
-    fn extend_reserve(&self) -> io::Result<()> {
+    fn resize_reserve(&self) -> io::Result<()> {
         let figures = self.figures(&self.raft.status());
         let wanted = figures.wanted_reserve(self.sizes);
+
+        // The file keeps its size from one snapshot to the next, so a busy node extends it only a
+        // few times. It shrinks only after a drop of data in format 1.
+        let usual_bytes = self.sizes.checkpoint_log_bytes() + 2 * self.sizes.segment_bytes;
+        if figures.reserved > wanted + usual_bytes {
+            let truncated = self.directory.edit(RESERVE)?.truncate(wanted);
+            self.measure_files();
+            return truncated;
+        }
 
         // The spare segments come first.
         let spare_bytes = figures.free.saturating_sub(2 * self.sizes.segment_bytes);
