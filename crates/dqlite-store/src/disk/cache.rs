@@ -86,3 +86,36 @@ impl Cache {
 const fn key(link: &Link) -> Key {
     [link.hash as u64, (link.hash >> 64) as u64 ^ link.checksum]
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::link::{Block, TreePosition};
+    use crate::page::pool::zero_page;
+
+    /// The link through which a page reaches the lost inner node with this checksum.
+    fn holder(checksum: u64) -> Link {
+        let node = Block {
+            position: TreePosition::top(2),
+            link: Link {
+                slots: [1, 65],
+                checksum,
+                hash: 7,
+            },
+        };
+        let page = Block {
+            position: TreePosition::of_page(2),
+            link: node.indirect_link(),
+        };
+        page.holder().unwrap().link
+    }
+
+    #[test]
+    fn holder_is_not_taken_for_another_one() {
+        let cache = Cache::new(0);
+        cache.insert(&holder(1), &zero_page(), true);
+
+        assert!(cache.with(&holder(1), |_| ()).is_some());
+        assert!(cache.with(&holder(2), |_| ()).is_none());
+    }
+}
