@@ -6,7 +6,6 @@ use std::task::Waker;
 use std::time::Duration;
 
 use dqlite_proto::Role;
-use dqlite_store::rusqlite::ErrorCode::{DatabaseBusy, DatabaseCorrupt, DiskFull, SystemIoFailure};
 use dqlite_store::rusqlite::{self, OptionalExtension as _};
 use dqlite_store::{Access, Connection, Error, Interrupt, PendingCommit, Store};
 
@@ -52,7 +51,7 @@ pub(super) struct Sessions {
 
 enum Wait {
     /// For the commit of a statement, with the number of its row if it has succeeded.
-    Commit(PendingCommit, Option<i64>),
+    Commit(PendingCommit, rusqlite::Result<i64>),
     Barrier(mpsc::Receiver<Result<(), dqlite_raft::Error>>),
 }
 
@@ -166,7 +165,7 @@ impl World {
         for (request, connection, wait) in std::mem::take(&mut self.sessions[server].waiting) {
             match wait {
                 Wait::Commit(ending, number) if ending.is_decided() => {
-                    let result = connection.wait(ending).map(|()| number);
+                    let result = connection.wait(ending).map(|()| written_row(number));
                     self.record_write(server, request, &result);
                     self.release(server, request, connection, None);
                 }
@@ -324,15 +323,18 @@ pub(super) const fn is_refusal(error: &Error) -> bool {
 
 fn write(connection: &Connection, sql: &str, values: impl rusqlite::Params) -> Wait {
     let sqlite = connection.sqlite();
-    let number = match sqlite.execute(sql, values) {
-        Ok(_) => Some(sqlite.last_insert_rowid()),
-        Err(error) => match error.sqlite_error_code() {
-            // Another writer has the lock, or the end of the statement tells the store's reason.
-            Some(DatabaseBusy | DiskFull | DatabaseCorrupt | SystemIoFailure) => None,
-            _ => panic!("{sql}: {error}"),
-        },
-    };
-    Wait::Commit(connection.end_statement(number.is_some()), number)
+    let executed = sqlite.execute(sql, values);
+    let number = executed.map(|_| sqlite.last_insert_rowid());
+    Wait::Commit(connection.end_statement(number.is_ok()), number)
+}
+
+/// The row of a statement that the store has not refused; `None` if another writer had the lock.
+fn written_row(number: rusqlite::Result<i64>) -> Option<i64> {
+    match number {
+        Ok(number) => Some(number),
+        Err(error) if error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseBusy) => None,
+        Err(error) => panic!("a write has failed: {error}"),
+    }
 }
 
 pub(super) fn query<T>(

@@ -94,6 +94,10 @@ impl World {
         self.end_faults();
 
         self.expect_read();
+        let are_all_on = self.servers.iter().all(|it| !it.is_kept_off);
+        if only.is_some() && self.scenario.members >= 3 && are_all_on {
+            self.commit_elsewhere("one full disk stops the majority");
+        }
         self.escape_by_drop();
     }
 
