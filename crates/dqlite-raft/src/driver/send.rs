@@ -187,7 +187,8 @@ impl Driver {
         let (now, pause_bytes) = (self.host.instant(), self.pause_bytes());
         let (has_full_log, room) =
             self.with_follower(recipient.id, |it| (it.has_full_log(), it.disk_room()));
-        let room_bytes = room.unwrap_or(DiskRoom::UNLIMITED).change_bytes;
+        let room = room.unwrap_or(DiskRoom::UNLIMITED);
+        let room_bytes = room.change_bytes.max(self.small_entry_bytes());
 
         // If the majority needs a follower with a full log, the host refuses all writes but those
         // that free space. The follower must get these, or its log stays full for ever.
@@ -198,7 +199,7 @@ impl Driver {
         if let Some(first) = message.entries.first()
             && message.previous.index < message.committed
         {
-            let is_too_large = first.data.len() as u64 > room_bytes.max(self.small_entry_bytes());
+            let is_too_large = first.data.len() as u64 > room_bytes;
             if is_too_large || (has_full_log && !is_needed) {
                 self.offer_snapshot(recipient.clone());
                 return 0;
@@ -216,7 +217,7 @@ impl Driver {
         // Rule 12.
         let least_term = if takes_any_part { 0 } else { message.term };
         // A follower that lags gets one part with each heartbeat, so a part must not be small.
-        let part_bytes = pause_bytes.min(room_bytes).max(LARGE_BYTES);
+        let part_bytes = pause_bytes.max(LARGE_BYTES).min(room_bytes);
         let part_bytes = part_bytes.min(self.config.message_bytes);
         let sizes = message
             .entries
