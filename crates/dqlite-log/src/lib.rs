@@ -45,7 +45,7 @@ pub use damage::Damage;
 pub use directory::SystemDirectory;
 pub use directory::{BadBlock, Directory, File, SimulatedDirectory, is_lack_of_space, read_start};
 pub use entry::{Entry, EntryKind, Position};
-pub use load::{Loaded, LoadedSnapshot, Tolerance, load};
+pub use load::{Loaded, LoadedSnapshot, Tolerance, load, load_best};
 pub use members::{Member, Role};
 pub use metadata::Metadata;
 pub use writer::{SEGMENT_BYTES, Spares, Writer};

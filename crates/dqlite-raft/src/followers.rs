@@ -21,6 +21,8 @@ const MAX_QUEUED_MESSAGES: u32 = 4096;
 const MIN_ANSWER_TIME: Duration = Duration::from_secs(1);
 /// For its answer, a follower gets this many times as long as the transmission took.
 const ANSWER_FACTOR: u32 = 4;
+/// A follower whose disk is almost full gets an entry that the others have not committed by then.
+const MAX_WITHHOLD_TIME: Duration = Duration::from_millis(500);
 /// The log is not kept for a follower that gets no further for so long.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -106,6 +108,8 @@ pub(crate) struct Follower {
     last_large: Option<LargeMessage>,
     /// While it gets the entries behind its snapshot: the last one that it has, and since when.
     catch_up: Option<(u64, Instant)>,
+    /// The index behind which entries were last withheld, and since when.
+    withheld: Option<(u64, Instant)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -125,6 +129,7 @@ impl Follower {
         self.noticed = 0;
         self.last_large = None;
         self.catch_up = None;
+        self.withheld = None;
     }
 
     /// Records an answer of this term. Returns true if it is the first one in the term, or the
@@ -202,6 +207,24 @@ impl Follower {
 
     pub(crate) fn has_full_log(&self) -> bool {
         self.has_feature(features::LOG_FULL)
+    }
+
+    /// Returns true if the follower has stored the log up to `committed`, takes entries, and has
+    /// room for a transaction of this size.
+    pub(crate) fn is_ready_for(&self, committed: u64, bytes: u64) -> bool {
+        let has_room = self.disk_room().is_some_and(|it| it.change_bytes >= bytes);
+        has_room && self.stored >= committed && !self.is_unwritable() && !self.has_full_log()
+    }
+
+    /// Returns true if an uncommitted entry behind this index may wait for the other followers.
+    /// They may have frozen since their last answer, so the wait ends.
+    pub(crate) fn may_withhold(&mut self, previous_index: u64, now: Instant) -> bool {
+        let since = match self.withheld {
+            Some((index, since)) if index == previous_index => since,
+            _ => now,
+        };
+        self.withheld = Some((previous_index, since));
+        now - since < MAX_WITHHOLD_TIME
     }
 
     /// `None` while the follower has not answered.

@@ -71,6 +71,10 @@ pub trait Snapshot: Content + Any {
     fn checkpoint(&self) -> io::Result<Option<Vec<u8>>> {
         Ok(None)
     }
+    /// Returns true if a part of a loaded snapshot is lost. An older one is better then.
+    fn is_damaged(&self) -> bool {
+        false
+    }
     /// Runs `write`, which does the checkpoint and writes the snapshot file. A state machine that
     /// can free space does that here, and may call `write` again.
     fn store(&self, write: &dyn Fn() -> io::Result<()>) -> io::Result<()> {

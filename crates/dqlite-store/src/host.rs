@@ -1,5 +1,6 @@
 //! What the store asks of the program around it.
 
+use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -59,28 +60,29 @@ pub trait Host: Send + Sync + 'static {
 pub struct DiskClaim {
     sum: Option<Arc<AtomicU64>>,
     bytes: u64,
+    /// The claims of the later transactions in the same entry.
+    merged: Vec<Self>,
 }
 
 impl DiskClaim {
-    /// The size of this claim.
-    pub const fn bytes(&self) -> u64 {
-        self.bytes
-    }
+    /// Lets the claim count with this size, in this sum only. Returns the other claims in the sum.
+    pub fn resize(&mut self, sum: &Arc<AtomicU64>, bytes: u64) -> u64 {
+        if !self.sum.as_ref().is_some_and(|own| Arc::ptr_eq(own, sum)) {
+            *self = Self {
+                sum: Some(Arc::clone(sum)),
+                bytes: 0,
+                merged: Vec::new(),
+            };
+        }
 
-    /// Raises the claim to at least `bytes`. All claims of a store must use the same sum.
-    pub fn raise(&mut self, sum: &Arc<AtomicU64>, bytes: u64) {
-        let sum = self.sum.get_or_insert_with(|| Arc::clone(sum));
-        let added = bytes.saturating_sub(self.bytes);
-        sum.fetch_add(added, Ordering::Relaxed);
-        self.bytes += added;
+        // The sum wraps, so this also subtracts.
+        let before = sum.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
+        before - mem::replace(&mut self.bytes, bytes)
     }
 
     /// Takes over the claim of a transaction that joins the same entry.
-    pub(crate) fn merge(&mut self, mut other: Self) {
-        if let Some(sum) = other.sum.take() {
-            self.sum = Some(sum);
-            self.bytes += other.bytes;
-        }
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.merged.push(other);
     }
 }
 

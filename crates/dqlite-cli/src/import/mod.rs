@@ -296,7 +296,8 @@ fn save_existing(config: &Config, patience: Duration, progress: &mut Progress) -
         .find(|path| !path.exists());
     let options = BackupOptions::of_leader(patience);
     let saved = backup::run(config, &path.unwrap_or_default(), &options, progress);
-    let saved = saved.context("the present content cannot be saved")?;
+    let saved =
+        saved.context("the present content cannot be saved; drop a damaged database first")?;
     progress.note(&format!(
         "the present content is saved in {}",
         saved.path.display()

@@ -123,6 +123,37 @@ pub fn load<T: Send>(directory: &dyn Directory, decode: Decode<'_, T>) -> io::Re
     Ok(loaded)
 }
 
+/// Like [`load`], for a decoder that also accepts a snapshot of which a part is lost. Such a
+/// snapshot is used only if no older one and the log can replace it.
+pub fn load_best<T: Send>(
+    directory: &dyn Directory,
+    decode: Decode<'_, T>,
+    is_damaged: fn(&T) -> bool,
+) -> io::Result<Loaded<T>> {
+    let newest = load(directory, decode)?;
+    if !newest
+        .snapshot
+        .as_ref()
+        .is_some_and(|it| is_damaged(&it.state))
+    {
+        return Ok(newest);
+    }
+
+    let decode_intact = |input: &mut dyn io::Read, has_checksum| {
+        let state = decode(input, has_checksum)?;
+        if is_damaged(&state) {
+            return Err(io::Error::other(
+                "a first page of a database cannot be read",
+            ));
+        }
+        Ok(state)
+    };
+    let older = load(directory, &decode_intact)?;
+
+    let has_all = older.needs <= newest.needs && older.end() == newest.end();
+    Ok(if has_all { older } else { newest })
+}
+
 impl<T> Loaded<T> {
     /// The index of the first entry, which is at most the one behind the snapshot.
     pub fn first_index(&self) -> u64 {

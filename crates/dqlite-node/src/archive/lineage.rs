@@ -17,21 +17,20 @@ const MAX_MARKS: u32 = 1000;
 /// Lets the log begin a new timeline in its archives.
 pub(crate) fn record_recovery(store: &Store) -> Result<(), Error> {
     // A cluster without an id has no archive.
-    if store.stored_state(INTERNAL_DATABASE).is_none() {
+    let Some(state) = store.stored_state(INTERNAL_DATABASE) else {
         return Ok(());
+    };
+
+    // No peer is left to mend this database, and no user can drop it. The cluster then stores its
+    // id again, and begins a new timeline as well.
+    if let Some(reason) = state.pages().find_map(Result::err) {
+        tracing::warn!("{INTERNAL_DATABASE} is created anew, because {reason}");
+        internal_database::target(store, INTERNAL_DATABASE).drop_database()?;
     }
+
     let sql =
         "CREATE TABLE IF NOT EXISTS recoveries (id); INSERT INTO recoveries VALUES (random())";
-    match internal_database::commit(store, sql) {
-        // No peer is left to mend it, and the users' databases must not depend on it. The cluster
-        // then stores its id again, and begins a new timeline as well.
-        Err(Error::Damaged(reason)) => {
-            tracing::warn!("{reason}; it is created anew, so revoke credentials again");
-            internal_database::target(store, INTERNAL_DATABASE).drop_database()?;
-            internal_database::commit(store, sql)
-        }
-        committed => committed,
-    }
+    internal_database::commit(store, sql)
 }
 
 /// Marks the committed entries as captured. Returns the lineage, and the position of the capture.

@@ -1,4 +1,5 @@
-//! Gives leadership away while the disk of this node is full, stalls or has failed.
+//! Gives leadership away while the disk of this node is full, stalls or has failed, or has
+//! damage that stays.
 //!
 //! Raft transfers it if its thread runs. If that waits for the disk, this node stops excusing its
 //! silence, so that the others elect a leader as if it had frozen.
@@ -31,12 +32,7 @@ const MIN_ROOM_BYTES: u64 = 2 * dqlite_log::SEGMENT_BYTES;
 /// Runs as long as the node.
 pub(crate) async fn run(node: Arc<NodeContext>) {
     let replica = &*node.replica;
-    let problem = || {
-        replica
-            .disk
-            .problem()
-            .filter(|_| replica.raft.status().is_elected())
-    };
+    let problem = || find_problem(replica).filter(|_| replica.raft.status().is_elected());
     loop {
         sleep(replica.disk.interval()).await;
         let Some(found) = problem() else { continue };
@@ -58,6 +54,13 @@ pub(crate) async fn run(node: Arc<NodeContext>) {
             sleep(TRANSFER_DELAY).await;
         }
     }
+}
+
+/// Clients read on the leader, so its damage fails their statements although other voters have the
+/// pages.
+fn find_problem(replica: &Replica) -> Option<Problem> {
+    let damage = || replica.resources.damage.unmended().map(Problem::Damaged);
+    replica.disk.problem().or_else(damage)
 }
 
 async fn find_successor(node: &NodeContext, problem: &Problem) -> Option<NodeInfo> {
@@ -97,7 +100,11 @@ async fn ask(
 fn report(status: &Value, problem: &Problem) -> Report {
     // Full disks are `ok` for a moment after each snapshot. Leadership would go round among them.
     let room_bytes = status["disk"]["room_bytes"].as_u64().unwrap_or(u64::MAX);
-    let is_no_better = matches!(problem, Problem::AlmostFull(_)) && room_bytes < MIN_ROOM_BYTES;
+    let is_no_better = match problem {
+        Problem::AlmostFull(_) => room_bytes < MIN_ROOM_BYTES,
+        Problem::Damaged(_) => status["disk"]["damaged_count"].as_u64() > Some(0),
+        _ => false,
+    };
 
     let has_passed = status["disk_test"]["took_ms"].is_number();
     match (

@@ -23,6 +23,8 @@ use crate::storage::format_mark;
 /// A commit copies its pages into an entry and into the buffer for the disk. A follower also keeps
 /// the message, and it has as much memory as its leader.
 const COPIES: u64 = 3;
+/// The leader's snapshot leaves as much room as it adds data, up to so many segments.
+const CATCH_UP_MARGIN_SEGMENTS: u64 = 4;
 
 pub(crate) struct Machine {
     pub(crate) store: Arc<Store>,
@@ -109,15 +111,20 @@ impl Machine {
             received.size()
         };
 
-        if bytes > space.room_for_snapshot(is_paged) {
+        // Growing data leaves room for the snapshot after a drop, which is the way out.
+        let growth = received.size().saturating_sub(self.store.snapshot().size());
+        let margin = growth.min(CATCH_UP_MARGIN_SEGMENTS * self.host.sizes.segment_bytes);
+        let measure_room = || space.room_for_snapshot(is_paged).saturating_sub(margin);
+
+        if bytes > measure_room() {
             space.free_for_catching_up(&self.store);
             if !is_paged && self.compresses_snapshots {
                 bytes = snapshot::compressed_bytes(&*received)?;
             }
         }
 
-        let room = space.room_for_snapshot(is_paged);
-        if bytes > room {
+        let room = measure_room();
+        if bytes > room || (room == 0 && margin > 0) {
             let text = format!(
                 "it needs {} KiB, and the disk has room for {} KiB; free some space, or drop a \
                  database",
@@ -316,6 +323,10 @@ impl Snapshot for StoreSnapshot {
         Ok(Some(root))
     }
 
+    fn is_damaged(&self) -> bool {
+        self.snapshot.lock().has_lost_first_page()
+    }
+
     fn store(&self, write: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
         let space = &self.host.space;
         space.store_snapshot(&self.store, self.data_bytes, write)
@@ -323,5 +334,6 @@ impl Snapshot for StoreSnapshot {
 
     fn install(&self) {
         self.store.restore(&self.get());
+        self.host.space.record_snapshot(self.data_bytes);
     }
 }

@@ -67,6 +67,14 @@ impl DamagedDatabases {
             .collect()
     }
 
+    /// The name of a database whose damage the repairs have not got on with.
+    pub(crate) fn unmended(&self) -> Option<String> {
+        let records = self.0.lock();
+        let is_stuck = |record: &Record| record.text.is_some() && record.failed_rounds > 1;
+        let (name, _) = records.iter().find(|(_, record)| is_stuck(record))?;
+        Some(String::from_utf8_lossy(name).into_owned())
+    }
+
     /// Reads blocks for a member that catches up. The member gives up its own version of a block
     /// that is marked as lost, so only lasting damage is marked. Other errors end the transfer.
     pub(crate) fn read_offered_blocks(

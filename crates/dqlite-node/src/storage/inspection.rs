@@ -205,6 +205,14 @@ impl Inspection {
             let problem = format!("{} more blocks are damaged", count - MAX_LISTED_PAGES);
             self.find(Severity::Damage, names::PAGES, problem, advice);
         }
+
+        for name in stored.with_indirect_links() {
+            let name = String::from_utf8_lossy(name);
+            let problem = format!("a checkpoint could not read a table of the database {name:?}");
+            let advice = "run the node until it has rewritten those pages; a downgrade before that \
+                          loses them";
+            self.find(Severity::Warning, "links", problem, advice);
+        }
     }
 
     /// The start does not read an older snapshot, but a salvage may need it.

@@ -126,7 +126,12 @@ pub(crate) struct CheckedSnapshot {
 
 /// Reads a directory as the start does, in bounded memory.
 pub(crate) fn load(directory: &Arc<dyn Directory>) -> io::Result<Loaded<CheckedSnapshot>> {
-    dqlite_log::load(&**directory, &snapshot_checker(directory))
+    let is_damaged = |it: &CheckedSnapshot| {
+        it.stored
+            .as_ref()
+            .is_some_and(Snapshot::has_lost_first_page)
+    };
+    dqlite_log::load_best(&**directory, &snapshot_checker(directory), is_damaged)
 }
 
 pub(crate) fn snapshot_checker(

@@ -113,6 +113,25 @@ impl Driver {
         blocking
     }
 
+    /// Returns true if the leader and the voters with room for so many bytes are a majority.
+    pub(super) fn has_majority_with_room(&self, bytes: u64) -> bool {
+        let (members, followers) = (self.published.members(), self.followers.borrow());
+        let is_ready = |it: &Follower| it.is_ready_for(self.raft.commit_index(), bytes);
+
+        let (mut voters, mut ready) = (0, 0);
+        for voter in members.iter().filter(|it| it.role == Role::Voter) {
+            voters += 1;
+            ready += usize::from(followers.get(&voter.id).is_some_and(is_ready));
+        }
+        ready >= voters / 2
+    }
+
+    /// The room that a follower keeps, unless the majority needs it. After a drop, the follower
+    /// needs space for the leader's snapshot beside its own data.
+    pub(super) const fn kept_room_bytes(&self) -> u64 {
+        2 * self.config.segment_bytes
+    }
+
     /// The room on the disks of the followers that this leader needs for a majority.
     pub(super) fn followers_room(&self) -> DiskRoom {
         if !self.is_elected() {

@@ -19,7 +19,7 @@ use crate::status::Peer;
 
 /// The pause after a failed attempt to fetch a snapshot.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The pause after an attempt that has filled the disk.
+/// The pause after any attempt on a disk that is almost full.
 const FULL_DISK_DELAY: Duration = Duration::from_secs(2);
 
 /// The snapshots that this node gets from a leader, or from its own disk.
@@ -27,7 +27,7 @@ const FULL_DISK_DELAY: Duration = Duration::from_secs(2);
 pub(super) struct IncomingSnapshots {
     step: RefCell<Step>,
     postponed: RefCell<Option<Postponed>>,
-    /// Until then tickets are ignored, because an attempt has failed.
+    /// Until then tickets are ignored, because an attempt has failed or has left little room.
     paused_until: Cell<Option<Instant>>,
 }
 
@@ -142,6 +142,12 @@ impl Driver {
 
         match snapshot {
             Ok(snapshot) => {
+                // A node with an almost full disk gets no entries, and would fetch without pause.
+                if self.machine.disk_room().change_bytes < self.kept_room_bytes() {
+                    let until = self.host.instant() + FULL_DISK_DELAY;
+                    self.incoming.paused_until.set(Some(until));
+                }
+
                 let complete = Step::Complete(sender, header, snapshot);
                 self.incoming.step.replace(complete);
             }

@@ -1,6 +1,7 @@
 //! Creates, starts and closes the driver.
 
 use std::cell::{Cell, RefCell};
+use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -176,7 +177,10 @@ fn check_config(config: &Config) -> Result<(), Error> {
 /// Loads and repairs the directory, or bootstraps a cluster in it. A refusal changes no file.
 fn load(parts: &Parts, directory: &dyn Directory) -> Result<Loaded<Arc<dyn Snapshot>>, Error> {
     let config = &parts.config;
-    let read_files = || dqlite_log::load(directory, &|input, _| parts.machine.load_snapshot(input));
+    let read_files = || {
+        let decode = |input: &mut dyn Read, _| parts.machine.load_snapshot(input);
+        dqlite_log::load_best(directory, &decode, |snapshot| snapshot.is_damaged())
+    };
     let loaded = read_files()?;
 
     let tolerated = if config.auto_recovery {

@@ -3,8 +3,8 @@
 //! Raft expects messages to be lost. So the driver can drop any message, and raft is told that each
 //! one was sent: rule 18.
 
-use dqlite_log::Position;
 use dqlite_log::message::{AppendEntries, AppendResult, Message};
+use dqlite_log::{EntryKind, Position};
 
 use super::send_queue::{Data, Outgoing};
 use super::{Driver, Phase};
@@ -194,14 +194,24 @@ impl Driver {
         // that free space. The follower must get these, or its log stays full for ever.
         let is_needed = has_full_log && self.blocking_voters().contains(&recipient.address);
 
-        // The others have committed what this follower has no room for. The present state may need
-        // less space, as after a drop, so the follower gets that instead.
-        if let Some(first) = message.entries.first()
-            && message.previous.index < message.committed
-        {
-            let is_too_large = first.data.len() as u64 > room_bytes;
-            if is_too_large || (has_full_log && !is_needed) {
+        if let Some(first) = message.entries.first() {
+            let bytes = first.data.len() as u64;
+            let wanted_bytes = bytes + self.kept_room_bytes();
+            let is_spared = first.kind == EntryKind::Command
+                && room.change_bytes < wanted_bytes
+                && self.has_majority_with_room(wanted_bytes);
+
+            // The others have committed what this follower has no room for. The present state may
+            // need less space, as after a drop, so the follower gets that instead.
+            let previous_index = message.previous.index;
+            let is_committed = previous_index < message.committed;
+            if is_committed && (is_spared || bytes > room_bytes || (has_full_log && !is_needed)) {
                 self.offer_snapshot(recipient.clone());
+                return 0;
+            }
+            if is_spared
+                && self.with_follower(recipient.id, |it| it.may_withhold(previous_index, now))
+            {
                 return 0;
             }
         }

@@ -128,8 +128,8 @@ struct CatchUp<'a, 'f> {
     unstored_bytes: u64,
     /// The blocks of the present database that the other node has lost.
     lost: Vec<Block>,
-    /// False if a block of the present database has come through an indirect link. Such a link
-    /// has neither its checksum nor its hash.
+    /// False if the other node has an indirect link to a block of the present database that was kept
+    /// or fetched. Such a link has neither the checksum nor the hash of the block.
     is_provable: bool,
 }
 
@@ -249,7 +249,18 @@ impl CatchUp<'_, '_> {
             let has_same = ours
                 .get(nth)
                 .is_some_and(|our| our.link.hash == block.link.hash);
-            if !has_same {
+            if has_same {
+                continue;
+            }
+
+            // The other node may have lost what this one still has: the content of the holder.
+            let has_holder = block.holder().zip(own).is_some_and(|(holder, own)| {
+                let own_node = own.block(holder.position);
+                own_node.is_ok_and(|it| it.equals_holder(&holder))
+            });
+            if has_holder {
+                self.is_provable = false;
+            } else {
                 differing.push(block);
             }
         }

@@ -97,6 +97,17 @@ impl Snapshot {
         }
         (damage, None)
     }
+
+    /// The databases whose trees have indirect links. Version 0.1.0 would free the pages behind.
+    pub fn with_indirect_links(&self) -> Vec<&[u8]> {
+        let has_them = |state: &State| {
+            state
+                .base()
+                .is_some_and(|it| it.has_indirect_links(it.top()))
+        };
+        let found = self.databases().filter(|(_, state)| has_them(state));
+        found.map(|(name, _)| name).collect()
+    }
 }
 
 impl Store {
@@ -243,7 +254,15 @@ impl Damage {
         let count = self.position.pages_within(self.state.page_count());
         let numbers = iter::successors(Some(self.first_page()), |number| number.checked_add(1));
         let numbers = numbers.take(usize::try_from(count).unwrap_or(usize::MAX));
-        numbers.filter(|number| self.block.is_none() || !self.state.has_changed(*number))
+
+        // A first page in memory is not rewritten for the sake of an inner node. Alone, it would
+        // only change the hashes by which a member with all pages knows that they are still right.
+        let is_inner_node = self.position.level > 0;
+        numbers.filter(move |number| match self.block {
+            None => true,
+            Some(_) if *number == 1 && is_inner_node => false,
+            Some(_) => !self.state.has_changed(*number),
+        })
     }
 
     /// The cache may still have a lost block, and a state always has its first page.

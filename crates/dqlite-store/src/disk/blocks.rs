@@ -173,10 +173,12 @@ impl Blocks {
 
     /// Asks for a repair of this block.
     pub(super) fn note_damage(&self, block: &Block) {
+        // Lasting damage is noted again and again, and must not keep new damage out.
         let mut damaged = lock(&self.damaged);
-        if damaged.len() < MAX_DAMAGED_BLOCKS {
-            damaged.insert(*block);
+        if damaged.len() >= MAX_DAMAGED_BLOCKS {
+            damaged.pop_last();
         }
+        damaged.insert(*block);
     }
 
     /// Judges the result of a read. Each read of a block comes here, so this keeps invariant 4.

@@ -77,8 +77,7 @@ impl Cache {
 
 /// Two inner nodes can have the same hash and other slots, so the key includes the checksum.
 ///
-/// The link to a holder has its checksum in the lower half of its hash. In that half, the two would
-/// cancel out, and all holders would have one key.
+/// The link to a holder has only the lower half of the hash, so the checksum joins the upper one.
 #[expect(
     clippy::cast_possible_truncation,
     reason = "the two halves of the hash"

@@ -1,6 +1,6 @@
 //! Opens the page file, and owns what its readers, writers and sweeps share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -48,16 +48,32 @@ pub struct PageFile {
 #[derive(Default)]
 pub(super) struct Swept {
     pub(super) snapshots: BTreeSet<SnapshotName>,
-    /// The inner nodes that could not be read, by their slots.
-    pub(super) unreadable: BTreeMap<[u32; 2], TreePosition>,
+    pub(super) unreadable: BTreeSet<UnreadableNode>,
     /// The slots that may lie below one of those.
     pub(super) suspects: Slots,
+}
+
+/// An inner node that a sweep could not read.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct UnreadableNode {
+    pub(super) slots: [u32; 2],
+    pub(super) position: TreePosition,
+    /// The number of pages below it.
+    pub(super) pages: u64,
 }
 
 /// The writing side of the page file.
 pub(super) struct Output {
     pub(super) file: Box<dyn File>,
     pub(super) space: Space,
+}
+
+impl UnreadableNode {
+    /// Returns true if a block in this position can lie below the node.
+    pub(super) fn may_have(&self, position: TreePosition) -> bool {
+        let end = u64::from(self.position.first_page()) + self.pages;
+        self.position.covers(position) && u64::from(position.first_page()) < end
+    }
 }
 
 impl Output {

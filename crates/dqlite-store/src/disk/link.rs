@@ -24,7 +24,7 @@
 //!
 //! ```text
 //! indirect link   the holder's slots, its inverted checksum, and in place of the hash:
-//!                 u64 the holder's checksum, u8 its level, 7 bytes of a mark
+//!                 8 bytes of the holder's hash, u8 its level, 7 bytes of a mark
 //! ```
 //!
 //! A link without slots stands for a block that this node has never had. Earlier versions find a
@@ -43,6 +43,7 @@ pub(super) const LINK_BYTES: usize = 32;
 
 /// The upper half of the hash in an indirect link, except for its lowest byte.
 const INDIRECT_MARK: u64 = u64::from_le_bytes(*b"\0holder!");
+const LOWER_HALF: u128 = u64::MAX as u128;
 /// The level of the top in the largest tree.
 const MAX_LEVEL: u8 = 5;
 
@@ -137,10 +138,9 @@ impl Link {
 
 impl Block {
     /// The former inner node that has the real link, if this link is indirect.
-    #[expect(clippy::cast_possible_truncation, reason = "the fields of the hash")]
     pub(crate) fn holder(&self) -> Option<Self> {
-        let (mark, checksum) = ((self.link.hash >> 64) as u64, self.link.hash as u64);
-        let level = mark as u8;
+        let mark = (self.link.hash >> 64) as u64;
+        let [level, ..] = mark.to_le_bytes();
         let is_indirect = mark & !0xff == INDIRECT_MARK;
         if !is_indirect || level <= self.position.level || level > MAX_LEVEL {
             return None;
@@ -149,7 +149,7 @@ impl Block {
         Some(Self {
             position: self.position.ancestor(level),
             link: Link {
-                checksum,
+                checksum: !self.link.checksum,
                 ..self.link
             },
         })
@@ -165,8 +165,13 @@ impl Block {
         Link {
             slots: self.link.slots,
             checksum: !self.link.checksum,
-            hash: u128::from(mark) << 64 | u128::from(self.link.checksum),
+            hash: u128::from(mark) << 64 | self.link.hash & LOWER_HALF,
         }
+    }
+
+    /// Returns true if this inner node has the same pages below it as that holder.
+    pub(crate) fn equals_holder(&self, holder: &Self) -> bool {
+        self.position == holder.position && (self.link.hash ^ holder.link.hash) & LOWER_HALF == 0
     }
 }
 

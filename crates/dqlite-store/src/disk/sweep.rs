@@ -16,7 +16,7 @@
 //! position. A block never changes its position, so those cannot lie below the node. No sweep frees
 //! a suspect until all inner nodes can be read again, or are gone with their database.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::{io, thread};
@@ -25,7 +25,7 @@ use dqlite_log::names::{self, SnapshotName};
 use dqlite_log::snapshot;
 
 use super::blocks::{Blocks, check_access};
-use super::file::{PageFile, Swept};
+use super::file::{PageFile, Swept, UnreadableNode};
 use super::link::{Block, Link, TreePosition};
 use super::root::Root;
 use super::space::{self, Slots};
@@ -59,11 +59,11 @@ struct Marker<'a> {
     garbage: Slots,
     kept_pages: u64,
     /// Trees share most inner nodes, and each inner node is read once.
-    seen: HashSet<Block>,
-    /// The walk leaves out the blocks at and below these positions.
-    skipped: Vec<TreePosition>,
-    /// The inner nodes that could not be read, by their slots, and the first error.
-    unreadable: BTreeMap<[u32; 2], TreePosition>,
+    seen: HashSet<(Block, u64)>,
+    /// The walk leaves out the blocks that may lie below these nodes.
+    skipped: Vec<UnreadableNode>,
+    /// The inner nodes that could not be read, and the first error.
+    unreadable: BTreeSet<UnreadableNode>,
     damage: Option<io::Error>,
 }
 
@@ -133,11 +133,11 @@ impl PageFile {
         let (snapshots, kept) = self.mark_all(&mut marker, current, trees)?;
 
         // Invariant 6. Only a new loss adds suspects, or each sweep would keep more.
-        let mut newly_lost = marker.unreadable.clone();
-        newly_lost.retain(|slots, _| !swept.unreadable.contains_key(slots));
+        let newly_lost = marker.unreadable.difference(&swept.unreadable);
+        let newly_lost: Vec<_> = newly_lost.copied().collect();
         if !newly_lost.is_empty() {
             let mut elsewhere = Marker::new(blocks, allocated);
-            elsewhere.skipped = newly_lost.into_values().collect();
+            elsewhere.skipped = newly_lost;
             self.mark_all(&mut elsewhere, current, trees)?;
             swept.suspects.add_all(&elsewhere.garbage);
         }
@@ -257,35 +257,37 @@ impl<'a> Marker<'a> {
             kept_pages: 0,
             seen: HashSet::new(),
             skipped: Vec::new(),
-            unreadable: BTreeMap::new(),
+            unreadable: BTreeSet::new(),
             damage: None,
         }
     }
 
     /// Marks a block and all below it. Reads no page, and adds nothing to the cache.
     fn mark(&mut self, block: Block, page_count: u32) {
-        if block.link == Link::UNKNOWN || self.skipped.iter().any(|it| it.covers(block.position)) {
+        if block.link == Link::UNKNOWN {
             return;
         }
 
-        // The holder stays with all that it has. The size of its tree is not known, but its unused
+        // The holder stays with all that it has. Its tree may have been smaller, but its unused
         // links are zeros, which the test above skips.
         if let Some(holder) = block.holder() {
             self.blocks.note_damage(&block);
-            return self.mark(holder, u32::MAX);
+            return self.mark(holder, page_count);
         }
         if !block.link.has_slots() {
             return self.blocks.note_damage(&block);
         }
 
         let is_page = block.position.level == 0;
-        for slot in block.link.slots() {
+        let is_skipped = self.skipped.iter().any(|it| it.may_have(block.position));
+        for slot in block.link.slots().filter(|_| !is_skipped) {
             let is_first_visit = self.garbage.remove(slot);
             if is_first_visit && is_page {
                 self.kept_pages += 1;
             }
         }
-        if is_page || !self.seen.insert(block) {
+        let pages = block.position.pages_within(page_count);
+        if is_page || !self.seen.insert((block, pages)) {
             return;
         }
 
@@ -297,7 +299,11 @@ impl<'a> Marker<'a> {
                 }
             }
             Err(reason) => {
-                self.unreadable.insert(block.link.slots, block.position);
+                self.unreadable.insert(UnreadableNode {
+                    slots: block.link.slots,
+                    position: block.position,
+                    pages,
+                });
                 self.damage.get_or_insert(reason);
             }
         }

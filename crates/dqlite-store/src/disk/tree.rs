@@ -194,6 +194,22 @@ impl Tree {
         }
     }
 
+    /// Returns true if the link to this block, or a readable one below it, is indirect.
+    pub(crate) fn has_indirect_links(&self, block: Block) -> bool {
+        if block.holder().is_some() {
+            return true;
+        }
+        if block.position.level == 0 {
+            return false;
+        }
+
+        let Ok(node) = self.with(&block, Page::clone) else {
+            return false;
+        };
+        let children = block.position.parse_inner_node(&node, self.page_count);
+        children.into_iter().any(|it| self.has_indirect_links(it))
+    }
+
     /// Looks at a block whose link is direct.
     fn with<T>(&self, block: &Block, read: impl Fn(&Page) -> T) -> io::Result<T> {
         if block.position != self.top.position {

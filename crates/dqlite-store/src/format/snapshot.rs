@@ -100,6 +100,11 @@ impl Snapshot {
         self.databases.values().any(|state| state.base().is_some())
     }
 
+    /// Returns true if the first page of a database could not be read.
+    pub fn has_lost_first_page(&self) -> bool {
+        self.databases.values().any(State::has_lost_first_page)
+    }
+
     /// The names and states.
     pub fn databases(&self) -> impl Iterator<Item = (&[u8], &State)> {
         self.databases

@@ -97,7 +97,13 @@ impl TargetDatabase<'_> {
 
         match transfer {
             Transfer::Entry => exclusive.write(source.as_bytes(), &state),
-            Transfer::Reference => exclusive.refer_to(source.as_bytes()),
+            Transfer::Reference => {
+                // The copy shares only stored pages. A snapshot of format 1 has all pages twice.
+                let unstored = state.update().map_or(1, |update| update.pages.len());
+                let (host, mut claim) = (&self.store.shared.host, DiskClaim::default());
+                host.claim_disk_space(&mut claim, (unstored * PAGE_BYTES) as u64, true)?;
+                exclusive.refer_to(source.as_bytes())
+            }
         }
     }
 

@@ -20,14 +20,14 @@ fn second_inner_node(directory: &SimulatedDirectory) -> [usize; 2] {
     let is_link = |link: &[u8]| link[..2] != [0, 0] && link[2..8] == [0; 6];
     let slots = slots(directory);
     let found = (0..slots.len()).filter(|slot| slots[*slot].chunks(32).all(is_link));
-    Vec::from_iter(found).try_into().unwrap()
+    found.collect::<Vec<_>>().try_into().unwrap()
 }
 
 fn first_page(directory: &SimulatedDirectory, node: &Node) -> [usize; 2] {
     let page = node.store.state(NAME).unwrap().page(1).unwrap().unwrap();
     let slots = slots(directory);
     let found = (0..slots.len()).filter(|slot| slots[*slot] == **page);
-    Vec::from_iter(found).try_into().unwrap()
+    found.collect::<Vec<_>>().try_into().unwrap()
 }
 
 /// Damages both copies of a block. A second call undoes that.
@@ -202,11 +202,13 @@ fn pages_below_an_inner_node_return_with_it_after_any_checkpoints_and_sweeps() {
     let (node, _) = restart(&directory);
     node.store.sweep().unwrap();
     assert!(node.file() == peer.file());
+    assert_eq!(node.store.snapshot().with_indirect_links(), [b"app"]);
 
     // The hashes are right again once the links are direct, so a member can prove its copy.
     mend(&node, None);
     let mut offer = node.store.snapshot();
     node.store.store_pages(&mut offer).unwrap();
+    assert!(offer.with_indirect_links().is_empty());
     let (state, sound) = (node.store.state(NAME), peer.store.state(NAME));
     assert_eq!(state.unwrap().pages_not_in(&sound.unwrap()).unwrap(), []);
 }
@@ -265,6 +267,48 @@ fn member_takes_the_lost_blocks_of_its_leader_as_lost_and_all_else_as_it_is() {
         mend(&member, Some(&peer));
         assert!(member.file() == peer.file());
     }
+}
+
+#[test]
+fn member_keeps_its_own_pages_where_the_leader_has_lost_the_same_ones() {
+    let sound = with_pages(&SimulatedDirectory::new(0), 300);
+    let directory = SimulatedDirectory::new(0);
+    let (leader, peer, _) = with_change_below_lost_node(&directory);
+    let mut offer = leader.store.snapshot();
+    let root = leader.store.store_pages(&mut offer).unwrap();
+
+    let copy = sound
+        .store
+        .catch_up(&root, &mut |it| offer.read_blocks_or_marks(it));
+    sound.store.restore(&copy.unwrap());
+    assert!(sound.file() == peer.file());
+}
+
+#[test]
+fn small_database_without_its_top_keeps_little_space_of_a_large_one() {
+    let directory = SimulatedDirectory::new(0);
+    let before = with_pages(&directory, 130);
+    checkpoint(&before, &directory, 1).unwrap();
+    let top = slots(&directory)[1];
+    let other = before.open("other", Access::ReadWrite, TIMEOUT);
+    other.script(&format!("CREATE TABLE t (a); {}", insert_pages(5000)));
+    checkpoint(&before, &directory, 2).unwrap();
+    for (slot, _) in slots(&directory)
+        .iter()
+        .enumerate()
+        .filter(|it| *it.1 == top)
+    {
+        flip_bit(&directory, slot);
+    }
+
+    let (node, _) = restart(&directory);
+    node.store.sweep().unwrap_err();
+    target(&node, "other").drop_database().unwrap();
+    for index in [3, 4] {
+        checkpoint(&node, &directory, index).unwrap();
+    }
+    node.store.sweep().unwrap_err();
+    assert!(used_slots(&directory) < 1400);
 }
 
 #[test]

@@ -264,8 +264,8 @@ fn deletes_and_a_drop_work_after_another_program_has_filled_all_disks() {
             Admin::new(&nodes.config()).drop_database("old")
         })
         .unwrap();
-        for index in 0..3 {
-            let is_back = |free: &u64| *free > before[index] + 15_000_000;
+        for (index, before) in before.into_iter().enumerate() {
+            let is_back = |free: &u64| *free > before + 15_000_000;
             let space = || Some(free_bytes(index)).filter(is_back).ok_or(index);
             await_that("the space of the database", space).unwrap();
         }
@@ -312,6 +312,20 @@ fn follower_without_room_for_a_database_catches_up_after_its_drop() {
     Admin::new(&nodes.config()).drop_database("old").unwrap();
 
     nodes.connect().execute(SMALL_WRITE, ()).unwrap();
+    nodes.cluster.wait_until_caught_up("app").unwrap();
+}
+
+#[test]
+fn follower_with_a_small_disk_keeps_the_room_for_the_snapshot_after_a_drop() {
+    let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", |it| it);
+    fs::write(nodes.directory(2).join("filler"), vec![0; 240 << 20]).unwrap();
+    load_old_database(&nodes, 70);
+    for _ in 0..10 {
+        let insert = "INSERT INTO t (data) VALUES (randomblob(1000000))";
+        nodes.connect().execute(insert, ()).unwrap();
+    }
+
+    Admin::new(&nodes.config()).drop_database("old").unwrap();
     nodes.cluster.wait_until_caught_up("app").unwrap();
 }
 
@@ -413,7 +427,10 @@ fn as_root_follower_survives_a_failed_write_while_the_next_one_waits_for_a_segme
     let nodes = OnOwnDisks::in_memory(3);
     let (mut connection, follower) = (nodes.connect(), nodes.cluster.node(2));
     nodes.cluster.wait_until_caught_up("app").unwrap();
-    nodes.fill(2);
+    let mut strace = delay_segments(follower.pid().unwrap());
+    // The leader must not learn of the full disk, or it would withhold the entries.
+    nodes.cluster.pause(2).unwrap();
+    nodes.take_all_space(2);
     let filler = File::options()
         .write(true)
         .open(nodes.directory(2).join("filler"))
@@ -422,9 +439,7 @@ fn as_root_follower_survives_a_failed_write_while_the_next_one_waits_for_a_segme
         .set_len(filler.metadata().unwrap().len() - (9 << 20))
         .unwrap();
     drop(filler);
-    let mut strace = delay_segments(follower.pid().unwrap());
     // It gets these entries at once. The first two take its spare segments, and the second fails.
-    nodes.cluster.pause(2).unwrap();
     for mebibytes in [8, 20, 0] {
         let write = "INSERT INTO t (data) VALUES (zeroblob(? << 20))";
         connection.execute(write, (mebibytes,)).unwrap();

@@ -140,7 +140,11 @@ fn copy_data(source: &Inspection, copy: &Path) -> io::Result<()> {
     let free = free(copy)?;
     if free < source.bytes + SPARE_BYTES {
         let needed = (source.bytes + SPARE_BYTES) >> 20;
-        let text = format!("a copy needs {needed} MiB, {} MiB are free", free >> 20);
+        let text = format!(
+            "a copy needs {needed} MiB, {} MiB are free; free some space, or move the directory \
+             to a larger disk",
+            free >> 20
+        );
         return Err(io::Error::new(io::ErrorKind::StorageFull, text));
     }
     for entry in fs::read_dir(&source.path)? {

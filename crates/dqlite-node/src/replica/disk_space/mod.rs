@@ -52,12 +52,14 @@ pub(crate) struct DiskSpace {
     older_snapshot_bytes: AtomicU64,
     may_have_fallback: AtomicBool,
 
-    /// The size of the data at the last look, and its largest size since the last snapshot.
+    /// The size of the data at the last look, in the newest snapshot, and the largest since then.
     data_bytes: AtomicU64,
+    snapshot_data_bytes: AtomicU64,
     peak_data_bytes: AtomicU64,
 
-    /// The sum of the claims of all transactions.
-    claimed_bytes: Arc<AtomicU64>,
+    /// The sums of the claims of small transactions, and of all others.
+    small_claims: Arc<AtomicU64>,
+    large_claims: Arc<AtomicU64>,
     /// The number of transactions that wait for room.
     waiters: AtomicU32,
     last_refusal: Mutex<Option<Instant>>,
@@ -97,6 +99,12 @@ impl DiskSpace {
         (self.room().change_bytes / 2).max(small / 4)
     }
 
+    /// Records the size of the data in the newest snapshot.
+    pub(super) fn record_snapshot(&self, data_bytes: u64) {
+        self.snapshot_data_bytes.store(data_bytes, Relaxed);
+        self.peak_data_bytes.store(data_bytes, Relaxed);
+    }
+
     fn page_file_room(&self) -> u64 {
         let free = self.disk.free_bytes();
         free.saturating_add(self.page_file.reusable_bytes())
@@ -111,6 +119,7 @@ impl DiskSpace {
             Format::Whole {
                 newest: self.newest_snapshot_bytes.load(Relaxed),
                 older: self.older_snapshot_bytes.load(Relaxed),
+                data_then: self.snapshot_data_bytes.load(Relaxed),
             }
         };
 
@@ -136,21 +145,30 @@ impl DiskSpace {
         if bytes.is_multiple_of(MEASURE_BYTES) {
             self.measure();
         }
-        if self.check(claim, bytes, grows).is_err() {
-            self.wait_for_room(|| self.check(claim, bytes, grows))?;
+
+        // The claim counts before it is checked, so two transactions cannot miss each other.
+        let check = |claim: &mut DiskClaim| {
+            let claimed_by_others = self.resize_claim(claim, bytes);
+            self.check(bytes, grows, claimed_by_others)
+        };
+        if check(claim).is_ok() {
+            return Ok(());
         }
 
-        claim.raise(&self.claimed_bytes, bytes);
-        Ok(())
+        // A waiting transaction claims nothing, or many would keep each other waiting.
+        self.wait_for_room(|| check(claim).inspect_err(|_| *claim = DiskClaim::default()))
     }
 
-    fn check(&self, claim: &DiskClaim, bytes: u64, grows: bool) -> Result<(), Error> {
+    /// Returns the size of the other claims that count against this one.
+    fn resize_claim(&self, claim: &mut DiskClaim, bytes: u64) -> u64 {
         // A large transaction leaves a margin, so its claim need not stop the small ones.
-        let mut claimed_by_others = 0;
-        if bytes > self.sizes.small_entry_bytes() {
-            claimed_by_others = self.claimed_bytes.load(Relaxed) - claim.bytes();
+        if bytes <= self.sizes.small_entry_bytes() {
+            return claim.resize(&self.small_claims, bytes);
         }
+        claim.resize(&self.large_claims, bytes) + self.small_claims.load(Relaxed)
+    }
 
+    fn check(&self, bytes: u64, grows: bool, claimed_by_others: u64) -> Result<(), Error> {
         let status = self.raft.status();
         let own = self.figures(&status).room(self.sizes);
         for (room, is_own) in [(own, true), (status.followers_room, false)] {
@@ -168,7 +186,7 @@ impl DiskSpace {
 
     /// Repeats `check` while snapshots and sweeps free space. The node frees all that it can
     /// meanwhile.
-    fn wait_for_room(&self, check: impl Fn() -> Result<(), Error>) -> Result<(), Error> {
+    fn wait_for_room(&self, mut check: impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
         let began = Instant::now();
         let was_refused =
             (*self.last_refusal.lock()).is_some_and(|at| at.elapsed() < REFUSAL_MEMORY);
@@ -220,8 +238,10 @@ impl DiskSpace {
             older_snapshot_bytes: AtomicU64::new(0),
             may_have_fallback: AtomicBool::new(true),
             data_bytes: AtomicU64::new(0),
+            snapshot_data_bytes: AtomicU64::new(0),
             peak_data_bytes: AtomicU64::new(0),
-            claimed_bytes: Arc::default(),
+            small_claims: Arc::default(),
+            large_claims: Arc::default(),
             waiters: AtomicU32::new(0),
             last_refusal: Mutex::default(),
         };
@@ -278,7 +298,7 @@ impl DiskSpace {
 
         // A node that takes a snapshot has the entries, and no longer catches up.
         store.forget_partial_copy();
-        self.peak_data_bytes.store(data_bytes, Relaxed);
+        self.record_snapshot(data_bytes);
         self.may_have_fallback.store(true, Relaxed);
         self.measure_files();
         Ok(())

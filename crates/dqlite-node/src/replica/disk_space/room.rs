@@ -32,8 +32,12 @@ pub(super) struct Figures {
 /// What the next snapshot writes.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Format {
-    /// All data. The two newest snapshot files have these sizes.
-    Whole { newest: u64, older: u64 },
+    /// All data. The two newest snapshot files have these sizes, and the newest has so much data.
+    Whole {
+        newest: u64,
+        older: u64,
+        data_then: u64,
+    },
     /// The changed pages. The page file has so much space for them already.
     Paged { reusable: u64 },
 }
@@ -43,6 +47,7 @@ impl Default for Format {
         Self::Whole {
             newest: 0,
             older: 0,
+            data_then: 0,
         }
     }
 }
@@ -68,9 +73,19 @@ impl Figures {
 
         let small_change = self.largest_within(beside_checkpoint).min(small);
         let large_change = self.largest_within(beside_segments).min(max_entry);
+        let large_growth = self.largest_within(beside_reserve).min(max_entry);
+
+        // Small data must fit on a small disk, so it leaves only one segment of free space.
+        let unreserved = beside_checkpoint
+            .min(self.free)
+            .saturating_sub(sizes.segment_bytes);
+        let small_growth = match self.format {
+            Format::Whole { .. } => self.largest_within(unreserved).min(small),
+            Format::Paged { .. } => 0,
+        };
         DiskRoom {
             change_bytes: small_change.max(large_change),
-            growth_bytes: self.largest_within(beside_reserve).min(max_entry),
+            growth_bytes: small_growth.max(large_growth),
         }
     }
 
@@ -81,7 +96,7 @@ impl Figures {
 
         // The older snapshot makes way for the new one.
         let unchanged = match self.format {
-            Format::Whole { newest, older } => newest.saturating_sub(older),
+            Format::Whole { newest, older, .. } => newest.saturating_sub(older),
             Format::Paged { .. } => 0,
         };
 
@@ -96,7 +111,10 @@ impl Figures {
     /// The most that the next snapshot writes.
     fn checkpoint_bytes(self) -> u64 {
         match self.format {
-            Format::Whole { newest, .. } => newest.min(self.data) + self.backlog,
+            // A copy by reference adds data without an entry of that size.
+            Format::Whole {
+                newest, data_then, ..
+            } => newest.min(self.data) + self.backlog.max(self.data.saturating_sub(data_then)),
             Format::Paged { .. } => self.backlog + self.inner_node_bytes().min(2 * self.backlog),
         }
     }
@@ -168,6 +186,29 @@ mod tests {
     }
 
     #[test]
+    fn small_data_grows_on_a_small_disk() {
+        let figures = Figures {
+            free: 12 * MIB,
+            ..Figures::default()
+        };
+        assert_eq!(mebibytes(figures), (1, 1));
+    }
+
+    #[test]
+    fn copy_counts_until_a_snapshot_of_format_1_has_it() {
+        let format = Format::Whole {
+            newest: 128 * MIB,
+            older: 0,
+            data_then: 128 * MIB,
+        };
+        let figures = Figures {
+            format,
+            ..paged(312, 0)
+        };
+        assert_eq!(mebibytes(figures), (20, 20));
+    }
+
+    #[test]
     fn free_slots_take_pages_but_no_large_entry() {
         assert_eq!(mebibytes(paged(0, 900)), (1, 1));
     }
@@ -177,6 +218,7 @@ mod tests {
         let whole = Format::Whole {
             newest: 50 * MIB,
             older: 0,
+            data_then: 256 * MIB,
         };
         for format in [whole, Format::Paged { reusable: 0 }] {
             for backlog in [0, MIB, 30 * MIB] {

@@ -74,6 +74,8 @@ pub(crate) enum Problem {
     LogFull { lacks_space: bool },
     /// A snapshot of so many bytes could not be written, and does not fit. The log keeps growing.
     NoRoomForSnapshot(u64),
+    /// Pages of this database cannot be read. Only the handover counts that as a problem of the disk.
+    Damaged(String),
 }
 
 impl Evidence {
@@ -152,10 +154,11 @@ impl Problem {
 
     /// Returns true if more space would end it.
     pub(crate) const fn is_lack_of_space(&self) -> bool {
-        !matches!(
-            self,
-            Self::Failed(_) | Self::Stalled(_) | Self::LogFull { lacks_space: false }
-        )
+        match self {
+            Self::Full | Self::AlmostFull(_) | Self::NoRoomForSnapshot(_) => true,
+            Self::LogFull { lacks_space } => *lacks_space,
+            Self::Failed(_) | Self::Stalled(_) | Self::Damaged(_) => false,
+        }
     }
 
     /// Returns true if the node can serve clients for a long time yet.
@@ -173,7 +176,7 @@ impl Problem {
         match self {
             Self::Full | Self::Failed(_) | Self::LogFull { .. } => true,
             Self::Stalled(time) => *time >= MAX_STALL,
-            Self::AlmostFull(_) | Self::NoRoomForSnapshot(_) => false,
+            Self::AlmostFull(_) | Self::NoRoomForSnapshot(_) | Self::Damaged(_) => false,
         }
     }
 
@@ -190,7 +193,8 @@ impl Problem {
                 let seconds = time.as_secs_f64();
                 return format!("a write has taken {seconds:.1} s; check the disk and its load");
             }
-            Self::Full => "no space is left for the log".to_owned(),
+            Self::Damaged(name) => return format!("pages of the database {name:?} cannot be read"),
+            Self::Full => return "no space is left for the log; free some space".to_owned(),
             Self::AlmostFull(free) => {
                 format!("{} KiB are free, so the log uses its reserve", free >> 10)
             }

@@ -17,7 +17,7 @@ pub(crate) enum Report {
     Sound(u64),
     /// The voter is upstream or of an earlier version, and cannot tell.
     Unknown,
-    /// The voter's disk is full, but the voter may still vote.
+    /// The voter's disk is full or no better than the leader's, but the voter may still vote.
     Full,
     /// The voter's disk is slow, stalls or has failed, or the voter does not answer.
     Unfit,

@@ -123,7 +123,8 @@ fn damaged_pages(directory: &Inspection) -> Vec<(&'static str, String)> {
     }
 
     if !lines.is_empty() {
-        let text = "the other databases are recovered; if errors remain, restore or drop these";
+        let text =
+            "the other databases are recovered; if errors remain in yours, drop and restore them";
         lines.push(("", text.to_owned()));
     }
     lines
