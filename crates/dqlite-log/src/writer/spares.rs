@@ -103,7 +103,8 @@ impl Spares {
         Ok(spare)
     }
 
-    pub(super) fn remove_all(&self) -> io::Result<()> {
+    /// Frees the space of the segments that are ready.
+    pub fn remove_all(&self) -> io::Result<()> {
         let ready = mem::take(&mut self.pool.lock().ready);
         for spare in &ready {
             self.directory.remove(&spare.name)?;

@@ -13,6 +13,7 @@ use dqlite_log::message::{Message, SnapshotHeader};
 use dqlite_log::{Position, is_lack_of_space};
 
 use super::offers::parse_ticket;
+use super::write_queue::WriteRequest;
 use super::{Call, Driver};
 use crate::interface::{Done, Snapshot};
 use crate::status::Peer;
@@ -158,6 +159,8 @@ impl Driver {
                 );
 
                 let delay = if is_lack_of_space(&reason) {
+                    // The pages must fit beside the old log, which only the installation removes.
+                    self.write_queue.push(WriteRequest::RemoveSpares);
                     FULL_DISK_DELAY
                 } else {
                     RETRY_DELAY

@@ -39,6 +39,8 @@ pub(super) enum WriteRequest {
     Snapshot(SnapshotJob),
     /// Replaces the log by the leader's snapshot. Raft appends nothing until that is done.
     Install(SnapshotJob),
+    /// Frees the space of the spare segments. The next append prepares new ones.
+    RemoveSpares,
 }
 
 /// A change of the log. The write runs without the driver, but must be run or dropped before the
@@ -49,6 +51,7 @@ pub(crate) enum LogWrite {
     Truncate(u64),
     CloseSegment,
     Install(SnapshotJob),
+    RemoveSpares,
 }
 
 /// The end of a [`LogWrite`].
@@ -64,7 +67,7 @@ impl LogWrite {
     pub(crate) fn is_large(&self) -> bool {
         match self {
             Self::Append(_, batch) => batch.iter().map(size).sum::<u64>() >= LARGE_BYTES,
-            Self::Truncate(_) | Self::CloseSegment | Self::Install(_) => true,
+            Self::Truncate(_) | Self::CloseSegment | Self::Install(_) | Self::RemoveSpares => true,
         }
     }
 
@@ -81,6 +84,11 @@ impl LogWrite {
             Self::Truncate(index) => writer.truncate(*index),
             Self::CloseSegment => writer.close_segment(),
             Self::Install(job) => writer.install(job.description.last.index, || job.write()),
+            Self::RemoveSpares => {
+                // A spare that stays does no harm, and the next start removes it.
+                let _ = writer.spares().remove_all();
+                Ok(())
+            }
         };
 
         FinishedWrite {
@@ -95,7 +103,7 @@ impl LogWrite {
         match self {
             Self::Append(_, batch) => Some(batch.iter().map(size).sum()),
             Self::Truncate(_) | Self::CloseSegment => Some(0),
-            Self::Install(_) => None,
+            Self::Install(_) | Self::RemoveSpares => None,
         }
     }
 }
@@ -140,6 +148,7 @@ impl WriteQueue {
             WriteRequest::Truncate(index) => return Some((LogWrite::Truncate(*index), 1)),
             WriteRequest::Snapshot(_) => return Some((LogWrite::CloseSegment, 1)),
             WriteRequest::Install(job) => return Some((LogWrite::Install(job.clone()), 1)),
+            WriteRequest::RemoveSpares => return Some((LogWrite::RemoveSpares, 1)),
         };
 
         // The batch ends before the first request of another kind. The first append belongs to it
@@ -260,7 +269,7 @@ impl Driver {
                 );
                 self.raft.finish_append(self, append, WriteResult::Stored);
             }
-            WriteRequest::Truncate(_) => {}
+            WriteRequest::Truncate(_) | WriteRequest::RemoveSpares => {}
             WriteRequest::Snapshot(job) => self.snapshots.job.set(Some(job)),
             WriteRequest::Install(_) => self.snapshot_written(&Ok(())),
         }
