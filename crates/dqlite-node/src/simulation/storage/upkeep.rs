@@ -85,6 +85,9 @@ impl World {
         let evidence = &mut process.upkeep.evidence;
         evidence.writes = process.raft.disk_writes();
         evidence.free_bytes = directory.free_bytes().map(|bytes| bytes * SCALE);
+        if let Some(bytes) = &mut evidence.writes.failed_snapshot_bytes {
+            *bytes *= SCALE;
+        }
         if evidence.next_test(now) == Some(Test::Reserve) {
             evidence.record(test_reservation(&directory, now));
         }
