@@ -337,7 +337,7 @@ pub(crate) fn raft_config(
         election_timeout: times.election,
         auto_recovery,
         block_bytes: config.block_size_bytes.map(|bytes| bytes as usize),
-        compress_snapshots: config.snapshot_compression.unwrap_or(true),
+        compress_snapshots: machine::compresses_snapshots(config),
         segment_bytes: dqlite_log::SEGMENT_BYTES,
         message_bytes: dqlite_raft::PART_BYTES,
     }

@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(leader_cache.search_slot.state().waiters.len(), 1);
         drop(permit);
         // The waker was called before `park`, so `park` returns at once.
-        std::thread::park();
+        thread::park();
         assert!(leader_cache.poll_search_end(&running, &waker).is_ready());
         let permit = leader_cache.start_or_join_search(&second).unwrap();
         assert!(
