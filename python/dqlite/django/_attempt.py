@@ -3,9 +3,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from types import TracebackType
 from typing import Final
 
+from django.db.utils import DatabaseErrorWrapper
+
+from dqlite import codes, exceptions
 from dqlite._query_log import LoggedQuery
 from dqlite._sql.text import classify
 
@@ -18,19 +23,74 @@ class Attempt:
     """One run of a request."""
 
     is_retry: bool
-    has_effects: bool = False
-    """Whether something may have been committed, or a function of `on_commit` has run.
+    is_final: bool = False
+    """Whether the request must not run again, above all because it may have committed something."""
+    failure: exceptions.Error | None = None
+    """The first conflict or failover, even if the program has caught it."""
+    _readers: set[object] = field(default_factory=set[object])
+    """The connections that have begun a block in this run, and have only read in it."""
 
-    The request cannot run again then.
-    """
+    def note_block(self, source: object) -> None:
+        """Take note that `atomic` has begun a transaction on the connection `source`.
 
-    def note(self, query: LoggedQuery, *, in_transaction: bool) -> None:
-        """Take note of a statement, after which a transaction is open or not."""
+        Loggers do not see the writes of `executemany`. Inside a block they see its savepoint, but
+        outside they see only BEGIN and COMMIT. So a logged BEGIN would not prove a reader.
+        """
+        self._readers.add(source)
+
+    def note_statement(self, source: object, query: LoggedQuery, *, in_transaction: bool) -> None:
+        """Take note of a statement, after which the connection `source` is `in_transaction`."""
+        verb, may_write = classify(query.sql)
+        has_only_read = source in self._readers
+        if may_write:
+            self._readers.discard(source)
+
         if query.exception is not None and query.exception.retryable:
+            self.note_error(query.exception)
+        elif verb == "commit":
+            # `in_transaction` says nothing here: it is true after a COMMIT without an answer.
+            self.is_final |= not has_only_read
+        elif may_write and not in_transaction and verb not in _WITHOUT_LASTING_EFFECT:
+            self.is_final = True
+
+    def note_error(self, error: BaseException) -> None:
+        """Take note of an exception from a call of the driver."""
+        # A signal handler may have raised while a write was on its way. Loggers do not see that.
+        if not isinstance(error, exceptions.Error):
+            self.is_final = True
+            return
+        if not error.retryable:
             return
 
-        # A transaction whose COMMIT got no answer counts as open until its rollback.
-        verb, may_write = classify(query.sql)
-        is_committed = may_write and not in_transaction and verb not in _WITHOUT_LASTING_EFFECT
-        if verb == "commit" or is_committed:
-            self.has_effects = True
+        # A request that has waited for the lock in vain would only make the queue longer.
+        if isinstance(error, exceptions.BusyError) and error.code != codes.SQLITE_BUSY_SNAPSHOT:
+            self.is_final = True
+        elif self.failure is None:
+            self.failure = error
+
+
+current_attempt: ContextVar[Attempt | None] = ContextVar("dqlite_attempt", default=None)
+"""Connections ask for the attempt, because a request can create connections while it runs."""
+
+
+def forbid_retry() -> None:
+    """Keep the present request, if there is one, from running again."""
+    if (attempt := current_attempt.get()) is not None:
+        attempt.is_final = True
+
+
+class ReportingErrorWrapper(DatabaseErrorWrapper):
+    """Tells the attempt about errors, including those of a connect, which loggers do not see."""
+
+    def __exit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc_value: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        # GeneratorExit only ends a loop over a cursor.
+        if exc_value is not None and not isinstance(exc_value, GeneratorExit):
+            attempt = current_attempt.get()
+            if attempt is not None:
+                attempt.note_error(exc_value)
+        super().__exit__(exc_type, exc_value, traceback)

@@ -4,11 +4,14 @@
 from __future__ import annotations
 
 import io
+from collections.abc import Iterator
 from itertools import chain
 from tempfile import SpooledTemporaryFile
 from typing import IO, Any
 
 from django.conf import settings
+
+from dqlite.django._attempt import forbid_retry
 
 
 class SavedRequest:
@@ -18,10 +21,17 @@ class SavedRequest:
         """Save the request, and begin to keep what is read of its body."""
         self._request = request
 
-        # WSGI gives the body only once. ASGI has stored it already.
         stream = vars(request).get("_stream")
-        if stream is not None and not stream.seekable():
-            request._stream = _RecordedStream(stream)  # noqa: SLF001 - Django has no public way
+        if stream is not None:
+            # WSGI gives the body only once. ASGI has stored it already.
+            if not _is_seekable(stream):
+                stream = _RecordedStream(stream)
+            self._position = stream.tell()
+            request._stream = _KeptOpen(stream)  # noqa: SLF001 - Django has no public way
+
+        # Django's stream has taken the methods of the input already, so it does not come this way.
+        if "wsgi.input" in request.META:
+            request.META["wsgi.input"] = _UnrecordedInput(request.META["wsgi.input"])
 
         self._attributes = dict(vars(request))
         self._meta = dict(request.META)
@@ -33,7 +43,6 @@ class SavedRequest:
         5 from the balance of that object, the second run must not subtract 5 more.
         """
         attributes = vars(self._request)
-        body = attributes.get("_body")
         if "_files" not in self._attributes:
             for upload in _uploads(attributes):
                 upload.close()
@@ -43,14 +52,19 @@ class SavedRequest:
         self._request.META.clear()
         self._request.META.update(self._meta)
 
-        # Django closes the stream after it has read the whole body.
-        if body is not None:
-            attributes.update(_body=body, _stream=io.BytesIO(body))
-        elif "_stream" in attributes:
-            attributes["_stream"].seek(0)
+        # `_body` is read anew, because a middleware may have replaced it with the decoded body.
+        if "_stream" in attributes:
+            attributes["_stream"].seek(self._position)
         # An outer middleware may have parsed the form.
         for upload in _uploads(attributes):
             upload.seek(0)
+
+
+def _is_seekable(stream: Any) -> bool:
+    # The temporary file has no `seekable` in Python 3.10, and a middleware's stream may have none.
+    if isinstance(stream, SpooledTemporaryFile):
+        return True
+    return hasattr(stream, "seekable") and stream.seekable()
 
 
 def _uploads(attributes: dict[str, Any]) -> list[Any]:
@@ -59,6 +73,43 @@ def _uploads(attributes: dict[str, Any]) -> list[Any]:
     if not files:
         return []
     return list(chain.from_iterable(uploads for _, uploads in files.lists()))
+
+
+class _StreamProxy:
+    """Passes each use on to a stream."""
+
+    def __init__(self, source: Any) -> None:
+        self._source = source
+
+    def __getattr__(self, name: str) -> Any:
+        # `copy` looks for special methods before the object has its source.
+        if name.startswith("__"):
+            raise AttributeError(name)
+        return getattr(self._use(), name)
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self._use())
+
+    def __next__(self) -> bytes:
+        return next(self._use())
+
+    def _use(self) -> Any:
+        return self._source
+
+
+class _KeptOpen(_StreamProxy):
+    """A stream that stays open for the next run. Django closes it after reading the whole body."""
+
+    def close(self) -> None:
+        pass
+
+
+class _UnrecordedInput(_StreamProxy):
+    """The input of the WSGI server. What a run takes from it, the next run would miss."""
+
+    def _use(self) -> Any:
+        forbid_retry()
+        return self._source
 
 
 class _RecordedStream(io.IOBase):

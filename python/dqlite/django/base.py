@@ -8,6 +8,7 @@ import os
 import sys
 from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import contextmanager
+from functools import cached_property
 from itertools import tee
 from types import FrameType
 from typing import Any, ClassVar, Final, cast
@@ -28,7 +29,7 @@ from dqlite._core.transaction_control import (
     begin_statement,
 )
 from dqlite._query_log import LoggedQuery
-from dqlite.django._attempt import Attempt
+from dqlite.django._attempt import ReportingErrorWrapper, current_attempt, forbid_retry
 from dqlite.django.client import DatabaseClient, security_in
 from dqlite.django.creation import DatabaseCreation
 from dqlite.django.features import DatabaseFeatures
@@ -94,8 +95,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     _needs_rollback = False
     _requested_rollback: int | None = None
     """The depth of the block that the program has marked by ``set_rollback(True)``, from 0."""
-    _attempt: Attempt | None = None
-    """The run of a request that `RetryMiddleware` watches."""
 
     @property
     def needs_rollback(self) -> bool:
@@ -141,38 +140,39 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             raise
         self._check_commit(depth)
 
-    @contextmanager
-    def reporting_to(self, attempt: Attempt) -> Generator[None]:
-        """Tell the attempt about commits, and let it decide which blocks take the write lock."""
+    @cached_property
+    def wrap_database_errors(  # pyright: ignore[reportIncompatibleVariableOverride]
+        self,
+    ) -> ReportingErrorWrapper:
+        """The context that converts the driver's exceptions to Django's."""
+        return ReportingErrorWrapper(self)
+
+    def report_to_attempt(self) -> None:
+        """Let `RetryMiddleware` see the statements of the present request."""
         # The driver's loggers also see what passes Django's cursors by, such as a task's job.
-        outer, self._attempt = self._attempt, attempt
-        if self.connection is not None:
+        if self.connection is not None and current_attempt.get() is not None:
             self._driver.add_query_logger(self._report)
-        try:
-            yield
-        finally:
-            # A view can make a request of its own, with a test client for example.
-            self._attempt = outer
-            if outer is not None:
-                outer.has_effects |= attempt.has_effects
-            elif self.connection is not None:
-                self._driver.remove_query_logger(self._report)
 
     def _report(self, query: LoggedQuery) -> None:
-        if self._attempt is not None:
-            in_transaction = self.connection is not None and self._driver.in_transaction
-            self._attempt.note(query, in_transaction=in_transaction)
+        if (attempt := current_attempt.get()) is not None:
+            attempt.note_statement(self, query, in_transaction=self.has_open_transaction())
+        elif self.connection is not None:
+            self._driver.remove_query_logger(self._report)  # a logger slows each statement down
+
+    def has_open_transaction(self) -> bool:
+        """Return whether a transaction is open, with or without `atomic`."""
+        return self.connection is not None and self._driver.in_transaction
 
     def on_commit(self, func: Callable[[], object], robust: bool = False) -> None:
         """Call the function after the commit, or at once outside `atomic`."""
-        if self._attempt is not None and not self.in_atomic_block:
-            self._attempt.has_effects = True
+        if not self.in_atomic_block:
+            forbid_retry()
         super().on_commit(func, robust)
 
     def run_and_clear_commit_hooks(self) -> None:
-        """Call the functions of `on_commit`. A block without statements may have sent no COMMIT."""
-        if self._attempt is not None and self.run_on_commit:
-            self._attempt.has_effects = True
+        """Call the functions of `on_commit`. They are an effect even if the block has only read."""
+        if self.run_on_commit:
+            forbid_retry()
         super().run_and_clear_commit_hooks()
 
     def _check_commit(self, depth: int) -> None:
@@ -249,6 +249,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if inherited and not self.in_atomic_block:
             self.close()
         super().ensure_connection()
+        self.report_to_attempt()
 
     @async_unsafe
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:
@@ -273,8 +274,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         self._set_up_sessions(connection)
         if not self._reads_locally():  # else the first write searches the leader
             connection.open()
-        if self._attempt is not None:
-            connection.add_query_logger(self._report)
         self._process = os.getpid()
         return connection
 
@@ -293,6 +292,10 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def create_cursor(self, name: str | None = None) -> CursorWrapper:
         """Return a cursor that accepts Django's placeholders."""
+        # With AUTOCOMMIT off, the mode would else stay that of the request that has connected.
+        if self._driver.isolation_level is not None and self._may_conflict():
+            self._driver.isolation_level = self._implicit_mode()
+
         cursor = cast("CursorWrapper", self._driver.cursor(CursorWrapper))
         cursor.read_level = self.read_level
         return cursor
@@ -348,8 +351,13 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         wrapped: Any = self.wrap_database_errors
         with wrapped:
             self._driver.autocommit = LEGACY_TRANSACTION_CONTROL
-            mode = "IMMEDIATE" if self.transaction_mode == _FIRST_WRITE else self.transaction_mode
-            self._driver.isolation_level = None if autocommit else mode or "IMMEDIATE"
+            self._driver.isolation_level = None if autocommit else self._implicit_mode()
+
+    def _implicit_mode(self) -> str:
+        """Return the mode of the transaction that a write begins when autocommit is off."""
+        if self.transaction_mode == _FIRST_WRITE or self._request_needs_lock():
+            return "IMMEDIATE"
+        return self.transaction_mode or "IMMEDIATE"
 
     def _start_transaction_under_autocommit(self) -> None:
         """Begin the transaction of `atomic`."""
@@ -365,15 +373,22 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         else:
             super()._start_transaction_under_autocommit()
 
+        if (attempt := current_attempt.get()) is not None:
+            attempt.note_block(self)
+
     def _must_not_conflict(self) -> bool:
         """Return whether the outermost block takes the write lock at once, despite the mode."""
-        if self.transaction_mode not in {_CONCURRENT, "DEFERRED"}:
-            return False
+        return self._request_needs_lock() or (self.is_concurrent() and _is_block_of_django())
 
-        # A request gets no second conflict. And once it has committed, it cannot run again.
-        if self._attempt is not None and (self._attempt.is_retry or self._attempt.has_effects):
-            return True
-        return self.is_concurrent() and _is_block_of_django()
+    def _request_needs_lock(self) -> bool:
+        """Return whether the request has had its conflict, or could not run again after one."""
+        attempt = current_attempt.get()
+        return (
+            self._may_conflict() and attempt is not None and (attempt.is_retry or attempt.is_final)
+        )
+
+    def _may_conflict(self) -> bool:
+        return self.transaction_mode in {_CONCURRENT, "DEFERRED"}
 
     def _is_before_first_write(self) -> bool:
         driver = self.connection and self._driver

@@ -11,18 +11,25 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Final
 
 from django.db import connections
-from django.http import HttpRequest, HttpResponseBase, HttpResponseServerError
+from django.db.backends.signals import connection_created
+from django.http import (
+    HttpRequest,
+    HttpResponseBase,
+    HttpResponseServerError,
+    StreamingHttpResponse,
+)
 
-from dqlite import codes, exceptions
+from dqlite import exceptions
 from dqlite._core.transaction_retry import UNSET, TransactionAttempts
-from dqlite.django._attempt import Attempt
+from dqlite.django._attempt import Attempt, current_attempt, forbid_retry
 from dqlite.django._request_copy import SavedRequest
 from dqlite.django.base import DatabaseWrapper
 
@@ -41,93 +48,131 @@ class _Run:
     attempts: TransactionAttempts
     attempt: Attempt
     error: Exception | None = None
-    """The error of the view, if the request is to run again."""
-    pause: float = 0.0
+    """The error of the view, if Django was kept from reporting it."""
+    pause: float | None = None
+    """The seconds until the next run, once the request has failed and has a run left."""
+
+    def plan_retry(self) -> None:
+        """Set the pause, if the failed run had a conflict or a failover and may be repeated."""
+        failure = self.attempt.failure
+        if failure is None or self.attempt.is_final or self.pause is not None:
+            return
+        with suppress(exceptions.Error):  # no run is left
+            self.pause = self.attempts.pause_after(failure, failure)
 
 
 _running: ContextVar[_Run | None] = ContextVar("dqlite_request", default=None)
 
 
 class RetryMiddleware:
-    """Runs a request again, with the write lock, if its view has failed for a passing reason.
+    """Runs a request again, with the write lock, if it has failed after a conflict or a failover.
 
-    The reasons are a conflict, and a failover that cannot have committed the transaction. A request
-    never runs again after it may have committed something, or has run a function of `on_commit`.
-    All its other effects repeat. Put this middleware first, so that the others run again too.
+    A request never runs again after it may have committed something, or has run a function of
+    `on_commit`. Its effects outside Django's databases repeat. Put this middleware before the
+    others, so that they run again too, but after any that writes to a database for each response.
     """
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         """Wrap the rest of the middleware and the view."""
         self.get_response = get_response
+        connection_created.connect(_watch_new_connection)
 
     def __call__(self, request: HttpRequest) -> HttpResponseBase:
         """Run the request up to 8 times, with no new run after 30 seconds."""
-        databases = connections.all()
+        attempts = TransactionAttempts(_MAX_ATTEMPTS, _TIMEOUT_S, None, UNSET)
+
         # A transaction around the request, as in a TestCase, would have to run again as a whole.
-        if any(database.in_atomic_block for database in databases):
-            return self.get_response(request)
+        if _has_unfinished_transaction():
+            return self._run(request, _Run(attempts, Attempt(is_retry=False, is_final=True)))
 
         saved = SavedRequest(request)
-        attempts = TransactionAttempts(_MAX_ATTEMPTS, _TIMEOUT_S, None, UNSET)
         while True:
             run = _Run(attempts, Attempt(attempts.is_retry))
-            with ExitStack() as stack:
-                stack.callback(_running.reset, _running.set(run))
-                for database in databases:
-                    stack.enter_context(_watch(database, run.attempt))
-                response = self.get_response(request)
+            response = self._run(request, run)
 
-            if run.error is None:
+            # The view or another middleware may have answered the exception with an error page.
+            is_error = response.status_code >= HTTPStatus.INTERNAL_SERVER_ERROR
+            if is_error and not isinstance(response, StreamingHttpResponse):
+                run.plan_retry()
+            if run.pause is None:
                 return response
-            # Another middleware has written while the response of the failed run passed it.
-            if run.attempt.has_effects:
-                raise run.error
 
-            _log.info("running %s %r again: %s", request.method, request.path, run.error)
+            # Other middleware may have written since `process_exception`. And if the run has left
+            # its transaction open, the next run would commit the writes of both.
+            if run.attempt.is_final or _has_unfinished_transaction():
+                _log.warning(
+                    "cannot run %s %r again: a middleware has had an effect after the failure, "
+                    "or a transaction was left open",
+                    request.method,
+                    request.path,
+                )
+                if run.error is not None:
+                    raise run.error
+                return response
+
+            _log.info("running %s %r again: %s", request.method, request.path, run.attempt.failure)
             time.sleep(run.pause)
             saved.restore()
 
     def process_exception(self, _request: HttpRequest, error: Exception) -> HttpResponseBase | None:
         """Keep Django from reporting an error after which the request runs again."""
-        run, cause = _running.get(), _passing_cause(error)
-        if run is None or cause is None or run.attempt.has_effects:
+        run = _running.get()
+        if run is None:
             return None
 
-        try:
-            run.pause = run.attempts.pause_after(cause, cause)
-        except exceptions.Error:
-            return None  # no attempt is left
+        # The class of the error says nothing: Django and views raise others for a caught conflict.
+        run.plan_retry()
+        if run.pause is None:
+            return None
 
         # No client gets this response. With its status, Django does not save the session.
         run.error = error
         return HttpResponseServerError()
 
+    def _run(self, request: HttpRequest, run: _Run) -> HttpResponseBase:
+        run_token, attempt_token = _running.set(run), current_attempt.set(run.attempt)
+        try:
+            for database in connections.all(initialized_only=True):
+                _watch(database)
+            return self.get_response(request)
+        finally:
+            _running.reset(run_token)
+            current_attempt.reset(attempt_token)
 
-def _passing_cause(error: BaseException | None) -> exceptions.Error | None:
-    """Return the conflict or the failover behind an exception, if it allows another run."""
-    seen = set()
-    while error is not None and not isinstance(error, exceptions.Error) and id(error) not in seen:
-        seen.add(id(error))
-        error = error.__cause__
-    if not isinstance(error, exceptions.Error) or not error.retryable:
-        return None
-
-    # A request that has waited for the lock in vain would only make the queue longer.
-    is_lock_timeout = (
-        isinstance(error, exceptions.BusyError) and error.code != codes.SQLITE_BUSY_SNAPSHOT
-    )
-    return None if is_lock_timeout else error
+            # A view can make a request of its own, with a test client for example.
+            if run.attempt.is_final:
+                forbid_retry()
 
 
-def _watch(database: Any, attempt: Attempt) -> Any:
-    """Return a context in which the database tells the attempt about its effects."""
+def _has_unfinished_transaction() -> bool:
+    """Return whether a connection is in a transaction, or has left its setting of AUTOCOMMIT."""
+    for database in connections.all(initialized_only=True):
+        if database.connection is None:
+            continue
+        if database.in_atomic_block or database.autocommit != database.settings_dict["AUTOCOMMIT"]:
+            return True
+        if isinstance(database, DatabaseWrapper) and database.has_open_transaction():
+            return True
+    return False
+
+
+def _watch(database: Any) -> None:
+    """Let a connection tell the attempt about its effects."""
     if isinstance(database, DatabaseWrapper):
-        return database.reporting_to(attempt)
-    return database.execute_wrapper(partial(_note_foreign_statement, attempt))
+        database.report_to_attempt()
+    else:
+        # Django calls this method for each cursor, `atomic` and `on_commit`.
+        database.ensure_connection = partial(_use_other_backend, database)
 
 
-def _note_foreign_statement(attempt: Attempt, execute: Any, sql: object, *rest: Any) -> Any:
-    """Count each write of another backend as committed, because its commits are not seen."""
-    if not (isinstance(sql, str) and sql.lstrip().upper().startswith(("SELECT", "BEGIN"))):
-        attempt.has_effects = True
-    return execute(sql, *rest)
+def _watch_new_connection(connection: Any, **_: Any) -> None:
+    """Watch a connection that a request opens, perhaps with a new alias or in another thread."""
+    _watch(connection)
+    if not isinstance(connection, DatabaseWrapper):
+        forbid_retry()
+
+
+def _use_other_backend(database: Any) -> None:
+    """Count each use as an effect: its commits are not seen, and even a SELECT can write."""
+    forbid_retry()
+    type(database).ensure_connection(database)

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import sys
+import tempfile
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any
+from unittest import mock
 
 import django
 import pytest
@@ -16,7 +20,7 @@ from django.core.files.uploadedfile import SimpleUploadedFile
 from django.core.handlers.asgi import ASGIHandler
 from django.db import OperationalError, connection, connections, transaction
 from django.http import HttpResponse
-from django.test import Client
+from django.test import Client, override_settings
 from django.urls import path
 
 import dqlite
@@ -25,6 +29,8 @@ HOST, MODE = sys.argv[1:]
 
 settings.configure(
     DATABASES={
+        # With ATOMIC_REQUESTS, the first database has the innermost block.
+        "inner": {"ENGINE": "dqlite.django", "NAME": "inner", "HOST": HOST},
         "default": {
             "ENGINE": "dqlite.django",
             "NAME": "app",
@@ -116,6 +122,13 @@ def fail_over_once(_: Any = None) -> None:
 def lose_session() -> None:
     """End the session as a failover does."""
     connection.connection._core.session.terminate()  # noqa: SLF001 - nothing public does
+
+    # The node releases the lock a moment later, and no connection here waits for a lock.
+    while True:
+        with contextlib.suppress(dqlite.BusyError):
+            other.executescript("BEGIN IMMEDIATE; ROLLBACK")
+            return
+        time.sleep(0.01)
 
 
 def conflict_is_retried_with_the_lock() -> None:
@@ -218,6 +231,192 @@ def request_with_effects_is_not_retried() -> None:
         assert len(runs) == 1
 
 
+def sent_once(work: Callable[[Any], object], **arguments: Any) -> None:
+    """Check that a failover after the work ends the request."""
+    with pytest.raises(OperationalError, match="lost"):
+        send(lambda request: (work(request), fail_over_once()), "/plain", **arguments)
+    assert len(runs) == 1
+
+
+def any_use_of_another_backend_is_an_effect() -> None:
+    """A SELECT may call a function that writes."""
+
+    def call_procedure(_: Any) -> None:
+        with connections["foreign"].cursor() as cursor, contextlib.suppress(AttributeError):
+            cursor.callproc("write")  # SQLite has no procedures
+
+    sent_once(lambda _: transaction.on_commit(lambda: None, "foreign"))
+    sent_once(lambda _: run("SELECT 1", "foreign"))
+    sent_once(call_procedure)
+
+
+def aliases_of_the_request_are_watched() -> None:
+    """The second request finds the connection open, but not in the settings."""
+
+    def write(model: str, _: Any) -> None:
+        alias = f"like_{model}"
+        with mock.patch.dict(connections.settings, {alias: connections.settings[model]}):
+            run("CREATE TABLE IF NOT EXISTS t (x)", alias)
+
+    for model in ("inner", "foreign"):
+        sent_once(partial(write, model))
+        sent_once(partial(write, model))
+        connections[f"like_{model}"].close()
+
+
+def commit_without_a_write_is_no_effect() -> None:
+    """With ATOMIC_REQUESTS, the inner database commits before the outer one has its conflict."""
+
+    def write_many(_: Any) -> None:
+        with connections["inner"].cursor() as cursor:
+            cursor.executemany("INSERT INTO t VALUES (%s)", [[1], [2]])
+
+    run("CREATE TABLE IF NOT EXISTS t (x)", "inner")
+    with mock.patch.dict(connections.settings["inner"], ATOMIC_REQUESTS=True):
+        send(lambda _: (run("SELECT * FROM t", "inner"), write_beside_rival())[1])
+    assert (runs[1:], logged()) == (["locked"], 1)
+
+    sent_once(write_many)
+    sent_once(transaction.atomic("inner")(write_many))
+
+
+def any_exception_after_a_failure_is_retried() -> None:
+    """The causes of the exception need not lead to the failure, as in an exception group."""
+
+    def replace_error(_: Any) -> None:
+        try:
+            fail_over_once()
+        except OperationalError:
+            raise LookupError from None
+
+    def go_on(_: Any) -> None:
+        with contextlib.suppress(OperationalError), transaction.atomic(savepoint=False):
+            run("INSERT INTO log VALUES (1)")
+            if len(runs) == 1:
+                lose_session()
+            run("SELECT 1")
+        run("SELECT 1")
+
+    for work, view in ((replace_error, "/plain"), (go_on, "/atomic")):
+        send(work, view)
+        assert (len(runs), logged()) == (2, 1)
+
+    with pytest.raises(ZeroDivisionError):
+        send(lambda _: 1 / 0)
+    assert len(runs) == 1
+
+
+class ErrorPage:
+    """A middleware that answers each exception."""
+
+    def __init__(self, get_response: Any) -> None:
+        """Wrap the view."""
+        self.get_response = get_response
+
+    def __call__(self, request: Any) -> Any:
+        """Pass the request on."""
+        return self.get_response(request)
+
+    def process_exception(self, *_: Any) -> HttpResponse:
+        """Hide the exception from earlier middleware."""
+        return HttpResponse(status=503)
+
+
+def audit(get_response: Any) -> Any:
+    """Return a middleware that writes for each response."""
+    return lambda request: (get_response(request), run("INSERT INTO log VALUES (2)"))[0]
+
+
+def other_middleware_sees_the_failed_run() -> None:
+    """An error page does not prevent the retry. A write does, unless its middleware comes first."""
+    (retry,) = settings.MIDDLEWARE
+    with override_settings(MIDDLEWARE=[retry, f"{__name__}.ErrorPage"]):
+        send(write_beside_rival)
+    assert (runs[1:], logged()) == (["locked"], 1)
+
+    with override_settings(MIDDLEWARE=[f"{__name__}.audit", retry]):
+        send(write_beside_rival)
+    assert (runs[1:], logged()) == (["locked"], 2)
+
+    with (
+        override_settings(MIDDLEWARE=[retry, f"{__name__}.audit"]),
+        mock.patch.object(logging.getLogger("dqlite.django"), "warning") as warning,
+        pytest.raises(OperationalError, match="is locked"),
+    ):
+        send(write_beside_rival)
+    assert (len(runs), logged(), warning.call_count) == (1, 1, 1)
+
+
+def manual_transaction_is_retried_with_the_lock() -> None:
+    """That holds also for a connection that never has autocommit."""
+
+    def commit(_: Any) -> str:
+        try:
+            run("INSERT INTO log VALUES (1)")
+            state = write_beside_rival()
+            if len(runs) == 1 and state == "locked":  # DEFERRED has no conflict after a write
+                lose_session()
+            transaction.commit()
+        finally:
+            transaction.rollback()
+        return state
+
+    def switch_and_commit(request: Any) -> str:
+        transaction.set_autocommit(False)
+        try:
+            return commit(request)
+        finally:
+            transaction.set_autocommit(True)
+
+    send(switch_and_commit, "/plain")
+    assert (runs[1:], logged()) == (["locked"], 2)
+
+    connection.close()
+    with mock.patch.dict(connection.settings_dict, AUTOCOMMIT=False):
+        send(commit, "/plain")
+    connection.close()
+    assert (runs[1:], logged()) == (["locked"], 2)
+
+
+def open_transaction_is_not_continued() -> None:
+    """The second run would add its write to that of the first."""
+
+    def write(_: Any) -> None:
+        transaction.set_autocommit(False, "inner")
+        run("INSERT INTO t VALUES (1)", "inner")
+
+    sent_once(write)
+    connections["inner"].close()
+
+
+def raw_input_is_read_once() -> None:
+    """The second run would find it empty."""
+    arguments = {"data": b"body", "content_type": "text/plain"}
+    sent_once(lambda request: request.META["wsgi.input"].read(), **arguments)
+    sent_once(lambda request: request.environ["wsgi.input"].readline(), **arguments)
+
+
+def replaced_body_is_discarded() -> None:
+    """A middleware that decodes the body must not decode it twice."""
+
+    def decode(request: Any) -> bytes:
+        request._body = request.body[1:]  # noqa: SLF001 - as such middleware does
+        fail_over_once()
+        return request.body
+
+    send(decode, "/plain", data=b"body", content_type="text/plain")
+    assert runs[1:] == [b"ody"]
+
+
+def body_of_python_3_10_is_read() -> None:
+    """Its temporary files have no `seekable`."""
+    missing = mock.PropertyMock(side_effect=AttributeError)
+    prepare(lambda request: (request.read(), write_beside_rival())[0])
+    with mock.patch.object(tempfile.SpooledTemporaryFile, "seekable", missing, create=True):
+        assert asyncio.run(send_by_asgi(b"body")) == 200
+    assert runs[1:] == [b"body"]
+
+
 def each_run_reads_the_whole_body() -> None:
     """The first run may have read all of it, or a part."""
     body = b"one line\n" * 500
@@ -266,6 +465,16 @@ def main() -> None:
     timeout_of_the_lock_is_not_retried()
     unknown_outcome_is_not_retried()
     request_with_effects_is_not_retried()
+    any_use_of_another_backend_is_an_effect()
+    aliases_of_the_request_are_watched()
+    commit_without_a_write_is_no_effect()
+    any_exception_after_a_failure_is_retried()
+    other_middleware_sees_the_failed_run()
+    manual_transaction_is_retried_with_the_lock()
+    open_transaction_is_not_continued()
+    raw_input_is_read_once()
+    replaced_body_is_discarded()
+    body_of_python_3_10_is_read()
     each_run_reads_the_whole_body()
     connections.close_all()
     other.close()
