@@ -193,6 +193,10 @@ def test_ordinary_client_gets_sqlites_results_and_skips_only_reserved_ids(connec
         if seed % 2:
             ordinary.execute("CREATE TEMP TABLE notes (v)")
 
+        counting = "AFTER INSERT ON serial BEGIN INSERT INTO seen VALUES (changes()); END"
+        for conn in (sqlite, ordinary):
+            conn.execute(f"CREATE TRIGGER counting {counting}")
+
         for _ in range(400):
             table, choice = rng.choice([*RESERVABLE, "guarded"]), rng.random()
             if choice < 0.3:
@@ -222,6 +226,8 @@ def test_ordinary_client_gets_sqlites_results_and_skips_only_reserved_ids(connec
         "INSERT INTO numbers VALUES (7), (8), (9)",
         "INSERT INTO serial (name) SELECT n FROM numbers ORDER BY n",
         "INSERT INTO serial (id) VALUES (NULL), (NULL), (-1)",
+        "INSERT INTO serial (id, name) SELECT NULL, n FROM numbers",
+        "INSERT INTO serial (name, id) SELECT DISTINCT max(n, 0), NULL AS id FROM numbers",
     ],
 )
 def test_no_form_of_insert_takes_a_reserved_id_of_autoincrement(ordinary, mine, begin, sql):
@@ -248,6 +254,77 @@ def test_own_reservation_does_not_move_the_id_of_an_earlier_trigger(ordinary, mi
     assert mine.execute("SELECT id FROM serial ORDER BY 1").fetchall() == [(1,), (2,)]
     insert(ordinary, "plain")
     mine.commit()
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        "update, insert, update, insert",
+        "update, insert, update, delete",
+        "update, insert, insert, delete, update",
+        "update, SAVEPOINT s, insert, ROLLBACK TO s, update",
+    ],
+)
+@pytest.mark.parametrize("has_bystander", [False, True])
+def test_own_reservation_does_not_move_the_id_of_a_later_trigger(
+    ordinary, mine, steps, has_bystander
+):
+    schema = """
+        CREATE TABLE state AS SELECT 0 AS n;
+        CREATE TRIGGER second_update AFTER UPDATE ON state WHEN new.n > 1
+            BEGIN INSERT INTO serial (name) VALUES ('trigger'); END;
+    """
+    statements = {
+        "update": "UPDATE state SET n = n + 1",
+        "insert": "INSERT INTO serial DEFAULT VALUES",
+        "delete": "DELETE FROM serial WHERE id < 3",
+    }
+    contents = "SELECT * FROM serial, sqlite_sequence"
+    with contextlib.closing(sqlite3.connect(":memory:", isolation_level=None)) as sqlite:
+        sqlite.executescript(f"{SCHEMA} {schema} BEGIN")
+        mine.executescript(f"{schema} BEGIN CONCURRENT")
+        for step in steps.split(", "):
+            for conn in (sqlite, mine):
+                conn.execute(statements.get(step, step))
+        if has_bystander:
+            insert(ordinary, "plain")
+        mine.commit()
+        assert mine.execute(contents).fetchall() == sqlite.execute(contents).fetchall()
+
+
+def test_trigger_skips_an_own_reservation_after_the_insert_of_another(ordinary, mine):
+    body = "INSERT INTO serial (name) VALUES ('trigger')"
+    ordinary.execute(f"CREATE TRIGGER one AFTER DELETE ON numbers BEGIN {body}; END")
+    mine.executescript("BEGIN CONCURRENT; DELETE FROM numbers WHERE n = 1")
+    assert [insert(mine, "serial"), insert(ordinary, "serial")] == [2, 1]
+    mine.commit()
+    assert mine.execute("SELECT id FROM serial WHERE name = 'trigger'").fetchall() == [(3,)]
+
+
+@pytest.mark.parametrize("begin", ["", "BEGIN"])
+@pytest.mark.parametrize("table", ["serial", "plain"])
+@pytest.mark.parametrize(
+    ("previous", "changes"),
+    [
+        ("UPDATE many SET n = n", 150),
+        ("DELETE FROM many WHERE n < 0", 0),
+        ("INSERT INTO serial (name) VALUES (1), (1)", 0),
+        ("INSERT OR FAIL INTO serial (name) VALUES (1), (2), (1)", 2),
+    ],
+)
+def test_trigger_sees_the_changes_of_the_previous_statement(
+    ordinary, mine, *, begin, table, previous, changes
+):
+    body = "INSERT INTO seen VALUES (changes())"
+    mine.execute("BEGIN CONCURRENT")
+    insert(mine, "serial")
+    ordinary.execute(f"CREATE TRIGGER one AFTER INSERT ON {table} BEGIN {body}; END")
+
+    with contextlib.suppress(sqlite3.IntegrityError):
+        ordinary.execute(previous)
+    ordinary.executescript(f"{begin}; INSERT INTO {table} (name) VALUES (7), (8), (9)")
+    ordinary.commit()
+    assert ordinary.execute("SELECT v FROM seen").fetchall()[-3:] == [(changes,)] * 3
 
 
 @pytest.mark.parametrize("is_first", [False, True])

@@ -571,6 +571,23 @@ def test_learned_lock_fails_no_reader(mine, other):
         assert not is_locked(other)
 
 
+def test_reader_does_not_wait_the_busy_timeout_for_a_learned_lock(tmp_path):
+    (address,) = free_addresses(1)
+    with (
+        dqlite.Node(address, tmp_path, busy_timeout_ms=600_000),
+        dqlite.connect(f"{address}/app", timeout=20) as mine,
+        dqlite.connect(f"{address}/app") as other,
+    ):
+        mine.executescript(SCHEMA)
+        for _ in range(8):
+            with pytest.raises(dqlite.BusyError), mine.transaction("concurrent"):
+                mine.execute("INSERT INTO t (v) VALUES (?)", [count(mine)])
+                other.execute("UPDATE counter SET n = n + 1")
+
+        with other.transaction(), mine.transaction("concurrent"):
+            assert count(mine) == 8
+
+
 def test_statements_count_conflicts_and_early_locks(server, database, mine, other):
     with pytest.raises(dqlite.BusyError), mine.transaction("concurrent"):
         mine.execute("INSERT INTO t (v) VALUES (?)", [count(mine)])

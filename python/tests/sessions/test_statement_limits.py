@@ -110,13 +110,16 @@ def test_connection_without_memory_breaks_no_concurrent_transaction_of_another(t
             assert other.fetchval("SELECT count(*) FROM t") == 0
 
 
-def test_private_pages_of_all_sessions_have_one_budget(tmp_path):
+@pytest.mark.parametrize("setting", ["cache_size = -512", "cache_size = -8000", "cache_spill = 0"])
+def test_private_pages_of_all_sessions_have_one_budget(tmp_path, setting):
     options = {"memory_limit_bytes": 128 << 20, "busy_timeout_ms": 0}
     with Cluster(tmp_path, size=1, restart="never", **options) as cluster, ExitStack() as stack:
         holder, *uploads = (
             stack.enter_context(dqlite.connect(cluster.url("a"), busy_timeout=0)) for _ in range(9)
         )
         holder.executescript("CREATE TABLE t (x); BEGIN IMMEDIATE")
+        for upload in uploads:
+            upload.execute(f"PRAGMA {setting}")
 
         def count_private_uploads():
             count = 0
@@ -133,6 +136,15 @@ def test_private_pages_of_all_sessions_have_one_budget(tmp_path):
 
         # The budget is 16 MiB, and the end of a transaction returns its part.
         assert [count_private_uploads(), count_private_uploads()] == [4, 4]
+
+        # Beyond the limit of one transaction, the write runs under the lock.
+        holder.rollback()
+        with uploads[0].transaction("concurrent"):
+            uploads[0].execute("INSERT INTO t VALUES (1)")
+            uploads[0].execute("INSERT INTO t VALUES (zeroblob(17 << 20))")
+            with pytest.raises(dqlite.BusyError):
+                holder.execute("BEGIN IMMEDIATE")
+        assert holder.fetchval("SELECT sum(length(x)) FROM t") == 1 + (17 << 20)
 
 
 def test_later_commits_return_the_rest_of_a_large_drop_with_auto_vacuum(conn):

@@ -28,6 +28,11 @@ impl Channel {
         self.state.lock().cancellation
     }
 
+    /// The time that a request may take.
+    pub(crate) fn statement_timeout(&self) -> Option<Duration> {
+        self.state.lock().statement_timeout()
+    }
+
     /// Looks whether the current request must end.
     pub(crate) fn poll_cancellation(&self) -> Option<Cancellation> {
         let (mut state, now) = (self.state.lock(), Instant::now());

@@ -181,6 +181,12 @@ impl Rowids {
         ids
     }
 
+    /// Returns true if the table has inserts that `state`, of an open transaction, lacks.
+    pub(crate) fn has_inserts_after(&self, table: &[u8], state: u64) -> bool {
+        let newest = self.published.get(table).and_then(VecDeque::back);
+        newest.is_some_and(|it| it.state > state)
+    }
+
     /// Keeps reservations away from ids that the running statement of the writer may get.
     pub(crate) fn claim(&mut self, table: &[u8], range: Range) {
         self.claims.push((table.into(), range));

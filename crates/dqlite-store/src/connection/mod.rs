@@ -321,8 +321,10 @@ impl Connection {
     /// writes of the transaction must use this call. The transaction cannot commit: end it with
     /// ROLLBACK or [`Self::restart`].
     ///
-    /// A write fails if the private pages of all connections would exceed `budget_bytes`.
-    pub fn write_privately<T>(&self, budget_bytes: u64, work: impl FnOnce() -> T) -> T {
+    /// A write fails if the private pages of all connections would exceed `budget_bytes`. Pages
+    /// that stay in SQLite's cache are counted only after `work`. If they exceed the budget, the
+    /// transaction is rolled back, and the result is `None`.
+    pub fn write_privately<T>(&self, budget_bytes: u64, work: impl FnOnce() -> T) -> Option<T> {
         let set = |writes| {
             lock(&self.view).writes = writes;
             if let Some(rowids) = &self.rowids {
@@ -330,9 +332,27 @@ impl Connection {
             }
         };
 
+        let old_bytes = vfs::cache_bytes(&self.sqlite);
         set(Writes::Private { budget_bytes });
         let result = work();
         set(Writes::Locked);
+
+        let new_bytes = vfs::cache_bytes(&self.sqlite);
+        if lock(&self.view).resize_private_cache(old_bytes, new_bytes) {
+            return Some(result);
+        }
+
+        // The pages must go before the wait for the lock. A restart repeats a failed rollback.
+        let _ = self.sqlite.execute_batch("ROLLBACK");
+        None
+    }
+
+    /// Lets `work` wait at most so long for the write lock, and no longer than the busy timeout.
+    pub fn with_lock_timeout<T>(&self, timeout: Duration, work: impl FnOnce() -> T) -> T {
+        let busy_timeout = lock(&self.view).busy_timeout;
+        lock(&self.view).busy_timeout = timeout.min(busy_timeout);
+        let result = work();
+        lock(&self.view).busy_timeout = busy_timeout;
         result
     }
 

@@ -51,6 +51,8 @@ pub struct ConcurrentRegistration {
 pub struct ReservedRowids {
     write_lock: Arc<WriteLock>,
     table: Arc<str>,
+    /// The number of the state that their transaction has read.
+    state: u64,
     ids: Vec<i64>,
 }
 
@@ -75,7 +77,6 @@ enum Ids {
     /// Each row of a query reserves its id, which is above `largest_id`.
     Reserving {
         reserved: ReservedRowids,
-        state: u64,
         largest_id: i64,
     },
 }
@@ -118,17 +119,17 @@ impl RowidSupply {
         let mut reserved = ReservedRowids {
             write_lock: Arc::clone(&self.write_lock),
             table: Arc::clone(&rows.table),
+            state,
             ids: Vec::new(),
         };
 
         if let Some(count) = rows.count {
-            reserved.add(state, rows.largest_id, count)?;
+            reserved.add(rows.largest_id, count)?;
             return Some((self.repeat(&reserved, work), reserved));
         }
 
         let reserving = Ids::Reserving {
             reserved,
-            state,
             largest_id: rows.largest_id,
         };
         match self.supply(reserving, work) {
@@ -193,11 +194,10 @@ impl RowidSupply {
             Ids::Listed(ids) => Ok(ids.get(position).copied()),
             Ids::Reserving {
                 reserved,
-                state,
                 largest_id,
             } => {
                 let full = || Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_FULL), None);
-                *largest_id = reserved.add(*state, *largest_id, 1).ok_or_else(full)?;
+                *largest_id = reserved.add(*largest_id, 1).ok_or_else(full)?;
                 Ok(Some(*largest_id))
             }
         }
@@ -221,12 +221,12 @@ impl ReservedRowids {
     }
 
     /// Reserves `count` more ids, and returns the last one.
-    fn add(&mut self, state: u64, largest_id: i64, count: usize) -> Option<i64> {
+    fn add(&mut self, largest_id: i64, count: usize) -> Option<i64> {
         if self.ids.len() + count > MAX_RESERVED {
             return None;
         }
 
-        let table = self.table.as_bytes();
+        let (table, state) = (self.table.as_bytes(), self.state);
         let range = lock(&self.write_lock.rowids).reserve(table, state, largest_id, count)?;
         self.ids.extend(range.first..=range.last);
         Some(range.last)
@@ -253,13 +253,17 @@ impl RowidClaim<'_> {
     /// Claims all ids of a table. Returns the id behind its reservations, if the rows behind
     /// `largest_id` may meet one.
     ///
-    /// A second run names the reservations of its transaction in `own`. They are a reason to skip
-    /// only if the next row would meet one. Otherwise a trigger that has got the id 1, before its
-    /// transaction reserved 2, would get 3 in the second run.
+    /// A second run names the reservations of its transaction in `own`. The first run has not
+    /// skipped them, so a trigger gets the same ids only if the second run does not either. They
+    /// count only if the inserts of others have moved the next row onto one. For example, a trigger
+    /// has got the id 1, its transaction has reserved 2, and another client has then inserted 1.
     pub fn add_table(&self, table: &str, largest_id: i64, own: &[&ReservedRowids]) -> Option<i64> {
         let mut rowids = lock(&self.supply.write_lock.rowids);
         rowids.claim(table.as_bytes(), Range::ALL);
         let reserved = rowids.reserved_behind(table.as_bytes(), largest_id);
+        let is_outdated =
+            |it: &&ReservedRowids| rowids.has_inserts_after(table.as_bytes(), it.state);
+        let has_moved = own.first().is_some_and(is_outdated);
         drop(rowids);
         let (&first, &last) = (reserved.first()?, reserved.last()?);
 
@@ -267,7 +271,7 @@ impl RowidClaim<'_> {
         let own_ids = of_table.flat_map(|it| it.ids());
         let own_count = own_ids.filter(|id| (first..=last).contains(id)).count();
 
-        let must_skip = first == largest_id + 1 || reserved.len() > own_count;
+        let must_skip = reserved.len() > own_count || (has_moved && first == largest_id + 1);
         must_skip.then_some(last + 1)
     }
 

@@ -31,6 +31,8 @@
 //! | a reply differs, or the second run takes too long | `SQLITE_BUSY_SNAPSHOT` | rolled back |
 //! | the second run fails, as on a full disk | that error | rolled back |
 
+use std::time::Duration;
+
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Code, Failure, ParamsRef, keepalive};
 use dqlite_store::Inputs;
@@ -46,6 +48,9 @@ use crate::session::verbs::{Write, is_assigning_pragma, is_lock_request, kind};
 
 /// The private pages of all sessions may take the node's memory limit, divided by this number.
 const PRIVATE_PAGES_DIVISOR: u64 = 8;
+/// The longest wait for a learned lock. The client has not asked for the lock, and the node does
+/// not know the client's timeout. A much shorter wait would end within a queue of a few writers.
+const LEARNED_LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// What happens to a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,7 +155,13 @@ impl Executor<'_> {
             return Ok(false);
         }
 
-        let locked = self.take_write_lock(concurrent);
+        // The wait counts for `statement_timeout`, and must leave time for the statement itself.
+        let timeout = match self.channel.statement_timeout() {
+            Some(limit) => LEARNED_LOCK_TIMEOUT.min(limit / 4),
+            None => LEARNED_LOCK_TIMEOUT,
+        };
+        let take_lock = || self.take_write_lock(concurrent);
+        let locked = self.connection.with_lock_timeout(timeout, take_lock);
         if let Err(failure) = self.record_lock(transaction, locked) {
             // The client has not asked for the lock, and may only read. So the client does not get
             // a timeout, and goes on without the lock.
@@ -381,7 +392,9 @@ impl Executor<'_> {
         let memory_limit = self.replica.memory.limit().unwrap_or(u64::MAX);
         let budget_bytes = memory_limit / PRIVATE_PAGES_DIVISOR;
         let privately = || self.connection.write_privately(budget_bytes, with_inputs);
-        let (attempt, inputs) = self.functions.without_calls(privately);
+        let Some((attempt, inputs)) = self.functions.without_calls(privately) else {
+            return Attempt::NeedsLock;
+        };
 
         let stepped = match attempt {
             Ok(Attempt::Done(observed)) => Ok(observed),

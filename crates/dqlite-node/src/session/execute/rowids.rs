@@ -114,7 +114,7 @@ impl<'a> Executor<'a> {
             return Ok(None);
         };
         let mut plan = self.plan(call.sql)?;
-        let skips = self.skip_in_tables(rowids, plan.numbered_by_sqlite(call.params), own)?;
+        let skips = self.skip_in_tables(rowids, &mut plan, call.params, own)?;
 
         let Some(reserved) = reserved else {
             let stepped = self.step(&mut plan.statement, call);

@@ -11,7 +11,7 @@
 //!
 //! In each case, nobody can reserve an id that the running statement may take.
 
-use dqlite_proto::{Code, Failure};
+use dqlite_proto::{Code, Failure, ParamsRef};
 use dqlite_store::rusqlite::{self, Statement};
 use dqlite_store::{ReservedRowids, RowidClaim, RowidSupply, Use};
 
@@ -19,7 +19,7 @@ use super::Executor;
 use super::step::Call;
 use crate::session::failures;
 use crate::session::history::Observed;
-use crate::session::plans::{Choice, Insert, MAX_SQL_BYTES, Numbering, RaisedSequence};
+use crate::session::plans::{Choice, Insert, MAX_SQL_BYTES, Numbering, Plan, RaisedSequence};
 
 type Stepped = Result<Observed, Failure>;
 
@@ -27,6 +27,8 @@ type Stepped = Result<Observed, Failure>;
 pub(super) struct Skips<'r> {
     claim: RowidClaim<'r>,
     raised: Vec<RaisedSequence>,
+    /// See [`Plan::needs_real_changes`].
+    needs_real_changes: bool,
 }
 
 impl<'a> Executor<'a> {
@@ -66,20 +68,22 @@ impl<'a> Executor<'a> {
         rowids.pause_reservations(|| self.step(statement, call))
     }
 
-    /// Claims these tables, and raises their sequences behind the reserved ids. `own` has the
-    /// reservations of the transaction itself.
+    /// Claims the tables in which SQLite chooses the ids, and raises their sequences behind the
+    /// reserved ids. `own` has the reservations of the transaction itself.
     pub(super) fn skip_in_tables<'r>(
         &self,
         rowids: &'r RowidSupply,
-        tables: Vec<&mut Numbering<'_>>,
+        plan: &mut Plan<'_>,
+        params: ParamsRef<'_>,
         own: &[&ReservedRowids],
     ) -> Result<Skips<'r>, Failure> {
         let mut skips = Skips {
             claim: rowids.claim(),
             raised: Vec::new(),
+            needs_real_changes: plan.needs_real_changes,
         };
 
-        for numbering in tables {
+        for numbering in plan.numbered_by_sqlite(params) {
             // The table may have been dropped since the plan. The store then refuses the write,
             // and the feed repeats it with a new plan.
             let Ok(largest_id) = self.on_own_behalf(|| numbering.largest_id()) else {
@@ -89,7 +93,7 @@ impl<'a> Executor<'a> {
             if let Some(next_id) = next_id
                 && numbering.has_autoincrement
             {
-                skips.raised.push(self.raise(numbering, next_id)?);
+                self.raise(numbering, next_id, &mut skips)?;
             }
         }
         Ok(skips)
@@ -101,8 +105,13 @@ impl<'a> Executor<'a> {
         // error, a raised sequence may stay, and leave a gap.
         let is_violation = |failure: &Failure| failure.code.primary() == Code::CONSTRAINT;
         if stepped.as_ref().is_err_and(is_violation) && self.connection.has_unpublished_writes() {
+            // The next statement may need the real count, which is 0 except after `OR FAIL`.
+            let (sqlite, changes) = (self.connection.sqlite(), self.rows_affected());
             for raised in skips.raised {
-                self.write_unnoticed(|| raised.lower(self.connection.sqlite()))?;
+                self.write_unnoticed(|| {
+                    raised.lower(sqlite)?;
+                    raised.set_changes(sqlite, changes)
+                })?;
             }
         }
         stepped
@@ -141,7 +150,7 @@ impl<'a> Executor<'a> {
         let Ok(mut plan) = self.plan(call.sql) else {
             return Ok(None);
         };
-        let mut skips = self.skip_in_tables(rowids, plan.numbered_by_sqlite(call.params), &[])?;
+        let mut skips = self.skip_in_tables(rowids, &mut plan, call.params, &[])?;
 
         let stepped = match plan.choose(call.params) {
             Choice::Rewritten(insert) => self.insert_skipping(insert, &mut skips, statement, call),
@@ -169,11 +178,8 @@ impl<'a> Executor<'a> {
         };
 
         if insert.numbering.has_autoincrement {
-            match self.raise(&mut insert.numbering, first_id) {
-                Ok(raised) => skips.raised.push(raised),
-                Err(failure) => return Some(Err(failure)),
-            }
-            return Some(self.step(statement, call));
+            let raised = self.raise(&mut insert.numbering, first_id, skips);
+            return Some(raised.and_then(|()| self.step(statement, call)));
         }
 
         // The rows get the ids that SQLite chooses, and not the claimed ones.
@@ -189,8 +195,24 @@ impl<'a> Executor<'a> {
 
     /// Outside a transaction, SQLite commits this write at once. But the store publishes it only
     /// together with the client's statement.
-    fn raise(&self, numbering: &mut Numbering<'_>, id: i64) -> Result<RaisedSequence, Failure> {
-        self.write_unnoticed(|| numbering.raise(self.connection.sqlite(), id))
+    fn raise(
+        &self,
+        numbering: &mut Numbering<'_>,
+        id: i64,
+        skips: &mut Skips<'_>,
+    ) -> Result<(), Failure> {
+        let (sqlite, changes) = (self.connection.sqlite(), self.rows_affected());
+        let raised = self.write_unnoticed(|| {
+            let raised = numbering.raise(sqlite, id)?;
+            // This takes time for each row that the client's previous statement has changed.
+            if skips.needs_real_changes {
+                raised.set_changes(sqlite, changes)?;
+            }
+            Ok(raised)
+        })?;
+
+        skips.raised.push(raised);
+        Ok(())
     }
 
     /// Writes without a change of `last_insert_rowid()`, `changes()` and `total_changes()`.

@@ -134,6 +134,7 @@ impl Rewriter<'_> {
         let (source, key) = self.rewrite_columns(head)?;
         match key {
             _ if self.is(source, "VALUES") => self.rewrite_rows(source + 1, key, number_of),
+            Some(position) if self.selects_null(source, position) => None,
             Some(_) => Some(vec![Key::Given]),
             // SQLite copies the records of `INSERT INTO a SELECT * FROM b`, in the order of their
             // rowids and sometimes with them. A query could choose an index instead.
@@ -250,6 +251,30 @@ impl Rewriter<'_> {
         self.insert(self.tokens[source].end(), id);
         self.has_query = true;
         Some(vec![Key::Missing])
+    }
+
+    /// Returns true if a SELECT of the query has a literal NULL as its column at `position`.
+    fn selects_null(&self, source: usize, position: usize) -> bool {
+        // The number of the column in which the token is, outside of parentheses.
+        let mut column = None;
+        let mut is_start = false;
+
+        let mut index = source;
+        while index < self.tokens.len() {
+            if is_start && column == Some(position) && self.is(index, "NULL") {
+                return true;
+            }
+
+            if self.is(index, "SELECT") {
+                (column, is_start) = (Some(0), true);
+            } else if self.kind(index) == Some(TokenKind::Comma) {
+                (column, is_start) = (column.map(|it| it + 1), true);
+            } else if !self.is(index, "DISTINCT") && !self.is(index, "ALL") {
+                is_start = false;
+            }
+            index = self.list(index).map_or(index + 1, |(_, end)| end);
+        }
+        false
     }
 
     /// The items of the list in the parentheses at `open`, and the index behind the list.

@@ -37,6 +37,9 @@ pub(super) struct Plan<'a> {
     method: Method<'a>,
     /// The tables that get rows from its triggers, or from an INSERT that cannot be rewritten.
     numbered_by_sqlite: Vec<Numbering<'a>>,
+    /// True if the statement may call `changes()` after one of its triggers has written. Only
+    /// SQLite's own counter is right then, because SQLite restores it at the end of each trigger.
+    pub(super) needs_real_changes: bool,
 }
 
 enum Method<'a> {
@@ -103,6 +106,7 @@ impl<'a> Plans<'a> {
             statement,
             method,
             numbered_by_sqlite,
+            needs_real_changes: needs_real_changes(&uses),
         };
         self.sql_bytes += sql.len();
         self.by_sql.insert(sql.into(), plan);
@@ -238,6 +242,13 @@ impl Insert<'_> {
 
 fn is_insert(sql: &str) -> bool {
     matches!(kind(sql), StatementKind::Insert | StatementKind::Replace)
+}
+
+/// See [`Plan::needs_real_changes`]. An update of two columns also counts as two writes.
+fn needs_real_changes(uses: &[Use]) -> bool {
+    let is_write = |it: &&Use| matches!(it, Use::Insert(_) | Use::Update(..) | Use::Delete(_));
+    let is_call = |it: &Use| matches!(it, Use::Function(f) if f.eq_ignore_ascii_case("changes"));
+    uses.iter().any(is_call) && uses.iter().filter(is_write).count() > 1
 }
 
 fn plan_insert<'a>(

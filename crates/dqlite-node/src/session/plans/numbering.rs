@@ -2,11 +2,17 @@
 
 use std::sync::Arc;
 
+use dqlite_store::rusqlite::types::Value;
 use dqlite_store::rusqlite::{Connection, OptionalExtension as _, Params, Result, Statement};
 
 use super::insert::Shape;
 
 const SET_SEQUENCE: &str = "UPDATE main.sqlite_sequence SET seq = ?2 WHERE name = ?1";
+const DELETE_SEQUENCE: &str = "DELETE FROM main.sqlite_sequence WHERE name = ?1";
+/// Writes a row `?4` times. With a rowid, each copy replaces the one before.
+const REPEAT_SEQUENCE: &str = "REPLACE INTO main.sqlite_sequence (rowid, name, seq) \
+    WITH RECURSIVE endless AS (SELECT 1 UNION ALL SELECT 1 FROM endless) \
+    SELECT ?1, ?2, ?3 FROM endless LIMIT ?4";
 
 /// A table into which a statement inserts.
 pub(in crate::session) struct Numbering<'a> {
@@ -73,11 +79,31 @@ impl RaisedSequence {
     /// Call this only after a failed statement, for which SQLite writes no sequence.
     pub(in crate::session) fn lower(&self, sqlite: &Connection) -> Result<()> {
         let table = &*self.table;
-        let delete = "DELETE FROM main.sqlite_sequence WHERE name = ?1";
         match self.before {
             Some(before) => write(sqlite, SET_SEQUENCE, (table, before))?,
-            None => write(sqlite, delete, [table])?,
+            None => write(sqlite, DELETE_SEQUENCE, [table])?,
         };
+        Ok(())
+    }
+
+    /// Sets SQLite's own result of `changes()`, and leaves the sequence as it is. SQLite has no
+    /// call for that, so this changes a row `count` times.
+    pub(in crate::session) fn set_changes(&self, sqlite: &Connection, count: u64) -> Result<()> {
+        if sqlite.changes() == count {
+            return Ok(());
+        }
+
+        let table = &*self.table;
+        let find = "SELECT rowid, seq FROM main.sqlite_sequence WHERE name = ?1";
+        let found = sqlite.query_row(find, [table], |row| Ok((row.get(0)?, row.get(1)?)));
+        let (rowid, sequence): (Option<i64>, Option<Value>) = found.optional()?.unwrap_or_default();
+
+        let values = (rowid, table, sequence, count.cast_signed());
+        write(sqlite, REPEAT_SEQUENCE, values)?;
+        if rowid.is_none() {
+            write(sqlite, DELETE_SEQUENCE, [table])?;
+        }
+        debug_assert_eq!(sqlite.changes(), count, "each copy counts once");
         Ok(())
     }
 }

@@ -131,6 +131,17 @@ pub(crate) fn has_only_main(connection: &Connection) -> bool {
     }
 }
 
+/// The memory of the connection's page caches.
+pub(crate) fn cache_bytes(connection: &Connection) -> usize {
+    let (mut bytes, mut highest) = (0, 0);
+    // SAFETY: the connection is open, and both pointers are places for a number.
+    unsafe {
+        let (handle, counter) = (connection.handle(), ffi::SQLITE_DBSTATUS_CACHE_USED);
+        ffi::sqlite3_db_status(handle, counter, &raw mut bytes, &raw mut highest, 0);
+    }
+    bytes.cast_unsigned() as usize
+}
+
 fn check(code: c_int) -> rusqlite::Result<()> {
     match code {
         ffi::SQLITE_OK => Ok(()),

@@ -84,6 +84,14 @@ impl View {
         written.map_err(|error| self.fail(error))
     }
 
+    /// Returns false if the private pages in SQLite's cache have grown beyond a limit.
+    pub(crate) fn resize_private_cache(&mut self, old_bytes: usize, new_bytes: usize) -> bool {
+        match &mut self.activity {
+            Activity::WritingPrivately(pages) => pages.resize_cache(old_bytes, new_bytes),
+            _ => true,
+        }
+    }
+
     pub(crate) fn truncate(&mut self, page_count: u32) -> Result<(), Refusal> {
         match &mut self.activity {
             Activity::Writing(transaction) => transaction.truncate(page_count),

@@ -11,7 +11,9 @@ use crate::sqlite::limits::memory::Charge;
 use crate::state::State;
 
 /// The work on private pages is done twice, so a larger transaction takes the write lock.
-const MAX_PAGES: usize = (16 << 20) / PAGE_BYTES;
+const MAX_BYTES: u64 = 16 << 20;
+/// So much of SQLite's cache does not count, so that small writes go on when the budget is used up.
+const FREE_CACHE_BYTES: usize = 512 << 10;
 
 /// The private pages of all connections of the process. Each session has some memory without a
 /// grant, so the limit of a session does not keep many sessions from filling the node.
@@ -22,6 +24,9 @@ pub(crate) struct PrivatePages {
     transaction: Transaction,
     /// The pages count for the memory of the session.
     charge: Charge,
+    /// How much the private writes have added to SQLite's cache. SQLite writes a changed page to
+    /// the file only if its cache is full, and a client can set `cache_size` and `cache_spill`.
+    cache_bytes: usize,
     /// The most for [`ALL_BYTES`].
     budget_bytes: u64,
     /// The part of [`ALL_BYTES`] that these pages are.
@@ -33,6 +38,7 @@ impl PrivatePages {
         Self {
             transaction: Transaction::new(base, 0),
             charge: Charge::default(),
+            cache_bytes: 0,
             budget_bytes,
             counted_bytes: 0,
         }
@@ -56,12 +62,11 @@ impl PrivatePages {
         let before = self.transaction.written_pages();
         self.transaction.write(number, bytes, host)?;
         let after = self.transaction.written_pages();
-        let all_bytes = self.count();
+        let fits = self.count();
         if after <= before {
             return Ok(());
         }
 
-        let fits = after <= MAX_PAGES && all_bytes <= self.budget_bytes;
         if !fits || !self.charge.resize(after * PAGE_BYTES) {
             return Err(Error::LacksMemory);
         }
@@ -73,13 +78,27 @@ impl PrivatePages {
         self.count();
     }
 
-    /// Brings [`ALL_BYTES`] up to date, and returns it.
-    fn count(&mut self) -> u64 {
-        let bytes = (self.transaction.written_pages() * PAGE_BYTES) as u64;
+    /// Counts how a statement has changed the size of SQLite's cache. Returns false if the cache
+    /// has grown beyond a limit.
+    pub(crate) fn resize_cache(&mut self, old_bytes: usize, new_bytes: usize) -> bool {
+        let counted_before = self.counted_bytes;
+        self.cache_bytes = (self.cache_bytes + new_bytes).saturating_sub(old_bytes);
+
+        let fits = self.count();
+        fits || self.counted_bytes <= counted_before
+    }
+
+    /// Brings [`ALL_BYTES`] up to date. Returns true if both limits hold.
+    fn count(&mut self) -> bool {
+        let cache_bytes = self.cache_bytes.saturating_sub(FREE_CACHE_BYTES);
+        let bytes = (self.transaction.written_pages() * PAGE_BYTES + cache_bytes) as u64;
+
         // The sum wraps, so this also subtracts.
         let change = bytes.wrapping_sub(self.counted_bytes);
         self.counted_bytes = bytes;
-        ALL_BYTES.fetch_add(change, Relaxed).wrapping_add(change)
+        let all_bytes = ALL_BYTES.fetch_add(change, Relaxed).wrapping_add(change);
+
+        bytes <= MAX_BYTES && all_bytes <= self.budget_bytes
     }
 }
 
