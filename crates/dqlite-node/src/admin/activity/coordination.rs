@@ -114,16 +114,38 @@ impl Lists {
     }
 }
 
+/// A name with one of these endings is a class, also if it is a single word.
+const CLASS_ENDINGS: [&str; 4] = ["Error", "Exception", "Timeout", "Warning"];
+
 /// Returns the part of an error that quotes no data: our own text, or the class of an exception.
 fn without_data(error: &str) -> Option<&str> {
     if error == EXPIRED {
         return Some(error);
     }
 
-    let class = error.split([':', '\n']).next()?;
-    let is_path = |it: char| it.is_ascii_alphanumeric() || it == '_' || it == '.';
-    let is_class = class.ends_with("Error") || class.ends_with("Exception");
-    (is_class && class.chars().all(is_path)).then_some(class)
+    let (path, rest) = error.split_at(error.find([':', '\n']).unwrap_or(error.len()));
+    // Python's path of a class within a function has the part `<locals>`.
+    let is_identifier =
+        |part: &str| part == "<locals>" || part.chars().all(|it| it.is_alphanumeric() || it == '_');
+    if path.is_empty() || !path.split('.').all(is_identifier) {
+        return None;
+    }
+
+    // A worker may also store a text of its own, such as `Ada: no such user`.
+    let name = path.rsplit('.').next()?;
+    let is_class = rest.starts_with("\nTraceback")
+        || CLASS_ENDINGS.iter().any(|it| name.ends_with(it))
+        || rest.starts_with(": ") && is_camel_case(name);
+    is_class.then_some(path)
+}
+
+/// Returns true for `DoesNotExist`, but not for one word, or for a code such as `Ab12Cd`.
+fn is_camel_case(name: &str) -> bool {
+    let capitals = name.matches(char::is_uppercase).count();
+    name.starts_with(char::is_uppercase)
+        && name.ends_with(char::is_lowercase)
+        && name.chars().all(char::is_alphabetic)
+        && capitals > 1
 }
 
 #[cfg(test)]
@@ -135,7 +157,13 @@ mod tests {
         for (error, shown) in [
             ("KeyError: 'ada@example.com'", Some("KeyError")),
             ("builtins.OSError\nTraceback", Some("builtins.OSError")),
+            ("DoesNotExist: no user ada", Some("DoesNotExist")),
+            ("Timeout: ", Some("Timeout")),
+            ("a.f.<locals>.gone\nTraceback", Some("a.f.<locals>.gone")),
             ("ada: no such user", None),
+            ("Ada: no such user", None),
+            ("AdaLovelace", None),
+            ("Ab12Cd: no such token", None),
             ("card 4711 gave an Error", None),
             (EXPIRED, Some(EXPIRED)),
         ] {
