@@ -7,23 +7,48 @@ use super::member::MemberHealth;
 /// The advice names no more credentials than these. The status of a node has all.
 const MAX_WARNINGS: usize = 5;
 
+/// The digest of a node that refuses no name.
+const EMPTY_DIGEST: &str = "00000000";
+
+/// The addresses of the members that answer, by what they tell about revoked names.
+#[derive(Default)]
+struct Lists<'m> {
+    by_digest: BTreeMap<&'m str, Vec<&'m str>>,
+    too_old: Vec<&'m str>,
+    has_replicated: bool,
+}
+
+impl<'m> Lists<'m> {
+    fn of(members: &'m [MemberHealth<'_>]) -> Self {
+        let mut lists = Self::default();
+        for member in members {
+            if member.answer.is_err() || member.is_stranger() {
+                continue;
+            }
+            let address = member.info.address.as_str();
+            match member.report().and_then(|it| it.revoked.as_ref()) {
+                Some(revoked) => {
+                    lists
+                        .by_digest
+                        .entry(&revoked.digest)
+                        .or_default()
+                        .push(address);
+                    lists.has_replicated |= revoked.replicated > 0;
+                }
+                None => lists.too_old.push(address),
+            }
+        }
+        lists
+    }
+}
+
 /// Names the members that would accept a credential that others refuse.
 pub(super) fn revocation_faults(members: &[MemberHealth<'_>]) -> Vec<String> {
-    let mut by_digest = BTreeMap::<&str, Vec<&str>>::new();
-    let (mut too_old, mut has_revocations) = (Vec::new(), false);
-    for member in members {
-        if member.answer.is_err() || member.is_stranger() {
-            continue;
-        }
-        let address = member.info.address.as_str();
-        match member.report().and_then(|it| it.revoked.as_ref()) {
-            Some(revoked) => {
-                by_digest.entry(&revoked.digest).or_default().push(address);
-                has_revocations |= revoked.replicated > 0;
-            }
-            None => too_old.push(address),
-        }
-    }
+    let Lists {
+        by_digest,
+        too_old,
+        has_replicated,
+    } = Lists::of(members);
 
     let mut faults = Vec::new();
     if by_digest.len() > 1 {
@@ -35,7 +60,7 @@ pub(super) fn revocation_faults(members: &[MemberHealth<'_>]) -> Vec<String> {
             groups.join(" and ")
         ));
     }
-    if has_revocations && !too_old.is_empty() {
+    if has_replicated && !too_old.is_empty() {
         faults.push(format!(
             "credentials that were revoked for the cluster still work on {} (older or upstream), \
              unless tls_revoked names them there: upgrade",
@@ -43,6 +68,20 @@ pub(super) fn revocation_faults(members: &[MemberHealth<'_>]) -> Vec<String> {
         ));
     }
     faults
+}
+
+/// Names the members whose `tls_revoked` cannot be compared with that of the others.
+pub(super) fn unchecked_revocations(members: &[MemberHealth<'_>]) -> Option<String> {
+    let lists = Lists::of(members);
+    let has_names = lists.by_digest.keys().any(|digest| *digest != EMPTY_DIGEST);
+    // With replicated names, these members are a fault.
+    if !has_names || lists.has_replicated || lists.too_old.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "not checked on {} (older or upstream): whether tls_revoked has the same names",
+        lists.too_old.join(", ")
+    ))
 }
 
 /// The credentials that are in use and expire soon. They do not make a cluster degraded.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use dqlite_control::State;
 use dqlite_proto::{NodeInfo, Role};
 
-use super::credentials::{expiry_warnings, revocation_faults};
+use super::credentials::{expiry_warnings, revocation_faults, unchecked_revocations};
 use super::member::MemberHealth;
 use super::report::Report;
 use super::survey::{Answer, Silence, SilenceKind, Survey};
@@ -200,6 +200,7 @@ fn with_leader(survey: &Survey, leader: &Answer, members: &[MemberHealth<'_>]) -
         advice.push("failover takes three voters".to_owned());
     }
     advice.extend(unchecked(members));
+    advice.extend(unchecked_revocations(members));
     advice.extend(expiry_warnings(members));
     let outside = outsiders.join(" or ");
     advice.extend((!outside.is_empty()).then(|| format!("no member has the address {outside}")));

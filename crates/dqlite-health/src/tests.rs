@@ -233,7 +233,11 @@ async fn member_that_accepts_a_revoked_name_degrades_the_cluster() {
     let make_older = |node: &mut Node| node.document["revoked"] = Value::Null;
 
     revoked(1).is(Verdict::Healthy, "").await;
-    revoked(0).one(3, make_older).is(Verdict::Healthy, "").await;
+    let hidden = revoked(0).one(3, make_older);
+    hidden.is(Verdict::Healthy, "not checked on h3:1").await;
+    let empty = revoked(0).each(|node| node.document["revoked"]["digest"] = "00000000".into());
+    let found = empty.one(3, make_older).is(Verdict::Healthy, "").await;
+    assert!(!found.advice.contains("tls_revoked"), "{found:?}");
     let older = revoked(1).one(3, make_older);
     older.is(Verdict::Degraded, "still work on h3:1").await;
     let differing = revoked(0).set(3, ("revoked", "digest"), "2");
