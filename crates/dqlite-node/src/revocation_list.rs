@@ -16,9 +16,15 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct RevocationList(BTreeMap<String, u32>);
 
-/// The names that a node refuses: those of the list, and of its option `tls_revoked`.
+/// What a node refuses.
 #[derive(Debug, Default)]
-pub(crate) struct RevokedNames(pub(crate) Vec<String>);
+pub(crate) struct RevokedNames {
+    pub(crate) of_option: Vec<String>,
+    pub(crate) of_list: Vec<String>,
+    /// The list does not apply to these, because members that refuse each other could not commit
+    /// the undoing. The option does apply: its operator can change it without a quorum.
+    pub(crate) member_certificates: Vec<Facts>,
+}
 
 impl RevocationList {
     pub(crate) fn revoked(&self) -> impl Iterator<Item = &str> {
@@ -68,7 +74,13 @@ impl FromIterator<(String, u32)> for RevocationList {
 impl Revocations for RevokedNames {
     fn contains(&self, certificate: &Facts) -> bool {
         // The nodes have this certificate, too. Only a rotation revokes a secret.
-        !certificate.is_made_from_secret() && self.0.iter().any(|it| certificate.is_named(it))
+        if certificate.is_made_from_secret() {
+            return false;
+        }
+
+        let is_in = |names: &[String]| names.iter().any(|it| certificate.is_named(it));
+        is_in(&self.of_option)
+            || is_in(&self.of_list) && !self.member_certificates.contains(certificate)
     }
 }
 

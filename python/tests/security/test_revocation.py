@@ -117,6 +117,97 @@ def certified(addresses, tmp_path):
         yield url_of, certs, admin
 
 
+@pytest.fixture
+def named(addresses, tmp_path):
+    """Three nodes by the names of their certificates, which say nothing about their addresses."""
+    names, hosts = ["db1.example", "db2.example", "db3.example"], addresses(3)
+    certs = tmp_path / "certs"
+    assert command("tls", "init", certs, "--node", *names, "--name", "cluster").returncode == 0
+
+    def url_of(name):
+        own = f"cert={certs / name}.pem&key={certs / name}.key&server_name=cluster"
+        return f"dqlites://{','.join(hosts)}/app?ca={certs / 'ca.pem'}&{own}"
+
+    with ExitStack() as stack:
+        nodes, events = {}, []
+        for name, host in zip(names, hosts, strict=True):
+            nodes[name] = node = dqlite.Node(
+                host,
+                tmp_path / name,
+                cluster=hosts,
+                network_latency_ms=100,
+                on_event=events.append,
+                tls_ca=certs / "ca.pem",
+                tls_cert=certs / f"{name}.pem",
+                tls_key=certs / f"{name}.key",
+                tls_server_name="cluster",
+            )
+            stack.callback(node.close)
+            node.start()
+        for node in nodes.values():
+            node.wait_ready(60, survives=1)
+        yield nodes, url_of, events
+
+
+def test_certificate_of_a_member_is_revoked_only_after_its_removal(named, until):
+    nodes, url_of, _ = named
+    for name in nodes:
+        done = command("secret", "revoke", name, url_of("client"))
+        assert (done.returncode, "the certificate of the member" in done.stderr) == (1, True)
+
+    # The removed node runs on, and still shows its certificate at its address.
+    name, follower = next(it for it in nodes.items() if it[1].leader != it[1].address)
+    done = command("cluster", "remove", follower.address, url_of("client"), "--yes")
+    assert done.returncode == 0, done.stderr
+    assert command("secret", "revoke", name, url_of("client")).returncode == 0
+    follower.stop()
+    until(lambda: "revoked" in command("sessions", url_of(name), "--timeout", "1s").stderr)
+
+
+def test_members_whose_names_are_all_revoked_elect_a_leader(named, until):
+    nodes, url_of, events = named
+    for node in nodes.values():
+        node.stop()
+    for node in nodes.values():
+        (Path(node.data_dir) / "revoked").write_text(json.dumps({"*.example": 1}))
+        node.start()
+
+    for node in nodes.values():
+        node.wait_ready(60, survives=1)
+        assert node.status()["revoked"]["names"] == ["*.example"]
+    until(lambda: any(it.get("code") == "revoked_member" for it in events))
+    assert command("secret", "revoke", "*.example", url_of("client"), "--undo").returncode == 0
+
+
+def test_data_directory_checks_its_node_and_fails_if_others_refuse(cluster, issue, monkeypatch):
+    leaked = issue("shop")
+    nodes = cluster(2, survives=0)
+    leader, other = sorted(nodes, key=lambda it: it.leader != it.address)
+    assert reads(leader, leaked)
+
+    done = command("secret", "revoke", leaked.name, leader.data_dir)
+    assert (done.returncode, f"matches CN={leaked.name}" in done.stdout) == (1, True)
+    (warning,) = done.stderr.splitlines()
+    assert f"{other.address} refuses the check" in warning
+
+    monkeypatch.setenv("DQLITE_SECRET", SECRET)
+    for node in nodes:
+        done = command("secret", "revoke", leaked.name, node.data_dir)
+        assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_undoing_warns_of_another_name_of_the_credential(node, issue):
+    leaked = issue("shop")
+    for name in leaked.name, "shop", "a.example", "*.example", "other":
+        assert revoke(node, name).returncode == 0
+
+    for name, remaining in (leaked.name, "shop"), ("a.example", "*.example"):
+        (warning,) = revoke(node, name, "--undo").stderr.splitlines()
+        assert f"{remaining} is still revoked" in warning
+    assert revoke(node, "shop", "--undo").stderr == ""
+    assert reads(node, leaked)
+
+
 def test_member_that_was_down_refuses_from_its_start_also_alone(cluster, issue, until):
     leaked, other = issue("shop"), issue("shop")
     *running, absent = nodes = cluster(3, survives=1)

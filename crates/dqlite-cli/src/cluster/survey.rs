@@ -33,14 +33,9 @@ pub(crate) fn surveyor(config: &Config) -> Surveyor<impl Fn(String, Duration) ->
     let servers = [config.hosts.clone(), config.servers()].concat();
     let seeds: Vec<String> = servers.iter().map(|it| it.leads_as().to_owned()).collect();
     let ask = move |address: String, commit_timeout| -> Asked {
-        // A data directory leads to the socket of its node, which needs no secret.
-        let mut ways = servers.iter();
-        let way = ways
-            .find(|way| canonical(way.leads_as()) == address)
-            .cloned();
+        let way = way_to(&servers, &address);
         let config = config.clone();
         let asked = move || {
-            let way = way.map_or_else(|| Address::advertised(&address), Ok);
             let way = way.map_err(|error| silence(&error, &address))?;
             ask(&config, &way, ANSWER_TIMEOUT, commit_timeout)
                 .map_err(|error| silence(&error, way.as_str()))
@@ -51,6 +46,16 @@ pub(crate) fn surveyor(config: &Config) -> Surveyor<impl Fn(String, Duration) ->
         })
     };
     Surveyor::new(seeds.iter().map(String::as_str), ask)
+}
+
+/// The address under which to dial a member. A data directory leads to the socket of its node,
+/// which needs no secret.
+pub(crate) fn way_to(servers: &[Address], member: &str) -> Result<Address, Error> {
+    let mut ways = servers.iter();
+    match ways.find(|way| canonical(way.leads_as()) == canonical(member)) {
+        Some(way) => Ok(way.clone()),
+        None => Address::advertised(member),
+    }
 }
 
 /// Asks one node. `timeout` limits each step.
@@ -82,14 +87,19 @@ pub(crate) fn ask(
     })
 }
 
-fn silence(error: &Error, address: &str) -> Silence {
+/// Tells a node that is down from one that refuses the caller.
+pub(crate) fn silence_kind(error: &Error) -> SilenceKind {
     let attempt = error.attempts().first().map(|attempt| &attempt.kind);
-    let kind = match (attempt, error.kind()) {
+    match (attempt, error.kind()) {
         (Some(AttemptKind::Refused), _) => SilenceKind::Down,
         (Some(AttemptKind::Timeout | AttemptKind::Unreachable | AttemptKind::Unresolved), _)
         | (None, ErrorKind::Timeout | ErrorKind::Config) => SilenceKind::Unreached,
         _ => SilenceKind::Refusing,
-    };
+    }
+}
+
+fn silence(error: &Error, address: &str) -> Silence {
+    let kind = silence_kind(error);
     // The address stands beside the reason.
     let text = error.to_string();
     let text = text.lines().next().unwrap_or_default();

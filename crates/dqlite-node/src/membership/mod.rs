@@ -11,6 +11,7 @@ pub(crate) mod handover;
 pub mod join;
 pub(crate) mod leader_watch;
 pub mod leave;
+pub(crate) mod member_certificates;
 pub(crate) mod member_health;
 pub(crate) mod peer_check;
 pub(crate) mod replace_self;

@@ -16,6 +16,7 @@ use serde_json::Value;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
+use super::member_certificates;
 use crate::node_context::NodeContext;
 use crate::peer::client::PeerClient;
 use crate::peer::cluster_id::ClusterId;
@@ -42,8 +43,12 @@ struct Stored {
 
 /// Runs for as long as the node. `known` are the members that it has started with.
 pub(crate) async fn run(node: Arc<NodeContext>, known: Vec<NodeInfo>) {
-    // Neither loop may wait for the other: the disk can stall, and so can a peer.
-    tokio::join!(follow_peers(&node, &known), keep_stored(&node));
+    // No loop may wait for another: the disk can stall, and so can a peer.
+    tokio::join!(
+        follow_peers(&node, &known),
+        keep_stored(&node),
+        member_certificates::follow(&node, &known)
+    );
 }
 
 async fn follow_peers(node: &NodeContext, known: &[NodeInfo]) {

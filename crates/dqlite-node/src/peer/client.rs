@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use dqlite_client::answered_in_tls;
-use dqlite_client::tls::TlsError;
+use dqlite_client::tls::{Facts, Tls, TlsError};
 use dqlite_proto::{
     AnyRequest, Code, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, ProtocolError,
     Request, RequestKind, Response, Session, Violation, status_reply,
@@ -54,6 +54,24 @@ async fn open_stream(security: &Security, address: &str) -> Result<Box<dyn Strea
     let host = address::host(address);
     let stream = dqlite_client::tls::stream::connect(&tls.identity(), &host, stream).await?;
     Ok(Box::new(stream))
+}
+
+/// The certificate of the node at this address, or `None` if no trusted node answers in time.
+///
+/// In TLS 1.3 the server shows its certificate first. So this works also if it refuses ours.
+pub(crate) async fn certificate_at(tls: &Tls, address: &str, limit: Duration) -> Option<Facts> {
+    let connect = async {
+        let stream = TcpStream::connect(address).await.ok()?;
+        let (identity, host) = (tls.identity(), address::host(address));
+        let shaken = dqlite_client::tls::stream::connect(&identity, &host, stream).await;
+        shaken.ok()
+    };
+    let stream = timeout(limit, connect).await.ok()??;
+    let certificate = stream.peer()?.facts();
+
+    // The other node would count a connection without a request as a failed handshake.
+    let _ = PeerClient::over(Box::new(stream), limit).leader().await;
+    Some(certificate)
 }
 
 /// A connection that sends one request at a time.

@@ -3,6 +3,7 @@
 
 pub(crate) mod affiliation;
 pub(crate) mod authorization;
+pub(crate) mod certificates;
 pub(crate) mod client;
 pub(crate) mod cluster_id;
 pub(crate) mod comparison;

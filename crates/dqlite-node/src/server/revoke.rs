@@ -5,6 +5,7 @@ use dqlite_proto::Failure;
 
 use super::Shared;
 use crate::config::address;
+use crate::peer::certificates;
 use crate::replica::{Replica, revocation_table};
 use crate::session::failures::{check_disks, not_leader, of_store, refused};
 
@@ -45,8 +46,8 @@ pub(super) fn run(
     Ok(())
 }
 
-/// Members that refuse each other could not commit the undoing. And as the caller keeps its rights,
-/// one administrator is always left.
+/// The nodes would go on accepting the certificate of a member, so its revocation must not look
+/// like a success. And as the caller keeps its rights, one administrator is always left.
 fn check_nobody_is_locked_out(
     shared: &Shared,
     replica: &Replica,
@@ -61,13 +62,24 @@ fn check_nobody_is_locked_out(
         )));
     }
 
+    let (members, revocations) = (replica.members(), &shared.state.revocations);
+    let addresses = members.iter().map(|it| it.address.clone()).collect();
+    let refresh = certificates::refresh(&shared.security, revocations, addresses);
+    shared.sessions.runtime.block_on(refresh);
+
     let seen = shared.state.credentials.all();
-    for member in replica.members() {
+    for member in members {
         let host = address::host(&member.address);
-        let has_host = |facts: &&Facts| facts.names.iter().any(|it| name_matches(&host, it));
-        let own = own.filter(|_| member.id == replica.own.id);
-        let mut certificates = seen.iter().filter(has_host).chain(own);
-        if name_matches(&host, name) || certificates.any(|it| it.is_named(name)) {
+        let is_named = if let Some(certificate) = revocations.certificate_of(&member.address) {
+            certificate.is_named(name)
+        } else {
+            // The member does not answer, but it may have connected to this node before.
+            let has_host = |facts: &&Facts| facts.names.iter().any(|it| name_matches(&host, it));
+            let own = own.filter(|_| member.id == replica.own.id);
+            let mut candidates = seen.iter().filter(has_host).chain(own);
+            candidates.any(|it| it.is_named(name))
+        };
+        if is_named || name_matches(&host, name) {
             return Err(refused(format_args!(
                 "{name:?} names the certificate of the member {}; remove that member first, or \
                  give it a certificate with other names",

@@ -1,10 +1,10 @@
 //! The names that this node refuses: those of the cluster's list, and of the option `tls_revoked`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_client::tls::canonical_name;
+use dqlite_client::tls::{Facts, canonical_name};
 use parking_lot::{Condvar, Mutex};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
@@ -26,7 +26,9 @@ pub(crate) struct Revocations {
 struct Known {
     list: RevocationList,
     option: Vec<String>,
-    /// The names of both, for handshakes.
+    /// The certificate that each member has last shown at its address.
+    members: BTreeMap<String, Facts>,
+    /// Made of the fields above, for handshakes.
     refused: Arc<RevokedNames>,
     /// True once the node has asked its peers what was revoked while it was down.
     is_informed: bool,
@@ -59,6 +61,23 @@ impl Revocations {
         known.collect_names();
     }
 
+    pub(crate) fn certificate_of(&self, member: &str) -> Option<Facts> {
+        self.known.lock().members.get(member).cloned()
+    }
+
+    pub(crate) fn set_certificate(&self, member: &str, certificate: Facts) {
+        let mut known = self.known.lock();
+        known.members.insert(member.to_owned(), certificate);
+        known.collect_names();
+    }
+
+    /// Forgets the certificates of former members, so that the list applies to them.
+    pub(crate) fn retain_members(&self, members: &BTreeSet<String>) {
+        let mut known = self.known.lock();
+        known.members.retain(|address, _| members.contains(address));
+        known.collect_names();
+    }
+
     pub(crate) fn set_informed(&self) {
         self.known.lock().is_informed = true;
         self.informed.notify_all();
@@ -75,7 +94,9 @@ impl Revocations {
     /// compare the members.
     pub(crate) fn to_json(&self) -> Value {
         let known = self.known.lock();
-        let names = &known.refused.0;
+        let refused = &known.refused;
+        let names: BTreeSet<_> = refused.of_option.iter().chain(&refused.of_list).collect();
+        let names: Vec<&str> = names.into_iter().map(String::as_str).collect();
         json!({
             "names": names,
             "digest": format!("{:08x}", crc32fast::hash(names.join("\n").as_bytes())),
@@ -87,11 +108,11 @@ impl Revocations {
 
 impl Known {
     fn collect_names(&mut self) {
-        let of_option = self.option.iter().map(String::as_str);
-        let mut names = BTreeSet::new();
-        for name in of_option.chain(self.list.revoked()) {
-            names.insert(canonical_name(name).unwrap_or_else(|_| name.to_owned()));
-        }
-        self.refused = Arc::new(RevokedNames(names.into_iter().collect()));
+        let canonical = |name: &str| canonical_name(name).unwrap_or_else(|_| name.to_owned());
+        self.refused = Arc::new(RevokedNames {
+            of_option: self.option.iter().map(|name| canonical(name)).collect(),
+            of_list: self.list.revoked().map(canonical).collect(),
+            member_certificates: self.members.values().cloned().collect(),
+        });
     }
 }

@@ -50,7 +50,7 @@ pub(crate) enum Secret {
     /// Make all nodes refuse a credential or a certificate, and close its connections.
     ///
     /// The revocation is replicated and archived. The exit status is 1 if a member that answers
-    /// does not follow it.
+    /// does not follow it, or refuses the check.
     Revoke(revoke::Revoke),
     /// Print the CA certificate that is derived from a secret.
     ///

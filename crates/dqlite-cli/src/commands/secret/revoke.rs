@@ -6,14 +6,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlite_client::Config;
+use dqlite_client::admin::blocking::NodeConnection;
 use dqlite_client::blocking::Admin;
 use dqlite_client::tls::{Facts, canonical_name};
+use dqlite_health::SilenceKind;
 use serde::Deserialize;
 
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::target::ClusterArgs;
 use crate::cli::terminal_text::escaped_line;
+use crate::cluster::survey::{silence_kind, way_to};
 
 /// A member usually learns of a change within a second.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -63,7 +66,7 @@ struct SeenCredential {
 type Answer = (String, Result<MemberStatus>);
 
 impl Revoke {
-    /// The status is 1 if a member that answers does not follow the change.
+    /// The status is 1 if a member that answers does not follow the change, or refuses the check.
     pub(super) fn run(&self) -> Result<ExitStatus> {
         let config = self.cluster.config_of(self.node.as_deref())?;
         let mut admin = Admin::new(&config);
@@ -83,6 +86,9 @@ impl Revoke {
         };
         writeln!(io::stdout(), "{}", escaped_line(&done))?;
         self.report_matches(&answers)?;
+        if self.undo {
+            self.report_remaining_names(&answers)?;
+        }
         self.report_members(&answers)
     }
 
@@ -126,30 +132,61 @@ impl Revoke {
         Some(is_revoked != self.undo)
     }
 
+    /// The credentials with this name that a member has seen since its start.
+    fn matches(&self, answers: &[Answer]) -> Vec<Facts> {
+        let seen = statuses(answers).flat_map(|status| &status.credentials);
+        let facts = seen.map(|seen| Facts {
+            subject: seen.subject.clone(),
+            names: seen.names.clone(),
+            ..Facts::default()
+        });
+        facts.filter(|it| it.is_named(&self.name)).collect()
+    }
+
     /// A misspelt name must not look like a success.
     fn report_matches(&self, answers: &[Answer]) -> Result<()> {
-        let statuses = answers.iter().filter_map(|(_, it)| it.as_ref().ok());
-        let mut matched = BTreeSet::new();
-        for seen in statuses.flat_map(|status| &status.credentials) {
-            let facts = Facts {
-                subject: seen.subject.clone(),
-                names: seen.names.clone(),
-                ..Facts::default()
-            };
-            if facts.is_named(&self.name) {
-                matched.insert(facts.subject);
-            }
-        }
-
-        for subject in &matched {
+        let matched = self.matches(answers).into_iter();
+        let subjects: BTreeSet<String> = matched.map(|it| it.subject).collect();
+        for subject in &subjects {
             writeln!(io::stdout(), "  matches {}", escaped_line(subject))?;
         }
-        if matched.is_empty() && !self.undo {
+
+        // An older member does not tell what it has seen.
+        let is_known = statuses(answers).any(|status| status.revoked.is_some());
+        if subjects.is_empty() && is_known && !self.undo {
             warn(&format!(
-                "{} matches no credential that a member has seen since its start; check the name \
-                 with `dqlite sessions` or `dqlite secret show`",
+                "{} matches no credential that a checked member has seen since its start; check \
+                 the name with `dqlite sessions` or `dqlite secret show`",
                 self.name
             ))?;
+        }
+        Ok(())
+    }
+
+    /// A credential has several names, and each of them revokes it.
+    fn report_remaining_names(&self, answers: &[Answer]) -> Result<()> {
+        // A member does not record a credential that it refuses. So the name itself stands for a
+        // credential, and for the certificate of a host.
+        let common_name = self.name.strip_prefix("cn=").unwrap_or(&self.name);
+        let mut concerned = self.matches(answers);
+        for names in [Vec::new(), vec![self.name.clone()]] {
+            let subject = format!("CN={common_name}");
+            concerned.push(Facts {
+                subject,
+                names,
+                ..Facts::default()
+            });
+        }
+
+        let lists = statuses(answers).filter_map(|status| status.revoked.as_ref());
+        let remaining: BTreeSet<&String> = lists.flat_map(|list| &list.names).collect();
+        for other in remaining {
+            if *other != self.name && concerned.iter().any(|it| it.is_named(other)) {
+                warn(&format!(
+                    "{other} is still revoked, and also matches a credential of the name {}",
+                    self.name
+                ))?;
+            }
         }
         Ok(())
     }
@@ -163,6 +200,13 @@ impl Revoke {
                         warn(&format!("{address} {problem}"))?;
                         exit = ExitStatus::Failed;
                     }
+                }
+                Err(reason) if is_refusal(reason) => {
+                    warn(&format!(
+                        "{address} refuses the check; the change is committed, but checking it \
+                         takes the secret, or a certificate that may administer ({reason})"
+                    ))?;
+                    exit = ExitStatus::Failed;
                 }
                 Err(reason) => warn(&format!(
                     "{address} was not checked; it follows the change as soon as it reaches \
@@ -189,10 +233,20 @@ impl Revoke {
     }
 }
 
+fn statuses(answers: &[Answer]) -> impl Iterator<Item = &MemberStatus> {
+    answers.iter().filter_map(|(_, it)| it.as_ref().ok())
+}
+
+/// Without an error of the client, the member has sent only the public part of its status.
+fn is_refusal(failure: &Failure) -> bool {
+    let error = failure.client_error.as_ref();
+    error.is_none_or(|it| silence_kind(it) == SilenceKind::Refusing)
+}
+
 fn status_of(config: &Config, address: &str) -> Result<MemberStatus> {
-    let config = config.clone().with_timeout(ANSWER_TIMEOUT);
-    let admin = Admin::new(&config.with_connect_timeout(ANSWER_TIMEOUT));
-    match admin.status(address)? {
+    let deadline = Instant::now() + ANSWER_TIMEOUT;
+    let mut node = NodeConnection::open(config, &way_to(&config.hosts, address)?, deadline)?;
+    match node.status(Duration::ZERO, deadline)? {
         Some(document) => Ok(serde_json::from_str(&document)?),
         None => Ok(MemberStatus::default()),
     }
