@@ -665,7 +665,7 @@ class Connection(SharedConnection[BlockingExecutor]):
     def read_on(self, session: _native.Connection, stream: _native.Stream) -> None:
         """Wait until a stream has more rows or ends. For cursors."""
         core = self._core
-        with core.lock.turn(core.seconds(...)):
+        with core.guard(), core.lock.turn(core.seconds(...)):
             core.read_on(session, stream)
 
     def reader(self, session: _native.Connection, stream: _native.Stream) -> Callable[[], None]:

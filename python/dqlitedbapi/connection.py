@@ -138,6 +138,7 @@ class Connection(UnsupportedMethods, ConnectionCalls):
     def run(self, verb: str, sql: str, values: tuple[Any, ...]) -> StatementResult:
         """Run one statement; wait up to `busy_timeout` for the write lock."""
         core = self._session()._core  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+        core.check_outside_call()
         return finish(self._run(core, verb, sql, values))
 
     def run_script(self, script: str) -> None:
@@ -186,7 +187,7 @@ class Connection(UnsupportedMethods, ConnectionCalls):
         if self._native is not None:
             return self._native
 
-        with self._opening.turn(None):
+        with self._opening.guard(), self._opening.turn(None):
             if self._native is None:
                 native = Native(self._options(self._open_bridge() or self._address))
                 native.set_trace_callback(self._trace)

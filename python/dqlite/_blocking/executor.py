@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Awaitable, Coroutine, Generator, Iterable
 from contextlib import AbstractContextManager, contextmanager
-from threading import get_ident
 from time import monotonic
 from typing import Any, Final, TypeVar
 
@@ -105,25 +105,44 @@ class BlockingExecutor(Executor):
             return finish(self.perform(projection, sql, args, timeout, control))
         seconds, lock, begun = self.seconds(timeout), self.lock, monotonic()
         deadline = None if seconds is None else begun + seconds
-        taken = lock.take(seconds)
+        before = lock.share()
         try:
+            taken = lock.take(seconds)
             self.start_statement()
-            session = self.session
-            if session is None or not self.usable() or self._interrupts != self._interrupts_before:
-                return finish(self._attempt(projection, sql, args, deadline))
-            if self.writes is not None:
-                self._count_write(sql)
-            try:
-                return session.run(projection, sql, args, seconds_left(deadline))
-            except exceptions.Error as error:
-                own = _interrupted_by(error, sql) if _is_from_python(error) else error
-                return finish(self._resume(own, projection, sql, args, deadline, begun=begun))
-            except BaseException:
-                self._after_signal(session, sql)
-                raise
-        finally:
+            self._follow_transaction()
+            answer = self._run_directly(projection, sql, args, deadline, begun)
+            self._follow_transaction(sql)
             if taken:
                 lock.give()
+        except BaseException:
+            try:
+                lock.restore(threading.get_ident(), before)
+            finally:  # as `guard` does, which would slow down each statement
+                lock.restore(threading.get_ident(), before)
+            raise
+        return answer
+
+    def _run_directly(
+        self,
+        projection: _native.Projection,
+        sql: str,
+        args: tuple[Any, ...],
+        deadline: float | None,
+        begun: float,
+    ) -> Any:
+        session = self.session
+        if session is None or not self.usable() or self._interrupts != self._interrupts_before:
+            return finish(self._attempt(projection, sql, args, deadline))
+        if self.writes is not None:
+            self._count_write(sql)
+        try:
+            return session.run(projection, sql, args, seconds_left(deadline))
+        except exceptions.Error as error:
+            own = _interrupted_by(error, sql) if _is_from_python(error) else error
+            return finish(self._resume(own, projection, sql, args, deadline, begun=begun))
+        except BaseException:
+            self._after_signal(session, sql)
+            raise
 
     def run_many(
         self,
@@ -151,7 +170,7 @@ class BlockingExecutor(Executor):
     def seconds(self, timeout: Timeout) -> float | None:
         """Return the timeout of a statement, which ends at the latest with its call."""
         seconds = self.options.timeout if timeout is ... else timeout
-        call = self._calls.get(get_ident()) if self._calls else None
+        call = self._calls.get(threading.get_ident()) if self._calls else None
         if call is None or call.deadline is None:
             return seconds
         left = max(call.deadline - monotonic(), 0.0)
@@ -163,7 +182,7 @@ class BlockingExecutor(Executor):
 
         All of them end at `deadline`, if that is given.
         """
-        me, calls = get_ident(), self._calls
+        me, calls = threading.get_ident(), self._calls
         inside = calls.get(me)
         call = calls[me] = inside or Call(self._interrupts)
         outer = call.deadline
@@ -181,6 +200,10 @@ class BlockingExecutor(Executor):
     def exclusive(self, timeout: Timeout) -> AbstractContextManager[object]:
         """Return a block between whose statements no other thread uses the connection."""
         return self.lock.call(self.seconds(timeout))
+
+    def guard(self) -> AbstractContextManager[object]:
+        """Return a block that unlocks what an exception has left locked inside it."""
+        return self.lock.guard()
 
     def is_in_call(self) -> bool:
         """Return whether the caller has interrupted a call of its own thread."""
@@ -215,7 +238,7 @@ class BlockingExecutor(Executor):
 
     async def sleep(self, seconds: float) -> None:
         """Sleep, but return early if the call is interrupted."""
-        until, call = monotonic() + seconds, self._calls.get(get_ident())
+        until, call = monotonic() + seconds, self._calls.get(threading.get_ident())
         while (left := until - monotonic()) > 0:
             if self._interrupts != (self._interrupts_before if call is None else call.before):
                 return
@@ -226,7 +249,7 @@ class BlockingExecutor(Executor):
         self, seconds: float | None, deadline: float | None
     ) -> Generator[_native.Connection]:
         """Lock the connection within `seconds`, and provide a session that is ready."""
-        with self.lock.turn(seconds):
+        with self.guard(), self.lock.turn(seconds):
             self._start_request()
             yield finish(self.ready(deadline))
 
@@ -255,7 +278,7 @@ class BlockingExecutor(Executor):
 
     def was_interrupted(self) -> bool:
         """Return whether an interrupt has ended the call of this thread."""
-        call = self._calls.get(get_ident())
+        call = self._calls.get(threading.get_ident())
         return call is not None and call.is_over
 
     def abandoned(self, sql: str) -> None:
@@ -338,7 +361,7 @@ class BlockingExecutor(Executor):
         since the last statement, the session may still hold an old interrupt, which is cleared
         here.
         """
-        call = self._calls.get(get_ident()) if self._calls else None
+        call = self._calls.get(threading.get_ident()) if self._calls else None
         asked = self._interrupts + self._interrupts_sent
         self._interrupts_before = self._interrupts if call is None else call.before
         if asked != self._cleared_interrupts and not self._is_interrupted():

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-from threading import get_ident
 from time import monotonic
 from typing import Any, TypeAlias
 
@@ -21,7 +20,7 @@ class _Waiter:
 
     def __init__(self, ticket: int) -> None:
         self.ticket = ticket
-        self._thread = get_ident()
+        self._thread = threading.get_ident()
         self.done = threading.Lock()
         self.done.acquire()
         self.served = False
@@ -42,16 +41,12 @@ class _Waiter:
 
 def _is_held_by_caller(member: SessionMember) -> bool:
     """Return whether only the current thread can return a borrowed connection."""
-    if member.holder == get_ident() or member.connection.lock.is_used_by_caller():
+    if member.holder == threading.get_ident() or member.connection.lock.is_used_by_caller():
         return True
-    return _is_with_caller(member) and threading.active_count() == 1
 
-
-def _is_with_caller(member: SessionMember) -> bool:
-    """Return whether the current thread has a borrowed connection, as far as the pool can tell."""
-    lock = member.connection.lock
-    thread = lock.thread if member.holder is None else member.holder
-    return thread == get_ident() or lock.is_used_by_caller()
+    # The caller may have passed the connection to another thread, which has not used it yet.
+    was_last_user = member.holder is None and member.connection.lock.thread == threading.get_ident()
+    return was_last_user and threading.active_count() == 1
 
 
 class SessionPool(PoolState[BlockingExecutor, _Waiter]):
@@ -98,7 +93,7 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
 
     def borrow(self, member: SessionMember) -> SessionMember:
         """Record that the current thread has borrowed a connection."""
-        member.holder = get_ident()
+        member.holder = threading.get_ident()
         return super().borrow(member)
 
     def take_back(self, member: SessionMember) -> None:
@@ -125,7 +120,7 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
             self.check_open()
             members = [self._new_member() for _ in range(self.reserve_missing())]
             for member in members:
-                member.holder = get_ident()
+                member.holder = threading.get_ident()
             self.borrowed.update({member.connection: member for member in members})
             return members
 
@@ -145,16 +140,12 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
         With a timeout, everything is closed afterwards. Without one, the connections of the caller
         are closed at their return, so that a statement which a signal has interrupted can finish.
         """
-        # The caller may have passed a connection on to a thread that has not used it yet. A wait
-        # with a timeout allows for that; one without could last forever.
-        is_own = _is_with_caller if timeout is None else _is_held_by_caller
-
         if self._is_locked_by_caller():
             self.closed = True  # see `_continue_close`
         else:
             with self.lock:
                 self.refuse()
-                self._returned.wait_for(lambda: all(map(is_own, self._lent())), timeout)
+                self._returned.wait_for(lambda: all(map(_is_held_by_caller, self._lent())), timeout)
                 self.remove_idle(list(self.idle))
 
         if timeout is not None:

@@ -42,6 +42,7 @@ async def _run(
     timeout: Timeout,
     control: TransactionControl | None,
 ) -> list[StatementResult]:
+    core.check_outside_call()
     request = _request(split, strict=core.options.types == "strict")
     kinds = [_native.statement_kind(sql) for sql, _ in split]
     # One statement stands for all: the outcome is that of a single write.
@@ -55,9 +56,11 @@ async def _run(
             return [StatementResult(*one) for one in request.results(core.projections.all, reply)]
 
     mode = "immediate" if "write" in kinds or "other" in kinds else "deferred"
-    with core.exclusive(seconds_left(deadline)):
+    with core.guard(), core.exclusive(seconds_left(deadline)):
         await core.imply_begin(sql, control)
-        async with Block(core, mode, force_rollback=False, timeout=seconds_left(deadline)):
+        async with Block(
+            core, mode, force_rollback=False, timeout=seconds_left(deadline), is_part_of_call=True
+        ):
             return [await _run_one(core, index, *one, deadline) for index, one in enumerate(split)]
 
 

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, Timeout, deadline_after, seconds_left
@@ -33,11 +33,23 @@ _SET_UP_TRIES: Final = 3
 
 _RESET_TIMEOUT_S: Final = 1.0
 
+_NO_GUARD: Final = nullcontext()
+
 
 def _has_ended_transaction(error: exceptions.Error) -> bool:
     """Return whether a COMMIT that has failed and left no transaction had one to commit."""
     was_sent = error.outcome is not exceptions.Outcome.NOT_SENT
     return was_sent and "no transaction is active" not in error.raw_message
+
+
+class Fate:
+    """What has become of one transaction, for the commits that wait for the connection."""
+
+    def __init__(self) -> None:
+        """Start before the transaction."""
+        self.state: Literal["ahead", "open", "committed", "lost"] = "ahead"
+        self.is_of_block = False
+        """Whether a block has begun the transaction, which then has no rows of other callers."""
 
 
 class Executor(SessionState, ABC):
@@ -61,8 +73,8 @@ class Executor(SessionState, ABC):
         """Called with a temporary executor for each new session."""
         self.on_success: Callable[[str, Executor, float | None], Awaitable[None]] | None = None
         """Called with each statement that `perform` has run and its deadline, under the lock."""
-        self._lost_transactions = 0
-        """The number of transactions outside of blocks that a failure has ended."""
+        self.fate = Fate()
+        """That of the open transaction, or of the next one."""
 
     async def perform(
         self,
@@ -84,31 +96,34 @@ class Executor(SessionState, ABC):
         deadline = None if seconds is None else monotonic() + seconds
         begun = monotonic() if self.loggers else 0.0
         begin = None
-        turn = await self.take_turn(seconds)
-        try:
-            if only_if is not None and not only_if():
-                return None
+        with self.guard():
+            turn = await self.take_turn(seconds)
+            try:
+                self._follow_transaction()
+                if only_if is not None and not only_if():
+                    return None
 
-            self.start_statement()
-            if self.readonly:
-                check_readonly(sql)
-            if control is not None and control.manual:
-                begin = control.implicit_begin(sql, in_transaction=self.in_transaction)
-                if begin is not None:
-                    await self._run_implied(begin, deadline)
-            if self.trace is not None:
-                self.trace(shown_text(sql, args))
-            timer = QueryTimer(sql, args, begun) if begun else None
-            running = self._attempt(projection, sql, args, deadline)
-            answer = await (running if timer is None else self._logged(timer, running))
-            if self.on_success is not None:
-                await self.on_success(sql, self, deadline)
-        except exceptions.OperationalError as error:
-            if begin and self.withdraws_begin(control, error) and self.in_transaction:
-                await self._run_implied("ROLLBACK", deadline)
-            raise
-        finally:
-            self.give_turn(turn)
+                self.start_statement()
+                if self.readonly:
+                    check_readonly(sql)
+                if control is not None and control.manual:
+                    begin = control.implicit_begin(sql, in_transaction=self.in_transaction)
+                    if begin is not None:
+                        await self._run_implied(begin, deadline)
+                if self.trace is not None:
+                    self.trace(shown_text(sql, args))
+                timer = QueryTimer(sql, args, begun) if begun else None
+                running = self._attempt(projection, sql, args, deadline)
+                answer = await (running if timer is None else self._logged(timer, running))
+                self._follow_transaction(sql)
+                if self.on_success is not None:
+                    await self.on_success(sql, self, deadline)
+            except exceptions.OperationalError as error:
+                if begin and self.withdraws_begin(control, error) and self.in_transaction:
+                    await self._run_implied("ROLLBACK", deadline)
+                raise
+            finally:
+                self.give_turn(turn)
         return answer
 
     async def perform_sets(
@@ -119,18 +134,19 @@ class Executor(SessionState, ABC):
         The caller must have begun a transaction. Nothing is retried.
         """
         deadline = deadline_after(seconds)
-        turn = await self.take_turn(seconds)
-        try:
-            self.start_statement()
-            if self.trace is not None:
-                self.trace(sql)
-            session = await self.ready(deadline)
-            return await self._send_sets(session, projection, sql, sets, deadline)
-        except exceptions.Error as error:
-            self.note(error, sql)
-            raise
-        finally:
-            self.give_turn(turn)
+        with self.guard():
+            turn = await self.take_turn(seconds)
+            try:
+                self.start_statement()
+                if self.trace is not None:
+                    self.trace(sql)
+                session = await self.ready(deadline)
+                return await self._send_sets(session, projection, sql, sets, deadline)
+            except exceptions.Error as error:
+                self.note(error, sql)
+                raise
+            finally:
+                self.give_turn(turn)
 
     async def wait(self, wait: _native.Wait, *, may_reconnect: bool) -> tuple[bool, str] | None:
         """Send a WAIT. Return whether its event occurred, and a position; None if unsupported.
@@ -138,18 +154,19 @@ class Executor(SessionState, ABC):
         Without `may_reconnect`, the loss of the session counts as the event.
         """
         seconds = self.seconds(...)
-        turn = await self.take_turn(seconds)
-        try:
-            self.start_statement()
-            self.check()
-            if self.in_transaction:
-                raise exceptions.InterfaceError(wait.IN_TRANSACTION)
-            if may_reconnect:
-                limit = None if seconds is None else max(seconds, wait.reply_timeout)
-                return await self._attempt(_WAITED, "", (wait,), deadline_after(limit))
-            return await self._wait_on_session(wait)
-        finally:
-            self.give_turn(turn)
+        with self.guard():
+            turn = await self.take_turn(seconds)
+            try:
+                self.start_statement()
+                self.check()
+                if self.in_transaction:
+                    raise exceptions.InterfaceError(wait.IN_TRANSACTION)
+                if may_reconnect:
+                    limit = None if seconds is None else max(seconds, wait.reply_timeout)
+                    return await self._attempt(_WAITED, "", (wait,), deadline_after(limit))
+                return await self._wait_on_session(wait)
+            finally:
+                self.give_turn(turn)
 
     def another(self, options: Options) -> Executor:
         """Return an executor without a session that has the same functions and `on_connect`."""
@@ -215,17 +232,21 @@ class Executor(SessionState, ABC):
     def still_open(self, sql: str) -> Callable[[], bool]:
         """Return `only_if` for a COMMIT or ROLLBACK, whose transaction another caller may end.
 
-        A COMMIT raises if a failure has ended the transaction during its wait, because its caller
-        would otherwise take lost rows for stored.
+        A COMMIT raises if the transaction has ended without a commit during its wait, because its
+        caller would otherwise take lost rows for stored.
         """
-        lost_before = self._lost_transactions
+        awaited = self.fate
+        if self.in_transaction and awaited.state == "ahead":
+            awaited.state = "open"  # the fast path of tasks has sent the BEGIN
 
         def is_open() -> bool:
             self.check_end(sql)
-            if sql == "COMMIT" and self._lost_transactions != lost_before:
+            is_lost = awaited.state == "lost" and not awaited.is_of_block
+            if sql == "COMMIT" and is_lost and not self.closed:
                 text = (
-                    "the transaction has failed in another call on this connection while this "
-                    "commit waited; that call's error tells whether it may have been committed"
+                    "the transaction has failed or was rolled back in another call on this "
+                    "connection while this commit waited; that call's result tells whether it may "
+                    "have been committed"
                 )
                 raise exceptions.OperationalError(text, outcome="unknown", retry="no")
             return self.in_transaction or self.closed  # the statement reports a close
@@ -241,12 +262,13 @@ class Executor(SessionState, ABC):
 
         if self.broken and self.session is not None and self.session.aborted:
             seconds = self.seconds(timeout)
-            turn = await self.take_turn(seconds)
-            try:
-                if self.broken:  # another caller may have rolled back meanwhile
-                    await self._end_aborted(error, deadline_after(seconds))
-            finally:
-                self.give_turn(turn)
+            with self.guard():
+                turn = await self.take_turn(seconds)
+                try:
+                    if self.broken:  # another caller may have rolled back meanwhile
+                        await self._end_aborted(error, deadline_after(seconds))
+                finally:
+                    self.give_turn(turn)
 
     async def reset(self) -> None:
         """Roll back within a second, or close the session. For pools."""
@@ -484,13 +506,20 @@ class Executor(SessionState, ABC):
             error.message += "; the transaction has now ended"
         elif not self.in_transaction and _has_ended_transaction(error):
             self._has_failed_commit = True
-            self._count_lost_transaction()
             self.settings_changed()
 
-    def _count_lost_transaction(self) -> None:
-        # Other callers wait for the end of a block, so its transaction has none of their rows.
-        if not self._is_in_block():
-            self._lost_transactions += 1
+    def _follow_transaction(self, succeeded: str | None = None) -> None:
+        """Update `fate` under the lock: before a statement, and after one that has `succeeded`.
+
+        A transaction counts as lost unless its commit was seen, so no failure needs to report it.
+        """
+        fate = self.fate
+        if self.in_transaction:
+            fate.state = "open"
+        elif fate.state == "open":
+            verb = None if succeeded is None else _native.statement_verb(succeeded)
+            self.fate = Fate()
+            fate.state = "committed" if verb in {"commit", "release"} else "lost"
 
     def _may_recover(self) -> bool:
         """Return whether a broken transaction may end without the caller's rollback."""
@@ -502,7 +531,6 @@ class Executor(SessionState, ABC):
 
     async def _end_broken(self, deadline: float | None) -> None:
         """Roll back a transaction that is broken, or that a borrower has left."""
-        self._count_lost_transaction()
         self.mark(broken=False)
         session = self.session
         if session is None or session.closed:
@@ -618,6 +646,10 @@ class Executor(SessionState, ABC):
         """Return a block between whose statements no other thread uses the connection."""
         del timeout
         return nullcontext()
+
+    def guard(self) -> AbstractContextManager[object]:
+        """Return a block that unlocks what a signal handler's exception has left locked in it."""
+        return _NO_GUARD
 
     def check_outside_call(self) -> None:
         """Raise if the caller has interrupted a call, of which it would commit or undo a part."""

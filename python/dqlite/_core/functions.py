@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator
-from threading import get_ident
+import threading
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 from dqlite import _native, exceptions
@@ -85,7 +85,7 @@ class Callee:
     def call(self, number: int, method: int, state: int, arguments: tuple[Any, ...]) -> Any:
         """Return the result of a call."""
         kind, function = self.table.by_id[number]
-        self.thread = get_ident()
+        self.thread = threading.get_ident()
         try:
             if method:
                 return self._aggregate(function, _METHODS[method], state, arguments)
@@ -116,7 +116,7 @@ class Callee:
 
     def check_outside(self) -> None:
         """Raise if the caller is one of the functions. Its statement could never run."""
-        if self.thread == get_ident():
+        if self.thread == threading.get_ident():
             text = "a user-defined function cannot use the connection that calls it"
             raise exceptions.ProgrammingError(text, outcome="not_sent")
 

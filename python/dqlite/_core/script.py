@@ -18,6 +18,7 @@ async def run_script(
     on_result: Callable[[object], None],
 ) -> None:
     """Run the statements of a script; `timeout` limits each one."""
+    core.check_outside_call()
     split = scripts.statements(script)
     with core.one_call():
         if control is not None and control.is_legacy:  # as in sqlite3, a script has its own BEGIN

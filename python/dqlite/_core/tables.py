@@ -52,5 +52,6 @@ async def migrate(core: Executor, schema: Sequence[str]) -> None:
 
 
 async def _perform(caller: Caller, sql: str, args: tuple[Any, ...]) -> _native.Result:
+    caller[0].check_outside_call()
     result: _native.Result = await caller[0].perform(RESULT, sql, args, ..., caller[1])
     return result

@@ -58,6 +58,7 @@ class Block:
         force_rollback: bool,
         timeout: Timeout,
         begin_timeout: Timeout = ...,
+        is_part_of_call: bool = False,
     ) -> None:
         """Made by `Connection.transaction`; nothing is sent."""
         self._begin = begin(mode)
@@ -68,6 +69,7 @@ class Block:
         self._force_rollback = force_rollback
         self._timeout = timeout
         self._begin_timeout = timeout if begin_timeout is ... else begin_timeout
+        self._is_part_of_call = is_part_of_call
         self._block: object | None = None
         self._savepoint: str | None = None
         self._open = False
@@ -83,17 +85,23 @@ class Block:
             text = "this transaction was started before"
             raise exceptions.InterfaceError(text)
         self._check_borrower()
-        self._block = await self._core.enter_block(self._begin_timeout)
-        inside = self._core.in_transaction
-        self._savepoint = (self._name or savepoint()) if inside else None
-        try:
-            first = f"SAVEPOINT {self._savepoint}" if inside else self._begin
-            await self._core.perform(RUN, first, (), self._begin_timeout)
-        except BaseException:
-            self._leave()
-            raise
-        self._open = True
-        self._count_readers(1)
+        self._check_outside_call()
+
+        with self._core.guard():
+            self._block = await self._core.enter_block(self._begin_timeout)
+            inside = self._core.in_transaction
+            self._savepoint = (self._name or savepoint()) if inside else None
+            try:
+                first = f"SAVEPOINT {self._savepoint}" if inside else self._begin
+                await self._core.perform(RUN, first, (), self._begin_timeout)
+            except BaseException:
+                self._leave()
+                raise
+
+            if not inside:
+                self._core.fate.is_of_block = True
+            self._open = True
+            self._count_readers(1)
 
     async def commit(self) -> None:
         """Send COMMIT, or RELEASE for a savepoint; roll back and raise if that fails."""
@@ -130,6 +138,7 @@ class Block:
         """Roll back after `error`, which a failure of the rollback does not replace."""
         del error
         with suppress(exceptions.Error):
+            self._check_last_chance()
             await self.rollback()
 
     async def __aenter__(self) -> Self:
@@ -146,6 +155,8 @@ class Block:
         """Commit; after an exception, roll back and let the exception pass."""
         if not self._open:
             return
+        self._check_last_chance()
+
         if exc is None and not self._force_rollback:
             await self.commit()
             return
@@ -176,6 +187,22 @@ class Block:
         if not self._open:
             text = "this transaction is not open"
             raise exceptions.InterfaceError(text)
+        self._check_outside_call()
+
+    def _check_outside_call(self) -> None:
+        """Refuse a signal handler before anything changes: the block goes on after it."""
+        if not self._is_part_of_call:
+            self._core.check_outside_call()
+
+    def _check_last_chance(self) -> None:
+        """Refuse an end that nobody will repeat, such as that of a generator that is collected."""
+        try:
+            self._check_outside_call()
+        except exceptions.Error:
+            if self._open and self._in_transaction():
+                self._core.mark(broken=True)  # later statements must not join the transaction
+            self._leave()
+            raise
 
     def _leave(self) -> None:
         if self._open:
@@ -215,9 +242,11 @@ async def all_or_nothing(
     if core.readonly:
         check_readonly(sql)
 
-    with core.exclusive(timeout):
+    with core.guard(), core.exclusive(timeout):
         has_begun = await core.imply_begin(sql, control)
-        block = Block(core, "immediate", force_rollback=False, timeout=timeout)
+        block = Block(
+            core, "immediate", force_rollback=False, timeout=timeout, is_part_of_call=True
+        )
         try:
             async with block:
                 return await send()

@@ -1011,7 +1011,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
     def read_on(self, session: _native.Connection, stream: _native.Stream) -> None:
         """Wait until a stream has more rows or ends. For cursors."""
         core = self._core
-        with core.lock.turn(core.seconds(...)):
+        with core.guard(), core.lock.turn(core.seconds(...)):
             core.read_on(session, stream)
 
     @sync_only

@@ -474,8 +474,8 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
         """Refuse further use, wait for borrowed connections, close everything; idempotent.
 
         After `timeout` seconds, connections that are still borrowed are closed as well. A
-        `ConnectionPool` does not wait for those of the calling thread. Without a timeout, it closes
-        them at their return.
+        `ConnectionPool` does not wait for those that only the calling thread can return. Without a
+        timeout, it closes them at their return.
         """
         for other in list(self._others.values()):
             await other.close(timeout)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -83,3 +84,44 @@ def test_commit_that_waits_for_a_lost_commit_fails(relay, database, until):
         with pytest.raises(dqlite.OperationalError, match="failed"):
             waiters[0].result()
         assert conn.fetchval("select count(*) from t") == 0
+
+
+@pytest.mark.parametrize("begins_again", [False, True])
+async def test_commit_that_waits_for_a_rollback_fails(url, begins_again):
+    async with dqlite.aio.connect(url) as conn:
+        await conn.begin()
+        between = [conn.begin()] if begins_again else []
+        calls = [conn.rollback(), *between, conn.commit()]
+        *_, result = await asyncio.gather(*calls, return_exceptions=True)
+        assert isinstance(result, dqlite.OperationalError)
+        assert "rolled back" in str(result)
+
+
+@pytest.mark.parametrize("is_block", [False, True])
+def test_waiting_commit_ignores_only_the_rollback_of_a_block(conn, until, is_block):
+    waiters = []
+    with ThreadPoolExecutor(1) as threads:
+
+        def start_commit(sql):
+            if sql == "ROLLBACK":
+                waiters.append(threads.submit(conn.commit))
+                until(lambda: len(conn._core.lock._callers) == 2)  # noqa: SLF001
+
+        conn.set_trace_callback(start_commit)
+        if is_block:
+            with conn.transaction(force_rollback=True):
+                pass
+            assert waiters[0].result() is None
+        else:
+            conn.begin()
+            conn.rollback()
+            with pytest.raises(dqlite.OperationalError, match="rolled back"):
+                waiters[0].result()
+
+
+def test_lock_follows_a_patch_of_threading_after_the_import(conn, monkeypatch):
+    """After gevent's patch, each greenlet has an identity of its own."""
+    with conn.transaction(), monkeypatch.context() as patch:
+        patch.setattr(threading, "get_ident", lambda: -1)
+        with pytest.raises(dqlite.StatementTimeoutError, match="for a transaction"):
+            conn.fetchval("select 1", timeout=0.01)

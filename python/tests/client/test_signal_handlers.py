@@ -248,7 +248,7 @@ def test_pool_closes_at_any_step_of_its_own_call(url, place, timeout):
 
 def test_close_waits_for_other_threads_only(url, until):
     pool = dqlite.ConnectionPool(url)
-    own, passed_on = pool.acquire(), pool.acquire()
+    own, passed_on = pool.acquire().__enter__(), pool.acquire()
     is_used = threading.Event()
 
     def work():
@@ -337,3 +337,76 @@ def test_handler_does_not_wait_for_the_leader_search_of_its_thread(relay, during
         during_next_request(outcome_of(lambda: pool.fetchval("select 2"), seen))
         assert pool.fetchval("select 1") == 1
     assert seen == [2]
+
+
+@pytest.mark.parametrize("end", ["commit", "rollback"])
+def test_refused_end_leaves_the_block_open(relay, database, during_next_request, end):
+    seen = []
+    with dqlite.connect(relay, database=database, timeout=HOUR) as conn:
+        conn.execute("create table t(a)")
+        with conn.transaction() as block:
+            during_next_request(outcome_of(getattr(block, end), seen))
+            conn.execute("insert into t values (1)")
+
+        assert NESTED in str(seen[0])
+        assert not conn.in_transaction
+        assert conn.fetchval("select count(*) from t") == 1
+
+
+@pytest.mark.parametrize("name", ["executescript", "transaction"])
+def test_other_calls_cannot_come_between_the_statements_of_executemany(conn, name):
+    conn.execute("create table t(a)")
+    nested = CALLS.get(name, lambda conn: conn.executescript("insert into t values (2)"))
+    seen = []
+    with at_call_of("perform_sets", outcome_of(lambda: nested(conn), seen)):
+        conn.executemany("insert into t values (?)", [(1,)])
+
+    assert NESTED in str(seen[0])
+    assert conn.fetchval("select sum(a) from t") == 1
+
+
+@pytest.mark.parametrize("is_many", [False, True])
+def test_exception_at_any_step_of_the_lock_leaves_it_free(conn, is_many):
+    conn.execute("create table t(a)")
+
+    def is_interrupted_at(step):
+        steps = iter(range(step, -1, -1))
+
+        def profile(frame, event, _argument):
+            is_in_lock = frame.f_code.co_filename.endswith("connection_lock.py")
+            if is_in_lock and event in {"call", "c_return"} and next(steps) == 0:
+                raise KeyboardInterrupt
+
+        sys.setprofile(profile)
+        try:
+            if is_many:
+                conn.executemany("insert into t values (?)", [(1,)])
+            else:
+                conn.fetchval("select 1")
+        except KeyboardInterrupt:
+            return True
+        finally:
+            sys.setprofile(None)
+        return False
+
+    step = 0
+    with ThreadPoolExecutor(1) as other:
+        while is_interrupted_at(step):
+            conn.rollback()
+            assert other.submit(conn.fetchval, "select 1", timeout=10).result() == 1
+            step += 1
+    assert step > 3
+
+
+def test_close_waits_for_a_connection_that_another_thread_has_not_used_yet(url, until):
+    pool = dqlite.ConnectionPool(url)
+    passed_on = pool.acquire()
+
+    def work():
+        until(lambda: pool.closed)
+        pool.release(passed_on)
+
+    with ThreadPoolExecutor(1) as threads:
+        threads.submit(work)
+        pool.close()
+        assert pool.get_size() == 0
