@@ -67,6 +67,8 @@ def test_dump_with_a_table_of_an_extension_is_imported(target, tmp_path):
     ("end", "message"),
     [
         ("", "incomplete"),
+        ("COMMIT; SAVEPOINT a; SAVEPOINT b; RELEASE b;", "incomplete"),
+        ("COMMIT; PRAGMA foreign_keys = ON; DELETE FROM tags;", "PRAGMA foreign_keys = ON"),
         ("ROLLBACK;", "rolls its rows back"),
         ("COMMIT;\nCREATE VIRTUAL TABLE other USING missing;", "app.sql:10: "),
     ],
@@ -75,6 +77,28 @@ def test_bad_dump_with_an_extension_leaves_nothing(target, tmp_path, end, messag
     done = load(tmp_path / "app.sql", DUMP.replace("COMMIT;", end), target)
     assert (done.returncode, message in done.stderr) == (2, True), done.stderr
     assert values(target, "SELECT name FROM sqlite_schema") == []
+
+
+def test_dump_may_end_with_savepoints_and_foreign_keys(target, tmp_path):
+    end = 'SAVEPOINT a; SAVEPOINT b; DELETE FROM tags; RELEASE "A"; PRAGMA foreign_keys = ON;'
+    assert load(tmp_path / "app.sql", DUMP + end, target).returncode == 0
+    assert values(target, "SELECT * FROM tags") == []
+
+
+def test_dump_that_no_node_can_run_is_refused_with_a_way_out(target, tmp_path):
+    dump = """CREATE TABLE c (e CHECK (vec_length(e) = 1));
+        INSERT INTO c VALUES (x'0000803f');
+        PRAGMA writable_schema = ON;
+        INSERT INTO sqlite_schema VALUES ('view', 'w', 'w', 0, 'CREATE VIEW w AS SELECT 7 FROM c');
+    """
+    refused = load(tmp_path / "app.sql", dump, target)
+    assert (refused.returncode, "import that file" in refused.stderr) == (2, True)
+
+    with closing(sqlite3.connect(tmp_path / "app.db")) as file:
+        file.create_function("vec_length", 1, lambda _: 1, deterministic=True)
+        file.executescript(dump)
+    subprocess.run([executable(), "import", tmp_path / "app.db", target], check=True)
+    assert values(target, "SELECT * FROM w") == [7]
 
 
 def test_dump_with_an_extension_replaces_tables_only_with_force(target, tmp_path):
@@ -117,3 +141,10 @@ def test_numbers_that_only_python_writes_are_imported(target, tmp_path):
         assert values(target, f"SELECT {column} FROM t") == [math.inf, -math.inf, None, 0.5]
     assert values(target, "SELECT DISTINCT text FROM t") == [text]
     assert load(tmp_path / "u.jsonl", '{"v": 1Infinity}', target).returncode == 2
+
+
+def test_infinity_in_a_text_column_is_reported(target, tmp_path):
+    values(target, "CREATE TABLE t (v TEXT)")
+    done = load(tmp_path / "t.jsonl", '{"v": Infinity}', target)
+    assert "Infinity is imported as the text 1e999" in done.stderr
+    assert values(target, "SELECT v FROM t") == ["1e999"]

@@ -216,7 +216,8 @@ def interrupt(gap, directory, step, rows, options=()):
     gap.after_delivery = lambda: cut_later_imports(gap)
     failed = again("--patience=1ms", *options)
     assert failed.returncode == 4, failed.stderr
-    assert step == STARTING_STEP or "same command continues" in failed.stderr
+    advice = "continues without --restart" if "--restart" in options else "same command continues"
+    assert step == STARTING_STEP or advice in failed.stderr
     gap.cuts = 0
     return again
 
@@ -311,17 +312,159 @@ def test_continued_import_reports_the_rows_that_were_left_out(gap, tmp_path, opt
         assert len((tmp_path / "rejects.csv").read_text().splitlines()) == 3
 
 
+def make_released(gap):
+    """Leave what a released version stores without --table: no result, and no marks."""
+    execute(gap, "DROP TABLE IF EXISTS _dqlite_result_u")
+    execute(gap, "DROP TRIGGER IF EXISTS _dqlite_mark_1")
+    execute(gap, "DROP TABLE IF EXISTS _dqlite_marks")
+    execute(gap, """UPDATE _dqlite_import SET source = replace(source, 'Some("u")', 'None')""")
+
+
 @pytest.mark.parametrize("step", [FILLING_STEP, APPENDING_STEP], ids=["staged", "added"])
 def test_position_of_a_released_version_is_continued(gap, tmp_path, step):
     interrupt_append(gap, tmp_path, step, "v\nnew\n", SKIP)
-    # Those versions stored no result, and no table that has the name of the file.
-    execute(gap, "DROP TABLE IF EXISTS _dqlite_result_u")
-    execute(gap, """UPDATE _dqlite_import SET source = replace(source, 'Some("u")', 'None')""")
+    make_released(gap)
     (tmp_path / "rows.csv").rename(tmp_path / "u.csv")
     done = run(tmp_path, "import", "u.csv", *SKIP, "--json", gap.address, "app")
     assert_finished(gap, done, ["new"])
     report = json.loads(done.stdout)
     assert (report["continued"], report.get("counted", True)) == (True, step == FILLING_STEP)
+
+
+def interrupt_file(gap, directory, name, text, step=FILLING_STEP):
+    """Like `interrupt`, for any file and without --table."""
+
+    def again(*options, command="import"):
+        return run(directory, command, name, *options, gap.address, "app")
+
+    (directory / name).write_text(text)
+    gap.mark, gap.cuts, gap.marks, gap.last_request = step, 1, 0, b"COMMIT"
+    gap.after_delivery = lambda: cut_later_imports(gap)
+    assert again("--patience=1ms").returncode == 4
+    gap.cuts = 0
+    return again
+
+
+def test_position_without_a_table_has_the_id_of_released_versions(gap, tmp_path):
+    again = interrupt_file(gap, tmp_path, "u.csv", "v\nnew\n")
+    (stored,) = execute(gap, "SELECT source FROM _dqlite_import")
+    assert ", table: None," in stored
+
+    # An equal file has the same id, but another table.
+    (tmp_path / "twin.csv").write_text("v\nnew\n")
+    assert run(tmp_path, "import", "twin.csv", gap.address, "app").returncode == 0
+    assert execute(gap, "SELECT v FROM twin") == ["new"]
+    execute(gap, "DROP TABLE twin")
+    assert_finished(gap, again(), ["new"])
+
+
+def test_table_of_a_released_position_is_neither_dropped_nor_added_to(gap, tmp_path):
+    again = interrupt_file(gap, tmp_path, "u.csv", "v\nnew\n")
+    make_released(gap)
+    assert "Drop or rename" in again("--restart").stderr
+    (tmp_path / "u.csv").write_text("v\nnew\ngrown\n")
+    refused = again()
+    assert (refused.returncode, execute(gap, "SELECT v FROM u")) == (5, ["new"])
+
+    # This table is older than the position.
+    assert again("--table", "t").returncode == 0
+    execute(gap, refused.stderr.splitlines()[-1])
+    assert_finished(gap, again(), ["new", "new", "grown"])
+
+
+@pytest.mark.parametrize("created", [True, False], ids=["created", "added"])
+@pytest.mark.parametrize("mine", [[], ["mine"]], ids=["empty", "used"])
+def test_position_does_not_outlive_its_table(gap, tmp_path, created, mine):
+    if created:
+        again = interrupt(gap, tmp_path, FILLING_STEP, "v\nnew\n")
+    else:
+        again = interrupt_append(gap, tmp_path, APPENDING_STEP)
+    execute(gap, "DROP TABLE u")
+    execute(gap, "CREATE TABLE u (v)")
+    if mine:
+        execute(gap, "INSERT INTO u VALUES ('mine')")
+        assert again("--no-compare").returncode == 5
+        refused = again("--restart")
+        assert (refused.returncode, execute(gap, "SELECT v FROM u")) == (5, mine)
+        execute(gap, refused.stderr.splitlines()[-1])
+    assert_finished(gap, again("--no-compare"), [*mine, "new"])
+
+
+def test_import_is_not_finished_on_an_emptied_table(gap, tmp_path):
+    again = interrupt_append(gap, tmp_path, APPENDING_STEP)
+    execute(gap, "DELETE FROM u")
+    refused = again()
+    assert (refused.returncode, "--restart" in refused.stderr) == (5, True)
+
+
+def test_import_is_not_continued_on_an_emptied_table(gap, tmp_path):
+    again = interrupt(gap, tmp_path, FILLING_STEP, "v\nnew\n")
+    execute(gap, "DELETE FROM u")
+    assert "--restart starts over" in again("--no-compare").stderr
+    assert_finished(gap, again("--restart"), ["new"])
+
+
+def test_forced_restore_forgets_interrupted_imports(gap, tmp_path):
+    again = interrupt_append(gap, tmp_path, APPENDING_STEP)
+    (tmp_path / "app.sql").write_text("CREATE TABLE t (v); CREATE TABLE u AS SELECT 'saved' AS v;")
+    restored = run(tmp_path, "restore", "app.sql", gap.address, "app", "--force")
+    assert_finished(gap, restored, ["saved"])
+    assert_finished(gap, again(), ["saved", "new"])
+
+
+DUMP = """CREATE TABLE u (v); INSERT INTO u VALUES ('new');
+CREATE VIRTUAL TABLE words USING fts5(v);
+"""
+
+
+def test_dump_continues_only_with_its_own_tables(gap, tmp_path):
+    again = interrupt_file(gap, tmp_path, "app.sql", DUMP)
+    (tmp_path / "rows.csv").write_text("v\nother\n")
+    assert run(tmp_path, *APPEND, gap.address, "app").returncode == 5
+
+    execute(gap, "DROP TABLE words")
+    assert "--restart drops the other tables" in again().stderr
+    execute(gap, "CREATE VIRTUAL TABLE words USING fts5(v)")
+    assert "words was replaced" in again("--restart").stderr
+
+    execute(gap, "DROP TABLE words")
+    done = again("--restart")
+    execute(gap, "DROP TABLE words")
+    assert_finished(gap, done, ["new"])
+
+
+def test_marks_survive_vacuum_and_stay_out_of_dumps(gap, tmp_path):
+    execute(gap, "CREATE TABLE _dqlite_rows_x (line)")
+    execute(gap, "CREATE TABLE _dqlite_result_x (line)")
+    again = interrupt_file(gap, tmp_path, "app.sql", DUMP)
+    execute(gap, "VACUUM")
+    dumped = run(tmp_path, "shell", f"{gap.address}/app", "-e", ".dump").stdout
+    assert ("words" in dumped, "_dqlite" in dumped) == (True, False)
+    assert "(continued)" in again().stdout
+
+
+def test_forced_restore_saves_a_table_that_has_replaced_its_own(gap, tmp_path):
+    again = interrupt_file(gap, tmp_path, "app.sql", "CREATE TABLE u AS SELECT 'new' AS v;")
+    execute(gap, "DROP TABLE u")
+    execute(gap, "CREATE TABLE u AS SELECT 'mine' AS v")
+    assert again("--force", command="restore").returncode == 0
+    assert execute(gap, "SELECT v FROM u") == ["new"]
+    (saved,) = tmp_path.glob("app-before-restore-*.db")
+    with closing(sqlite3.connect(saved)) as copy:
+        assert copy.execute("SELECT v FROM u").fetchall() == [("mine",)]
+
+
+def test_interrupted_restart_advises_a_run_without_it(gap, tmp_path):
+    again = interrupt_append(gap, tmp_path, APPENDING_STEP, options=["--restart"])
+    assert_finished(gap, again(), ["new"])
+
+
+def test_rejects_are_written_before_the_last_commit(gap, tmp_path):
+    lose_commit(gap, tmp_path, LAST_STEP, then=lambda: cut_later_imports(gap))
+    (tmp_path / "rows.csv").write_text("v\nnew\nbad\n")
+    done = run(tmp_path, *APPEND, *SKIP, "--rejects", "rejects.csv", gap.address, "app")
+    assert (done.returncode, "rows.csv:3" in done.stderr) == (4, True), done.stderr
+    assert "bad" in (tmp_path / "rejects.csv").read_text()
 
 
 def test_import_reports_skipped_rows_although_an_answer_is_lost(gap, tmp_path):
@@ -338,7 +481,7 @@ def test_refused_import_names_its_line_and_leaves_nothing_if_an_answer_is_lost(g
     (tmp_path / "rows.csv").write_text("v\nnew\nbad\n")
     done = run(tmp_path, *APPEND[:-1], "--patience=1ms", gap.address, "app")
     assert "line 3" in done.stderr
-    assert "All rows were copied" not in done.stderr
+    assert "The copy is complete" not in done.stderr
     assert execute(gap, "SELECT name FROM sqlite_schema") == ["t", "u"]
 
 

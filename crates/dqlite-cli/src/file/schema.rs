@@ -9,8 +9,16 @@ use super::reader::Reader;
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::format::quoted_text;
 
-/// Tables of this client. They describe one cluster and are not copied.
-pub(crate) const OWN_TABLES: [&str; 3] = [STATE_TABLE, REJECTED, "_dqlite_fence"];
+/// Tables of this client, and the beginnings of the names of its other objects.
+const OWN_TABLES: [&str; 4] = [STATE_TABLE, MARKS_TABLE, REJECTED, FENCE_TABLE];
+const OWN_PREFIXES: [&str; 3] = [STAGING_PREFIX, RESULT_PREFIX, MARK_PREFIX];
+/// The table that commits without changing data. It is the only own object that is no import's.
+pub(crate) const FENCE_TABLE: &str = "_dqlite_fence";
+/// The table with the names of the tables that unfinished imports write to.
+pub(crate) const MARKS_TABLE: &str = "_dqlite_marks";
+pub(crate) const MARK_PREFIX: &str = "_dqlite_mark_";
+pub(crate) const STAGING_PREFIX: &str = "_dqlite_rows_";
+pub(crate) const RESULT_PREFIX: &str = "_dqlite_result_";
 /// The table with the position of unfinished imports.
 pub(crate) const STATE_TABLE: &str = "_dqlite_import";
 /// The table with the rows of a text file that are left out. It exists only in temporary databases.
@@ -179,6 +187,11 @@ impl Schema {
     }
 }
 
+/// Returns true for an object of this client. These describe one cluster and are not copied.
+pub(crate) fn is_own(name: &str) -> bool {
+    OWN_TABLES.contains(&name) || OWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
 /// The type, name and statement of the users' objects, in an order in which they can be created.
 pub(crate) fn objects<'p>(
     source: &mut impl Reader,
@@ -192,7 +205,7 @@ pub(crate) fn objects<'p>(
          AND ({}) ORDER BY rowid",
         chosen.as_deref().unwrap_or("true")
     ))?;
-    objects.retain(|[_, name, _]| !OWN_TABLES.contains(&name.as_str()));
+    objects.retain(|[_, name, _]| !is_own(name));
     // Virtual tables may refer to the others.
     objects.sort_by_cached_key(|[kind, _, sql]| {
         (kind == "trigger", kind != "table", module(sql).is_some())

@@ -6,8 +6,8 @@
 //! | text | `SHA-256 TextOptions { format: None, table: Some("t"), ... }` |
 //! | text, for an existing table | the same, and ` appended` |
 //!
-//! Released versions store the same form, but with `table: None` if the table has the name of the
-//! file.
+//! The id has `table: None` without `--table`. Released versions look for exactly this form, so it
+//! must not change. The tables of a position are stored beside it, as its marks.
 
 use super::text::options::TextOptions;
 
@@ -23,8 +23,10 @@ pub(crate) struct Identity {
     id: StoredId,
     /// The table for the rows of a CSV or JSON file.
     table: Option<String>,
-    /// The id that a released version gives the same command, if that names no table.
-    unnamed: Option<StoredId>,
+    /// The tables that get the rows.
+    tables: Vec<String>,
+    /// The id with or without `--table`, whichever `id` is not, if both mean the same table.
+    alias: Option<StoredId>,
 }
 
 impl StoredId {
@@ -35,6 +37,11 @@ impl StoredId {
     /// Returns true if the import leaves out the rows that its table refuses.
     pub(crate) fn skips(&self) -> bool {
         self.0.contains("on_bad_row: Skip")
+    }
+
+    /// Returns true if the import had `--table`.
+    pub(crate) fn names_a_table(&self) -> bool {
+        self.0.contains(", table: Some(")
     }
 
     fn digest(&self) -> &str {
@@ -53,42 +60,50 @@ impl StoredId {
 
 impl Identity {
     /// The identity of an SQLite file.
-    pub(super) const fn of_database(digest: String) -> Self {
+    pub(super) const fn of_database(digest: String, tables: Vec<String>) -> Self {
         Self {
             id: StoredId(digest),
             table: None,
-            unnamed: None,
+            tables,
+            alias: None,
         }
     }
 
-    pub(super) fn of_dump(digest: &str, options: &TextOptions) -> Self {
-        Self::of_database(format!("{digest} {options:?}"))
+    pub(super) fn of_dump(digest: &str, options: &TextOptions, tables: Vec<String>) -> Self {
+        Self::of_database(format!("{digest} {options:?}"), tables)
     }
 
     /// The identity of a file whose rows go into `table`. `default` is the table without `--table`.
     pub(super) fn of_rows(digest: &str, options: &TextOptions, table: &str, default: &str) -> Self {
-        let id = |table: Option<&str>| {
-            let mut options = options.clone();
-            options.table = table.map(str::to_owned);
-            StoredId(format!("{digest} {options:?}"))
-        };
+        let mut other = options.clone();
+        other.table = options.table.is_none().then(|| table.to_owned());
+        let has_alias = table.eq_ignore_ascii_case(default);
         Self {
-            id: id(Some(table)),
+            id: StoredId(format!("{digest} {options:?}")),
             table: Some(table.to_owned()),
-            unnamed: table.eq_ignore_ascii_case(default).then(|| id(None)),
+            tables: vec![table.to_owned()],
+            alias: has_alias.then(|| StoredId(format!("{digest} {other:?}"))),
         }
     }
 
     /// Marks that the rows are added to an existing table.
     pub(super) fn append(&mut self) {
         self.id.0.push_str(APPENDED);
-        if let Some(unnamed) = &mut self.unnamed {
-            unnamed.0.push_str(APPENDED);
+        if let Some(alias) = &mut self.alias {
+            alias.0.push_str(APPENDED);
         }
     }
 
     pub(crate) fn id(&self) -> &str {
         &self.id.0
+    }
+
+    pub(crate) fn alias(&self) -> Option<&str> {
+        self.alias.as_ref().map(|alias| alias.0.as_str())
+    }
+
+    pub(crate) fn tables(&self) -> &[String] {
+        &self.tables
     }
 
     pub(crate) fn table(&self) -> Option<&str> {
@@ -97,20 +112,20 @@ impl Identity {
 
     /// Returns true for the id of the same file with the same options.
     pub(crate) fn is(&self, stored: &StoredId) -> bool {
-        self.id == *stored || self.unnamed.as_ref() == Some(stored)
+        self.id == *stored || self.alias.as_ref() == Some(stored)
     }
 
     pub(crate) fn has_file_of(&self, stored: &StoredId) -> bool {
         self.id.digest() == stored.digest()
     }
 
-    /// Returns true if the other import writes where this one does.
-    pub(crate) fn is_concerned_by(&self, stored: &StoredId) -> bool {
+    /// Returns true if the id alone shows that the other import writes where this one does.
+    pub(crate) fn is_named_by(&self, stored: &StoredId) -> bool {
         let Some(table) = self.table() else {
             return self.has_file_of(stored);
         };
         if stored.has_table(None) {
-            return self.unnamed.is_some() && self.has_file_of(stored);
+            return self.alias.is_some() && self.has_file_of(stored);
         }
         stored.has_table(Some(table))
     }

@@ -16,12 +16,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use dqlite_client::Config;
 use dqlite_client::blocking::Connection;
 
+use self::copy::earlier::Earlier;
 use self::copy::{ClusterCopy, Copied, CopyOptions, Existing, Present};
 use self::identity::Identity;
 use self::node_dump::NodeDump;
 use self::pages::{Image, PageCopy};
 use self::rows_file::{Prepared, RowsFile};
-use self::text::loaded::LoadedTable;
+use self::text::loaded::{Appended, LoadedTable};
 use self::text::options::{FileFormat, TextOptions};
 use self::text::rejected;
 use self::text::sql_dump::Loaded;
@@ -39,6 +40,7 @@ use crate::file::partial::{self, PartialDirectory};
 use crate::file::reader::Reader as _;
 use crate::file::schema::{self, Schema};
 use crate::file::source::{Source, State};
+use crate::format::quoted_text;
 
 /// Copies a file of any kind into the configured database.
 pub(crate) fn copy_file(
@@ -55,9 +57,10 @@ pub(crate) fn copy_file(
             source,
             identity,
             loaded,
+            text,
             options,
         };
-        file.import(text, progress)
+        file.import(progress)
     };
 
     let format = match input.content() {
@@ -67,14 +70,13 @@ pub(crate) fn copy_file(
     // JSON lines of an empty table are empty.
     if format == FileFormat::Sqlite || input.bytes == 0 && format != FileFormat::Jsonl {
         let source = Source::open(input, progress)?;
-        let identity = Identity::of_database(source.id.clone());
+        let identity = Identity::of_database(source.id.clone(), tables_of(&source.database));
         return copy(&source, &identity, None, progress);
     }
 
     progress.begin("reading", Unit::Bytes, input.bytes);
     let digest = digest::of_file(&input.path, progress)?;
     if format == FileFormat::Sql {
-        let identity = Identity::of_dump(&digest, text);
         let (database, loaded) = text::load_dump(input, text, progress)?;
         if let Loaded::Lacks(lack) = &loaded {
             let dump = NodeDump {
@@ -86,6 +88,7 @@ pub(crate) fn copy_file(
             };
             return run_on_node(&dump, progress);
         }
+        let identity = Identity::of_dump(&digest, text, tables_of(&database));
         return copy(&Source::loaded(database, digest), &identity, None, progress);
     }
 
@@ -106,10 +109,28 @@ pub(crate) fn copy_file(
     }
 }
 
+/// Returns true if a copy of this SQLite file was interrupted, and can continue.
+pub(crate) fn is_unfinished(
+    config: &Config,
+    source: &Source,
+    options: CopyOptions,
+) -> Result<bool> {
+    let identity = Identity::of_database(source.id.clone(), tables_of(&source.database));
+    let present = Earlier::present(config, &identity, options)?;
+    Ok(matches!(present, Present::UnfinishedCopy))
+}
+
+/// The names of the tables of a file. A schema that cannot be read fails later, in `rehearse`.
+fn tables_of(mut database: &Database) -> Vec<String> {
+    let objects = schema::objects(&mut database, None).unwrap_or_default();
+    let tables = objects.into_iter().filter(|[kind, ..]| kind == "table");
+    tables.map(|[_, name, _]| name).collect()
+}
+
 /// Imports a dump that this process cannot load.
 fn run_on_node(dump: &NodeDump<'_>, progress: &mut Progress) -> Result<Report> {
     let (config, options) = (dump.config, dump.options);
-    let present = Present::read(config, None, options.patience)?;
+    let present = Present::read(config, options.patience)?;
     match (options.existing, &present) {
         (Existing::Refuse, _) => present.refuse_content(&config.database)?,
         (Existing::Replace, Present::Objects(_)) => {
@@ -129,12 +150,13 @@ struct CheckedFile<'a> {
     source: &'a Source,
     identity: &'a Identity,
     loaded: Option<LoadedTable>,
+    text: &'a TextOptions,
     options: CopyOptions,
 }
 
 impl CheckedFile<'_> {
     /// Copies the file, and writes the rows that are left out.
-    fn import(&self, text: &TextOptions, progress: &mut Progress) -> Result<Report> {
+    fn import(&self, progress: &mut Progress) -> Result<Report> {
         let (input, source) = (self.input, self.source);
         let rehearsed = match rehearse(&source.database) {
             // A copy of pages needs no function, collation or module.
@@ -148,24 +170,33 @@ impl CheckedFile<'_> {
         checked.map_err(|error| unchanged(error, input))?;
 
         let copied = self.copy(progress)?;
-        report::name_refused(input, &copied.refused, progress);
-
-        let misfits = self.loaded.as_ref().map_or(0, |loaded| loaded.skipped);
-        let skipped = misfits + copied.refused.len() as u64;
-        if let (Some(path), Some(loaded)) = (&text.rejects, &self.loaded)
-            && skipped > 0
-        {
-            let written = rejected::write(path, &source.database, loaded, &copied.refused);
-            let advice = "The other rows were imported. A second run would add them again";
-            written.map_err(|failure| failure.context(path.display()).followed_by(advice))?;
-        }
+        let skipped = self.skipped(&copied.refused);
         Ok(report::of_copy(input, self.config, &copied, skipped))
+    }
+
+    /// The number of the rows of a wrong length, and of those that the table has refused.
+    fn skipped(&self, refused: &[(i64, String)]) -> u64 {
+        let misfits = self.loaded.as_ref().map_or(0, |loaded| loaded.skipped);
+        misfits + refused.len() as u64
+    }
+
+    /// Names the rows that are left out, and writes them to the file of `--rejects`.
+    fn report_left_out(&self, refused: &[(i64, String)], progress: &mut Progress) -> Result<()> {
+        report::name_refused(self.input, refused, progress);
+
+        if let (Some(path), Some(loaded)) = (&self.text.rejects, &self.loaded)
+            && self.skipped(refused) > 0
+        {
+            rejected::write(path, &self.source.database, loaded, refused)
+                .context(path.display())?;
+        }
+        Ok(())
     }
 
     /// Copies pages if the file becomes the whole database and the cluster takes them, else rows.
     fn copy(&self, progress: &mut Progress) -> Result<Copied> {
         let (config, options) = (self.config, self.options);
-        let present = Present::read(config, Some(self.identity.id()), options.patience)?;
+        let present = Earlier::present(config, self.identity, options)?;
         if options.existing == Existing::Refuse {
             present.refuse_content(&config.database)?;
         }
@@ -248,22 +279,35 @@ impl CheckedFile<'_> {
 
     fn copy_rows(&self, progress: &mut Progress) -> Result<Copied> {
         rehearse(&self.source.database).map_err(|error| unchanged(error, self.input))?;
-        let schema = Schema::read(&mut &self.source.database, None)?;
+        let mut source = &self.source.database;
+        let mut schema = Schema::read(&mut source, None)?;
         let complete = schema.require_all_rows();
         complete.map_err(|error| unchanged(error, self.input))?;
-        partial::say_at_signals(". What was copied is kept; the same command continues");
+
+        // A schema leaves out the tables of this client.
+        let appended = self.loaded.as_ref().and_then(|it| it.appended.as_ref());
+        if let Some(Appended { staging, .. }) = appended {
+            let name = quoted_text(staging);
+            let sql = source.texts(&format!(
+                "SELECT sql FROM sqlite_schema WHERE name = {name}"
+            ))?;
+            schema
+                .tables
+                .push(schema::table(&mut source, staging, sql.concat())?);
+        }
+
+        partial::say_at_signals(self.options.how_to_continue());
         let copy = ClusterCopy {
             config: self.config,
-            source: &self.source.database,
+            source,
             identity: self.identity,
             schema: &schema,
-            appended: self
-                .loaded
-                .as_ref()
-                .and_then(|loaded| loaded.appended.as_ref()),
+            appended,
             options: self.options,
+            on_left_out: &|refused, progress| self.report_left_out(refused, progress),
         };
-        copy.run(progress)
+        let copied = copy.run(progress);
+        copied.map_err(|failure| report::with_rejects(failure, self.text))
     }
 }
 

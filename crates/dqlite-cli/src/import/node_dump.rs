@@ -5,9 +5,9 @@
 
 use dqlite_client::Config;
 use dqlite_client::blocking::{Connection, Transaction};
-use dqlite_proto::sql::{Statement, StatementKind, statements};
+use dqlite_proto::sql::{Statement, StatementKind, TokenKind, Tokens, statements};
 
-use super::copy::target::{drop_objects, objects};
+use super::copy::target::{drop_all, objects};
 use super::copy::{Copied, CopyOptions, Existing, STATEMENT_TIMEOUT};
 use super::text::options::TextOptions;
 use super::text::sql_dump;
@@ -22,6 +22,25 @@ use crate::file::schema::quoted;
 const NOT_A_PART: &str = ". The database has its former content or the whole dump, never a part";
 /// The pragmas of a dump that belong to the data. The others tune the file or the connection.
 const STORED_PRAGMAS: [&str; 2] = ["user_version", "application_id"];
+/// The pragmas that change what later statements do. The node runs the dump with all of them off.
+const SWITCHES: [&str; 5] = [
+    "case_sensitive_like",
+    "foreign_keys",
+    "ignore_check_constraints",
+    "legacy_alter_table",
+    "recursive_triggers",
+];
+const THROUGH_A_FILE: &str = "Load the dump into a new file with sqlite3 and the extension, and \
+                              import that file into an empty database";
+
+/// What the dump has done to the connection that it assumes.
+#[derive(Default)]
+struct Session {
+    has_begun: bool,
+    savepoints: Vec<String>,
+    /// Those of `SWITCHES` that are on.
+    switches: Vec<&'static str>,
+}
 
 /// A dump and its destination.
 pub(super) struct NodeDump<'a> {
@@ -77,7 +96,7 @@ impl NodeDump<'_> {
 
     fn fill(&self, transaction: &mut Transaction<'_>, progress: &mut Progress) -> Result<Copied> {
         if self.options.existing == Existing::Replace {
-            drop_objects(transaction, |_| true)?;
+            drop_all(transaction)?;
         }
         if let Some((kind, name)) = objects(transaction)?.first() {
             return Err(Failure::unsafe_without_force(format!(
@@ -88,15 +107,15 @@ impl NodeDump<'_> {
         }
 
         progress.begin("copying", Unit::Bytes, self.input.bytes);
-        let mut is_in_transaction = false;
+        let mut session = Session::default();
         sql_dump::each_script(self.input, self.text, progress, |line, script| {
             for statement in statements(script) {
-                let done = run_statement(transaction, &statement, &mut is_in_transaction);
+                let done = session.run(transaction, &statement);
                 done.map_err(|failure| self.at_line(line, failure))?;
             }
             Ok(())
         })?;
-        if is_in_transaction {
+        if session.is_in_transaction() {
             return Err(sql_dump::incomplete(self.input));
         }
 
@@ -113,28 +132,107 @@ impl NodeDump<'_> {
     }
 }
 
-/// Runs a statement of the dump. The dump's own transactions are only followed, in
-/// `is_in_transaction`: a COMMIT would make a part of the dump permanent.
-fn run_statement(
-    transaction: &mut Transaction<'_>,
-    statement: &Statement<'_>,
-    is_in_transaction: &mut bool,
-) -> Result<()> {
-    let is_stored = |name: &&str| statement.pragma.is_some_and(|pragma| pragma.is(name));
-    match statement.kind {
-        StatementKind::Begin => *is_in_transaction = true,
-        StatementKind::Commit => *is_in_transaction = false,
-        // sqlite3 ends a dump in this way if it could not read the whole database.
-        StatementKind::Rollback => return Err(Failure::damaged("the dump rolls its rows back")),
-        StatementKind::Pragma if !STORED_PRAGMAS.iter().any(is_stored) => {}
-        // It cannot run in a transaction, and changes no row.
-        StatementKind::Vacuum => {}
-        _ => {
-            let sql = String::from_utf8_lossy(statement.text);
-            transaction.within(STATEMENT_TIMEOUT).execute(&sql, ())?;
+impl Session {
+    fn is_in_transaction(&self) -> bool {
+        self.has_begun || !self.savepoints.is_empty()
+    }
+
+    /// Runs a statement of the dump. The dump's own transactions are only followed, because a
+    /// COMMIT would make a part of the dump permanent.
+    fn run(&mut self, transaction: &mut Transaction<'_>, statement: &Statement<'_>) -> Result<()> {
+        let is_stored = |name: &&str| statement.pragma.is_some_and(|pragma| pragma.is(name));
+        match statement.kind {
+            StatementKind::Begin => self.has_begun = true,
+            StatementKind::Commit => {
+                self.has_begun = false;
+                self.savepoints.clear();
+            }
+            // sqlite3 ends a dump in this way if it could not read the whole database.
+            StatementKind::Rollback => {
+                return Err(Failure::damaged("the dump rolls its rows back"));
+            }
+            StatementKind::Savepoint | StatementKind::Release | StatementKind::RollbackTo => {
+                self.follow_savepoint(statement);
+                execute(transaction, statement)?;
+            }
+            StatementKind::Pragma if STORED_PRAGMAS.iter().any(is_stored) => {
+                execute(transaction, statement)?;
+            }
+            StatementKind::Pragma => self.follow_switch(statement),
+            // It cannot run in a transaction, and changes no row.
+            StatementKind::Vacuum => {}
+            _ => {
+                // Many dumps turn foreign keys on at their end, where that changes nothing.
+                if let Some(name) = self.switches.first() {
+                    return Err(Failure::damaged(format!(
+                        "only a node can run this dump, and it cannot follow PRAGMA {name} = ON. \
+                         {THROUGH_A_FILE}"
+                    )));
+                }
+                execute(transaction, statement)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn follow_savepoint(&mut self, statement: &Statement<'_>) {
+        let name = last_word(statement);
+        let found = self.savepoints.iter().rposition(|open| *open == name);
+        match (statement.kind, found) {
+            (StatementKind::Savepoint, _) => self.savepoints.push(name),
+            (StatementKind::Release, Some(at)) => self.savepoints.truncate(at),
+            (StatementKind::RollbackTo, Some(at)) => self.savepoints.truncate(at + 1),
+            _ => {}
         }
     }
-    Ok(())
+
+    fn follow_switch(&mut self, statement: &Statement<'_>) {
+        let Some(pragma) = statement.pragma.filter(|pragma| pragma.has_value) else {
+            return;
+        };
+        let Some(name) = SWITCHES.into_iter().find(|name| pragma.is(name)) else {
+            return;
+        };
+        // SQLite ignores this one in a transaction.
+        if name == "foreign_keys" && self.is_in_transaction() {
+            return;
+        }
+
+        self.switches.retain(|on| *on != name);
+        if !matches!(last_word(statement).as_str(), "0" | "off" | "no" | "false") {
+            self.switches.push(name);
+        }
+    }
+}
+
+fn execute(transaction: &mut Transaction<'_>, statement: &Statement<'_>) -> Result<()> {
+    let sql = String::from_utf8_lossy(statement.text);
+    let Err(error) = transaction.within(STATEMENT_TIMEOUT).execute(&sql, ()) else {
+        return Ok(());
+    };
+
+    // sqlite3 dumps a virtual table as a write to the schema, which no node allows.
+    let failure = Failure::from(error);
+    let limits = [
+        "may not be modified",
+        "reserved for internal use",
+        "too long",
+    ];
+    if limits.iter().any(|limit| failure.message.contains(limit)) {
+        return Err(failure.followed_by(&format!(
+            "Only a node can run this dump, and nodes do not allow this statement. {THROUGH_A_FILE}"
+        )));
+    }
+    Err(failure)
+}
+
+/// The name of a savepoint or the value of a pragma, in lower case and without quotes.
+fn last_word(statement: &Statement<'_>) -> String {
+    let words = Tokens::new(statement.text)
+        .filter(|token| token.kind != TokenKind::Comment && !matches!(token.text, b";" | b")"));
+    let word = words.last().map(|token| token.text).unwrap_or_default();
+    let word = String::from_utf8_lossy(word).to_ascii_lowercase();
+    word.trim_matches(['"', '`', '[', ']', '\'']).to_owned()
 }
 
 /// The numbers of the tables and of their rows.

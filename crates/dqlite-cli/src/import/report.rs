@@ -4,6 +4,8 @@ use dqlite_client::Config;
 use serde_json::json;
 
 use super::copy::{Copied, Method};
+use super::text::options::TextOptions;
+use crate::cli::failure::Failure;
 use crate::cli::progress::{Progress, counted};
 use crate::cli::report::Report;
 use crate::file::input::Input;
@@ -15,6 +17,17 @@ const NAMED_ROWS: usize = 5;
 pub(super) fn name_refused(input: &Input, refused: &[(i64, String)], progress: &mut Progress) {
     for (line, reason) in refused.iter().take(NAMED_ROWS) {
         progress.note(&format!("left out: {input}:{line}: {reason}"));
+    }
+}
+
+/// Names the file of `--rejects` if a run has written it before it failed.
+pub(super) fn with_rejects(failure: Failure, text: &TextOptions) -> Failure {
+    match &text.rejects {
+        Some(path) if path.exists() => failure.followed_by(&format!(
+            "The rows that were left out are in {}. Move that file away before a further run",
+            path.display()
+        )),
+        _ => failure,
     }
 }
 

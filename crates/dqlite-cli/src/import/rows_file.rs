@@ -13,14 +13,14 @@ use super::text::loaded::LoadedTable;
 use super::text::options::{FileFormat, TextOptions};
 use super::text::target::TargetColumn;
 use super::text::{self, rejected};
-use crate::cli::failure::Result;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, counted};
 use crate::cli::report::Report;
 use crate::cli::retry;
 use crate::file::database::Database;
 use crate::file::input::Input;
 use crate::file::reader::Reader as _;
-use crate::file::schema::quoted;
+use crate::file::schema::{is_own, quoted};
 
 /// A file with rows, and its destination.
 pub(super) struct RowsFile<'a> {
@@ -51,6 +51,10 @@ impl RowsFile<'_> {
     /// Loads the file, unless an earlier run has added its rows. `digest` is that of the file.
     pub(super) fn prepare(&self, digest: &str, progress: &mut Progress) -> Result<Prepared> {
         let table = self.text.table_name(self.input);
+        if is_own(&table) {
+            let text = format!("the name {table} is reserved. Choose another with --table");
+            return Err(Failure::usage(text));
+        }
         let default = TextOptions::default().table_name(self.input);
         let mut identity = Identity::of_rows(digest, self.text, &table, &default);
 
@@ -81,7 +85,7 @@ impl RowsFile<'_> {
             if verdict == Verdict::Finish {
                 target.added = Added::read(&mut transaction, table)?;
                 target.added_by.push(earlier.id);
-            } else if earlier.stage == Stage::Creating {
+            } else if matches!(earlier.stage, Stage::Creating { .. }) {
                 // This run continues to fill the table, or creates it again.
                 target.columns.clear();
             }
@@ -123,8 +127,9 @@ impl RowsFile<'_> {
         }
 
         let ids: Vec<&str> = target.added_by.iter().map(|id| id.0.as_str()).collect();
-        added::finish(self.config, &ids, table, self.options.patience)?;
         report::name_refused(self.input, &added.refused, progress);
+        let finished = added::finish(self.config, &ids, table, self.options.patience);
+        finished.map_err(|failure| report::with_rejects(failure, self.text))?;
         Ok(self.report(table, &added, is_counted))
     }
 

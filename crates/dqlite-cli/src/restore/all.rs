@@ -13,6 +13,7 @@ use crate::file::database::Database;
 use crate::file::partial::PartialDirectory;
 use crate::file::source::Source;
 use crate::import::copy::{CopyOptions, Existing, Present};
+use crate::import::is_unfinished;
 use crate::import::pages::is_copy_of;
 
 /// The result of a command that may have restored only some databases.
@@ -108,7 +109,7 @@ fn inspect(
     if options.existing == Existing::Replace {
         return Ok(Target::Free);
     }
-    let present = Present::read(config, None, options.patience)?;
+    let present = Present::read(config, options.patience)?;
     let Err(refusal) = present.refuse_content(&config.database) else {
         return Ok(Target::Free);
     };
@@ -120,8 +121,7 @@ fn inspect(
         Ok(opened) => opened,
         Err(failure) => return Ok(Target::Unknown(failure)),
     };
-    let present = Present::read(config, Some(&source.id), options.patience)?;
-    if matches!(present, Present::UnfinishedCopy) {
+    if is_unfinished(config, &source, options)? {
         return Ok(Target::Free);
     }
 

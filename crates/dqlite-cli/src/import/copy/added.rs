@@ -9,21 +9,21 @@ use dqlite_client::blocking::{Connection, Transaction};
 use dqlite_client::{Config, Error};
 use dqlite_proto::{Params, ValueRef};
 
-use super::earlier::exists;
-use super::target::remove_position;
+use super::target::{exists, remove_position};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::retry::patiently;
 use crate::file::partial;
-use crate::file::schema::{STATE_TABLE, quoted};
+use crate::file::schema::{RESULT_PREFIX, STATE_TABLE, quoted};
 
 /// The end of the message of a signal, once the commit that removes the position may be sent.
-pub(super) const CHECK_BEFORE_NEXT_RUN: &str = ". All rows were copied. Run the command again only \
+pub(super) const CHECK_BEFORE_NEXT_RUN: &str = ". The copy is complete. Run the command again only \
     if the table _dqlite_import still has the row of this import";
 
 /// The result of adding rows to an existing table.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Added {
+    /// The rows that the table has stored. It may ignore others, as with `ON CONFLICT IGNORE`.
     pub(crate) rows: u64,
     /// The rows of a wrong length, and those that the table has refused.
     pub(crate) skipped: u64,
@@ -118,12 +118,12 @@ pub(crate) fn finish(config: &Config, ids: &[&str], table: &str, patience: Durat
 /// would add all rows to an existing table again.
 pub(super) fn unknown_end(failure: &Failure) -> Failure {
     let text = format!(
-        "{failure}\nAll rows were copied, but the outcome of the last commit is unknown. Run the \
+        "{failure}\nThe copy is complete, but the outcome of the last commit is unknown. Run the \
          command again only if the table {STATE_TABLE} still has the row of this import"
     );
     Failure::new(ExitStatus::OutcomeUnknown, text)
 }
 
 fn result_table(table: &str) -> String {
-    format!("_dqlite_result_{table}")
+    format!("{RESULT_PREFIX}{table}")
 }

@@ -2,10 +2,12 @@
 
 use std::time::Instant;
 
+use dqlite_client::Behavior;
 use dqlite_client::blocking::{Connection, Transaction};
-use dqlite_client::{Behavior, FailureKind};
 
 use super::added::{self, Added};
+use super::append::{self, Outcome};
+use super::marks;
 use super::steps::{Position, Step};
 use super::target::{remove_position, stored_position};
 use super::{ClusterCopy, Existing, STATEMENT_TIMEOUT, Started};
@@ -19,9 +21,6 @@ use crate::import::batch::Batch;
 use crate::import::compare;
 use crate::import::text::loaded::Appended;
 
-/// The lines that are added to an existing table by one statement.
-const APPENDED_LINES: i64 = 1 << 20;
-
 /// The steps that are left, on one connection.
 pub(super) struct Attempt<'a> {
     pub(super) copy: &'a ClusterCopy<'a>,
@@ -31,7 +30,10 @@ pub(super) struct Attempt<'a> {
     pub(super) progress: &'a mut Progress,
     /// Set when the copy is recorded in the cluster.
     pub(super) started: Option<Started>,
-    pub(super) refused: Vec<(i64, String)>,
+    /// What an existing table has done with the rows.
+    pub(super) added: Option<Added>,
+    /// True once the rows that are left out have been passed to `on_left_out`.
+    pub(super) has_reported: bool,
     /// The time of the last commit.
     pub(super) advanced: Instant,
     /// True while it is unknown whether the last step has removed the stored position.
@@ -68,8 +70,7 @@ impl Attempt<'_> {
             && passed >= self.steps.len()
         {
             let mut transaction = connection.transaction_with(Behavior::Deferred)?;
-            let added = Added::read(&mut transaction, &appended.table)?;
-            self.refused = added.unwrap_or_default().refused;
+            self.added = Added::read(&mut transaction, &appended.table)?;
         }
 
         for step in self.steps.iter().skip(passed) {
@@ -87,13 +88,24 @@ impl Attempt<'_> {
         if self.copy.appended.is_none() {
             self.compare(connection)?;
         }
+
+        // The refused lines are dropped with the position, and the last commit may get no answer.
+        if !self.has_reported {
+            let refused = self.added.as_ref().map(|added| added.refused.as_slice());
+            (self.copy.on_left_out)(refused.unwrap_or_default(), self.progress)?;
+            self.has_reported = true;
+        }
         self.end(connection)
     }
 
     fn compare(&mut self, connection: &mut Connection) -> Result<()> {
         let copy = self.copy;
-        if !copy.options.compares {
-            return Ok(());
+        if !self
+            .started
+            .as_ref()
+            .is_some_and(|started| started.compares)
+        {
+            return self.require_rows(connection);
         }
         let advanced = &mut self.advanced;
         let tables = &copy.schema.tables;
@@ -102,64 +114,47 @@ impl Attempt<'_> {
         })
     }
 
-    /// Adds the copied rows to an existing table, all in one transaction. Smaller and smaller parts
-    /// find the lines that the table refuses.
+    /// Fails if somebody has emptied a table between two runs. This is all that is checked with
+    /// `--no-compare`.
+    fn require_rows(&self, connection: &mut Connection) -> Result<()> {
+        if !self.started.as_ref().is_some_and(|it| it.is_continued) {
+            return Ok(());
+        }
+
+        for (table, count) in self.copy.schema.tables.iter().zip(self.counts) {
+            if *count == 0 || table.is_virtual() {
+                continue;
+            }
+            let sql = format!("SELECT EXISTS (SELECT * FROM {})", quoted(&table.name));
+            if connection.query_scalar::<i64>(&sql, ())? == 0 {
+                let text = format!("the table {} has lost the copied rows", table.name);
+                return Err(Failure::damaged(text));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the copied rows to an existing table, all in one transaction.
     fn append(&mut self, connection: &mut Connection, at: Position, to: &Appended) -> Result<()> {
         self.compare(connection)?;
-        let (staging, table) = (quoted(&to.staging), quoted(&to.table));
-        let own: Vec<String> = (0..to.columns.len()).map(|at| format!("c{at}")).collect();
-        let insert = format!(
-            "INSERT INTO {table} ({}) SELECT {} FROM {staging} \
-             WHERE line > ? AND line <= ? ORDER BY line",
-            to.columns.join(", "),
-            own.join(", ")
-        );
+
+        let staging = quoted(&to.staging);
         let mut transaction = connection.transaction()?;
         self.advance(&mut transaction, at, at.next_step())?;
-        let last = format!("SELECT coalesce(max(line), 0) FROM {staging}");
-        let last: i64 = transaction.query_scalar(&last, ())?;
-        let (mut after, mut lines, mut refused) = (0, APPENDED_LINES, Vec::new());
-        while after < last {
-            let until = after + lines;
-            transaction.within(STATEMENT_TIMEOUT);
-            let Err(error) = transaction.execute(&insert, (after, until)) else {
-                (after, lines) = (until, (lines * 2).min(APPENDED_LINES));
-                continue;
-            };
-            let is_refusal = matches!(
-                error.failure_kind(),
-                Some(FailureKind::Constraint | FailureKind::Mismatch)
-            );
-            if !is_refusal {
-                return Err(error.into());
-            }
-            if lines > 1 {
-                lines = (lines / 8).max(1);
-                continue;
-            }
-            let reason = error
-                .failure()
-                .map_or(String::new(), |failure| failure.message.clone());
-            if !to.skips {
-                transaction.rollback()?;
-                let text = format!("line {until}: {reason}. Nothing was imported");
+        let added = match append::add_rows(&mut transaction, to, self.counts.iter().sum())? {
+            Outcome::Added(added) => added,
+            Outcome::Refused(text) => {
+                drop(transaction);
                 self.abandon(connection, &staging).context(&text)?;
                 return Err(Failure::failed(text));
             }
-            refused.push((until, reason));
-            after = until;
-        }
-        transaction.execute(&format!("DROP TABLE {staging}"), ())?;
-
-        let staged: u64 = self.counts.iter().sum();
-        let added = Added {
-            rows: staged.saturating_sub(refused.len() as u64),
-            skipped: to.misfits + refused.len() as u64,
-            refused,
         };
+
+        transaction.execute(&format!("DROP TABLE {staging}"), ())?;
+        marks::set(&mut transaction, self.id(), self.copy.identity.tables())?;
         added.store(&mut transaction, &to.table)?;
         self.commit(transaction)?;
-        self.refused = added.refused;
+        self.added = Some(added);
         Ok(())
     }
 
@@ -188,6 +183,11 @@ impl Attempt<'_> {
         for sql in script {
             let done = transaction.within(STATEMENT_TIMEOUT).execute(sql, ());
             done.context(shortened(sql))?;
+        }
+
+        let has_created_tables = at.step == 0 && self.copy.appended.is_none();
+        if has_created_tables {
+            marks::set(&mut transaction, self.id(), self.copy.identity.tables())?;
         }
         self.commit(transaction)
     }
@@ -308,7 +308,14 @@ impl Attempt<'_> {
         if failure.status == ExitStatus::Damaged && self.copy.options.existing == Existing::Keep {
             return failure.followed_by("What was copied is kept; --restart starts over");
         }
-        failure.followed_by("What was copied is kept; the same command continues")
+        let advice = if failure.is_transient() {
+            self.copy.options.how_to_continue()
+        } else if self.copy.options.restart {
+            ". What was copied is kept. Remove the cause, then run the command without --restart"
+        } else {
+            ". What was copied is kept. Remove the cause, then run the command again"
+        };
+        failure.followed_by(advice.trim_start_matches(". "))
     }
 }
 

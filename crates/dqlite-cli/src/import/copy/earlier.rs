@@ -7,18 +7,30 @@
 //! |---|---|---|
 //! | created nothing | begin | begin |
 //! | created what is dropped now | begin | begin |
+//! | written to a table that another with rows has replaced | refuse | refuse |
+//! | created tables of which some are dropped | refuse (1) | |
 //! | staged rows for an existing table | continue; begin if the options differ | refuse (1) |
 //! | created the table | continue; refuse (1) if the options differ | refuse |
-//! | added its rows to an existing table | only report that; refuse `--restart` (2) | refuse (2) |
+//! | added its rows to an existing table | only report that (2) (3) | refuse (2) |
 //!
-//! 1. `--restart` removes what the earlier run has created, and begins.
+//! 1. `--restart` removes what the earlier run has created, and begins. It drops only tables that
+//!    have the marks of that run.
 //! 2. `--restart` begins if the table is empty, because then no row can be there twice.
+//! 3. The run is refused if it has `--restart` and the table has rows, or the other way round.
+//!
+//! A released version may not have recorded its tables. Then a run is refused if its table may be
+//! one of them.
 
-use dqlite_client::blocking::Transaction;
+use dqlite_client::blocking::{Connection, Transaction};
+use dqlite_client::{Behavior, Config};
 
-use super::steps::{Position, STEPS_OF_APPEND};
+use super::added::Added;
+use super::marks::{self, Holder};
+use super::steps::STEPS_OF_APPEND;
+use super::target::{Present, exists};
 use super::{CopyOptions, Existing};
 use crate::cli::failure::{Failure, Result};
+use crate::cli::retry;
 use crate::file::schema::{STATE_TABLE, quoted};
 use crate::format::quoted_text;
 use crate::import::identity::{Identity, StoredId};
@@ -32,18 +44,31 @@ pub(crate) struct Earlier {
 }
 
 /// How far an interrupted import has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// It has stored only its position. A table with its name belongs to somebody else.
     Begun,
-    /// Somebody has dropped the table with its rows.
+    /// Somebody has dropped the table with its rows. A table with its name is empty.
     Dropped,
+    /// Another table has the name of this one. It may have got the rows, as in a migration.
+    Replaced { table: String },
     /// It fills the staging table. The existing table has none of its rows.
     Staging,
     /// It fills tables that it has created.
-    Creating,
+    Creating {
+        /// One of its tables that somebody has dropped.
+        dropped: Option<String>,
+        /// The tables that have no mark, and so may be somebody else's.
+        unmarked: Vec<String>,
+    },
     /// It has added its rows to an existing table.
-    Added { is_table_empty: bool },
+    Added {
+        is_table_empty: bool,
+        /// False if it is known that the table took none of the rows.
+        has_added_any: bool,
+    },
+    /// A released version has not recorded its tables, and it may have written to this one.
+    Unknown,
 }
 
 /// What a new run does about an interrupted import.
@@ -58,6 +83,23 @@ pub(crate) enum Verdict {
 }
 
 impl Earlier {
+    /// What the database has before a run. Fails if an interrupted import forbids the run.
+    pub(crate) fn present(
+        config: &Config,
+        own: &Identity,
+        options: CopyOptions,
+    ) -> Result<Present> {
+        retry::once_reached(options.patience, || {
+            let mut connection = Connection::open(config)?;
+            let mut transaction = connection.transaction_with(Behavior::Deferred)?;
+            let judged = Self::judge_all(&mut transaction, own, options)?;
+            if judged.iter().any(|(_, it)| *it == Verdict::Continue) {
+                return Ok(Present::UnfinishedCopy);
+            }
+            Present::of_objects(&mut transaction)
+        })
+    }
+
     /// The interrupted imports that concern a run, each with its verdict. Fails if one of them
     /// forbids the run.
     pub(crate) fn judge_all(
@@ -68,23 +110,28 @@ impl Earlier {
         if !exists(transaction, STATE_TABLE)? {
             return Ok(Vec::new());
         }
-        let sql = format!("SELECT source, step, rows FROM {STATE_TABLE}");
-        let stored: Vec<(String, i64, i64)> = transaction.query_as(&sql, ())?;
+        let sql = format!("SELECT source, step FROM {STATE_TABLE}");
+        let stored: Vec<(String, i64)> = transaction.query_as(&sql, ())?;
 
         let mut judged = Vec::new();
-        for (id, step, rows) in stored {
+        for (id, step) in stored {
             let id = StoredId(id);
-            let is_concerned = match options.existing {
-                Existing::Keep => own.is_concerned_by(&id),
-                // A restore takes the whole database, so it has no use for other imports.
-                Existing::Refuse | Existing::Replace => own.is(&id),
-            };
-            if is_concerned {
-                let stage = stage(transaction, own, &id, Position { step, rows })?;
-                let earlier = Self { id, stage };
-                let verdict = earlier.judge(own, options.restart)?;
-                judged.push((earlier, verdict));
+            // A restore takes the whole database, so it has no use for other imports.
+            let is_restore = options.existing != Existing::Keep;
+            if is_restore && !own.is(&id) {
+                continue;
             }
+            let Some(stage) = stage_if_concerned(transaction, own, &id, step)? else {
+                continue;
+            };
+
+            let earlier = Self { id, stage };
+            let verdict = match earlier.judge(own, options.restart) {
+                // The restore cannot continue, so it treats the tables as anybody's.
+                Err(_) if is_restore => Verdict::Ignore,
+                verdict => verdict?,
+            };
+            judged.push((earlier, verdict));
         }
         Ok(judged)
     }
@@ -98,10 +145,29 @@ impl Earlier {
             quoted_text(&self.id.0)
         );
 
-        match self.stage {
+        match &self.stage {
             Stage::Dropped => Ok(Verdict::Discard),
+            Stage::Replaced { table } => Err(Failure::unsafe_without_force(format!(
+                "the table {table} was replaced since an interrupted import wrote to it. Nothing \
+                 was changed. Rename or drop that table. Or, to keep it and forget that import, \
+                 run this statement:\n{forget}"
+            ))),
+            Stage::Unknown => Err(Failure::unsafe_without_force(format!(
+                "an import by an earlier release is running or was interrupted, and it may have \
+                 written to the table {table}. Nothing was changed. Finish that import. Or, to add \
+                 the rows of this file in any case, first run this statement:\n{forget}"
+            ))),
 
-            Stage::Added { is_table_empty } if is_table_empty && restart => Ok(Verdict::Discard),
+            Stage::Added { is_table_empty, .. } if *is_table_empty && restart => {
+                Ok(Verdict::Discard)
+            }
+            Stage::Added {
+                is_table_empty: true,
+                has_added_any: true,
+            } => Err(Failure::unsafe_without_force(format!(
+                "an interrupted import has added rows to the table {table}, but the table is empty \
+                 now. Nothing was changed. --restart adds the rows of this file"
+            ))),
             Stage::Added { .. } if is_same_file && !restart => Ok(Verdict::Finish),
             Stage::Added { .. } if is_same_file => Err(Failure::failed(format!(
                 "cannot start over: an earlier run has added the rows of this file to the table \
@@ -113,6 +179,25 @@ impl Earlier {
                 "an interrupted import of another file, or of another version of this file, has \
                  added its rows to the table {table}. Nothing was changed. To add the rows of this \
                  file as well, first run this statement:\n{forget}"
+            ))),
+
+            Stage::Creating { unmarked, dropped }
+                if is_same_file && !unmarked.is_empty() && (restart || dropped.is_some()) =>
+            {
+                Err(Failure::unsafe_without_force(format!(
+                    "cannot start over: an earlier release began this import, so it is unknown \
+                     whether it created these tables: {}. Nothing was changed. Drop or rename \
+                     them, and run the command again",
+                    unmarked.join(", ")
+                )))
+            }
+            Stage::Creating {
+                dropped: Some(table),
+                ..
+            } if !restart => Err(Failure::unsafe_without_force(format!(
+                "the table {table} was dropped since an interrupted import of this file created \
+                 it. Nothing was changed. --restart drops the other tables of that import, and \
+                 starts over"
             ))),
 
             _ if own.is(&self.id) && !restart => Ok(Verdict::Continue),
@@ -127,13 +212,13 @@ impl Earlier {
                  It has added no row yet. Nothing was changed. --restart discards that import"
             ))),
 
-            Stage::Creating if is_same_file && restart => Ok(Verdict::Discard),
-            Stage::Creating if is_same_file => Err(Failure::unsafe_without_force(
+            Stage::Creating { .. } if is_same_file && restart => Ok(Verdict::Discard),
+            Stage::Creating { .. } if is_same_file => Err(Failure::unsafe_without_force(
                 "an import of this file with other options was interrupted. Nothing was changed. \
                  The same options continue it. --restart drops its tables, and starts over",
             )),
             // The table may have been in use for months, so not even --restart drops it.
-            Stage::Creating => Err(Failure::unsafe_without_force(format!(
+            Stage::Creating { .. } => Err(Failure::unsafe_without_force(format!(
                 "an unfinished import of another file, or of another version of this file, has \
                  created the table {table}. Nothing was changed. To start over, drop the table. To \
                  add to its rows, first run this statement:\n{forget}"
@@ -142,43 +227,117 @@ impl Earlier {
     }
 }
 
+/// The stage of an import, unless it writes elsewhere than `own`.
+fn stage_if_concerned(
+    transaction: &mut Transaction<'_>,
+    own: &Identity,
+    id: &StoredId,
+    step: i64,
+) -> Result<Option<Stage>> {
+    let recorded = marks::tables(transaction, &id.0)?;
+    let Some(table) = own.table() else {
+        let is_concerned = own.is_named_by(id);
+        return is_concerned
+            .then(|| stage(transaction, own, id, step))
+            .transpose();
+    };
+
+    if recorded.is_empty() && !own.is_named_by(id) {
+        let is_suspect = !id.names_a_table() && may_have_written(transaction, id, step, table)?;
+        return Ok(is_suspect.then_some(Stage::Unknown));
+    }
+    if !recorded.is_empty() && !recorded.iter().any(|it| it.eq_ignore_ascii_case(table)) {
+        return Ok(None);
+    }
+
+    let stage = stage(transaction, own, id, step)?;
+    // A dump needs its position for its other tables.
+    let is_elsewhere = recorded.len() > 1 && stage == Stage::Dropped;
+    Ok((!is_elsewhere).then_some(stage))
+}
+
+/// Returns true unless it is sure that an import with unknown tables has no rows for this one.
+fn may_have_written(
+    transaction: &mut Transaction<'_>,
+    id: &StoredId,
+    step: i64,
+    table: &str,
+) -> Result<bool> {
+    if step == 0 {
+        return Ok(false);
+    }
+    if id.appends() && step < STEPS_OF_APPEND {
+        return exists(transaction, &staging_table(table));
+    }
+    if id.appends() {
+        return exists(transaction, table);
+    }
+
+    // An import stores its position before it creates a table.
+    let sql = format!(
+        "SELECT count(*) FROM sqlite_schema WHERE type = 'table' AND name = ? COLLATE NOCASE \
+         AND rowid > (SELECT rowid FROM sqlite_schema WHERE name = '{STATE_TABLE}')"
+    );
+    Ok(transaction.query_scalar::<i64>(&sql, (table,))? > 0)
+}
+
+/// How far an import has come with the tables of `own`.
 fn stage(
     transaction: &mut Transaction<'_>,
     own: &Identity,
     id: &StoredId,
-    position: Position,
+    step: i64,
 ) -> Result<Stage> {
-    if position.step == 0 {
+    if step == 0 {
         return Ok(Stage::Begun);
     }
-    let Some(table) = own.table() else {
-        return Ok(Stage::Creating);
-    };
+    if let Some(table) = own.table()
+        && id.appends()
+        && step < STEPS_OF_APPEND
+    {
+        let is_staged = exists(transaction, &staging_table(table))?;
+        return Ok(if is_staged {
+            Stage::Staging
+        } else {
+            Stage::Dropped
+        });
+    }
 
-    let is_staging = id.appends() && position.step < STEPS_OF_APPEND;
-    let holder = if is_staging {
-        staging_table(table)
-    } else {
-        table.to_owned()
-    };
-    if !exists(transaction, &holder)? {
+    let (mut dropped, mut unmarked) = (Vec::new(), Vec::new());
+    for table in own.tables() {
+        match marks::holder(transaction, &id.0, table)? {
+            Holder::Marked => {}
+            Holder::Unmarked => unmarked.push(table.clone()),
+            Holder::Nothing => dropped.push(table.clone()),
+            // A file with rows can go into the new table, and no row is there twice.
+            Holder::Other if own.table().is_some() && is_empty(transaction, table)? => {
+                return Ok(Stage::Dropped);
+            }
+            Holder::Other => {
+                return Ok(Stage::Replaced {
+                    table: table.clone(),
+                });
+            }
+        }
+    }
+    if !dropped.is_empty() && dropped.len() == own.tables().len() {
         return Ok(Stage::Dropped);
     }
-    if is_staging {
-        return Ok(Stage::Staging);
-    }
-    if !id.appends() {
-        return Ok(Stage::Creating);
-    }
 
-    let sql = format!("SELECT EXISTS (SELECT * FROM {})", quoted(table));
-    let is_table_empty = transaction.query_scalar::<i64>(&sql, ())? == 0;
-    Ok(Stage::Added { is_table_empty })
+    if let Some(table) = own.table()
+        && id.appends()
+    {
+        let added = Added::read(transaction, table)?;
+        return Ok(Stage::Added {
+            is_table_empty: is_empty(transaction, table)?,
+            has_added_any: added.is_none_or(|added| added.rows > 0),
+        });
+    }
+    let dropped = dropped.pop();
+    Ok(Stage::Creating { dropped, unmarked })
 }
 
-/// Returns true if the database has a table or a view with this name.
-pub(super) fn exists(transaction: &mut Transaction<'_>, name: &str) -> Result<bool> {
-    let sql = "SELECT count(*) FROM sqlite_schema \
-               WHERE type IN ('table', 'view') AND name = ? COLLATE NOCASE";
-    Ok(transaction.query_scalar::<i64>(sql, (name,))? > 0)
+fn is_empty(transaction: &mut Transaction<'_>, table: &str) -> Result<bool> {
+    let sql = format!("SELECT EXISTS (SELECT * FROM {})", quoted(table));
+    Ok(transaction.query_scalar::<i64>(&sql, ())? == 0)
 }

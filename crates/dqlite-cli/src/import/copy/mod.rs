@@ -9,8 +9,10 @@
 //! unanswered COMMIT or a killed process, the next attempt reads it and continues there.
 
 pub(super) mod added;
+mod append;
 mod attempt;
 pub(super) mod earlier;
+mod marks;
 mod steps;
 pub(super) mod target;
 
@@ -25,11 +27,11 @@ use self::added::Added;
 use self::attempt::Attempt;
 use self::earlier::{Earlier, Stage, Verdict};
 use self::steps::{STEPS_OF_APPEND, Step, steps};
-use self::target::{drop_objects, objects, refuse};
+use self::target::{drop_all, drop_objects, drop_table, objects, refuse, remove_position};
 use super::identity::Identity;
 use super::text::loaded::{Appended, staging_table};
 use crate::cli::failure::{Failure, Result};
-use crate::cli::progress::{Progress, Unit};
+use crate::cli::progress::{Progress, Unit, counted};
 use crate::file::database::Database;
 use crate::file::reader::Reader as _;
 use crate::file::schema::{STATE_TABLE, Schema, Table};
@@ -63,6 +65,20 @@ pub(crate) struct CopyOptions {
     pub(crate) patience: Duration,
 }
 
+impl CopyOptions {
+    /// The end of the message of an interrupted copy.
+    pub(super) const fn how_to_continue(self) -> &'static str {
+        if self.restart {
+            ". What was copied is kept; the command continues without --restart"
+        } else {
+            ". What was copied is kept; the same command continues"
+        }
+    }
+}
+
+/// Gets the lines that an existing table has refused, with the reasons.
+pub(crate) type OnLeftOut<'a> = &'a dyn Fn(&[(i64, String)], &mut Progress) -> Result<()>;
+
 /// What a copy has sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Method {
@@ -91,6 +107,7 @@ struct Started {
     id: String,
     /// True if an earlier run has stored it.
     is_continued: bool,
+    compares: bool,
 }
 
 /// A copy in progress.
@@ -102,6 +119,8 @@ pub(crate) struct ClusterCopy<'a> {
     /// Set if the rows are added to an existing table.
     pub(crate) appended: Option<&'a Appended>,
     pub(crate) options: CopyOptions,
+    /// Is called once, when all rows are copied and before the position is removed.
+    pub(crate) on_left_out: OnLeftOut<'a>,
 }
 
 impl ClusterCopy<'_> {
@@ -124,7 +143,8 @@ impl ClusterCopy<'_> {
             counts: &counts,
             progress,
             started: None,
-            refused: Vec::new(),
+            added: None,
+            has_reported: false,
             advanced: Instant::now(),
             may_have_ended: false,
         };
@@ -133,13 +153,25 @@ impl ClusterCopy<'_> {
             connection = again.map_err(|error| attempt.explain(error))?;
         }
 
-        let refused = attempt.refused;
+        let (rows, refused) = match attempt.added {
+            Some(added) => (added.rows, added.refused),
+            None => (total, Vec::new()),
+        };
+        let ignored = total.saturating_sub(rows + refused.len() as u64);
+        if ignored > 0 {
+            let ignored = counted(ignored, "row");
+            attempt.progress.note(&format!(
+                "a conflict clause or a trigger of the table has ignored {ignored}"
+            ));
+        }
+
+        let started = attempt.started.as_ref();
         Ok(Copied {
             method: Method::Rows,
             tables: counts.len() as u64,
-            rows: total.saturating_sub(refused.len() as u64),
-            continued: attempt.started.is_some_and(|started| started.is_continued),
-            compared: self.options.compares,
+            rows,
+            continued: started.is_some_and(|started| started.is_continued),
+            compared: started.is_some_and(|started| started.compares),
             refused,
         })
     }
@@ -195,9 +227,13 @@ impl ClusterCopy<'_> {
         }
         if let Some((earlier, _)) = judged.iter().find(|(_, it)| *it == Verdict::Continue) {
             transaction.rollback()?;
+            // Without a mark, only the comparison shows that the table is still the same.
+            let is_unsure =
+                matches!(&earlier.stage, Stage::Creating { unmarked, .. } if !unmarked.is_empty());
             return Ok(Started {
                 id: earlier.id.0.clone(),
                 is_continued: true,
+                compares: self.options.compares || is_unsure,
             });
         }
 
@@ -207,51 +243,75 @@ impl ClusterCopy<'_> {
             }
         }
         if self.options.existing == Existing::Replace {
-            drop_objects(&mut transaction, |_| true)?;
-        } else if let Some(appended) = self.appended
-            && self.options.restart
-        {
-            // The position of a released version may not tell that this is its staging table.
-            drop_objects(&mut transaction, |name| {
-                name.eq_ignore_ascii_case(&appended.staging)
-            })?;
+            drop_all(&mut transaction)?;
+        } else if let Some(appended) = self.appended {
+            // An import that needed it would have stopped this run. Its position may be forgotten.
+            drop_table(&mut transaction, &appended.staging)?;
         }
         self.check_target(&mut transaction)?;
 
-        let create = format!(
-            "CREATE TABLE IF NOT EXISTS {STATE_TABLE} \
-             (source TEXT PRIMARY KEY, step INTEGER, rows INTEGER) WITHOUT ROWID"
-        );
-        transaction.execute(&create, ())?;
-        let id = self.identity.id();
-        let sql = format!("INSERT OR REPLACE INTO {STATE_TABLE} VALUES (?, 0, 0)");
-        transaction.execute(&sql, (id,))?;
+        let id = self.store_position(&mut transaction)?;
         transaction.within(STATEMENT_TIMEOUT);
         transaction.commit()?;
 
         Ok(Started {
             id: id.to_owned(),
             is_continued: false,
+            compares: self.options.compares,
         })
+    }
+
+    /// Stores the first position, and returns its key.
+    fn store_position(&self, transaction: &mut Transaction<'_>) -> Result<&str> {
+        let create = format!(
+            "CREATE TABLE IF NOT EXISTS {STATE_TABLE} \
+             (source TEXT PRIMARY KEY, step INTEGER, rows INTEGER) WITHOUT ROWID"
+        );
+        transaction.execute(&create, ())?;
+
+        // Without --table, equal files with different names have one id, but different tables.
+        let mut id = self.identity.id();
+        let of_id = format!("FROM {STATE_TABLE} WHERE source = ?");
+        if let Some(alias) = self.identity.alias()
+            && transaction.query_scalar::<i64>(&format!("SELECT count(*) {of_id}"), (id,))? > 0
+        {
+            id = alias;
+        }
+
+        transaction.execute(&format!("DELETE {of_id}"), (id,))?;
+        marks::remove_unused(transaction)?;
+        let sql = format!("INSERT OR REPLACE INTO {STATE_TABLE} VALUES (?, 0, 0)");
+        transaction.execute(&sql, (id,))?;
+        marks::record(transaction, id, self.identity.tables())?;
+        Ok(id)
     }
 
     /// Removes the position of an interrupted import, and what it has created.
     fn discard(&self, transaction: &mut Transaction<'_>, earlier: &Earlier) -> Result<()> {
-        match (earlier.stage, self.identity.table()) {
-            (Stage::Creating, _) => drop_objects(transaction, |name| self.creates(name))?,
-            (Stage::Staging, Some(table)) => {
-                let staging = staging_table(table);
-                drop_objects(transaction, |name| name.eq_ignore_ascii_case(&staging))?;
-            }
+        match (&earlier.stage, self.identity.table()) {
+            (Stage::Creating { .. }, _) => self.drop_created(transaction)?,
+            (Stage::Staging, Some(table)) => drop_table(transaction, &staging_table(table))?,
             (Stage::Added { .. } | Stage::Dropped, Some(table)) => {
                 Added::remove(transaction, table)?;
             }
             _ => {}
         }
+        remove_position(transaction, &earlier.id.0)
+    }
 
-        let sql = format!("DELETE FROM {STATE_TABLE} WHERE source = ?");
-        transaction.execute(&sql, (earlier.id.0.as_str(),))?;
-        Ok(())
+    /// Drops the tables of the file, whose marks were checked, and the views that equal the file's.
+    fn drop_created(&self, transaction: &mut Transaction<'_>) -> Result<()> {
+        let mut names = self.identity.tables().to_vec();
+        let sql = "SELECT name, sql FROM sqlite_schema WHERE type = 'view'";
+        for (name, sql) in transaction.query_as::<(String, String)>(sql, ())? {
+            if self.schema.others.iter().any(|own| own.sql == sql) {
+                names.push(name);
+            }
+        }
+
+        drop_objects(transaction, |name| {
+            names.iter().any(|own| own.eq_ignore_ascii_case(name))
+        })
     }
 
     /// Returns true if the copy creates an object with this name.

@@ -5,13 +5,12 @@ use std::time::Duration;
 use dqlite_client::blocking::{Connection, Transaction};
 use dqlite_client::{Behavior, Config};
 
-use super::earlier::exists;
+use super::marks;
 use super::steps::Position;
 use super::{Existing, STATEMENT_TIMEOUT};
 use crate::cli::failure::{Failure, Result};
 use crate::cli::retry;
-use crate::file::schema::{OF_USERS, OWN_TABLES, STATE_TABLE, quoted};
-use crate::format::quoted_text;
+use crate::file::schema::{FENCE_TABLE, OF_USERS, STATE_TABLE, is_own, quoted};
 
 /// What a database has before a copy.
 pub(crate) enum Present {
@@ -23,19 +22,20 @@ pub(crate) enum Present {
 }
 
 impl Present {
-    /// Asks the cluster. `id` identifies the file.
-    pub(crate) fn read(config: &Config, id: Option<&str>, patience: Duration) -> Result<Self> {
+    /// Asks the cluster for the objects.
+    pub(crate) fn read(config: &Config, patience: Duration) -> Result<Self> {
         retry::once_reached(patience, || {
             let mut connection = Connection::open(config)?;
-            if id.map_or(Ok(false), |id| is_unfinished(&mut connection, id))? {
-                return Ok(Self::UnfinishedCopy);
-            }
-            let objects = objects(&mut connection.transaction_with(Behavior::Deferred)?)?;
-            Ok(if objects.is_empty() {
-                Self::Nothing
-            } else {
-                Self::Objects(objects)
-            })
+            Self::of_objects(&mut connection.transaction_with(Behavior::Deferred)?)
+        })
+    }
+
+    pub(super) fn of_objects(transaction: &mut Transaction<'_>) -> Result<Self> {
+        let objects = objects(transaction)?;
+        Ok(if objects.is_empty() {
+            Self::Nothing
+        } else {
+            Self::Objects(objects)
         })
     }
 
@@ -71,16 +71,41 @@ pub(super) fn refuse(database: &str, objects: &[(String, String)], rule: Existin
 
 /// The type and name of all objects that users created.
 pub(crate) fn objects(transaction: &mut Transaction<'_>) -> Result<Vec<(String, String)>> {
-    let own = OWN_TABLES.map(quoted_text).join(", ");
-    let sql = format!(
-        "SELECT type, name FROM sqlite_schema WHERE {OF_USERS} AND name NOT IN ({own}) \
-         ORDER BY rowid"
-    );
-    Ok(transaction.query_as(&sql, ())?)
+    let sql = format!("SELECT type, name FROM sqlite_schema WHERE {OF_USERS} ORDER BY rowid");
+    let mut objects: Vec<(String, String)> = transaction.query_as(&sql, ())?;
+    objects.retain(|(_, name)| !is_own(name));
+    Ok(objects)
+}
+
+/// Returns true if the database has a table or a view with this name.
+pub(super) fn exists(transaction: &mut Transaction<'_>, name: &str) -> Result<bool> {
+    let sql = "SELECT count(*) FROM sqlite_schema \
+               WHERE type IN ('table', 'view') AND name = ? COLLATE NOCASE";
+    Ok(transaction.query_scalar::<i64>(sql, (name,))? > 0)
+}
+
+/// Drops all objects of users, and all that unfinished imports have stored about them.
+pub(crate) fn drop_all(transaction: &mut Transaction<'_>) -> Result<()> {
+    drop_objects(transaction, |_| true)?;
+
+    let sql = "SELECT name FROM sqlite_schema WHERE type = 'table'";
+    for (name,) in transaction.query_as::<(String,)>(sql, ())? {
+        if is_own(&name) && name != FENCE_TABLE {
+            drop_table(transaction, &name)?;
+        }
+    }
+    Ok(())
+}
+
+/// Drops a table if it exists.
+pub(super) fn drop_table(transaction: &mut Transaction<'_>, name: &str) -> Result<()> {
+    let sql = format!("DROP TABLE IF EXISTS {}", quoted(name));
+    transaction.within(STATEMENT_TIMEOUT).execute(&sql, ())?;
+    Ok(())
 }
 
 /// Drops the objects that `which` accepts. Indexes and triggers go with their tables.
-pub(crate) fn drop_objects(
+pub(super) fn drop_objects(
     transaction: &mut Transaction<'_>,
     which: impl Fn(&str) -> bool,
 ) -> Result<()> {
@@ -102,11 +127,6 @@ pub(crate) fn drop_objects(
     Ok(())
 }
 
-/// Returns true if a copy with this name is unfinished.
-fn is_unfinished(connection: &mut Connection, id: &str) -> Result<bool> {
-    Ok(stored_position(connection, id)?.is_some())
-}
-
 /// The position of an unfinished copy.
 pub(super) fn stored_position(connection: &mut Connection, id: &str) -> Result<Option<Position>> {
     let sql = format!("SELECT step, rows FROM {STATE_TABLE} WHERE source = ?");
@@ -125,6 +145,7 @@ pub(super) fn remove_position(transaction: &mut Transaction<'_>, id: &str) -> Re
     }
     let sql = format!("DELETE FROM {STATE_TABLE} WHERE source = ?");
     transaction.execute(&sql, (id,))?;
+    marks::remove_unused(transaction)?;
 
     let others: i64 =
         transaction.query_scalar(&format!("SELECT count(*) FROM {STATE_TABLE}"), ())?;

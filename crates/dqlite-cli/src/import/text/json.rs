@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use super::decode::{self, TextReader};
 use super::options::TextOptions;
 use super::rows::{Cell, OnRow, Row, RowFile};
-use super::target::TargetColumn;
+use super::target::{Affinity, TargetColumn};
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, Unit, counted};
 use crate::file::input::Input;
@@ -35,8 +35,15 @@ impl<'a> JsonFile<'a> {
         let encoding = decode::named_or_unicode(input, options.encoding.as_deref())?;
         let (mut names, mut positions) = (Vec::new(), HashMap::new());
         progress.begin("reading", Unit::Bytes, input.bytes);
+        let mut infinite_texts = 0;
         let nans = each_object(input, encoding, progress, &mut |_, object| {
-            for (name, _) in object.0 {
+            for (name, value) in object.0 {
+                if matches!(value.get(), "1e999" | "-1e999")
+                    && let Some(column) = TargetColumn::find(existing, &name)
+                    && column.affinity == Affinity::Text
+                {
+                    infinite_texts += 1;
+                }
                 positions.entry(name).or_insert_with_key(|name| {
                     names.push(name.clone());
                     names.len() - 1
@@ -48,6 +55,12 @@ impl<'a> JsonFile<'a> {
             let values = counted(nans, "value");
             progress.note(&format!(
                 "{input}: NaN is imported as NULL, because SQLite cannot store it: {values}"
+            ));
+        }
+        if infinite_texts > 0 {
+            let values = counted(infinite_texts, "value");
+            progress.note(&format!(
+                "{input}: Infinity is imported as the text 1e999 in a TEXT column: {values}"
             ));
         }
 

@@ -1,5 +1,7 @@
 //! What a text file was loaded as.
 
+use crate::file::schema::STAGING_PREFIX;
+
 /// A text file as a table.
 #[derive(Clone, Debug)]
 pub(crate) struct LoadedTable {
@@ -28,5 +30,5 @@ pub(crate) struct Appended {
 
 /// The name of the table that has the rows until they are added to `table`.
 pub(crate) fn staging_table(table: &str) -> String {
-    format!("_dqlite_rows_{table}")
+    format!("{STAGING_PREFIX}{table}")
 }

@@ -1,0 +1,126 @@
+//! Adds the rows of the staging table to an existing table.
+
+use dqlite_client::FailureKind;
+use dqlite_client::blocking::Transaction;
+
+use super::STATEMENT_TIMEOUT;
+use super::added::Added;
+use crate::cli::failure::{Failure, Result};
+use crate::file::schema::quoted;
+use crate::import::text::loaded::Appended;
+
+/// The lines that are added to an existing table by one statement.
+const APPENDED_LINES: i64 = 1 << 20;
+
+/// What the table has done with all rows.
+pub(super) enum Outcome {
+    Added(Added),
+    /// The import cannot go on, for this reason. The transaction must not be committed.
+    Refused(String),
+}
+
+/// What the table has done with the rows of one statement.
+enum Tried {
+    Stored(u64),
+    /// Nothing of the statement is left.
+    Refused(String),
+    /// `RAISE(ROLLBACK)` or `ON CONFLICT ROLLBACK` has ended the transaction.
+    RolledBack(String),
+}
+
+/// Inserts the `staged` rows. Smaller and smaller parts find the lines that the table refuses.
+pub(super) fn add_rows(
+    transaction: &mut Transaction<'_>,
+    to: &Appended,
+    staged: u64,
+) -> Result<Outcome> {
+    let (staging, table) = (quoted(&to.staging), quoted(&to.table));
+    let own: Vec<String> = (0..to.columns.len()).map(|at| format!("c{at}")).collect();
+    let insert = format!(
+        "INSERT INTO {table} ({}) SELECT {} FROM {staging} \
+         WHERE line > ? AND line <= ? ORDER BY line",
+        to.columns.join(", "),
+        own.join(", ")
+    );
+    let last = format!("SELECT coalesce(max(line), 0) FROM {staging}");
+    let last: i64 = transaction.query_scalar(&last, ())?;
+
+    let mut added = Added::default();
+    let (mut after, mut lines) = (0, APPENDED_LINES);
+    while after < last {
+        let until = after + lines;
+        match try_lines(transaction, &insert, after, until)? {
+            Tried::Stored(rows) => {
+                added.rows += rows;
+                (after, lines) = (until, (lines * 2).min(APPENDED_LINES));
+            }
+            Tried::Refused(_) if lines > 1 => lines = (lines / 8).max(1),
+            Tried::Refused(reason) if to.skips => {
+                added.refused.push((until, reason));
+                after = until;
+            }
+            Tried::Refused(reason) => {
+                let text = format!("line {until}: {reason}. Nothing was imported");
+                return Ok(Outcome::Refused(text));
+            }
+            Tried::RolledBack(reason) => {
+                return Ok(Outcome::Refused(format!(
+                    "lines {} to {}: {reason}. Nothing was imported. The table answers a row with \
+                     ROLLBACK, so that row cannot be skipped. Correct it or remove it",
+                    after + 1,
+                    until.min(last)
+                )));
+            }
+        }
+    }
+
+    let refused = added.refused.len() as u64;
+    added.skipped = to.misfits + refused;
+
+    // SQLite counts no changes for a view, whose trigger takes each row that it does not refuse.
+    let sql = "SELECT count(*) FROM sqlite_schema WHERE type = 'view' AND name = ? COLLATE NOCASE";
+    if transaction.query_scalar::<i64>(sql, (to.table.as_str(),))? > 0 {
+        added.rows = staged.saturating_sub(refused);
+    }
+    Ok(Outcome::Added(added))
+}
+
+/// Inserts some lines in a savepoint. Without that, a statement that fails by `RAISE(FAIL)` or
+/// `ON CONFLICT FAIL` would keep its earlier rows, and the next try would add them again.
+fn try_lines(
+    transaction: &mut Transaction<'_>,
+    insert: &str,
+    after: i64,
+    until: i64,
+) -> Result<Tried> {
+    transaction.execute("SAVEPOINT lines", ())?;
+    let inserted = transaction
+        .within(STATEMENT_TIMEOUT)
+        .execute(insert, (after, until));
+    let error = match inserted {
+        Ok(done) => {
+            transaction.execute("RELEASE lines", ())?;
+            return Ok(Tried::Stored(done.rows_affected));
+        }
+        Err(error) => error,
+    };
+
+    let reason = match (error.failure_kind(), error.failure()) {
+        (Some(FailureKind::Constraint | FailureKind::Mismatch), Some(failure)) => {
+            failure.message.clone()
+        }
+        _ => return Err(error.into()),
+    };
+
+    let undone = transaction
+        .within(STATEMENT_TIMEOUT)
+        .execute("ROLLBACK TO lines", ());
+    match undone.map_err(Failure::from) {
+        Ok(_) => {
+            transaction.execute("RELEASE lines", ())?;
+            Ok(Tried::Refused(reason))
+        }
+        Err(failure) if failure.is_transient() => Err(failure),
+        Err(_) => Ok(Tried::RolledBack(reason)),
+    }
+}
