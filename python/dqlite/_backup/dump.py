@@ -10,7 +10,7 @@ from __future__ import annotations
 import sqlite3
 import subprocess
 import tempfile
-from collections.abc import Generator, Iterator
+from collections.abc import Container, Generator, Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Final, TypeAlias
@@ -48,6 +48,29 @@ def dump(file: Path) -> Iterator[str]:
 
 def dump_of_shell(file: Path) -> Generator[str]:
     """Yield the statements of ``.dump``, which keep row ids and sequences."""
+    # A node refuses rows for the user's table `notes_content` once the full-text table `notes`
+    # exists. So virtual tables wait for the rows of the others, which a dump has first.
+    waiting: dict[str, str] = {}
+    with closing(_statements_of_shell(file)) as statements:
+        for sql in statements:
+            if sql.startswith("CREATE VIRTUAL TABLE "):
+                waiting[unquoted(_native.tokens(sql)[3]).lower()] = sql
+                continue
+
+            if waiting and not _is_for_other_table(sql, waiting):
+                yield from waiting.values()
+                waiting.clear()
+            yield sql
+
+
+def _is_for_other_table(sql: str, names: Container[str]) -> bool:
+    """Return whether a statement of a dump creates or fills a table with none of these names."""
+    if not sql.startswith(("CREATE TABLE ", "INSERT INTO ")):
+        return False
+    return unquoted(_native.tokens(sql)[2]).lower() not in names
+
+
+def _statements_of_shell(file: Path) -> Generator[str]:
     pipe = subprocess.PIPE
     with subprocess.Popen(  # noqa: S603 - our own executable
         [executable(), "dump-file", file], stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe

@@ -10,7 +10,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any, Final
 
-from dqlite import _native
+from dqlite import _native, exceptions
 from dqlite._backup.dump import dump_of_shell
 from dqlite._connect_options import NO_FOREIGN_KEYS
 from dqlite._core.executor import RUN, Executor
@@ -18,8 +18,11 @@ from dqlite._core.transaction import Block
 from dqlite._redirect.served import served_by
 
 # Virtual tables come before the others, because each drops its own shadow tables.
-_OLD_OBJECTS: Final = """SELECT type, name FROM sqlite_master
+_OLD_OBJECTS: Final = """SELECT type, name, rootpage FROM sqlite_master
     WHERE type IN ('view', 'table') AND name NOT GLOB 'sqlite_*' ORDER BY rootpage <> 0"""
+
+_RELOAD_SCHEMA: Final = ("SAVEPOINT reload", "ROLLBACK TO reload", "RELEASE reload")
+"""Until a reload, SQLite protects a table that is named like a shadow table of a dropped one."""
 
 _INSERT: Final = re.compile(r'(INSERT INTO (?:"[^"]*"|[^" ])+ VALUES)(\(.*\));', re.DOTALL)
 _STATEMENT_CHARS: Final = 256 * 1024
@@ -37,7 +40,17 @@ def backup(copy_to: Callable[..., None], target: Any, options: dict[str, Any]) -
         file = Path(folder) / "copy.db"
         with closing(_sqlite3.connect(file)) as copy:
             copy_to(copy, **options)
-        served.replace_content(file)
+
+        try:
+            served.replace_content(file)
+        except exceptions.NotSupportedError as error:
+            if "no query solution" not in str(error):
+                raise
+            text = (
+                "cannot copy a WITHOUT ROWID table whose primary key has a custom collation; the "
+                f"target is unchanged. Copy the rows of that table with INSERT ({error})"
+            )
+            raise exceptions.NotSupportedError(text) from error
 
 
 async def replace_content(core: Executor, file: Path) -> None:
@@ -46,8 +59,11 @@ async def replace_content(core: Executor, file: Path) -> None:
     await core.perform(RUN, NO_FOREIGN_KEYS, ())
 
     async with Block(core, "immediate", force_rollback=False, timeout=...):
-        for kind, name in await core.perform(core.projections.all, _OLD_OBJECTS, ()):
+        for kind, name, root_page in await core.perform(core.projections.all, _OLD_OBJECTS, ()):
             await core.perform(RUN, f"DROP {kind} IF EXISTS {_native.quote_identifier(name)}", ())
+            if kind == "table" and root_page == 0:
+                for sql in _RELOAD_SCHEMA:
+                    await core.perform(RUN, sql, ())
 
         # The dump names these only if they are not 0.
         await core.perform(RUN, "PRAGMA user_version = 0", ())

@@ -93,6 +93,38 @@ def test_subclasses_and_redirected_connections_are_sources_and_targets(source, t
     assert content(target) == content(source)
 
 
+@pytest.mark.parametrize(
+    ("table", "module"),
+    [
+        ("notes_content", "fts5(body, content=notes_content)"),
+        ("Notes_Content", "fts4(body, content=Notes_Content)"),
+        ("notes_docsize", "fts5(body, content=notes_docsize, columnsize=0)"),
+        ("notes_docsize", "fts4(body, matchinfo=fts3)"),
+        ("notes_docsize", "fts3(body)"),
+    ],
+)
+def test_table_that_is_named_like_a_shadow_table_is_copied(source, target, conn, table, module):
+    source.executescript(f"""
+        CREATE TABLE {table} (body);
+        INSERT INTO {table} VALUES ('tea');
+        CREATE VIRTUAL TABLE notes USING {module};
+        INSERT INTO notes (rowid, body) VALUES (1, 'tea');
+    """)
+    for _ in range(2):  # the second backup must drop the table
+        source.backup(target)
+        assert conn.fetchval(f"SELECT body FROM {table}") == "tea"
+        assert conn.fetchval("SELECT rowid FROM notes WHERE notes MATCH 'tea'") == 1
+    assert f"INSERT INTO {table} VALUES('tea');" in conn.iterdump()
+
+
+def test_key_with_a_custom_collation_is_explained(source, target):
+    for connection in (source, target):
+        connection.create_collation("reverse", lambda a, b: (a < b) - (a > b))
+    source.execute("CREATE TABLE keyed (a COLLATE reverse PRIMARY KEY) WITHOUT ROWID")
+    with pytest.raises(sqlite3.NotSupportedError, match="custom collation"):
+        source.backup(target)
+
+
 def test_many_rows_take_few_statements(source, target, relay):
     source.executemany("INSERT INTO child VALUES (?)", ([n] for n in range(50_000)))
     source.commit()
