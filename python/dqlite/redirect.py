@@ -26,14 +26,15 @@ def redirect_sqlite3(paths: Mapping[Any, Target], /, **options: Any) -> Redirect
     ``sqlite3.Connection(path)``, subclasses, aiosqlite and SQLAlchemy. `options` are those of
     `dqlite.dbapi.connect`, such as `secret`.
 
-    A path without a file gets a placeholder, a short text: now if its database has a schema, and
-    otherwise at the first connection. So this call asks each cluster, and waits up to 3 seconds or
-    `connect_timeout` for one that does not answer. Other files are never changed.
+    A path without a file gets a placeholder: now if its database has a schema, and otherwise at the
+    first connection. It is empty until the database has a schema, and then a short text. So this
+    call asks each cluster, and waits up to 3 seconds or `connect_timeout` for one that neither
+    answers nor refuses the connection. Other files are never changed.
 
     A ``connect`` or ``Connection`` that was imported before this call raises
     `dqlite.NotSupportedError` for these paths. ATTACH, VACUUM INTO, other bindings of SQLite and
-    other processes fail at a placeholder. If they write another file there, a `RuntimeWarning`
-    follows at the next connection to the path, or when the redirection ends.
+    other processes fail at the text of a placeholder. If they write a file there, a
+    `RuntimeWarning` follows at the next connection to the path, or when the redirection ends.
     """
     return Redirection(paths, options)
 
@@ -57,7 +58,7 @@ class Redirection:
     def undo(self) -> None:
         """Let new connections open the files again. Open connections stay with the cluster.
 
-        Other processes may need a placeholder, so it stays until this process opens its path.
+        A placeholder is removed, unless another redirect of any process holds it.
         """
         REGISTRY.remove(self._paths)
 

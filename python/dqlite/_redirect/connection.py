@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import weakref
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, Final, cast
 
-from dqlite import exceptions
+from dqlite import _native, exceptions
 from dqlite._blocking.executor import finish
+from dqlite._connect_options import Timeout
 from dqlite._redirect.backup import backup, replace_content
 from dqlite._redirect.served import served_by
-from dqlite._redirect.subclasses import new_cursor
+from dqlite._redirect.subclasses import describe, new_cursor
 from dqlite.dbapi import _standard
 from dqlite.rows import RowFactory
+
+_MAY_COMMIT_SCHEMA: Final = frozenset({"create", "commit", "end", "release"})
 
 
 class Cursor(_standard.Cursor):
@@ -21,23 +25,66 @@ class Cursor(_standard.Cursor):
     program_cursor: weakref.ref[Any] | None = None
     """That cursor. A cycle would keep an abandoned query running until the next collection."""
 
+    _described: tuple[str, ...] = ()
+    """The columns that C code sees in that cursor."""
+
     @property
     def _dqlite_served(self) -> Cursor:
         return self
+
+    def execute(self, sql: str, params: Any = (), /, *, timeout: Timeout = ...) -> Cursor:
+        """Run one statement, drop the previous result, and return this cursor."""
+        super().execute(sql, params, timeout=timeout)
+        self._describe_program_cursor()
+        if _native.statement_verb(sql) in _MAY_COMMIT_SCHEMA:
+            cast("Connection", self.connection).note_schema()
+        return self
+
+    def _describe_program_cursor(self) -> None:
+        program_cursor = self.program_cursor and self.program_cursor()
+        if program_cursor is None:
+            return
+
+        names = tuple(column[0] for column in self.description or ())
+        if names and names != self._described:
+            describe(program_cursor, names)
+            self._described = names
 
     def _row_maker(self) -> RowFactory:
         make, program_cursor = super()._row_maker(), self.program_cursor
         if program_cursor is None:
             return make
+
+        self._describe_program_cursor()
         return lambda _cursor, row: make(program_cursor(), row)
 
 
 class Connection(_standard.Connection):
     """A connection that takes subclasses of ``sqlite3.Cursor``, and is a target of ``backup``."""
 
+    update_placeholder: Callable[[], None] | None = None
+
     @property
     def _dqlite_served(self) -> Connection:
         return self
+
+    def note_schema(self) -> None:
+        """Fill an empty placeholder after a call that may have committed the first table."""
+        if self.update_placeholder is not None and not self.in_transaction:
+            self.update_placeholder()
+
+    def commit(self) -> None:
+        """Commit the open transaction; nothing happens without one, or in autocommit mode."""
+        had_transaction = self.in_transaction
+        super().commit()
+        if had_transaction:
+            self.note_schema()
+
+    def executescript(self, script: str, /, *, timeout: Timeout = ...) -> Any:
+        """Run the statements of a script one after the other, and ignore their rows."""
+        cursor = super().executescript(script, timeout=timeout)
+        self.note_schema()
+        return cursor
 
     def cursor(self, factory: Any = Cursor) -> Any:
         """Return a new cursor of the class `factory`."""
@@ -75,3 +122,4 @@ class Connection(_standard.Connection):
             finish(replace_content(other, file))
         finally:
             other.close()
+        self.note_schema()

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from dqlite._connect_options import Target
-from dqlite._redirect.placeholder import MIN_DATABASE_BYTES
+from dqlite._redirect.placeholder import MIN_DATABASE_BYTES, Hold
 
 
 class RedirectedPath:
@@ -22,6 +22,8 @@ class RedirectedPath:
         self.resolved = resolved(given)
         self.target = target
         self.options = options
+        self.hold = Hold()
+        self.has_ended = False
         self._version = self._local_version()
 
     def is_now(self, file: Path) -> bool:

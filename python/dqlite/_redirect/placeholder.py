@@ -1,7 +1,8 @@
 """The file at a redirected path.
 
-Programs look for that file to learn whether their database exists. The file is no database, so
-SQLite refuses it wherever the redirect does not apply.
+Programs look for that file to learn whether their database exists. Like the file of SQLite, it is
+empty until the database has a schema. Then it has a text that is no database, so SQLite refuses it
+wherever the redirect does not apply.
 """
 
 from __future__ import annotations
@@ -9,9 +10,15 @@ from __future__ import annotations
 import logging
 import os
 import stat
+import sys
+import threading
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
+
+if sys.platform != "win32":
+    import fcntl
 
 # Later versions must recognize the placeholders of this one, so the first line never changes.
 _FIRST_LINE: Final = b"dqlite placeholder\n"
@@ -19,6 +26,13 @@ _CONTENT: Final = _FIRST_LINE + (
     b"A dqlite cluster has the data of this database; see dqlite.redirect.redirect_sqlite3.\n"
     b"A copy of this file is no backup, and deleting it deletes no data.\n"
 )
+
+_SECOND_NS: Final = 10**9
+_EMPTY_MARK_NS: Final = 314_159_200
+"""The fraction of a second in the modification time that tells our empty file from a user's."""
+
+_HOLDS: Final = threading.Semaphore(64)
+"""Each hold takes a descriptor. A path for each of many tenants must not use them all up."""
 
 MIN_DATABASE_BYTES: Final = 512
 """SQLite's smallest page. A shorter file has no data."""
@@ -31,10 +45,20 @@ def is_at(file: Path) -> bool:
     try:
         # A database must not be opened: closing it would drop the locks of SQLite in this process.
         status = file.lstat()
-        if not stat.S_ISREG(status.st_mode) or not 0 < status.st_size < MIN_DATABASE_BYTES:
+        if not stat.S_ISREG(status.st_mode) or status.st_size >= MIN_DATABASE_BYTES:
             return False
 
+        if status.st_size == 0:
+            return status.st_mtime_ns % _SECOND_NS == _EMPTY_MARK_NS
         return file.read_bytes().startswith(_FIRST_LINE)
+    except OSError:
+        return False
+
+
+def is_empty(file: Path) -> bool:
+    """Return whether a file is the placeholder of a database without a schema."""
+    try:
+        return file.lstat().st_size == 0 and is_at(file)
     except OSError:
         return False
 
@@ -45,8 +69,12 @@ def can_change(file: Path) -> bool:
     return is_free_or_ours and os.access(file.parent, os.W_OK)
 
 
-def create(file: Path) -> None:
-    """Create a placeholder, unless a file exists or the directory does not take one."""
+def create(file: Path, *, has_schema: bool) -> None:
+    """Create a placeholder or fill an empty one, if the directory allows that."""
+    if has_schema and is_empty(file):
+        with suppress(OSError), file.open("r+b") as output:  # in place, because of the holds
+            output.write(_CONTENT)
+
     if os.path.lexists(file) or not os.access(file.parent, os.W_OK):
         return
 
@@ -55,9 +83,12 @@ def create(file: Path) -> None:
     draft = file.with_name(f".dqlite-{os.urandom(8).hex()}")
     try:
         with draft.open("xb") as output:
-            output.write(_CONTENT)
+            output.write(_CONTENT if has_schema else b"")
             output.flush()
             os.fsync(output.fileno())
+        if not has_schema:
+            marked = (int(time.time()) - 1) * _SECOND_NS + _EMPTY_MARK_NS
+            os.utime(draft, ns=(marked, marked))
         os.link(draft, file)
     except FileExistsError:
         pass
@@ -73,3 +104,59 @@ def remove(file: Path) -> None:
     if is_at(file):
         with suppress(OSError):
             file.unlink()
+
+
+class Hold:
+    """Keeps a placeholder in place when another redirect of its path ends, in any process.
+
+    It is a shared ``flock``. Windows needs none, because it removes no file that is open.
+    """
+
+    def __init__(self) -> None:
+        """Hold nothing yet."""
+        self._descriptors: list[int] = []
+
+    def take(self, file: Path) -> None:
+        """Hold the placeholder that is at this place now, in place of an earlier one."""
+        with suppress(OSError):
+            if any(os.path.samestat(os.fstat(held), file.lstat()) for held in self._descriptors):
+                return
+
+        self._drop()
+        if not is_at(file) or not _HOLDS.acquire(blocking=False):
+            return
+
+        try:
+            descriptor = os.open(file, os.O_RDONLY)
+        except OSError:
+            _HOLDS.release()
+            return
+
+        self._descriptors.append(descriptor)
+        if sys.platform != "win32":
+            with suppress(OSError):
+                fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+
+    def end(self, file: Path) -> None:
+        """Remove the placeholder, unless another redirect holds it."""
+        # A forked process shares our lock, so a new descriptor must ask for the exclusive one.
+        self._drop()
+        if sys.platform == "win32" or not is_at(file):
+            remove(file)
+            return
+
+        with suppress(OSError), file.open("rb") as opened:
+            try:
+                fcntl.flock(opened, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return
+            except OSError:  # a file system without locks
+                pass
+            remove(file)
+
+    def _drop(self) -> None:
+        # `pop` is atomic, so two threads never close the same descriptor.
+        with suppress(IndexError):
+            while True:
+                os.close(self._descriptors.pop())
+                _HOLDS.release()

@@ -18,6 +18,7 @@ import threading
 import warnings
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,6 +26,7 @@ from dqlite import exceptions
 from dqlite._redirect import placeholder
 from dqlite._redirect.connection import Connection
 from dqlite._redirect.entry_points import EntryPoints, with_factory
+from dqlite._redirect.existence import update_while_connected
 from dqlite._redirect.names import named_file
 from dqlite._redirect.paths import RedirectedPath, resolved
 from dqlite.dbapi import _standard
@@ -39,7 +41,7 @@ class Registry:
         # The newest comes first. The tuple is replaced as a whole, so readers need no lock.
         self._paths: tuple[RedirectedPath, ...] = ()
         self._ended_files: set[Path] = set()
-        """The files of redirections that have ended; their placeholders may still exist."""
+        """The files of redirections that have ended; other processes may hold a placeholder."""
         self._entry_points = EntryPoints(self._serve, self._is_redirected)
         self._has_hooks = False
 
@@ -60,6 +62,10 @@ class Registry:
             self._ended_files.update(resolved(path.absolute) for path in ended)
             if not self._paths:
                 self._entry_points.restore()
+
+            for path in ended:
+                path.has_ended = True
+                path.hold.end(resolved(path.absolute))
 
         # This comes last, because a filter may turn the warning into an exception.
         _warn_of_local_changes(ended)
@@ -89,11 +95,12 @@ class Registry:
 
         _warn_of_local_changes([path])
         args, kwargs = with_factory(Connection, args, {**kwargs, **path.options})
-        made = _standard.connect(path.target, *args, **kwargs)
+        made: Any = _standard.connect(path.target, *args, **kwargs)
         if file.is_read_only:
             made.execute("PRAGMA query_only = 1")
         else:
-            placeholder.create(resolved(path.absolute))  # SQLite creates its file at this point
+            made.update_placeholder = partial(update_while_connected, path)
+            made.update_placeholder()  # SQLite creates its file at this point
         return made
 
     def _check_local_opening(self, database: Any) -> None:

@@ -11,9 +11,11 @@ from __future__ import annotations
 import _sqlite3
 import types
 from collections.abc import Callable
+from contextlib import closing
 from functools import cache, wraps
 from typing import Any, ClassVar, Final, cast
 
+from dqlite._native import quote_identifier
 from dqlite._redirect.backup import backup
 from dqlite._redirect.served import served_by
 from dqlite.dbapi.cursor import check_cursor
@@ -171,9 +173,22 @@ def new_cursor(connection: Any, factory: Any = NATIVE_CURSOR) -> Any:
     if not _is_of(NATIVE_CURSOR, made):
         return check_cursor(made)
 
-    if connection.row_factory is not None:
-        made.row_factory = connection.row_factory
+    # Like the C code, this ignores a `row_factory` that a subclass has as a class attribute.
+    row_factory = served_by(connection).row_factory
+    if row_factory is not None:
+        (served_by(made) or made).row_factory = row_factory
     return made
+
+
+def describe(cursor: Any, names: tuple[str, ...]) -> None:
+    """Give a forwarding cursor these columns in C, where ``sqlite3.Row(cursor, row)`` reads them.
+
+    Only a query sets that field. Its connection is closed again, so C code cannot write to it.
+    """
+    columns = ", ".join(f"0 AS {quote_identifier(name)}" for name in names)
+    with closing(NATIVE_CONNECTION(":memory:", check_same_thread=False)) as local:
+        NATIVE_CURSOR.__init__(cursor, local)
+        NATIVE_CURSOR.execute(cursor, f"SELECT {columns} WHERE 0")
 
 
 def with_forwarding(factory: Any, forwarding: Any) -> Any:

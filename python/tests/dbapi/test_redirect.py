@@ -45,10 +45,10 @@ def test_only_the_chosen_path_is_redirected_until_undo(url, conn, tmp_path, monk
             pytest.raises(sqlite3.OperationalError, match="readonly"),
         ):
             reader.execute("DROP TABLE t0")
+        assert (tmp_path / "app.db").read_text().startswith("dqlite placeholder")
     assert sqlite3.connect is sqlite3.dbapi2.connect is before
     assert [row[0] for row in conn.fetch("SELECT name FROM sqlite_master")] == ["t0", "t1", "t2"]
-    assert sorted(path.name for path in tmp_path.iterdir()) == ["app.db", "other.db"]
-    assert (tmp_path / "app.db").read_text().startswith("dqlite placeholder")
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["other.db"]
 
 
 def test_what_cannot_be_redirected_is_refused(url):

@@ -40,11 +40,14 @@ def start(url, path=APP):
 def test_database_exists_at_the_second_start_and_on_a_second_machine(url, folder):
     Path("second").mkdir()
     assert [start(url), start(url), start(url, "second" / APP)] == [1, 2, 3]
-    assert sorted(path.name for path in folder.rglob("*")) == ["app.db", "app.db", "second"]
+    assert sorted(path.name for path in folder.rglob("*")) == ["second"]
 
 
 def test_placeholder_of_an_emptied_database_is_removed(url, conn):
     start(url)
+    with redirect_sqlite3({APP: url}):
+        left_by_a_crash = APP.read_bytes()
+    APP.write_bytes(left_by_a_crash)
     conn.run_transaction(lambda _: conn.execute("DROP TABLE starts"), token="leaves our table")
     assert start(url) == 1
 
@@ -60,20 +63,61 @@ def test_placeholder_comes_with_the_first_connection_that_may_write(url):
 @pytest.mark.parametrize("sql", ["ATTACH 'app.db' AS app", "VACUUM INTO 'app.db'"])
 def test_local_statement_fails_at_the_placeholder(url, sql):
     start(url)
-    content = APP.read_bytes()
 
     with redirect_sqlite3({APP: url}), closing(sqlite3.connect(":memory:")) as local:
+        content = APP.read_bytes()
         local.execute("CREATE TABLE t (a)")
         with pytest.raises(sqlite3.DatabaseError, match=r"not a database|already exists"):
             local.execute(sql)
-    assert APP.read_bytes() == content
+        assert APP.read_bytes() == content
 
 
 def test_process_without_the_redirect_fails_at_the_placeholder(url):
     start(url)
     program = "import sqlite3; sqlite3.connect('app.db').execute('CREATE TABLE t (a)')"
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=False)
+    with redirect_sqlite3({APP: url}):
+        done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=False)
     assert b"file is not a database" in done.stderr
+
+
+@pytest.mark.parametrize(
+    "create",
+    [
+        lambda connection: connection.execute("CREATE TABLE t (a)"),
+        lambda connection: connection.executescript("CREATE TABLE t (a)"),
+        lambda connection: connection.cursor().executescript("CREATE TABLE t (a)"),
+        lambda connection: connection.execute("BEGIN").execute("CREATE TABLE t (a)"),
+        lambda connection: (
+            connection.execute("BEGIN").execute("CREATE TABLE t (a)").execute("COMMIT")
+        ),
+    ],
+)
+def test_placeholder_is_empty_until_a_schema_is_committed(url, create):
+    with redirect_sqlite3({APP: url}), closing(sqlite3.connect(APP)) as connection:
+        connection.executescript("BEGIN; CREATE TABLE t (a); ROLLBACK; CREATE TEMP TABLE u (a)")
+        assert APP.stat().st_size == 0
+        with connection:
+            create(connection)
+        assert APP.stat().st_size > 0
+
+
+def test_last_redirect_removes_the_placeholder(url):
+    with redirect_sqlite3({APP: url}):
+        sqlite3.connect(APP).close()
+    assert not APP.exists()
+
+    start(url)
+    with redirect_sqlite3({APP: url}):
+        program = f"import dqlite.redirect as r; r.redirect_sqlite3({{'app.db': {url!r}}}).undo()"
+        subprocess.run([sys.executable, "-c", program], check=True)
+        assert APP.exists()
+    assert not APP.exists()
+
+
+def test_refused_connection_is_not_tried_again(caplog):
+    (down,) = free_addresses(1)
+    redirect_sqlite3({APP: f"{down}/a"}, connect_timeout=8).undo()
+    assert f"no node listens at {down}" in caplog.text
 
 
 def test_path_opens_as_a_file_after_the_redirect(url):
@@ -129,7 +173,7 @@ def test_cluster_that_is_down_is_asked_once_and_changes_no_file(url, conn, caplo
     (down,) = free_addresses(1)
     paths = {APP: f"{down}/a", "b.db": f"{down}/b", "c.db": url}
 
-    with redirect_sqlite3(paths, connect_timeout=0.5):
+    with redirect_sqlite3({APP: url}), redirect_sqlite3(paths, connect_timeout=0.5):
         assert [Path(path).exists() for path in paths] == [True, False, True]
     assert caplog.text.count("cannot tell whether the database") == 1
     assert conn.fetchval("SELECT count(*) FROM starts") == 1

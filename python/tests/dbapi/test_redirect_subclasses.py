@@ -123,6 +123,29 @@ def test_classes_can_be_called_directly(path):
             connection.cursor(lambda _: None)
 
 
+def test_row_takes_its_columns_from_a_subclass(path):
+    class Dicts(sqlite3.Cursor):
+        def fetchall(self):
+            return [dict(sqlite3.Row(self, row)) for row in super().fetchall()]
+
+    with closing(connection_class()(path)) as connection:
+        connection.row_factory = None
+        cursor = connection.cursor(Dicts)
+        assert cursor.execute("SELECT 1 AS a").fetchall() == [{"a": 1}]
+        assert cursor.execute('SELECT 1 AS "b""", 2 AS c').fetchall() == [{'b"': 1, "c": 2}]
+
+        connection.row_factory = lambda cursor, row: dict(sqlite3.Row(cursor, row))
+        assert connection.execute("SELECT 1 AS a").fetchall() == [{"a": 1}]
+
+
+def test_row_factory_of_a_class_has_no_effect(path):
+    class Own(sqlite3.Connection):
+        row_factory = sqlite3.Row
+
+    with closing(Own(path)) as connection:
+        assert connection.execute("SELECT 1").fetchall() == [(1,)]
+
+
 def test_cursor_class_of_dqlite_is_still_accepted():
     with closing(sqlite3.connect("app.db")) as connection:
         assert connection.cursor(dqlite.dbapi.Cursor).execute("SELECT 1").fetchall() == [(1,)]

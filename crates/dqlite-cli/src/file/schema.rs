@@ -24,7 +24,8 @@ pub(crate) const STATE_TABLE: &str = "_dqlite_import";
 /// The table with the rows of a text file that are left out. It exists only in temporary databases.
 pub(crate) const REJECTED: &str = "_dqlite_rejected";
 /// Selects the rows of `sqlite_schema` that users created, and not SQLite or a virtual table.
-/// sqlite-vec does not declare the tables of its vectors as shadow tables.
+/// sqlite-vec does not declare the tables of its vectors as shadow tables. This misses the users'
+/// tables that are named like shadow tables; [`of_users`] adds them.
 pub(crate) const OF_USERS: &str = "name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND name NOT IN \
      (SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'shadow') \
      AND NOT (name GLOB '*_vector_chunks[0-9][0-9]' AND substr(name, 1, length(name) - 16) IN \
@@ -192,6 +193,54 @@ pub(crate) fn is_own(name: &str) -> bool {
     OWN_TABLES.contains(&name) || OWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
+/// The condition for all rows of `sqlite_schema` that users created.
+///
+/// SQLite tells a shadow table by its name alone. But beside `notes` with `content=notes_content`,
+/// the table `notes_content` is the user's, and has the only copy of the documents.
+pub(crate) fn of_users(source: &mut impl Reader) -> Result<String> {
+    let virtual_tables = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' \
+         AND sql LIKE 'CREATE VIRTUAL %'";
+    let mut free_names = Vec::new();
+    for [name, sql] in source.text_rows(virtual_tables)? {
+        for suffix in unused_suffixes(&sql) {
+            free_names.push(quoted_text(&format!("{name}_{suffix}")));
+        }
+    }
+
+    let free_names = free_names.join(", ");
+    Ok(format!(
+        "({OF_USERS} OR name COLLATE NOCASE IN ({free_names}))"
+    ))
+}
+
+/// The suffixes of the shadow tables that a module knows, but does not create for this table.
+fn unused_suffixes(sql: &str) -> Vec<&'static str> {
+    let is_set = |name, value| option(sql, name).as_deref() == Some(value);
+    let has_no_content = option(sql, "content").is_some();
+
+    let candidates = match module(sql).as_deref() {
+        // FTS3 has no options. It takes any table with the suffix `stat` for its own.
+        Some("fts3") => vec![("docsize", true)],
+        Some("fts4") => vec![
+            ("content", has_no_content),
+            ("docsize", is_set("matchinfo", "fts3")),
+        ],
+        Some("fts5") => {
+            let stores_unindexed = is_set("contentless_unindexed", "1")
+                && tokens(sql).any(|token| word(&token) == "unindexed");
+            vec![
+                ("content", has_no_content && !stores_unindexed),
+                ("docsize", is_set("columnsize", "0")),
+            ]
+        }
+        Some("vec0") => vec![("auxiliary", !sql.contains('+'))],
+        _ => Vec::new(),
+    };
+
+    let unused = candidates.into_iter().filter(|(_, is_unused)| *is_unused);
+    unused.map(|(suffix, _)| suffix).collect()
+}
+
 /// The type, name and statement of the users' objects, in an order in which they can be created.
 pub(crate) fn objects<'p>(
     source: &mut impl Reader,
@@ -200,8 +249,9 @@ pub(crate) fn objects<'p>(
     let like = |pattern| format!("tbl_name LIKE {}", quoted_text(pattern));
     let chosen = patterns.into_iter().map(like);
     let chosen = chosen.reduce(|all, next| format!("{all} OR {next}"));
+    let of_users = of_users(source)?;
     let mut objects = source.text_rows(&format!(
-        "SELECT type, name, sql FROM sqlite_schema WHERE sql IS NOT NULL AND {OF_USERS} \
+        "SELECT type, name, sql FROM sqlite_schema WHERE sql IS NOT NULL AND {of_users} \
          AND ({}) ORDER BY rowid",
         chosen.as_deref().unwrap_or("true")
     ))?;
@@ -274,6 +324,7 @@ fn documents(source: &mut impl Reader, index: &Index<'_>) -> Result<(String, Con
         "SELECT count(*) FROM pragma_table_list({})",
         quoted_text(&sizes)
     );
+    let stores_sizes = !unused_suffixes(index.sql).contains(&"docsize");
     Ok(match option(index.sql, "content").as_deref() {
         Some("") if module(index.sql).as_deref() == Some("fts5") => {
             let documents = index.documents(source)?;
@@ -284,7 +335,7 @@ fn documents(source: &mut impl Reader, index: &Index<'_>) -> Result<(String, Con
         }
         Some("") => (all, Content::Unreadable),
         // The table shows all rows of its external content, also those that it has not indexed.
-        Some(_) if source.integer(&has_sizes)? != 0 => {
+        Some(_) if stores_sizes && source.integer(&has_sizes)? != 0 => {
             let indexed = format!(" WHERE rowid IN (SELECT rowid FROM {})", quoted(&sizes));
             (indexed + &all, Content::Rows)
         }
