@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use std::{fmt, iter, panic, thread};
 
 use bytes::Bytes;
@@ -20,6 +21,11 @@ use crate::time::Time;
 const MAX_REQUESTS: usize = 8;
 /// The contents of the files that are read at the same time. A larger file is read alone.
 const MAX_READ_AHEAD_BYTES: u64 = 12 << 20;
+/// A file counts as damaged after so many further reads have failed, each after the pause.
+const READ_RETRIES: usize = 3;
+const READ_RETRY_PAUSE: Duration = Duration::from_millis(300);
+/// So many other files of each directory are read to find out whether the place works.
+const MAX_PROBED_FILES: usize = 2;
 
 /// A folder or a prefix in S3, with its keys. Its calls block. Clones share the connections.
 #[derive(Clone)]
@@ -45,11 +51,6 @@ impl Archive {
             kept_recent: Arc::default(),
         };
         archive.read_keys().map(|()| archive)
-    }
-
-    /// The URL or the absolute folder, by which a leader tells archives apart.
-    pub fn name(&self) -> String {
-        self.place.name()
     }
 
     /// Reads the key file again. After an error, the former keys stay in use.
@@ -105,11 +106,50 @@ impl Archive {
     }
 
     pub(crate) fn read_if_present(&self, name: &str) -> Result<Option<Contents>> {
-        let Some(file) = self.place.get(name)? else {
+        let Some(file) = self.get(name)? else {
             return Ok(None);
         };
         let contents = Contents::decode(self.keys().open(name, file.into())?);
         contents.map(Some).map_err(|error| corrupt(name, error))
+    }
+
+    /// A file that stays unreadable while others are readable is damaged, for example by a bad
+    /// sector. As a failure of the place, it would be tried for ever and never be replaced.
+    fn get(&self, name: &str) -> Result<Option<Bytes>> {
+        let mut retries = 0;
+        loop {
+            let error = match self.place.get(name) {
+                Err(error @ Error::Place(_)) => error,
+                result => return result,
+            };
+
+            // Each failure is followed by a probe, because an outage may begin or end in between.
+            if !self.can_read_other_than(name) {
+                return Err(error);
+            }
+            if retries == READ_RETRIES {
+                let text = format!("{error}, although other files are readable");
+                return Err(Error::Damaged(text));
+            }
+            retries += 1;
+            thread::sleep(READ_RETRY_PAUSE);
+        }
+    }
+
+    fn can_read_other_than(&self, unreadable: &str) -> bool {
+        for directory in [RECENT, SNAPSHOTS, PACKS, PAGES] {
+            let Ok(names) = self.place.list(directory, "") else {
+                return false;
+            };
+            let names = names.iter().map(|name| format!("{directory}/{name}"));
+            let others = names.filter(|name| name != unreadable);
+            for other in others.take(MAX_PROBED_FILES) {
+                if matches!(self.place.get(&other), Ok(Some(_))) {
+                    return true;
+                }
+            }
+        }
+        false
     }
 
     /// Reads a few files ahead.

@@ -26,6 +26,12 @@ pub trait Source {
         true
     }
 
+    /// Says which archive the next captures are for.
+    fn set_archive(&mut self, _name: &str) {}
+
+    /// Tells the leader of that archive, if the archiver fails before its first capture.
+    fn announce(&mut self) {}
+
     /// Pins the committed states and describes them. `archived` is the time up to which the archive
     /// is complete, for the leader's metrics.
     fn capture(&mut self, archived: Time) -> Result<Capture>;

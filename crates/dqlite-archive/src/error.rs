@@ -12,7 +12,7 @@ pub enum Error {
     /// The leader has failed, or there is none.
     #[error("{0}")]
     Cluster(String),
-    /// A file is missing or corrupt.
+    /// A file is missing, corrupt, or unreadable while others are readable.
     #[error("{0}")]
     Damaged(String),
     /// The archive does not have this time or this database.

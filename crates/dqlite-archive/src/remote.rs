@@ -6,7 +6,6 @@ use dqlite_client::admin::blocking::{Admin, NodeConnection};
 use dqlite_client::{Address, Config};
 use dqlite_proto::{AnyRequest, Code, Response};
 
-use crate::archive::Archive;
 use crate::capture::{Capture, Source};
 use crate::error::{Error, Result};
 use crate::time::Time;
@@ -33,11 +32,11 @@ pub struct Remote {
 
 impl Remote {
     /// Sends nothing before the first capture.
-    pub fn new(mut config: Config, archive: &Archive) -> Self {
+    pub fn new(mut config: Config) -> Self {
         config.limits.reply_bytes_max = MAX_REPLY_BYTES;
         Self {
             config,
-            place: archive.name(),
+            place: String::new(),
             leader: None,
             first_capture_timeout: FIRST_CAPTURE_TIMEOUT,
         }
@@ -75,6 +74,16 @@ impl Remote {
 }
 
 impl Source for Remote {
+    fn set_archive(&mut self, name: &str) {
+        name.clone_into(&mut self.place);
+        self.leader = None;
+    }
+
+    fn announce(&mut self) {
+        // The archiver reports the failure of its place, and calls this again.
+        let _ = self.connect();
+    }
+
     fn capture(&mut self, archived: Time) -> Result<Capture> {
         let timeout = match self.leader {
             Some(_) => CAPTURE_TIMEOUT,

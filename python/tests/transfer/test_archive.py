@@ -336,6 +336,25 @@ def test_current_archive_does_not_hide_a_stale_one(tmp_path, until):
     assert status["archived_s"] == status["archives"][stale]
 
 
+def test_other_folder_with_the_same_path_does_not_hide_a_stale_archive(tmp_path, until):
+    with Cluster(tmp_path / "cluster", size=1, archive="current") as cluster:
+        node, path = cluster.nodes[0], str(Path.cwd() / "archive")
+        with archiver(cluster):
+            until(lambda: path in node.status()["archives"])
+        stale = node.status()["archives"][path]
+        Path("archive").rename("of-another-machine")
+        write(cluster, TABLE)
+
+        def has_moved_on():
+            write(cluster, "INSERT INTO t VALUES (random())")
+            return max(node.status()["archives"].values()) > stale
+
+        until(has_moved_on)
+        with archiver(cluster):
+            pass
+        assert node.status()["archives"][path] == stale
+
+
 def test_archiver_adds_no_entries_to_an_idle_log(tmp_path):
     with Cluster(tmp_path / "cluster", size=1) as cluster:
         positions = []

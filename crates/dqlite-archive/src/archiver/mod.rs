@@ -209,7 +209,9 @@ impl Archiver {
         };
         self.read_keys();
         self.archive.kept_recent.store(0, Ordering::Relaxed);
-        let recorder = Recorder::resume(&session, trusts_archive)?;
+        source.set_archive(&self.archive.place.name());
+        let resumed = Recorder::resume(&session, trusts_archive);
+        let recorder = resumed.inspect_err(|_| source.announce())?;
         let (session, keep) = (&session, recorder.keep);
 
         let mut scrub = Scrub::default();

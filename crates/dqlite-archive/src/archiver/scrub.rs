@@ -34,7 +34,7 @@ impl Scrub {
         self.unread.is_empty()
     }
 
-    /// Reads the next files. Fails with [`Error::Damaged`] for a corrupt one.
+    /// Reads the next files. Fails with [`Error::Damaged`] for a corrupt or unreadable one.
     pub(super) fn read_batch(&mut self, session: &Session<'_>) -> Result<()> {
         let mut bytes = 0;
         for _ in 0..MAX_BATCH_FILES {
@@ -52,7 +52,11 @@ impl Scrub {
                 // The records were readable with these keys. So this header is corrupt, or its key
                 // is lost, and a new upload is the remedy for both.
                 Err(Error::Settings(why)) => return Err(Error::Damaged(why)),
-                Err(error) => return Err(error),
+                // The place has failed, so the file is still unchecked.
+                Err(error) => {
+                    self.unread.push_back(name);
+                    return Err(error);
+                }
             }
         }
         Ok(())

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dqlite_client::platform;
+use parking_lot::Mutex;
 
 use super::{Deletion, Place, failed};
 use crate::error::Result;
@@ -16,29 +17,66 @@ const UNFINISHED: &str = ".unfinished-";
 /// An unfinished file of this age belongs to a process that was killed.
 const ABANDONED_AFTER: Duration = Duration::from_hours(1);
 
-pub(super) struct Folder(pub(super) PathBuf);
+/// The file with a random number, because the same path can be another folder on another machine.
+const ID: &str = "id";
+
+pub(super) struct Folder {
+    path: PathBuf,
+    /// The last id that was read. A folder that somebody has emptied gets it again.
+    known_id: Mutex<Option<u64>>,
+}
+
+impl Folder {
+    pub(super) const fn new(path: PathBuf) -> Self {
+        Self {
+            path,
+            known_id: Mutex::new(None),
+        }
+    }
+
+    /// Reads or creates the id; `None` if the folder has never allowed that.
+    fn id(&self) -> Option<u64> {
+        let mut known = self.known_id.lock();
+        if matches!(self.get(ID), Ok(None)) {
+            let id = known.unwrap_or_else(|| fastrand::u64(..));
+            // An upload reports a failure. Another archiver may be first, so the file decides.
+            let _ = self.create(ID, format!("{id:016x}\n").into());
+        }
+
+        if let Ok(Some(file)) = self.get(ID)
+            && let Ok(id) = u64::from_str_radix(String::from_utf8_lossy(&file).trim(), 16)
+        {
+            *known = Some(id);
+        }
+        *known
+    }
+}
 
 impl Place for Folder {
     fn name(&self) -> String {
-        let path = std::path::absolute(&self.0).unwrap_or_else(|_| self.0.clone());
-        Self(path).to_string()
+        let path = std::path::absolute(&self.path).unwrap_or_else(|_| self.path.clone());
+        let folder = Self::new(path);
+        match self.id() {
+            Some(id) => format!("{folder}#{id:016x}"),
+            None => folder.to_string(),
+        }
     }
 
     fn create(&self, name: &str, file: Bytes) -> Result<bool> {
-        create(&self.0.join(name), &file).map_err(|error| failed("write", self, name, error))
+        create(&self.path.join(name), &file).map_err(|error| failed("write", self, name, error))
     }
 
     fn get(&self, name: &str) -> Result<Option<Bytes>> {
-        let file = unless_missing(fs::read(self.0.join(name)).map(Bytes::from));
+        let file = unless_missing(fs::read(self.path.join(name)).map(Bytes::from));
         file.map_err(|error| failed("read", self, name, error))
     }
 
     fn list(&self, directory: &str, _: &str) -> Result<Vec<String>> {
-        list(&self.0.join(directory)).map_err(|error| failed("list", self, directory, error))
+        list(&self.path.join(directory)).map_err(|error| failed("list", self, directory, error))
     }
 
     fn delete(&self, name: &str) -> Result<Deletion> {
-        let path = self.0.join(name);
+        let path = self.path.join(name);
         let deleted = unless_missing(fs::remove_file(&path).and_then(|()| sync_name(&path)));
         deleted
             .map(|_| Deletion::Done)
@@ -48,7 +86,7 @@ impl Place for Folder {
 
 impl fmt::Display for Folder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.components().as_path().display().fmt(f)
+        self.path.components().as_path().display().fmt(f)
     }
 }
 

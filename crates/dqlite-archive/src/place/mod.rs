@@ -12,7 +12,8 @@ use crate::error::{Error, Result};
 
 /// Stores files by names such as `recent/1`.
 pub(crate) trait Place: Display + Send + Sync {
-    /// A name that does not depend on the current directory.
+    /// The name by which a leader tells archives apart. If it ends with `#` and 16 hexadecimal
+    /// digits, these distinguish places that operators know by the same name.
     fn name(&self) -> String {
         self.to_string()
     }
@@ -49,7 +50,7 @@ pub(crate) fn open(place: &str) -> Result<Arc<dyn Place>> {
         None if is_url(place) || place.is_empty() => Err(Error::Settings(
             "the place of an archive is a folder or s3://BUCKET/PREFIX".to_owned(),
         )),
-        None => Ok(Arc::new(folder::Folder(place.into()))),
+        None => Ok(Arc::new(folder::Folder::new(place.into()))),
     }
 }
 

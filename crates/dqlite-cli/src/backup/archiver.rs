@@ -27,7 +27,7 @@ pub(crate) fn run(config: Config, archive: Archive, keep: Option<Duration>) -> R
     let (sender, messages) = mpsc::channel();
     let signals = sender.clone();
     system::on_stop(move |_| drop(signals.send(Message::Signal)))?;
-    let mut leader = Remote::new(config, &archive);
+    let mut leader = Remote::new(config);
     let (place, events) = (archive.to_string(), sender.clone());
     let on_event = move |event| drop(events.send(Message::Event(event)));
     let archiver = Arc::new(Archiver::new(archive, keep, on_event));

@@ -54,7 +54,6 @@ impl Archiving {
         let warn = move |text: String| own_state.warn("archive", format!("archive: {text}"));
         let (archive, keep) = options.get(|_, extra| (open(extra), extra.archive_keep));
         let archive = archive.map_err(|error| warn(error.to_string())).ok()??;
-        let name = archive.name();
         let (place, report) = (archive.to_string(), warn.clone());
         let on_event = move |event| match event {
             Event::Archiving(time) => tracing::info!("archiving to {place}: up to date at {time}"),
@@ -66,7 +65,6 @@ impl Archiving {
         let archiver = Arc::new(Archiver::new(archive, keep, on_event));
         *state.archiver.lock() = Arc::downgrade(&archiver);
         let mut page_source = PageSource::new(Arc::clone(replica), &Handle::current());
-        page_source.name_archive(&name, false);
         let ((end, ended), own, report) = (oneshot::channel(), Arc::clone(&archiver), warn.clone());
         let run = move || loop {
             match own.run(&mut page_source) {

@@ -23,8 +23,6 @@ use crate::replica::{Replica, revocation_table};
 const PIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// If the process pauses for longer while it pins the states, their time is not known.
 const MAX_PIN_TIME: Duration = Duration::from_millis(500);
-/// The place of an archive becomes the label of a metric.
-const MAX_PLACE_CHARS: usize = 512;
 
 /// The leader's side of one archiver.
 pub(crate) struct PageSource {
@@ -66,8 +64,8 @@ impl PageSource {
 
     /// Says which archive the times of the next captures belong to.
     pub(crate) fn name_archive(&mut self, place: &str, is_limited: bool) {
-        let place = place.chars().take(MAX_PLACE_CHARS).collect();
-        self.archive = ArchiveName { place, is_limited };
+        self.archive = ArchiveName::parse(place, is_limited);
+        self.replica.archives.announce(&self.archive, Time::now().0);
     }
 
     /// `None` if the list cannot be read. The archive then keeps the last one.
@@ -81,6 +79,10 @@ impl Source for PageSource {
     fn is_responsible(&self) -> bool {
         self.replica.raft.status().state == dqlite_raft::State::Leader
             && self.replica.affiliation.cluster().is_some()
+    }
+
+    fn set_archive(&mut self, name: &str) {
+        self.name_archive(name, false);
     }
 
     fn capture(&mut self, archived: Time) -> Result<Capture> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::{fmt, iter};
 
 use bytes::Bytes;
-use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
 use object_store::{BackoffConfig, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig};
@@ -45,6 +45,8 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
 pub(super) struct Bucket {
     /// `BUCKET/PREFIX`
     location: String,
+    /// The server, unless it is Amazon's.
+    endpoint: Option<String>,
     prefix: Path,
     store: AmazonS3,
     /// The same with a checksum on each upload. Object Lock needs one, and some servers refuse it.
@@ -77,11 +79,13 @@ impl Bucket {
             .with_http_connector(Connector)
             .with_retry(RETRIES)
             .with_disable_bulk_delete(true);
+        let endpoint = builder.get_config_value(&AmazonS3ConfigKey::Endpoint);
         let build = |builder: AmazonS3Builder| builder.build().map_err(|why| wrong(&why));
         let store = build(builder.clone())?;
         let builder = builder.with_credentials(store.credentials().clone());
         Ok(Self {
             location: location.to_owned(),
+            endpoint,
             prefix: Path::parse(prefix).map_err(|why| wrong(&why))?,
             checksummed: build(builder.with_checksum_algorithm(Checksum::SHA256))?,
             store,
@@ -170,6 +174,13 @@ impl Bucket {
 }
 
 impl Place for Bucket {
+    fn name(&self) -> String {
+        match &self.endpoint {
+            Some(endpoint) => format!("{self}?endpoint={endpoint}"),
+            None => self.to_string(),
+        }
+    }
+
     fn create(&self, name: &str, file: Bytes) -> Result<bool> {
         let created = RUNTIME.block_on(self.create_object(name, file));
         created.map_err(|error| failed("write", self, name, error))
