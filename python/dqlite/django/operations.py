@@ -109,10 +109,12 @@ class DatabaseOperations(sqlite.DatabaseOperations):
         """Empty the tables, and the queues of Django's tasks."""
         super().execute_sql_flush(sql_list)
         driver = self.connection.connection
-        own = "SELECT name FROM sqlite_master WHERE name IN ('_dqlite_schedules', '_dqlite_jobs')"
+        exists = "SELECT 1 FROM sqlite_master WHERE name = ?"
         with self.connection.wrap_database_errors:
-            for (table,) in driver.execute(own).fetchall():
-                driver.execute(f"DELETE FROM {table} WHERE queue GLOB 'django:*'")
+            # The deletion of a schedule leaves a tombstone, so these come last.
+            for table in "_dqlite_jobs", "_dqlite_schedules", "_dqlite_schedule_tombstones":
+                if driver.execute(exists, [table]).fetchall():
+                    driver.execute(f"DELETE FROM {table} WHERE queue GLOB 'django:*'")
 
     def _with_referring_tables(self, tables: Iterable[str]) -> list[str]:
         """Return the tables and all that refer to them, directly or indirectly."""

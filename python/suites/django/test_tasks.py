@@ -96,6 +96,40 @@ class Deployments(unittest.TestCase):
             # That worker may still run, and would not store its own schedule again.
             self.wait_for({**OLD_RELEASE, **NEW_RELEASE})
 
+    def test_restored_schedule_keeps_its_cancelled_and_its_overdue_run(self):
+        def next_job():
+            self.assertIsNone(self.queue.get(timeout=0))
+            query = "SELECT id FROM _dqlite_jobs WHERE queue = ? AND schedule = 'purge'"
+            return self.queue.find(self.driver.fetchval(query, [self.queue.name]))
+
+        for times in {"cron": "0 4 1 1 *"}, {"every": 365 * 86400}:
+            with self.subTest(times):
+                self.setUp()
+                wanted = {"purge": {"payload": "all", **times}}
+                _schedules.store(self.driver, self.queue, wanted)
+
+                cancelled = next_job()
+                self.queue.cancel(cancelled.id)
+                self.queue.unschedule("purge")
+                _schedules.renew(self.driver, self.queue, wanted)
+                following = next_job()
+                self.assertGreater(following.due_at, cancelled.due_at)
+
+                overdue = "UPDATE _dqlite_jobs SET due_at = 0 WHERE id = ?"
+                self.driver.execute(overdue, [following.id])
+                self.queue.unschedule("purge")
+                _schedules.renew(self.driver, self.queue, wanted)
+                with self.queue.get(timeout=0) as job:
+                    self.assertEqual((job.payload, job.due_at.year), ("all", 1970))
+                self.assertEqual(next_job().due_at, following.due_at)
+
+                # A schedule that was removed from the settings starts anew.
+                _schedules.mark_stopped(self.driver, self.queue)
+                _schedules.store(self.driver, self.queue, {})
+                _schedules.store(self.driver, self.queue, wanted)
+                self.assertEqual(next_job().due_at, cancelled.due_at)
+                _schedules.mark_stopped(self.driver, self.queue)
+
     def test_schedule_of_a_killed_worker_is_removed_in_two_steps_and_logged(self):
         with worker_of(OLD_RELEASE) as worker:
             self.wait_for(OLD_RELEASE)
