@@ -77,6 +77,7 @@ def test_overdue_run_survives_a_change_of_the_times(conn):
     queue.schedule("daily", "overdue", every=DAY)
     conn.execute("UPDATE _dqlite_jobs SET due_at = 0")
     queue.schedule("daily", "next", cron="0 0 1 1 *")
+    assert conn.fetchval("SELECT last_run_at FROM _dqlite_schedules") is None
     assert queue.get(timeout=0).payload == "overdue"
     assert next_job(conn, queue).payload == "next"
 
@@ -92,6 +93,17 @@ def test_each_job_has_the_priority_of_its_schedule(conn, times):
 
     with pytest.raises(dqlite.ProgrammingError, match="integer"):
         queue.schedule("tick", priority="high", **times)
+
+
+@pytest.mark.parametrize(
+    ("hours", "hours_later"), [("*", 1), ("*/2", 1), ("0-22/2", 1), ("0-23", 2), ("0-23/1", 2)]
+)
+def test_only_a_wildcard_or_a_step_above_1_fires_in_a_repeated_hour(conn, hours, hours_later):
+    queue = conn.queue("q")
+    queue.schedule("s", cron=f"30 {hours} * * *", zone="Europe/Berlin")
+    first = datetime(2021, 10, 31, 0, 30, tzinfo=timezone.utc)  # 2:30 in summer time
+    conn.execute("UPDATE _dqlite_schedules SET plan_at = ?", [int(first.timestamp()) * 1000])
+    assert queue.get(timeout=0).due_at == first + timedelta(hours=hours_later)
 
 
 def test_negative_offset_counts_back(conn):

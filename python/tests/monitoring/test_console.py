@@ -216,6 +216,20 @@ def test_token_opens_no_data_that_a_secret_protects(tmp_path: Path, has_secret: 
     assert {bool(it["credential"]) for it in page["members"]["sessions"]} == {has_secret}
 
 
+def test_failure_with_the_text_of_a_cancellation_is_listed(tmp_path: Path) -> None:
+    address, admin = free_addresses(2)
+    with dqlite.Node(address, tmp_path, admin_address=admin) as node, node.connect("app") as conn:
+        queue = conn.queue("q", backoff=3600)
+        rejected, retrying, cancelled, retried = (queue.put(it) for it in range(4))
+        queue.get().reject("cancelled")
+        queue.get().fail("cancelled")
+        running = queue.get()
+        assert (running.id, queue.cancel(cancelled)) == (cancelled, True)
+        assert (queue.cancel(retried), queue.retry(retried)) == (True, True)
+        page = activity(f"http://{admin}")
+    assert {job["id"] for job in page["databases"]["failed_jobs"]} == {rejected, retrying}
+
+
 def test_page_needs_the_token(tmp_path: Path) -> None:
     address, admin = free_addresses(2)
     token = "correct horse battery"

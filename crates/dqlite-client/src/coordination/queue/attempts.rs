@@ -210,7 +210,10 @@ pub const POSTPONE: &str = concat!(
     " AND due_at = coalesce(?5, due_at)"
 );
 /// Ends the last attempt. Takes the number of dead letters to keep, the error, and that deadline.
+///
+/// Only this statement clears `grace_ms`. That distinguishes a failure from a cancellation, with a
+/// column that the tables of all versions have.
 pub const BURY: &str = concat!(
-    update_held!(end!("'dead'", "?3"), ", error = ?4"),
+    update_held!(end!("'dead'", "?3"), ", error = ?4, grace_ms = NULL"),
     " AND due_at = coalesce(?5, due_at)"
 );

@@ -58,9 +58,10 @@ pub fn schedules(unplanned: &[Vec<Value>]) -> [String; 3] {
 pub fn failed_jobs(limit: usize) -> String {
     format!(
         "SELECT id, queue, state, attempt, {} AS last_attempt, error FROM _dqlite_jobs \
-         WHERE state <> 'done' AND error <> 'cancelled' \
+         WHERE state <> 'done' AND error IS NOT NULL AND NOT {} \
          ORDER BY started_at DESC, id DESC LIMIT {limit}",
-        time("started_at")
+        time("started_at"),
+        is_cancelled!()
     )
 }
 

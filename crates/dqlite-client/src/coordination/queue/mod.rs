@@ -51,6 +51,16 @@ macro_rules! end {
     };
 }
 
+/// The error of the job comes from a cancellation. A handler may fail with the same text, so a dead
+/// letter must also lack the mark of [`attempts::BURY`]. Any other job was retried after its
+/// cancellation, and has not failed since.
+macro_rules! is_cancelled {
+    () => {
+        "(error IS 'cancelled' AND iif(state = 'dead', attempt = 0 OR grace_ms IS NOT NULL, \
+         attempt <= (state = 'running')))"
+    };
+}
+
 /// The time after which new times of a schedule give their first run. That is the present, unless a
 /// small step back of the clock has put the last run into the future: that run must not repeat.
 #[rustfmt::skip]

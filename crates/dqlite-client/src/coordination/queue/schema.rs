@@ -224,7 +224,7 @@ pub const SCHEMA: &[&str] = &[
     // The migration of an older version replaces `_dqlite_jobs_fire`, so these are separate.
     concat!(
         "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_run AFTER UPDATE OF schedule ON _dqlite_jobs \
-         WHEN old.schedule IS NOT NULL AND new.schedule IS NULL AND new.state <> 'dead' \
+         WHEN old.schedule IS NOT NULL AND new.schedule IS NULL AND new.state = 'running' \
          BEGIN UPDATE _dqlite_schedules SET last_job = old.id, last_run_at = ", now!(),
         " WHERE queue = old.queue AND name = old.schedule; END"
     ),

@@ -34,8 +34,8 @@ macro_rules! is_timed_ahead {
 /// A failure in the future is left out, or its alert would fire until that time.
 #[rustfmt::skip]
 const JOBS: &str = concat!(
-    "SELECT queue, state, attempt, iif(state = 'dead' AND error IS NOT 'cancelled' \
-     AND ended_at <= latest_past, ended_at, NULL) AS failed_at, \
+    "SELECT queue, state, attempt, iif(state = 'dead' AND NOT ", is_cancelled!(),
+    " AND ended_at <= latest_past, ended_at, NULL) AS failed_at, \
      CASE WHEN ", is_timed_ahead!(), " THEN due_at - now WHEN state = 'waiting' THEN now - due_at \
      WHEN state = 'running' THEN now - due_at - iif(warned, 0, grace_ms) END AS overdue_ms \
      FROM (SELECT ", now!(), " AS now, ", latest_past!(), " AS latest_past LIMIT 1), _dqlite_jobs"
