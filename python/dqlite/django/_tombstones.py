@@ -26,11 +26,13 @@ _CREATE: Final = (
         f"CREATE TABLE IF NOT EXISTS {_TABLE} ({_COLUMNS}, skipped_at, plan_at, removed_at,"
         " PRIMARY KEY (queue, name))"
     ),
-    # The next run is the first after `plan_at`. The job still exists before the deletion.
+    # At `plan_at`, a worker puts the job for the first run after that time. So a schedule that had
+    # a job gets a time in the past. That job still exists before the deletion.
     (
         "CREATE TRIGGER IF NOT EXISTS _dqlite_schedules_bury BEFORE DELETE ON _dqlite_schedules"
         f" WHEN old.queue GLOB 'django:*' BEGIN INSERT OR IGNORE INTO {_TABLE}"
-        f" VALUES ({_OLD_COLUMNS}, old.skipped_at, coalesce((SELECT due_at - 1 FROM _dqlite_jobs"
+        f" VALUES ({_OLD_COLUMNS}, old.skipped_at,"
+        " coalesce((SELECT min(due_at - 1, created_at) FROM _dqlite_jobs"
         " WHERE queue = old.queue AND schedule = old.name),"
         f" min(old.plan_at, coalesce(old.postponed_from, old.plan_at))), {_NOW}); END"
     ),

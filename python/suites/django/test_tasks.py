@@ -102,32 +102,38 @@ class Deployments(unittest.TestCase):
             query = "SELECT id FROM _dqlite_jobs WHERE queue = ? AND schedule = 'purge'"
             return self.queue.find(self.driver.fetchval(query, [self.queue.name]))
 
+        def remove_and_renew(wanted):
+            self.queue.unschedule("purge")
+            _schedules.renew(self.driver, self.queue, wanted)
+
         for times in {"cron": "0 4 1 1 *"}, {"every": 365 * 86400}:
             with self.subTest(times):
                 self.setUp()
-                wanted = {"purge": {"payload": "all", **times}}
+                unset = {"every": None, "offset": 0.0, "cron": None, "zone": None}
+                wanted = {"purge": {"payload": "all", **unset, **times}}
                 _schedules.store(self.driver, self.queue, wanted)
 
-                cancelled = next_job()
-                self.queue.cancel(cancelled.id)
-                self.queue.unschedule("purge")
-                _schedules.renew(self.driver, self.queue, wanted)
-                following = next_job()
-                self.assertGreater(following.due_at, cancelled.due_at)
+                first = next_job()
+                remove_and_renew(wanted)
+                self.assertEqual(next_job().due_at, first.due_at)
 
                 overdue = "UPDATE _dqlite_jobs SET due_at = 0 WHERE id = ?"
-                self.driver.execute(overdue, [following.id])
-                self.queue.unschedule("purge")
-                _schedules.renew(self.driver, self.queue, wanted)
+                self.driver.execute(overdue, [next_job().id])
+                remove_and_renew(wanted)
                 with self.queue.get(timeout=0) as job:
                     self.assertEqual((job.payload, job.due_at.year), ("all", 1970))
-                self.assertEqual(next_job().due_at, following.due_at)
+
+                # The job after a cancelled run is put at the time of that run.
+                self.queue.cancel(next_job().id)
+                remove_and_renew(wanted)
+                self.assertIsNone(next_job())
+                self.assertEqual(self.stored("plan_at"), {"purge": first.due_at.timestamp() * 1000})
 
                 # A schedule that was removed from the settings starts anew.
                 _schedules.mark_stopped(self.driver, self.queue)
                 _schedules.store(self.driver, self.queue, {})
                 _schedules.store(self.driver, self.queue, wanted)
-                self.assertEqual(next_job().due_at, cancelled.due_at)
+                self.assertEqual(next_job().due_at, first.due_at)
                 _schedules.mark_stopped(self.driver, self.queue)
 
     def test_schedule_of_a_killed_worker_is_removed_in_two_steps_and_logged(self):
