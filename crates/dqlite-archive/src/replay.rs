@@ -47,7 +47,7 @@ pub(crate) struct Replay {
     /// The last revoked names that a record has listed.
     pub(crate) revoked: Option<Vec<String>>,
     /// The last point that had an index.
-    intact_until: Option<Point>,
+    pub(crate) intact_until: Option<Point>,
     detail: Detail,
 }
 

@@ -54,3 +54,35 @@ def test_restore_of_an_earlier_point_keeps_the_newest_revocations(
     (tmp_path / "seeded" / "revoked").unlink()
     with dqlite.Node(seeded, "seeded") as node:
         until(lambda: node.status()["revoked"]["names"] == ["shop"])
+
+
+def test_refused_restore_revokes_nothing(addresses, tmp_path, monkeypatch, until):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DQLITE_SECRET", SECRET)
+    lost, other = addresses(2)
+    with dqlite.Node(lost, "lost", archive=tmp_path / "archive") as node:
+        with node.connect("app") as conn:
+            conn.execute("CREATE TABLE t AS SELECT 7")
+        until(lambda: node.status()["archived_s"])
+        command("secret", "revoke", "shop", lost)
+
+    def status_of(*words):
+        words = [sys.executable, "-m", "dqlite", "restore", "archive", *words]
+        return subprocess.run(words, capture_output=True, timeout=120, check=False).returncode
+
+    assert status_of("unknown", "--into", "new", "--address", other) == 1
+    assert not (tmp_path / "new" / "revoked").exists()
+
+    with dqlite.Node(other, "other") as node, node.connect("app") as conn:
+        conn.execute("CREATE TABLE u (x)")
+        assert [status_of(other, "--all"), status_of(other, "app")] == [5, 5]
+        assert status_of(other, "unknown") == 1
+        assert node.status()["revoked"]["names"] == []
+
+        command("restore", "archive", other, "app", "--force")
+        assert node.status()["revoked"]["names"] == ["shop"]
+
+        # A restore that finds all data in place still revokes.
+        command("secret", "revoke", "shop", other, "--undo")
+        command("restore", "archive", other, "--all")
+        assert node.status()["revoked"]["names"] == ["shop"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -86,6 +87,29 @@ def test_archiver_uploads_again_if_a_file_of_pages_is_corrupt(cache_file, addres
     run(*restore, status=2)
     with dqlite.Node(addresses(1)[0], "data", archive="archive"):
         until(lambda: run(*restore, status=None).returncode == 0)
+
+
+@pytest.mark.parametrize("folder", ["pages", "recent"])
+def test_archiver_uploads_again_if_a_file_is_unreadable(cache_file, addresses, until, folder):
+    file = cache_file if folder == "pages" else min(Path("archive/recent").iterdir())
+    file.unlink()
+    file.mkdir()  # each read fails, as with a bad sector
+    restore = ("restore", "archive", "cache", "-o", "cache.db")
+    assert "other files are readable" in run(*restore, status=2).stderr
+    with dqlite.Node(addresses(1)[0], "data", archive="archive"):
+        until(lambda: run(*restore, status=None).returncode == 0)
+
+
+def test_corrupt_record_names_the_command_that_creates_a_node(cache_file, addresses):
+    flip_bit(max(Path("archive/recent").iterdir()))
+    (address,) = addresses(1)
+    restore = ("restore", "archive", "--into", "new", "--address", address)
+    said = run(*restore, "--all", status=2).stderr
+    assert "No node was created" in said
+
+    run(*restore, *re.search("`(--all --at .*)`", said)[1].split())
+    with dqlite.Node(address, "new") as node:
+        assert row_counts(node)["cache"] == ROWS
 
 
 def row_counts(node):

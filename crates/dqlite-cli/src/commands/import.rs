@@ -55,7 +55,7 @@ impl Import {
                 rejected::check(path)?;
             }
             let input = Input::open(&self.file, progress)?;
-            copy_file(config, &input, &self.text, options, progress)
+            copy_file(config, &input, &self.text, options, &|_| Ok(()), progress)
         })
     }
 }

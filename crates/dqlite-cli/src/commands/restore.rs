@@ -20,7 +20,7 @@ use crate::restore::all::{self, Outcome};
 use crate::restore::collection::Collection;
 use crate::restore::new_node::NewNode;
 use crate::restore::point::Point;
-use crate::restore::revocations;
+use crate::restore::revocations::Revocations;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -75,7 +75,6 @@ impl Restore {
             if self.all {
                 self.common.refuse_database()?;
             }
-            self.restore_revocations(config, progress)?;
             if self.all {
                 return self.restore_all(config, progress);
             }
@@ -87,32 +86,21 @@ impl Restore {
                 let text = format!("{path} is a directory: name a file, or add --all");
                 return Err(Failure::usage(text));
             }
-            self.restore_file(config, &Input::open(&self.file, progress)?, progress)
+            let input = Input::open(&self.file, progress)?;
+            self.restore_file(config, &input, &Revocations::new(Vec::new()), progress)
         })
     }
 
-    fn restore_revocations(&self, config: &Config, progress: &mut Progress) -> Result<()> {
-        if !self.point.apply_to(&self.file) || self.point.output.is_some() {
-            return Ok(());
-        }
-
-        let archive = self.point.open(&self.file)?;
-        let patience = self.common.patience;
-        match self.new_node() {
-            Some(node) => revocations::restore_into_new_node(&archive, &node),
-            None => revocations::restore_into_cluster(&archive, config, patience, progress),
-        }
-    }
-
     fn restore_all(&self, config: &Config, progress: &mut Progress) -> Result<Report> {
-        let collection = if self.point.apply_to(&self.file) {
-            Collection::of_point(self.point.open(&self.file)?, self.point.target())?
-        } else {
-            Collection::Set(BackupSet::find(&self.file)?)
-        };
-        let Outcome { report, failure } = match self.new_node() {
+        let (collection, revocations) = self.collection().map_err(|failure| {
+            failure.followed_by(match self.into {
+                Some(_) => "No node was created",
+                None => "Nothing was changed",
+            })
+        })?;
+        let Outcome { report, failure } = match self.new_node(&revocations) {
             Some(node) => node.restore_all(&collection, progress)?,
-            None => all::into_cluster(config, &collection, self.options(), progress)?,
+            None => all::into_cluster(config, &collection, self.options(), &revocations, progress)?,
         };
         let Some(failure) = failure else {
             return Ok(report);
@@ -122,6 +110,17 @@ impl Restore {
         progress.clear();
         self.common.print(&report)?;
         Err(failure)
+    }
+
+    fn collection(&self) -> Result<(Collection, Revocations)> {
+        if !self.point.apply_to(&self.file) {
+            let set = BackupSet::find(&self.file)?;
+            return Ok((Collection::Set(set), Revocations::new(Vec::new())));
+        }
+
+        let archive = self.point.open(&self.file)?;
+        let collection = Collection::of_point(archive.clone(), self.point.target())?;
+        Ok((collection, Revocations::new(archive.revoked()?)))
     }
 
     fn restore_point(&self, config: &Config, progress: &mut Progress) -> Result<Report> {
@@ -138,7 +137,8 @@ impl Restore {
             return point.write(output, self.force, progress);
         }
         let (input, time) = point.rebuild(PartialDirectory::temporary()?, progress)?;
-        let mut report = self.restore_file(config, &input, progress)?;
+        let revocations = Revocations::new(archive.revoked()?);
+        let mut report = self.restore_file(config, &input, &revocations, progress)?;
         report.json["file"] = archive.to_string().into();
         report.json["time"] = time.to_string().into();
         Ok(report)
@@ -148,18 +148,20 @@ impl Restore {
         &self,
         config: &Config,
         input: &Input,
+        revocations: &Revocations,
         progress: &mut Progress,
     ) -> Result<Report> {
-        match self.new_node() {
+        match self.new_node(revocations) {
             Some(node) => node.restore(&config.database, input, progress),
-            None => restore::database(config, input, self.options(), progress),
+            None => restore::database(config, input, self.options(), revocations, progress),
         }
     }
 
-    fn new_node(&self) -> Option<NewNode<'_>> {
+    fn new_node<'a>(&'a self, revocations: &'a Revocations) -> Option<NewNode<'a>> {
         Some(NewNode {
             directory: self.into.as_deref()?,
             address: self.address.as_deref()?,
+            revoked: &revocations.names,
         })
     }
 

@@ -42,12 +42,16 @@ use crate::file::schema::{self, Schema};
 use crate::file::source::{Source, State};
 use crate::format::quoted_text;
 
+/// Runs between the checks of a copy and its first write.
+pub(crate) type BeforeWrite<'a> = &'a dyn Fn(&mut Progress) -> Result<()>;
+
 /// Copies a file of any kind into the configured database.
 pub(crate) fn copy_file(
     config: &Config,
     input: &Input,
     text: &TextOptions,
     options: CopyOptions,
+    before_write: BeforeWrite<'_>,
     progress: &mut Progress,
 ) -> Result<Report> {
     let copy = |source: &Source, identity: &Identity, loaded, progress: &mut Progress| {
@@ -59,6 +63,7 @@ pub(crate) fn copy_file(
             loaded,
             text,
             options,
+            before_write,
         };
         file.import(progress)
     };
@@ -86,7 +91,7 @@ pub(crate) fn copy_file(
                 options,
                 lack,
             };
-            return run_on_node(&dump, progress);
+            return run_on_node(&dump, before_write, progress);
         }
         let identity = Identity::of_dump(&digest, text, tables_of(&database));
         return copy(&Source::loaded(database, digest), &identity, None, progress);
@@ -128,7 +133,11 @@ fn tables_of(mut database: &Database) -> Vec<String> {
 }
 
 /// Imports a dump that this process cannot load.
-fn run_on_node(dump: &NodeDump<'_>, progress: &mut Progress) -> Result<Report> {
+fn run_on_node(
+    dump: &NodeDump<'_>,
+    before_write: BeforeWrite<'_>,
+    progress: &mut Progress,
+) -> Result<Report> {
     let (config, options) = (dump.config, dump.options);
     let present = Present::read(config, options.patience)?;
     match (options.existing, &present) {
@@ -139,6 +148,7 @@ fn run_on_node(dump: &NodeDump<'_>, progress: &mut Progress) -> Result<Report> {
         _ => {}
     }
 
+    before_write(progress)?;
     let copied = dump.run(progress)?;
     Ok(report::of_copy(dump.input, config, &copied, 0))
 }
@@ -152,6 +162,7 @@ struct CheckedFile<'a> {
     loaded: Option<LoadedTable>,
     text: &'a TextOptions,
     options: CopyOptions,
+    before_write: BeforeWrite<'a>,
 }
 
 impl CheckedFile<'_> {
@@ -212,6 +223,8 @@ impl CheckedFile<'_> {
         if loses_data {
             save_existing(config, options.patience, progress)?;
         }
+
+        (self.before_write)(progress)?;
         if let Some(image) = &image {
             let pages = PageCopy {
                 config,

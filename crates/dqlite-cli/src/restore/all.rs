@@ -4,6 +4,7 @@ use dqlite_client::Config;
 use serde_json::json;
 
 use super::collection::Collection;
+use super::revocations::Revocations;
 use crate::backup::{self, BackupOptions};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
@@ -40,6 +41,7 @@ pub(crate) fn into_cluster(
     config: &Config,
     collection: &Collection,
     options: CopyOptions,
+    revocations: &Revocations,
     progress: &mut Progress,
 ) -> Result<Outcome> {
     let config_of = |name: &str| config.clone().with_database(name);
@@ -61,6 +63,11 @@ pub(crate) fn into_cluster(
         }
     }
 
+    // The first copy revokes the names, but a successful restore may have nothing to copy.
+    if targets.is_empty() || targets.iter().any(|it| matches!(it.1, Target::Equal)) {
+        revocations.apply(config, options.patience, progress)?;
+    }
+
     let (mut lines, mut reports, mut equal) = (Vec::new(), Vec::new(), Vec::new());
     let mut failures: Vec<(&str, Failure)> = Vec::new();
     for (name, target) in targets {
@@ -76,9 +83,9 @@ pub(crate) fn into_cluster(
             Target::Free if failures.iter().any(is_unreachable) => Err(Failure::failed(
                 "not tried, because the cluster is unreachable",
             )),
-            Target::Free => collection
-                .open(name, progress)
-                .and_then(|input| super::database(&config_of(name), &input, options, progress)),
+            Target::Free => collection.open(name, progress).and_then(|input| {
+                super::database(&config_of(name), &input, options, revocations, progress)
+            }),
         };
         match restored {
             Ok(report) => {

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use dqlite_archive::{Archive, Target, Time};
+use dqlite_archive::{Archive, Error, Target, Time};
 use serde_json::{Value, json};
 
 use super::point::Point;
 use crate::backup::set::BackupSet;
-use crate::cli::failure::Result;
+use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::Progress;
 use crate::file::input::Input;
 use crate::file::partial::PartialDirectory;
@@ -28,7 +28,13 @@ pub(crate) enum Collection {
 
 impl Collection {
     pub(crate) fn of_point(archive: Archive, target: Target) -> Result<Self> {
-        let (target, time, names) = archive.databases_at(target)?;
+        let (target, time, names) = match archive.databases_at(target) {
+            Err(damage @ Error::Damaged(_)) => {
+                let advice = advice_for_damage(&archive, target);
+                return Err(Failure::from(damage).followed_by(&advice));
+            }
+            found => found?,
+        };
         Ok(Self::Point {
             archive,
             target,
@@ -84,6 +90,16 @@ impl Collection {
             }
         }
     }
+}
+
+/// A lost record may have changed any database, so no database of a later point is certain.
+fn advice_for_damage(archive: &Archive, target: Target) -> String {
+    let option = match archive.last_intact(target) {
+        Ok(Some(Target::Time(time))) => format!("--at {time}"),
+        Ok(Some(Target::Point(number))) => format!("--point {number}"),
+        _ => return "`dqlite archive list` shows what can be restored".to_owned(),
+    };
+    format!("To restore the last point before the damage, repeat the command with `--all {option}`")
 }
 
 impl fmt::Display for Collection {

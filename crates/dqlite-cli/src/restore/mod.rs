@@ -9,6 +9,7 @@ pub(crate) mod revocations;
 
 use dqlite_client::Config;
 
+use self::revocations::Revocations;
 use crate::cli::failure::Result;
 use crate::cli::progress::Progress;
 use crate::cli::report::Report;
@@ -22,7 +23,15 @@ pub(crate) fn database(
     config: &Config,
     input: &Input,
     options: CopyOptions,
+    revocations: &Revocations,
     progress: &mut Progress,
 ) -> Result<Report> {
-    copy_file(config, input, &TextOptions::default(), options, progress)
+    let text = TextOptions::default();
+    let revoke = |progress: &mut Progress| revocations.apply(config, options.patience, progress);
+    match copy_file(config, input, &text, options, &revoke, progress) {
+        Err(failure) if revocations.has_changed_cluster() => {
+            Err(failure.followed_by("But the names that the archive lists as revoked stay revoked"))
+        }
+        result => result,
+    }
 }

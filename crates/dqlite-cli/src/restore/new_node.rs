@@ -27,6 +27,8 @@ type Encoder = FrameEncoder<BufWriter<File>>;
 pub(crate) struct NewNode<'a> {
     pub(crate) directory: &'a Path,
     pub(crate) address: &'a str,
+    /// The names of the credentials that the node refuses.
+    pub(crate) revoked: &'a [String],
 }
 
 impl NewNode<'_> {
@@ -135,11 +137,6 @@ impl NewNode<'_> {
         Ok(Outcome::new(report, collection, &failures, advice))
     }
 
-    /// Makes the node refuse these credentials.
-    pub(crate) fn revoke(&self, names: &[String]) -> Result<()> {
-        self.open()?.revoke(names).map_err(Failure::failed)
-    }
-
     fn next_step(&self) -> String {
         let address = self.address;
         format!("Start it with the address {address}; other nodes join it there")
@@ -184,6 +181,9 @@ impl NewNode<'_> {
         };
         write().context(self.directory.display())?;
 
+        if !self.revoked.is_empty() {
+            directory.revoke(self.revoked).map_err(Failure::failed)?;
+        }
         directory.found(&snapshot).map_err(Failure::failed)?;
         Ok(())
     }

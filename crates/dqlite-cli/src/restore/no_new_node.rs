@@ -16,6 +16,8 @@ use crate::file::input::Input;
 pub(crate) struct NewNode<'a> {
     pub(crate) directory: &'a Path,
     pub(crate) address: &'a str,
+    /// The names of the credentials that the node refuses.
+    pub(crate) revoked: &'a [String],
 }
 
 impl NewNode<'_> {
@@ -24,10 +26,6 @@ impl NewNode<'_> {
     }
 
     pub(crate) fn restore_all(&self, _: &Collection, _: &mut Progress) -> Result<Outcome> {
-        Err(self.refusal())
-    }
-
-    pub(crate) fn revoke(&self, _: &[String]) -> Result<()> {
         Err(self.refusal())
     }
 

@@ -1,15 +1,15 @@
 //! Carries the revocations of an archive into the cluster that is restored from it.
 //!
 //! The names are those of the newest point, whichever point is restored: a credential that has done
-//! damage was revoked after the last good point. They are revoked before any data is there to read.
+//! damage was revoked after the last good point. They are revoked after the checks of a restore,
+//! because a refused one may have named the wrong cluster, and before any data is there to read.
 
+use std::cell::Cell;
 use std::time::Duration;
 
-use dqlite_archive::Archive;
 use dqlite_client::blocking::Admin;
 use dqlite_client::{Code, Config};
 
-use super::new_node::NewNode;
 use crate::cli::failure::Result;
 use crate::cli::progress::{Progress, counted};
 use crate::cli::retry::patiently;
@@ -18,17 +18,51 @@ use crate::cli::retry::patiently;
 /// lock out a member.
 const REFUSALS: [Code; 3] = [Code::AUTH, Code::NOTFOUND, Code::ERROR];
 
+/// The names that a restore revokes. A source that is no archive has none.
+pub(crate) struct Revocations {
+    pub(crate) names: Vec<String>,
+    /// How many names the cluster has taken; `None` before it was asked.
+    revoked: Cell<Option<u64>>,
+}
+
+impl Revocations {
+    pub(crate) const fn new(names: Vec<String>) -> Self {
+        Self {
+            names,
+            revoked: Cell::new(None),
+        }
+    }
+
+    /// Revokes the names in a running cluster, unless an earlier call has done that.
+    pub(super) fn apply(
+        &self,
+        config: &Config,
+        patience: Duration,
+        progress: &mut Progress,
+    ) -> Result<()> {
+        if self.revoked.get().is_none() && !self.names.is_empty() {
+            let revoked = revoke(&self.names, config, patience, progress)?;
+            self.revoked.set(Some(revoked));
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_changed_cluster(&self) -> bool {
+        self.revoked.get().is_some_and(|count| count > 0)
+    }
+}
+
 /// A refusal is only a warning, because a limited credential may restore its own database.
-pub(crate) fn restore_into_cluster(
-    archive: &Archive,
+fn revoke(
+    names: &[String],
     config: &Config,
     patience: Duration,
     progress: &mut Progress,
-) -> Result<()> {
+) -> Result<u64> {
     let mut admin = Admin::new(config);
     let mut revoked = 0;
-    for name in archive.revoked()? {
-        let refusal = patiently(patience, || match admin.revoke(&name, true) {
+    for name in names {
+        let refusal = patiently(patience, || match admin.revoke(name, true) {
             Ok(()) => Ok(None),
             Err(error) if error.code().is_some_and(|it| REFUSALS.contains(&it)) => Ok(Some(error)),
             Err(error) => Err(error.into()),
@@ -48,13 +82,5 @@ pub(crate) fn restore_into_cluster(
             "revoked {names} that the archive lists as revoked"
         ));
     }
-    Ok(())
-}
-
-pub(crate) fn restore_into_new_node(archive: &Archive, node: &NewNode<'_>) -> Result<()> {
-    let names = archive.revoked()?;
-    if names.is_empty() {
-        return Ok(());
-    }
-    node.revoke(&names)
+    Ok(revoked)
 }
