@@ -50,6 +50,23 @@ struct Writer {
     thread: Thread,
 }
 
+/// How long a writer waits for the lock.
+#[derive(Clone, Copy)]
+pub(crate) struct LockTimeouts {
+    pub(crate) total: Duration,
+    /// The wait also ends if one holder keeps the lock for so long.
+    pub(crate) per_holder: Duration,
+}
+
+impl LockTimeouts {
+    pub(crate) const fn total(total: Duration) -> Self {
+        Self {
+            total,
+            per_holder: Duration::MAX,
+        }
+    }
+}
+
 /// Tells other threads about the place of one connection in the queue.
 pub struct LockProbe {
     write_lock: Arc<WriteLock>,
@@ -66,7 +83,7 @@ impl WriteLock {
     /// Waits for the lock. Returns `None` after the timeout, an interrupt, or [`Self::close`].
     pub(crate) fn acquire(
         self: &Arc<Self>,
-        timeout: Duration,
+        timeouts: LockTimeouts,
         interrupt: &dyn Interrupt,
     ) -> Option<WriteGuard> {
         // A writer that finds the lock free reads no clock, and reports no wait.
@@ -76,7 +93,7 @@ impl WriteLock {
         }
 
         let start = Instant::now();
-        let acquired = self.wait(guard, start, timeout, interrupt);
+        let acquired = self.wait(guard, start, timeouts, interrupt);
         interrupt.waited_for_lock(start.elapsed());
         acquired
     }
@@ -86,15 +103,22 @@ impl WriteLock {
         &self,
         guard: WriteGuard,
         start: Instant,
-        timeout: Duration,
+        timeouts: LockTimeouts,
         interrupt: &dyn Interrupt,
     ) -> Option<WriteGuard> {
+        let (mut last_holder, mut holder_seen) = (self.holder(), start);
         while !self.is_closed() {
-            if guard.is_first() {
+            let holder = self.holder();
+            if holder == Some(guard.number) {
                 return Some(guard);
             }
+            if holder != last_holder {
+                (last_holder, holder_seen) = (holder, Instant::now());
+            }
 
-            let left = timeout.saturating_sub(start.elapsed());
+            let left_for_holder = timeouts.per_holder.saturating_sub(holder_seen.elapsed());
+            let left = timeouts.total.saturating_sub(start.elapsed());
+            let left = left.min(left_for_holder);
             if left.is_zero() || interrupt.is_requested() {
                 break;
             }
@@ -127,6 +151,11 @@ impl WriteLock {
     pub(crate) fn waiters(&self) -> u32 {
         let waiters = lock(&self.queue).writers.len().saturating_sub(1);
         waiters.try_into().unwrap_or(u32::MAX)
+    }
+
+    /// The number of the guard that holds the lock.
+    fn holder(&self) -> Option<u64> {
+        lock(&self.queue).writers.front().map(|first| first.number)
     }
 
     fn enqueue(self: &Arc<Self>) -> WriteGuard {
@@ -206,11 +235,7 @@ impl fmt::Debug for LockProbe {
 
 impl WriteGuard {
     fn is_first(&self) -> bool {
-        let queue = lock(&self.write_lock.queue);
-        queue
-            .writers
-            .front()
-            .is_some_and(|first| first.number == self.number)
+        self.write_lock.holder() == Some(self.number)
     }
 }
 

@@ -21,7 +21,7 @@ use self::rowid_supply::{ConcurrentRegistration, RowidSupply};
 use self::upgrade::Restart;
 use crate::commit::database::Watch;
 use crate::commit::pending::PendingCommit;
-use crate::commit::write_lock::LockProbe;
+use crate::commit::write_lock::{LockProbe, LockTimeouts};
 use crate::error::Error;
 use crate::host::Interrupt;
 use crate::sqlite::authorizer::{ClientAuthorizer, Rules};
@@ -198,7 +198,7 @@ impl Connection {
 
         let (name, busy_timeout) = {
             let view = lock(&self.view);
-            (view.name(), view.busy_timeout)
+            (view.name(), view.lock_timeouts.total)
         };
         let target = crate::TargetDatabase {
             store,
@@ -347,12 +347,21 @@ impl Connection {
         None
     }
 
-    /// Lets `work` wait at most so long for the write lock, and no longer than the busy timeout.
-    pub fn with_lock_timeout<T>(&self, timeout: Duration, work: impl FnOnce() -> T) -> T {
-        let busy_timeout = lock(&self.view).busy_timeout;
-        lock(&self.view).busy_timeout = timeout.min(busy_timeout);
+    /// Lets `work` wait for the write lock at most so long in all, and so long for each holder. The
+    /// busy timeout still applies.
+    pub fn with_lock_timeouts<T>(
+        &self,
+        total: Duration,
+        per_holder: Duration,
+        work: impl FnOnce() -> T,
+    ) -> T {
+        let usual = lock(&self.view).lock_timeouts;
+        lock(&self.view).lock_timeouts = LockTimeouts {
+            total: total.min(usual.total),
+            per_holder,
+        };
         let result = work();
-        lock(&self.view).busy_timeout = busy_timeout;
+        lock(&self.view).lock_timeouts = usual;
         result
     }
 

@@ -405,7 +405,7 @@ def replaced_body_is_discarded() -> None:
         return request.body
 
     send(decode, "/plain", data=b"body", content_type="text/plain")
-    assert runs[1:] == [b"ody"]
+    assert runs[1:] == [b"body"[1:]]
 
 
 def body_of_python_3_10_is_read() -> None:

@@ -48,8 +48,9 @@ use crate::session::verbs::{Write, is_assigning_pragma, is_lock_request, kind};
 
 /// The private pages of all sessions may take the node's memory limit, divided by this number.
 const PRIVATE_PAGES_DIVISOR: u64 = 8;
-/// The longest wait for a learned lock. The client has not asked for the lock, and the node does
-/// not know the client's timeout. A much shorter wait would end within a queue of a few writers.
+/// The longest wait for one holder of a learned lock. The client has not asked for the lock, and
+/// the node does not know the client's timeout. A queue that moves is worth the wait: all that
+/// leave it would have conflicts.
 const LEARNED_LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// What happens to a statement.
@@ -157,11 +158,13 @@ impl Executor<'_> {
 
         // The wait counts for `statement_timeout`, and must leave time for the statement itself.
         let timeout = match self.channel.statement_timeout() {
-            Some(limit) => LEARNED_LOCK_TIMEOUT.min(limit / 4),
-            None => LEARNED_LOCK_TIMEOUT,
+            Some(limit) => limit / 4,
+            None => Duration::MAX,
         };
         let take_lock = || self.take_write_lock(concurrent);
-        let locked = self.connection.with_lock_timeout(timeout, take_lock);
+        let locked = self
+            .connection
+            .with_lock_timeouts(timeout, LEARNED_LOCK_TIMEOUT, take_lock);
         if let Err(failure) = self.record_lock(transaction, locked) {
             // The client has not asked for the lock, and may only read. So the client does not get
             // a timeout, and goes on without the lock.

@@ -169,7 +169,7 @@ impl View {
             _ => return Err(Refusal::ReadOnly),
         };
         if self.guard.is_none() {
-            self.guard = write_lock.acquire(self.busy_timeout, &*self.interrupt);
+            self.guard = write_lock.acquire(self.lock_timeouts, &*self.interrupt);
         }
 
         // A closed lock also ends the wait. The client must then find the leader, and not try here

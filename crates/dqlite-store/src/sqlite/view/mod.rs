@@ -33,7 +33,7 @@ use self::schema_guard::SchemaGuard;
 use crate::commit::database::{Database, Watch};
 use crate::commit::outcome::Commit;
 use crate::commit::transaction::{Changes, Transaction};
-use crate::commit::write_lock::{WriteGuard, WriteLock};
+use crate::commit::write_lock::{LockTimeouts, WriteGuard, WriteLock};
 use crate::error::Error;
 use crate::host::Interrupt;
 use crate::page::pool::Page;
@@ -91,7 +91,7 @@ pub(crate) struct View {
     access: Access,
     /// `None` if the connection reads on any node.
     write_lock: Option<Arc<WriteLock>>,
-    pub(crate) busy_timeout: Duration,
+    pub(crate) lock_timeouts: LockTimeouts,
     interrupt: Arc<dyn Interrupt>,
     activity: Activity,
     /// What SQLite's page cache has.
@@ -146,7 +146,7 @@ impl View {
             database,
             access,
             write_lock,
-            busy_timeout,
+            lock_timeouts: LockTimeouts::total(busy_timeout),
             interrupt,
             activity: Activity::Idle,
             cache: CacheTracker::default(),
