@@ -140,10 +140,7 @@ impl Earlier {
     fn judge(&self, own: &Identity, restart: bool) -> Result<Verdict> {
         let is_same_file = own.has_file_of(&self.id);
         let table = own.table().unwrap_or_default();
-        let forget = format!(
-            "DELETE FROM {STATE_TABLE} WHERE source = {}",
-            quoted_text(&self.id.0)
-        );
+        let forget = self.statement_to_forget();
 
         match &self.stage {
             Stage::Dropped => Ok(Verdict::Discard),
@@ -162,24 +159,12 @@ impl Earlier {
                 Ok(Verdict::Discard)
             }
             Stage::Added {
-                is_table_empty: true,
-                has_added_any: true,
-            } => Err(Failure::unsafe_without_force(format!(
-                "an interrupted import has added rows to the table {table}, but the table is empty \
-                 now. Nothing was changed. --restart adds the rows of this file"
-            ))),
-            Stage::Added { .. } if is_same_file && !restart => Ok(Verdict::Finish),
-            Stage::Added { .. } if is_same_file => Err(Failure::failed(format!(
-                "cannot start over: an earlier run has added the rows of this file to the table \
-                 {table}, which is not empty. Nothing was changed. Run the command without \
-                 --restart to finish that import, which adds no row. A further run then adds all \
-                 rows again"
-            ))),
-            Stage::Added { .. } => Err(Failure::unsafe_without_force(format!(
-                "an interrupted import of another file, or of another version of this file, has \
-                 added its rows to the table {table}. Nothing was changed. To add the rows of this \
-                 file as well, first run this statement:\n{forget}"
-            ))),
+                is_table_empty,
+                has_added_any,
+            } => {
+                let was_emptied = *is_table_empty && *has_added_any;
+                self.judge_added(own, restart, was_emptied)
+            }
 
             Stage::Creating { unmarked, dropped }
                 if is_same_file && !unmarked.is_empty() && (restart || dropped.is_some()) =>
@@ -224,6 +209,41 @@ impl Earlier {
                  add to its rows, first run this statement:\n{forget}"
             ))),
         }
+    }
+
+    /// Judges an import that has added its rows to an existing table.
+    fn judge_added(&self, own: &Identity, restart: bool, was_emptied: bool) -> Result<Verdict> {
+        let table = own.table().unwrap_or_default();
+        if was_emptied {
+            return Err(Failure::unsafe_without_force(format!(
+                "an interrupted import has added rows to the table {table}, but the table is empty \
+                 now. Nothing was changed. --restart adds the rows of this file"
+            )));
+        }
+
+        if !own.has_file_of(&self.id) {
+            return Err(Failure::unsafe_without_force(format!(
+                "an interrupted import of another file, or of another version of this file, has \
+                 added its rows to the table {table}. Nothing was changed. To add the rows of this \
+                 file as well, first run this statement:\n{}",
+                self.statement_to_forget()
+            )));
+        }
+
+        if restart {
+            return Err(Failure::failed(format!(
+                "cannot start over: an earlier run has added the rows of this file to the table \
+                 {table}, which is not empty. Nothing was changed. Run the command without \
+                 --restart to finish that import, which adds no row. A further run then adds all \
+                 rows again"
+            )));
+        }
+        Ok(Verdict::Finish)
+    }
+
+    fn statement_to_forget(&self) -> String {
+        let source = quoted_text(&self.id.0);
+        format!("DELETE FROM {STATE_TABLE} WHERE source = {source}")
     }
 }
 
