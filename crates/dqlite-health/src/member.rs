@@ -234,6 +234,14 @@ fn memory_problem(report: &Report) -> Option<Problem> {
 }
 
 fn work_problem(report: &Report) -> Option<Problem> {
+    if report
+        .disk
+        .as_ref()
+        .is_some_and(|disk| disk.growth_bytes == Some(0))
+    {
+        let detail = "its disk has only its reserve left. Free some space, or delete data";
+        return Some(Problem::new("has no room for more data", detail));
+    }
     if let Some(blocked) = report.blocked.first() {
         return Some(Problem::new("has blocked writers", &blocked.text));
     }

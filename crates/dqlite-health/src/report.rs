@@ -84,6 +84,9 @@ pub(super) struct Disk {
     pub(super) free_bytes: Option<u64>,
     #[serde(skip_serializing)]
     ready: Option<bool>,
+    /// The largest transaction that can make a database larger.
+    #[serde(skip_serializing)]
+    pub(super) growth_bytes: Option<u64>,
     /// The number of damaged databases. Only an administrator gets their names.
     #[serde(default, skip_serializing)]
     pub(super) damaged_count: u64,

@@ -214,6 +214,13 @@ async fn blocked_writers_and_a_failing_archive_cost_no_redundancy() {
 }
 
 #[tokio::test]
+async fn disk_at_its_reserve_degrades_the_cluster() {
+    let cluster = Cluster::new(3).set(2, ("disk", "growth_bytes"), 0);
+    let found = cluster.is(Verdict::Degraded, "h2:1 has no room").await;
+    assert_eq!(found.failure_tolerance, Some(1));
+}
+
+#[tokio::test]
 async fn damaged_database_is_named_and_costs_the_redundancy() {
     let counted = || Cluster::new(3).set(2, ("disk", "damaged_count"), 1);
     let advice = "h2:1 has damaged databases: 1 in all";

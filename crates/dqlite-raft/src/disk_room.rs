@@ -29,6 +29,11 @@ impl DiskRoom {
         growth_bytes: u64::MAX,
     };
 
+    pub(crate) const NONE: Self = Self {
+        change_bytes: 0,
+        growth_bytes: 0,
+    };
+
     /// The room for a transaction that grows, or that does not.
     pub const fn bytes(self, grows: bool) -> u64 {
         if grows {
@@ -57,8 +62,7 @@ impl DiskRoom {
         }
     }
 
-    /// The room that at least `needed` of these followers have. Without so many answers, nothing
-    /// commits anyway, and the disks are not to blame.
+    /// The room that at least `needed` of these followers have; unlimited if there are fewer.
     pub(crate) fn of_majority(followers: &[Self], needed: usize) -> Self {
         let largest_common = |grows| {
             let mut sizes: Vec<u64> = followers.iter().map(|room| room.bytes(grows)).collect();

@@ -110,6 +110,9 @@ pub(crate) struct Follower {
     catch_up: Option<(u64, Instant)>,
     /// The index behind which entries were last withheld, and since when.
     withheld: Option<(u64, Instant)>,
+    /// When it has last answered, and the room that it had then. Both outlast its stream.
+    answered: Option<Instant>,
+    pub(crate) last_room: DiskRoom,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -134,9 +137,18 @@ impl Follower {
 
     /// Records an answer of this term. Returns true if it is the first one in the term, or the
     /// first since the stream to the follower has ended.
-    pub(crate) const fn note_answer(&mut self, answer: &AppendResult) -> bool {
+    pub(crate) fn note_answer(&mut self, answer: &AppendResult, now: Instant) -> bool {
         let is_first = self.features.is_none();
         self.features = Some(answer.features);
+        self.answered = Some(now);
+
+        // Earlier versions tell no room, but they do tell that they take no entries.
+        self.last_room = if self.is_unwritable() || self.has_full_log() {
+            DiskRoom::NONE
+        } else {
+            DiskRoom::decode(answer.features)
+        };
+
         if answer.rejected == 0 {
             self.stored = answer.last_index;
         }
@@ -225,6 +237,11 @@ impl Follower {
         };
         self.withheld = Some((previous_index, since));
         now - since < MAX_WITHHOLD_TIME
+    }
+
+    /// Returns true if the follower has answered on its present stream, and within this time.
+    pub(crate) fn has_answered_within(&self, time: Duration, now: Instant) -> bool {
+        self.features.is_some() && self.answered.is_some_and(|at| now - at < time)
     }
 
     /// `None` while the follower has not answered.

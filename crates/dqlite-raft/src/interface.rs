@@ -1,6 +1,7 @@
 //! What raft needs from the program that runs it.
 
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -71,9 +72,13 @@ pub trait Snapshot: Content + Any {
     fn checkpoint(&self) -> io::Result<Option<Vec<u8>>> {
         Ok(None)
     }
-    /// Returns true if a part of a loaded snapshot is lost. An older one is better then.
+    /// Returns true if a part of a loaded snapshot is lost. An older one may be better then.
     fn is_damaged(&self) -> bool {
         false
+    }
+    /// The names of the damaged parts. This may take long.
+    fn lost_parts(&self) -> BTreeSet<Vec<u8>> {
+        BTreeSet::new()
     }
     /// Runs `write`, which does the checkpoint and writes the snapshot file. A state machine that
     /// can free space does that here, and may call `write` again.

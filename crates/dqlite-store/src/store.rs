@@ -18,6 +18,7 @@ use crate::format::snapshot::Snapshot;
 use crate::host::Host;
 use crate::invariant::invariant;
 use crate::page::header;
+use crate::page::pool::Page;
 use crate::state::State;
 use crate::sync::lock;
 
@@ -315,6 +316,14 @@ impl Store {
         let database = lock(&self.shared.catalog).databases.get(name).cloned();
         if let Some(database) = database {
             database.rebase(stored);
+        }
+    }
+
+    /// Gives a database its first page back, which was read from the base of `lost`.
+    pub(crate) fn recover_first_page(&self, name: &[u8], lost: &State, page: Page) {
+        let database = lock(&self.shared.catalog).databases.get(name).cloned();
+        if let Some(database) = database {
+            database.recover_first_page(lost, page);
         }
     }
 

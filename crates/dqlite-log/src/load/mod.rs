@@ -123,32 +123,31 @@ pub fn load<T: Send>(directory: &dyn Directory, decode: Decode<'_, T>) -> io::Re
     Ok(loaded)
 }
 
-/// Like [`load`], for a decoder that also accepts a snapshot of which a part is lost. Such a
-/// snapshot is used only if no older one and the log can replace it.
+/// Like [`load`], for a decoder that also accepts a snapshot of which parts are lost. An older
+/// snapshot and the log replace such a snapshot, if they bring parts back and lose no others.
+///
+/// `lost_parts` may take long, and is called only if the newest snapshot `is_damaged`.
 pub fn load_best<T: Send>(
     directory: &dyn Directory,
     decode: Decode<'_, T>,
     is_damaged: fn(&T) -> bool,
+    lost_parts: fn(&T) -> BTreeSet<Vec<u8>>,
 ) -> io::Result<Loaded<T>> {
     let newest = load(directory, decode)?;
-    if !newest
-        .snapshot
-        .as_ref()
-        .is_some_and(|it| is_damaged(&it.state))
-    {
-        return Ok(newest);
-    }
+    let lost_in_newest = match &newest.snapshot {
+        Some(snapshot) if is_damaged(&snapshot.state) => lost_parts(&snapshot.state),
+        _ => return Ok(newest),
+    };
 
-    let decode_intact = |input: &mut dyn io::Read, has_checksum| {
+    let decode_better = |input: &mut dyn io::Read, has_checksum| {
         let state = decode(input, has_checksum)?;
-        if is_damaged(&state) {
-            return Err(io::Error::other(
-                "a first page of a database cannot be read",
-            ));
+        let lost = lost_parts(&state);
+        if !lost.is_subset(&lost_in_newest) || lost == lost_in_newest {
+            return Err(io::Error::other("a database has lost its first page"));
         }
         Ok(state)
     };
-    let older = load(directory, &decode_intact)?;
+    let older = load(directory, &decode_better)?;
 
     let has_all = older.needs <= newest.needs && older.end() == newest.end();
     Ok(if has_all { older } else { newest })

@@ -60,7 +60,14 @@ pub(crate) async fn run(node: Arc<NodeContext>) {
 /// pages.
 fn find_problem(replica: &Replica) -> Option<Problem> {
     let damage = || replica.resources.damage.unmended().map(Problem::Damaged);
-    replica.disk.problem().or_else(damage)
+    let reserve = || {
+        replica
+            .resources
+            .space
+            .refuses_growth()
+            .then_some(Problem::NoRoomToGrow)
+    };
+    replica.disk.problem().or_else(damage).or_else(reserve)
 }
 
 async fn find_successor(node: &NodeContext, problem: &Problem) -> Option<NodeInfo> {
@@ -103,6 +110,7 @@ fn report(status: &Value, problem: &Problem) -> Report {
     let is_no_better = match problem {
         Problem::AlmostFull(_) => room_bytes < MIN_ROOM_BYTES,
         Problem::Damaged(_) => status["disk"]["damaged_count"].as_u64() > Some(0),
+        Problem::NoRoomToGrow => status["disk"]["growth_bytes"].as_u64() < Some(MIN_ROOM_BYTES),
         _ => false,
     };
 

@@ -1,6 +1,7 @@
 //! The store as raft's state machine.
 
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Instant;
@@ -325,6 +326,10 @@ impl Snapshot for StoreSnapshot {
 
     fn is_damaged(&self) -> bool {
         self.snapshot.lock().has_lost_first_page()
+    }
+
+    fn lost_parts(&self) -> BTreeSet<Vec<u8>> {
+        self.get().with_lost_blocks()
     }
 
     fn store(&self, write: &dyn Fn() -> io::Result<()>) -> io::Result<()> {

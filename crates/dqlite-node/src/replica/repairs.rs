@@ -106,7 +106,11 @@ impl DamagedDatabases {
             }
         }
 
-        // A rewrite, a drop or a restore has ended the damage of the remaining databases.
+        // A rewrite, a drop or a restore has ended the damage of the remaining databases. The roots
+        // still have it, and `doctor` and `convert` read those.
+        if former.values().any(|record| record.text.is_some()) {
+            store.want_checkpoint();
+        }
         round
             .repaired
             .extend(former.into_values().filter_map(|record| record.text));

@@ -55,7 +55,16 @@ const PUBLIC_FIELDS: [(&str, &[&str]); 4] = [
             "extensions",
         ],
     ),
-    ("disk", &["state", "ready", "free_bytes", "damaged_count"]),
+    (
+        "disk",
+        &[
+            "state",
+            "ready",
+            "free_bytes",
+            "growth_bytes",
+            "damaged_count",
+        ],
+    ),
     ("process", &["rss", "memory_limit"]),
     ("revoked", &["digest", "replicated"]),
 ];
@@ -130,8 +139,11 @@ fn disk(state: &NodeState, replica: Option<&Replica>) -> Value {
         disk["state"] = problem.map_or("ok", Problem::state).into();
         disk["detail"] = problem.map(Problem::detail).into();
         disk["ready"] = problem.is_none_or(Problem::allows_readiness).into();
-        let room_bytes = replica.resources.space.room().change_bytes;
-        disk["room_bytes"] = (room_bytes < u64::MAX).then_some(room_bytes).into();
+
+        let room = replica.resources.space.room();
+        let known = |bytes: u64| (bytes < u64::MAX).then_some(bytes);
+        disk["room_bytes"] = known(room.change_bytes).into();
+        disk["growth_bytes"] = known(room.growth_bytes).into();
 
         // Clients without the rights of an administrator see only the number.
         let mut damaged = replica.resources.damage.names();

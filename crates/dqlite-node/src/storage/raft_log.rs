@@ -131,7 +131,16 @@ pub(crate) fn load(directory: &Arc<dyn Directory>) -> io::Result<Loaded<CheckedS
             .as_ref()
             .is_some_and(Snapshot::has_lost_first_page)
     };
-    dqlite_log::load_best(&**directory, &snapshot_checker(directory), is_damaged)
+    let lost_parts = |it: &CheckedSnapshot| {
+        let databases = it.stored.as_ref().map(Snapshot::with_lost_blocks);
+        databases.unwrap_or_default()
+    };
+    dqlite_log::load_best(
+        &**directory,
+        &snapshot_checker(directory),
+        is_damaged,
+        lost_parts,
+    )
 }
 
 pub(crate) fn snapshot_checker(

@@ -127,9 +127,10 @@ impl Driver {
     }
 
     /// The room that a follower keeps, unless the majority needs it. After a drop, the follower
-    /// needs space for the leader's snapshot beside its own data.
+    /// needs space for the leader's snapshot beside its own data. A room above that of a small
+    /// entry already leaves two segments and the space of the next checkpoint.
     pub(super) const fn kept_room_bytes(&self) -> u64 {
-        2 * self.config.segment_bytes
+        self.config.segment_bytes / 4
     }
 
     /// The room on the disks of the followers that this leader needs for a majority.
@@ -139,13 +140,32 @@ impl Driver {
         }
 
         let (members, followers) = (self.published.members(), self.followers.borrow());
+        let (offers, now) = (self.shared.offers.lock(), self.host.instant());
         let mut voters = 0;
-        let mut rooms = Vec::new();
+        let (mut present, mut absent) = (Vec::new(), Vec::new());
         for voter in members.iter().filter(|it| it.role == Role::Voter) {
             voters += 1;
-            rooms.extend(followers.get(&voter.id).and_then(Follower::disk_room));
+            let Some(follower) = followers.get(&voter.id) else {
+                continue;
+            };
+
+            // The room of a voter that has frozen, or needs a snapshot, helps no entry to commit.
+            let has_answered = follower.has_answered_within(self.config.election_timeout, now);
+            if has_answered && !offers.contains_key(&voter.id) {
+                present.push(follower.last_room);
+            } else {
+                absent.push(follower.last_room);
+            }
         }
-        DiskRoom::of_majority(&rooms, voters / 2)
+
+        let needed = voters / 2;
+        if present.len() >= needed {
+            return DiskRoom::of_majority(&present, needed);
+        }
+
+        // An entry must then fit on whichever voter returns first.
+        present.extend(absent);
+        DiskRoom::of_majority(&present, present.len())
     }
 
     /// A write begins. `bytes` is 0 for all writes but appends.

@@ -179,7 +179,12 @@ fn load(parts: &Parts, directory: &dyn Directory) -> Result<Loaded<Arc<dyn Snaps
     let config = &parts.config;
     let read_files = || {
         let decode = |input: &mut dyn Read, _| parts.machine.load_snapshot(input);
-        dqlite_log::load_best(directory, &decode, |snapshot| snapshot.is_damaged())
+        dqlite_log::load_best(
+            directory,
+            &decode,
+            |it| it.is_damaged(),
+            |it| it.lost_parts(),
+        )
     };
     let loaded = read_files()?;
 

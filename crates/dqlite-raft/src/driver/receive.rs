@@ -164,7 +164,8 @@ impl Driver {
         self.confirm_lease(id, answer.features);
         self.notice_lost_log(id, answer);
 
-        let is_first_answer = self.with_follower(id, |follower| follower.note_answer(answer));
+        let now = self.host.instant();
+        let is_first_answer = self.with_follower(id, |follower| follower.note_answer(answer, now));
         self.continue_promotion(id);
         self.update_offer(id, answer, is_first_answer);
 

@@ -97,6 +97,7 @@ impl Store {
         let earlier_attempt = lock(&self.partial_copy).take();
         let mut attempt = CatchUp {
             store: self,
+            committed: self.snapshot(),
             snapshot: earlier_attempt.unwrap_or_else(|| self.snapshot()),
             fetch,
             wanted: Vec::new(),
@@ -119,6 +120,8 @@ impl Store {
 /// One attempt to catch up.
 struct CatchUp<'a, 'f> {
     store: &'a Store,
+    /// This node's states when the attempt began.
+    committed: Snapshot,
     /// Begins with this node's pages, and ends with those of the other node.
     snapshot: Snapshot,
     fetch: FetchBlocks<'f>,
@@ -254,11 +257,8 @@ impl CatchUp<'_, '_> {
             }
 
             // The other node may have lost what this one still has: the content of the holder.
-            let has_holder = block.holder().zip(own).is_some_and(|(holder, own)| {
-                let own_node = own.block(holder.position);
-                own_node.is_ok_and(|it| it.equals_holder(&holder))
-            });
-            if has_holder {
+            let ours = ours.get(nth);
+            if ours.is_some_and(|our| self.is_same_as_in_holder(database, own, &block, our)) {
                 self.is_provable = false;
             } else {
                 differing.push(block);
@@ -279,6 +279,33 @@ impl CatchUp<'_, '_> {
             self.compare(database, own, block.position, children)?;
         }
         Ok(())
+    }
+
+    /// Returns true if `theirs` has an indirect link, and `our` block is the one behind that link.
+    ///
+    /// That is known if a tree of this node has the holder's content. The last checkpoint often
+    /// does, where the newer `own` tree has a changed page beside the block.
+    fn is_same_as_in_holder(
+        &self,
+        database: &RootEntry,
+        own: Option<&Arc<Tree>>,
+        theirs: &Block,
+        our: &Block,
+    ) -> bool {
+        let Some(holder) = theirs.holder() else {
+            return false;
+        };
+
+        let checkpoint = self.committed.state(&database.name).and_then(State::base);
+        [own, checkpoint].into_iter().flatten().any(|tree| {
+            let has_holder = tree
+                .block(holder.position)
+                .is_ok_and(|it| it.equals_holder(&holder));
+            has_holder
+                && tree
+                    .block(our.position)
+                    .is_ok_and(|it| it.link.hash == our.link.hash)
+        })
     }
 
     /// Fetches the wanted pages, and adds them to the state of the database.

@@ -4,6 +4,8 @@
 //! an intact copy, or a peer's page with the right hash. For all other damage, the repair names the
 //! pages that the leader must [rewrite](crate::whole::rewrite).
 
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering;
 use std::{fmt, iter};
@@ -27,6 +29,8 @@ pub struct Damage {
     block: Option<Block>,
     /// No sweep frees the block's slots before the repair has written them.
     state: State,
+    /// Why no part of the page file could be read when the damage was taken.
+    file_error: Option<String>,
 }
 
 /// The result of [`Store::repair`].
@@ -98,6 +102,18 @@ impl Snapshot {
         (damage, None)
     }
 
+    /// The databases that have lost their first page or an inner node. This reads all inner nodes.
+    pub fn with_lost_blocks(&self) -> BTreeSet<Vec<u8>> {
+        let mut names = BTreeSet::new();
+        for (name, state) in self.databases() {
+            let links = state.visit_pages_not_in(&State::default(), |_, _| {});
+            if state.has_lost_first_page() || links.is_err() {
+                names.insert(name.to_owned());
+            }
+        }
+        names
+    }
+
     /// The databases whose trees have indirect links. Version 0.1.0 would free the pages behind.
     pub fn with_indirect_links(&self) -> Vec<&[u8]> {
         let has_them = |state: &State| {
@@ -120,8 +136,10 @@ impl Store {
         }
 
         let noted = self.page_file.take_damaged();
+        let file_error = LazyCell::new(|| self.page_file.probe().err().map(|it| it.to_string()));
         for (name, state) in self.snapshot().databases() {
             let damage = |position, block| Damage {
+                file_error: file_error.clone(),
                 database: name.to_owned(),
                 position,
                 block,
@@ -139,6 +157,11 @@ impl Store {
             found.extend(blocks.into_iter().map(|it| damage(it.position, Some(it))));
         }
         found
+    }
+
+    /// Asks for a checkpoint, because the roots have damage that the committed states lack.
+    pub fn want_checkpoint(&self) {
+        self.has_outdated_root.store(true, Ordering::Relaxed);
     }
 
     /// Writes a block again, from a copy on this node or from the first right one of `ask_peers`.
@@ -164,16 +187,22 @@ impl Store {
     ) -> Repair {
         // The next checkpoint replaces the block. An idle node would never make one.
         if damage.missing_pages().next().is_none() {
-            self.has_outdated_root.store(true, Ordering::Relaxed);
+            self.want_checkpoint();
             return Repair::Needless;
         }
-        if let Err(reason) = self.page_file.probe() {
-            return Repair::FileUnreadable(reason);
+        if let Some(reason) = &damage.file_error {
+            return Repair::FileUnreadable(io::Error::other(reason.clone()));
         }
 
         let (Some(block), Some(tree)) = (&damage.block, damage.state.base()) else {
-            let reason = damage.state.page(1).err();
-            return reason.map_or(Repair::Needless, Repair::Lost);
+            return match damage.state.page_or_stored_first_page(1) {
+                Ok(page) => {
+                    let page = page.expect("each database has a first page");
+                    self.recover_first_page(&damage.database, &damage.state, page);
+                    Repair::Done
+                }
+                Err(reason) => lost_or_unreadable(reason),
+            };
         };
         if block.holder().is_some() {
             return match tree.block(block.position) {
@@ -211,7 +240,7 @@ impl Store {
             return Repair::Move;
         }
 
-        self.has_outdated_root.store(true, Ordering::Relaxed);
+        self.want_checkpoint();
         Repair::Needless
     }
 }

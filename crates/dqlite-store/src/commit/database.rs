@@ -26,7 +26,7 @@ use crate::format::FormatError;
 use crate::format::entry::{Entry, Frames};
 use crate::invariant::invariant;
 use crate::page::header;
-use crate::page::pool::PAGE_BYTES;
+use crate::page::pool::{PAGE_BYTES, Page};
 use crate::state::State;
 use crate::state::read_set::ReadSet;
 use crate::sync::lock;
@@ -367,6 +367,16 @@ impl Database {
         // This may free all pages of the checkpoint, which takes too long for the lock.
         drop(versions);
         drop(before);
+    }
+
+    /// Puts the stored first page in place of its stand-in. The content of the state stays the
+    /// same, so its number does, too. If the state has changed meanwhile, the next repair does this.
+    pub(crate) fn recover_first_page(&self, lost: &State, page: Page) {
+        let mut versions = lock(&self.versions);
+        let committed = &mut versions.committed;
+        if committed.has_lineage_of(lost) && !lost.precedes(committed) {
+            *committed = committed.with_stored_first_page(page);
+        }
     }
 
     /// Forgets what is not committed. If raft commits it after all, it arrives as a foreign entry.

@@ -20,6 +20,9 @@ use crate::invariant::invariant;
 use crate::page::pool::{PAGE_BYTES, Page};
 use crate::sync::lock;
 
+/// A probe reads about so many slots, until one has a block.
+const PROBED_SLOTS: u32 = 64;
+
 /// The file `pages` of a data directory. It is created by the first checkpoint that needs it.
 pub struct PageFile {
     pub(super) directory: Arc<dyn Directory>,
@@ -239,11 +242,20 @@ impl PageFile {
             return Ok(());
         };
 
-        match blocks.uncached.read_at(&mut [0; PAGE_BYTES], 0) {
-            // A file that was cut is damaged, and its disk works.
-            Err(reason) if reason.kind() == ErrorKind::UnexpectedEof => Ok(()),
-            read => read,
+        // The system reads a hole without the disk, so only bytes other than zeros prove anything.
+        let slots = self.slots.load(Ordering::Relaxed);
+        let step = (slots / PROBED_SLOTS).max(1) as usize;
+        let mut failure = None;
+        for slot in (1..slots).step_by(step) {
+            let mut bytes = [0; PAGE_BYTES];
+            match blocks.uncached.read_at(&mut bytes, offset(slot)) {
+                Ok(()) if bytes != [0; PAGE_BYTES] => return Ok(()),
+                // A file that was cut is damaged, and its disk works.
+                Err(reason) if reason.kind() != ErrorKind::UnexpectedEof => failure = Some(reason),
+                _ => {}
+            }
         }
+        failure.map_or(Ok(()), Err)
     }
 
     /// Writes all copies of a block again. The caller holds a tree that has the block. Otherwise a

@@ -99,6 +99,13 @@ impl State {
         }
     }
 
+    /// The same state, with the first page of its base in place of the stand-in.
+    pub(crate) fn with_stored_first_page(&self, page: Page) -> Self {
+        let mut state = self.clone();
+        state.overlay.insert(1, self.base_version, page);
+        state
+    }
+
     /// Returns true if the first page could not be read. No statement works until it is rewritten.
     pub(crate) fn has_lost_first_page(&self) -> bool {
         self.overlay.get(1).is_some_and(header::is_lost)

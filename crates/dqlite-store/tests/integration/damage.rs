@@ -271,7 +271,11 @@ fn member_takes_the_lost_blocks_of_its_leader_as_lost_and_all_else_as_it_is() {
 
 #[test]
 fn member_keeps_its_own_pages_where_the_leader_has_lost_the_same_ones() {
-    let sound = with_pages(&SimulatedDirectory::new(0), 300);
+    let own_directory = SimulatedDirectory::new(0);
+    let sound = with_pages(&own_directory, 300);
+    checkpoint(&sound, &own_directory, 1).unwrap();
+    sound.writer().script(UPDATE);
+
     let directory = SimulatedDirectory::new(0);
     let (leader, peer, _) = with_change_below_lost_node(&directory);
     let mut offer = leader.store.snapshot();

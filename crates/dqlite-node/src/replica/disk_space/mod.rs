@@ -77,6 +77,16 @@ impl DiskSpace {
         self.waiters.load(Relaxed) > 0 || self.room().growth_bytes < 2 * self.sizes.segment_bytes
     }
 
+    /// Returns true if the node has just refused a transaction, and its databases cannot grow.
+    pub(crate) fn refuses_growth(&self) -> bool {
+        self.has_just_refused() && self.room().growth_bytes < self.sizes.small_entry_bytes()
+    }
+
+    fn has_just_refused(&self) -> bool {
+        let last_refusal = *self.last_refusal.lock();
+        last_refusal.is_some_and(|at| at.elapsed() < REFUSAL_MEMORY)
+    }
+
     /// Returns true if the page file can take so many more bytes, and still leave the reserve.
     pub(crate) fn fits_page_file(&self, bytes: u64) -> bool {
         let room = self.page_file_room();
@@ -188,10 +198,8 @@ impl DiskSpace {
     /// meanwhile.
     fn wait_for_room(&self, mut check: impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
         let began = Instant::now();
-        let was_refused =
-            (*self.last_refusal.lock()).is_some_and(|at| at.elapsed() < REFUSAL_MEMORY);
         let mut quiet_until = began;
-        if !was_refused {
+        if !self.has_just_refused() {
             quiet_until += QUIET_TIMEOUT;
         }
 

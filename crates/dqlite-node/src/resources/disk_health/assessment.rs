@@ -76,6 +76,8 @@ pub(crate) enum Problem {
     NoRoomForSnapshot(u64),
     /// Pages of this database cannot be read. Only the handover counts that as a problem of the disk.
     Damaged(String),
+    /// The databases have reached the reserve of the disk. Only the handover counts that, too.
+    NoRoomToGrow,
 }
 
 impl Evidence {
@@ -155,7 +157,9 @@ impl Problem {
     /// Returns true if more space would end it.
     pub(crate) const fn is_lack_of_space(&self) -> bool {
         match self {
-            Self::Full | Self::AlmostFull(_) | Self::NoRoomForSnapshot(_) => true,
+            Self::Full | Self::AlmostFull(_) | Self::NoRoomForSnapshot(_) | Self::NoRoomToGrow => {
+                true
+            }
             Self::LogFull { lacks_space } => *lacks_space,
             Self::Failed(_) | Self::Stalled(_) | Self::Damaged(_) => false,
         }
@@ -176,7 +180,10 @@ impl Problem {
         match self {
             Self::Full | Self::Failed(_) | Self::LogFull { .. } => true,
             Self::Stalled(time) => *time >= MAX_STALL,
-            Self::AlmostFull(_) | Self::NoRoomForSnapshot(_) | Self::Damaged(_) => false,
+            Self::AlmostFull(_)
+            | Self::NoRoomForSnapshot(_)
+            | Self::Damaged(_)
+            | Self::NoRoomToGrow => false,
         }
     }
 
@@ -194,6 +201,7 @@ impl Problem {
                 return format!("a write has taken {seconds:.1} s; check the disk and its load");
             }
             Self::Damaged(name) => return format!("pages of the database {name:?} cannot be read"),
+            Self::NoRoomToGrow => "databases cannot grow".to_owned(),
             Self::Full => return "no space is left for the log; free some space".to_owned(),
             Self::AlmostFull(free) => {
                 format!("{} KiB are free, so the log uses its reserve", free >> 10)
