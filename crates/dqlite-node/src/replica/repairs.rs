@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | one of two copies, or a block that is still in memory | this node, in place |
 //! | a page | a peer's page with the right hash, in place |
-//! | a lost inner node, a lost first page, a bad sector | an entry in which the leader rewrites the pages |
+//! | a lost inner node or first page, or a bad sector | an entry of the leader with the pages |
 //!
 //! The node keeps its vote and its other databases throughout. It never gives up a block, so an
 //! error that passes leaves no trace, however long it has lasted.

@@ -8,7 +8,7 @@
 //! | method | private part | needed for |
 //! |---|---|---|
 //! | `term_of` | `logTermOf` | rules 7, 11, 13, 14 and 21; snapshots |
-//! | `committed_members` | `membershipFetchLastCommittedConfiguration` | offered and repeated snapshots |
+//! | `committed_members` | `membershipFetchLastCommittedConfiguration` | offers, retries |
 //! | `has_election_timed_out` | `electionTimerExpired` | rule 5 |
 //! | `restart_election` | `convertToFollower`, `convertToCandidate` | rule 5 |
 //! | `deliver_as_voter` | writes `raft_server.role` | rule 3 |

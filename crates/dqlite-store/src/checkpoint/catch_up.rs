@@ -131,8 +131,8 @@ struct CatchUp<'a, 'f> {
     unstored_bytes: u64,
     /// The blocks of the present database that the other node has lost.
     lost: Vec<Block>,
-    /// False if the other node has an indirect link to a block of the present database that was kept
-    /// or fetched. Such a link has neither the checksum nor the hash of the block.
+    /// False if the other node has an indirect link to a kept or fetched block of the present
+    /// database. Such a link has neither the checksum nor the hash of the block.
     is_provable: bool,
 }
 

@@ -370,7 +370,7 @@ impl Database {
     }
 
     /// Puts the stored first page in place of its stand-in. The content of the state stays the
-    /// same, so its number does, too. If the state has changed meanwhile, the next repair does this.
+    /// same, so its number does, too. After a commit meanwhile, the next repair does this.
     pub(crate) fn recover_first_page(&self, lost: &State, page: Page) {
         let mut versions = lock(&self.versions);
         let committed = &mut versions.committed;

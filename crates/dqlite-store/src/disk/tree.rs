@@ -73,7 +73,7 @@ impl Tree {
         Ok(block)
     }
 
-    /// The block in a position, for a new tree. Its link is indirect if that of the old one is lost.
+    /// The block in a position, for a new tree. Its link is indirect if its parent is lost.
     pub(super) fn block_to_keep(&self, position: TreePosition) -> Option<Block> {
         if !self.contains(position) {
             return None;

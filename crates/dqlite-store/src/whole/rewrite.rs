@@ -29,7 +29,7 @@ impl Rewrite {
 impl TargetDatabase<'_> {
     /// Rewrites those of these pages that the leader or a peer can read; `None` if nobody can.
     ///
-    /// `ask_peers` returns results of [`read_blocks_or_marks`](crate::Snapshot::read_blocks_or_marks).
+    /// `ask_peers` returns results of [`crate::Snapshot::read_blocks_or_marks`].
     /// Each must come from a member that has applied all entries that were committed at that call.
     /// The write lock is held by then, so such a member has the newest version of each page that
     /// the leader lacks. If another node leads meanwhile, the entry is never committed.

@@ -74,7 +74,7 @@ pub(crate) enum Problem {
     LogFull { lacks_space: bool },
     /// A snapshot of so many bytes could not be written, and does not fit. The log keeps growing.
     NoRoomForSnapshot(u64),
-    /// Pages of this database cannot be read. Only the handover counts that as a problem of the disk.
+    /// Pages of this database cannot be read. Only the handover counts that as a problem.
     Damaged(String),
     /// The databases have reached the reserve of the disk. Only the handover counts that, too.
     NoRoomToGrow,
