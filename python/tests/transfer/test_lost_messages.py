@@ -397,6 +397,41 @@ def test_import_is_not_finished_on_an_emptied_table(gap, tmp_path):
     assert (refused.returncode, "--restart" in refused.stderr) == (5, True)
 
 
+@pytest.mark.parametrize(
+    ("target", "when", "then"),
+    [
+        ("VIEW u AS SELECT v FROM t WHERE 0", "INSTEAD OF", ""),
+        ("TABLE u (v)", "AFTER", "DELETE FROM u;"),
+    ],
+    ids=["view", "table"],
+)
+def test_target_that_passes_its_rows_on_is_not_emptied(gap, tmp_path, target, when, then):
+    execute(gap, f"CREATE {target}")
+    body = f"INSERT INTO t VALUES (new.v); {then}"
+    execute(gap, f"CREATE TRIGGER pass_on {when} INSERT ON u BEGIN {body} END")
+    again = interrupt(gap, tmp_path, APPENDING_STEP, "v\nnew\n")
+    assert "without --restart" in again("--restart").stderr
+    assert again().returncode == 0
+    assert execute(gap, "SELECT v FROM t") == ["old", "new"]
+
+
+def test_import_adds_rows_to_a_table_of_sqlite(gap, tmp_path):
+    execute(gap, "CREATE TABLE u (id INTEGER PRIMARY KEY AUTOINCREMENT)")
+    (tmp_path / "rows.csv").write_text("name,seq\nu,500\n")
+    done = run(tmp_path, "import", "rows.csv", "--table", "sqlite_sequence", gap.address, "app")
+    assert done.returncode == 0, done.stderr
+    assert execute(gap, "SELECT name FROM sqlite_sequence") == ["u"]
+
+
+def test_forced_restore_does_not_continue_an_import_of_its_file(gap, tmp_path):
+    again = interrupt_file(gap, tmp_path, "app.sql", "CREATE TABLE u AS SELECT 'new' AS v;")
+    assert again("--force", command="restore").returncode == 0
+    assert execute(gap, "SELECT name FROM sqlite_schema") == ["u"]
+    (saved,) = tmp_path.glob("app-before-restore-*.db")
+    with closing(sqlite3.connect(saved)) as copy:
+        assert copy.execute("SELECT v FROM t").fetchall() == [("old",)]
+
+
 def test_import_is_not_continued_on_an_emptied_table(gap, tmp_path):
     again = interrupt(gap, tmp_path, FILLING_STEP, "v\nnew\n")
     execute(gap, "DELETE FROM u")

@@ -29,18 +29,24 @@ pub(crate) struct Added {
     pub(crate) skipped: u64,
     /// The lines that the table has refused, with the reasons.
     pub(crate) refused: Vec<(i64, String)>,
+    /// True if the table has a trigger and stayed empty. The trigger may have moved the rows.
+    pub(crate) stayed_empty: bool,
 }
 
 impl Added {
-    /// Stores one row with the two numbers, and one row for each refused line.
+    /// Stores one row with the totals, and one row for each refused line.
     pub(super) fn store(&self, transaction: &mut Transaction<'_>, table: &str) -> Result<()> {
         Self::remove(transaction, table)?;
         let result = quoted(&result_table(table));
-        let create = format!("CREATE TABLE {result} (rows, skipped, line, reason)");
+        let create = format!("CREATE TABLE {result} (rows, skipped, stayed_empty, line, reason)");
         transaction.execute(&create, ())?;
 
-        let numbers = (self.rows.cast_signed(), self.skipped.cast_signed());
-        let insert = format!("INSERT INTO {result} (rows, skipped) VALUES (?, ?)");
+        let numbers = (
+            self.rows.cast_signed(),
+            self.skipped.cast_signed(),
+            i64::from(self.stayed_empty),
+        );
+        let insert = format!("INSERT INTO {result} (rows, skipped, stayed_empty) VALUES (?, ?, ?)");
         transaction.execute(&insert, numbers)?;
 
         let mut lines = Vec::new();
@@ -66,8 +72,10 @@ impl Added {
         }
         let result = quoted(&result);
 
-        let numbers = format!("SELECT rows, skipped FROM {result} WHERE line IS NULL");
-        let Some((rows, skipped)) = transaction.query_opt_as::<(i64, i64)>(&numbers, ())? else {
+        let numbers =
+            format!("SELECT rows, skipped, stayed_empty FROM {result} WHERE line IS NULL");
+        let found = transaction.query_opt_as::<(i64, i64, i64)>(&numbers, ())?;
+        let Some((rows, skipped, stayed_empty)) = found else {
             return Ok(None);
         };
         let lines = format!("SELECT line, reason FROM {result} WHERE line NOT NULL ORDER BY line");
@@ -75,6 +83,7 @@ impl Added {
             rows: rows.unsigned_abs(),
             skipped: skipped.unsigned_abs(),
             refused: transaction.query_as(&lines, ())?,
+            stayed_empty: stayed_empty != 0,
         }))
     }
 

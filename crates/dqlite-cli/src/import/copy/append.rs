@@ -5,6 +5,7 @@ use dqlite_client::blocking::Transaction;
 
 use super::STATEMENT_TIMEOUT;
 use super::added::Added;
+use super::target::is_empty_table;
 use crate::cli::failure::{Failure, Result};
 use crate::file::schema::quoted;
 use crate::import::text::loaded::Appended;
@@ -82,7 +83,15 @@ pub(super) fn add_rows(
     if transaction.query_scalar::<i64>(sql, (to.table.as_str(),))? > 0 {
         added.rows = staged.saturating_sub(refused);
     }
+    added.stayed_empty =
+        has_trigger(transaction, &to.table)? && is_empty_table(transaction, &to.table)?;
     Ok(Outcome::Added(added))
+}
+
+fn has_trigger(transaction: &mut Transaction<'_>, table: &str) -> Result<bool> {
+    let sql = "SELECT count(*) FROM sqlite_schema \
+               WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE";
+    Ok(transaction.query_scalar::<i64>(sql, (table,))? > 0)
 }
 
 /// Inserts some lines in a savepoint. Without that, a statement that fails by `RAISE(FAIL)` or

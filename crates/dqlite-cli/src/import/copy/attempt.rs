@@ -2,7 +2,6 @@
 
 use std::time::Instant;
 
-use dqlite_client::Behavior;
 use dqlite_client::blocking::{Connection, Transaction};
 
 use super::added::{self, Added};
@@ -45,7 +44,10 @@ impl Attempt<'_> {
         if self.started.is_none() {
             self.started = Some(self.copy.start(connection)?);
         }
-        let Some(mut at) = stored_position(connection, self.id())? else {
+
+        // A commit without an answer may still be on its way. The write lock waits for its outcome.
+        let mut transaction = connection.transaction()?;
+        let Some(mut at) = stored_position(&mut transaction, self.id())? else {
             if self.may_have_ended {
                 // The last step has removed the position; its answer was lost.
                 return Ok(());
@@ -69,9 +71,9 @@ impl Attempt<'_> {
         if let Some(appended) = self.copy.appended
             && passed >= self.steps.len()
         {
-            let mut transaction = connection.transaction_with(Behavior::Deferred)?;
             self.added = Added::read(&mut transaction, &appended.table)?;
         }
+        transaction.rollback()?;
 
         for step in self.steps.iter().skip(passed) {
             match step {

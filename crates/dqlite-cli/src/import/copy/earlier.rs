@@ -15,8 +15,9 @@
 //!
 //! 1. `--restart` removes what the earlier run has created, and begins. It drops only tables that
 //!    have the marks of that run.
-//! 2. `--restart` begins if the table is empty, because then no row can be there twice.
-//! 3. The run is refused if it has `--restart` and the table has rows, or the other way round.
+//! 2. `--restart` begins if the table was emptied, because then no row can be there twice. A view
+//!    never counts as emptied, nor does a table whose trigger has left it empty.
+//! 3. The run is refused if it has `--restart` and the table was not emptied, or the reverse.
 //!
 //! A released version may not have recorded its tables. Then a run is refused if its table may be
 //! one of them.
@@ -27,11 +28,11 @@ use dqlite_client::{Behavior, Config};
 use super::added::Added;
 use super::marks::{self, Holder};
 use super::steps::STEPS_OF_APPEND;
-use super::target::{Present, exists};
+use super::target::{Present, exists, has_older_objects, is_empty_table};
 use super::{CopyOptions, Existing};
 use crate::cli::failure::{Failure, Result};
 use crate::cli::retry;
-use crate::file::schema::{STATE_TABLE, quoted};
+use crate::file::schema::STATE_TABLE;
 use crate::format::quoted_text;
 use crate::import::identity::{Identity, StoredId};
 use crate::import::text::loaded::staging_table;
@@ -63,6 +64,7 @@ pub(crate) enum Stage {
     },
     /// It has added its rows to an existing table.
     Added {
+        /// True if the table is empty, and no trigger is known to have left it so.
         is_table_empty: bool,
         /// False if it is known that the table took none of the rows.
         has_added_any: bool,
@@ -119,6 +121,10 @@ impl Earlier {
             // A restore takes the whole database, so it has no use for other imports.
             let is_restore = options.existing != Existing::Keep;
             if is_restore && !own.is(&id) {
+                continue;
+            }
+            // A restore begins with an empty database, so this position is that of an import.
+            if options.existing == Existing::Replace && has_older_objects(transaction)? {
                 continue;
             }
             let Some(stage) = stage_if_concerned(transaction, own, &id, step)? else {
@@ -233,9 +239,8 @@ impl Earlier {
         if restart {
             return Err(Failure::failed(format!(
                 "cannot start over: an earlier run has added the rows of this file to the table \
-                 {table}, which is not empty. Nothing was changed. Run the command without \
-                 --restart to finish that import, which adds no row. A further run then adds all \
-                 rows again"
+                 {table}. Nothing was changed. Run the command without --restart to finish that \
+                 import, which adds no row. A further run then adds all rows again"
             )));
         }
         Ok(Verdict::Finish)
@@ -330,7 +335,7 @@ fn stage(
             Holder::Unmarked => unmarked.push(table.clone()),
             Holder::Nothing => dropped.push(table.clone()),
             // A file with rows can go into the new table, and no row is there twice.
-            Holder::Other if own.table().is_some() && is_empty(transaction, table)? => {
+            Holder::Other if own.table().is_some() && is_empty_table(transaction, table)? => {
                 return Ok(Stage::Dropped);
             }
             Holder::Other => {
@@ -348,16 +353,12 @@ fn stage(
         && id.appends()
     {
         let added = Added::read(transaction, table)?;
+        let stayed_empty = added.as_ref().is_some_and(|added| added.stayed_empty);
         return Ok(Stage::Added {
-            is_table_empty: is_empty(transaction, table)?,
+            is_table_empty: !stayed_empty && is_empty_table(transaction, table)?,
             has_added_any: added.is_none_or(|added| added.rows > 0),
         });
     }
     let dropped = dropped.pop();
     Ok(Stage::Creating { dropped, unmarked })
-}
-
-fn is_empty(transaction: &mut Transaction<'_>, table: &str) -> Result<bool> {
-    let sql = format!("SELECT EXISTS (SELECT * FROM {})", quoted(table));
-    Ok(transaction.query_scalar::<i64>(&sql, ())? == 0)
 }

@@ -22,7 +22,8 @@ pub(super) enum Holder {
     Marked,
     /// Another table than the import has marked.
     Other,
-    /// A table, and the import has marked none. Released versions set no marks.
+    /// A table, and the import has marked none. Released versions set no marks, and the tables of
+    /// SQLite get none.
     Unmarked,
 }
 
@@ -57,9 +58,17 @@ pub(super) fn set(transaction: &mut Transaction<'_>, id: &str, tables: &[String]
         record(transaction, id, tables)?;
     }
 
+    // SQLite allows no trigger on its own tables, such as `sqlite_sequence`.
+    let sql = format!(
+        "UPDATE {MARKS_TABLE} SET is_marked = 1 \
+         WHERE source = ? AND lower(name) NOT GLOB 'sqlite_*'"
+    );
+    transaction.execute(&sql, (id,))?;
+
     let sql = format!(
         "SELECT m.number, t.name, t.rootpage FROM {MARKS_TABLE} m, sqlite_schema t \
-         WHERE m.source = ? AND t.type IN ('table', 'view') AND t.name = m.name COLLATE NOCASE"
+         WHERE m.source = ? AND m.is_marked \
+         AND t.type IN ('table', 'view') AND t.name = m.name COLLATE NOCASE"
     );
     let found: Vec<(i64, String, i64)> = transaction.query_as(&sql, (id,))?;
     for (number, name, root_page) in found {
@@ -72,8 +81,6 @@ pub(super) fn set(transaction: &mut Transaction<'_>, id: &str, tables: &[String]
         transaction.execute(&create, ())?;
     }
 
-    let sql = format!("UPDATE {MARKS_TABLE} SET is_marked = 1 WHERE source = ?");
-    transaction.execute(&sql, (id,))?;
     Ok(())
 }
 

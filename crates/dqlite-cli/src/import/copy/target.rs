@@ -84,6 +84,26 @@ pub(super) fn exists(transaction: &mut Transaction<'_>, name: &str) -> Result<bo
     Ok(transaction.query_scalar::<i64>(sql, (name,))? > 0)
 }
 
+/// Returns true for a table without rows. A view may hide its rows, so it never counts as empty.
+pub(super) fn is_empty_table(transaction: &mut Transaction<'_>, name: &str) -> Result<bool> {
+    let sql = "SELECT count(*) FROM sqlite_schema WHERE type = 'table' AND name = ? COLLATE NOCASE";
+    if transaction.query_scalar::<i64>(sql, (name,))? == 0 {
+        return Ok(false);
+    }
+    let sql = format!("SELECT EXISTS (SELECT * FROM {})", quoted(name));
+    Ok(transaction.query_scalar::<i64>(&sql, ())? == 0)
+}
+
+/// Returns true if an object of users is older than all stored positions.
+pub(super) fn has_older_objects(transaction: &mut Transaction<'_>) -> Result<bool> {
+    let sql = format!(
+        "SELECT name FROM sqlite_schema WHERE ({OF_USERS}) \
+         AND rowid < (SELECT rowid FROM sqlite_schema WHERE name = '{STATE_TABLE}')"
+    );
+    let names: Vec<(String,)> = transaction.query_as(&sql, ())?;
+    Ok(names.iter().any(|(name,)| !is_own(name)))
+}
+
 /// Drops all objects of users, and all that unfinished imports have stored about them.
 pub(crate) fn drop_all(transaction: &mut Transaction<'_>) -> Result<()> {
     drop_objects(transaction, |_| true)?;
@@ -128,13 +148,16 @@ pub(super) fn drop_objects(
 }
 
 /// The position of an unfinished copy.
-pub(super) fn stored_position(connection: &mut Connection, id: &str) -> Result<Option<Position>> {
-    let sql = format!("SELECT step, rows FROM {STATE_TABLE} WHERE source = ?");
-    match connection.query_opt_as::<(i64, i64)>(&sql, (id,)) {
-        Ok(found) => Ok(found.map(|(step, rows)| Position { step, rows })),
-        Err(error) if error.to_string().contains("no such table") => Ok(None),
-        Err(error) => Err(error.into()),
+pub(super) fn stored_position(
+    transaction: &mut Transaction<'_>,
+    id: &str,
+) -> Result<Option<Position>> {
+    if !exists(transaction, STATE_TABLE)? {
+        return Ok(None);
     }
+    let sql = format!("SELECT step, rows FROM {STATE_TABLE} WHERE source = ?");
+    let found = transaction.query_opt_as::<(i64, i64)>(&sql, (id,))?;
+    Ok(found.map(|(step, rows)| Position { step, rows }))
 }
 
 /// Removes the position of a copy, and its table if no other copy needs it.
