@@ -21,6 +21,9 @@ _COLUMNS: Final = (
     "queue, name, payload, priority, period_ms, offset_ms, cron, zone, last_run_at, last_job"
 )
 _OLD_COLUMNS: Final = ", ".join(f"old.{column}" for column in _COLUMNS.split(", "))
+_TAKE_NEWER: Final = ", ".join(
+    f"{column} = excluded.{column}" for column in (*_COLUMNS.split(", "), "plan_at", "removed_at")
+)
 _CREATE: Final = (
     (
         f"CREATE TABLE IF NOT EXISTS {_TABLE} ({_COLUMNS}, skipped_at, plan_at, removed_at,"
@@ -28,13 +31,19 @@ _CREATE: Final = (
     ),
     # At `plan_at`, a worker puts the job for the first run after that time. So a schedule that had
     # a job gets a time in the past. That job still exists before the deletion.
+    # A second removal keeps the first tombstone, which may hold an overdue run. But if the schedule
+    # has run since, that tombstone would repeat the run.
     (
         "CREATE TRIGGER IF NOT EXISTS _dqlite_schedules_bury BEFORE DELETE ON _dqlite_schedules"
-        f" WHEN old.queue GLOB 'django:*' BEGIN INSERT OR IGNORE INTO {_TABLE}"
+        f" WHEN old.queue GLOB 'django:*' BEGIN INSERT INTO {_TABLE}"
         f" VALUES ({_OLD_COLUMNS}, old.skipped_at,"
         " coalesce((SELECT min(due_at - 1, created_at) FROM _dqlite_jobs"
         " WHERE queue = old.queue AND schedule = old.name),"
-        f" min(old.plan_at, coalesce(old.postponed_from, old.plan_at))), {_NOW}); END"
+        f" min(old.plan_at, coalesce(old.postponed_from, old.plan_at))), {_NOW})"
+        f" ON CONFLICT (queue, name) DO UPDATE SET {_TAKE_NEWER}"
+        " WHERE excluded.last_run_at > coalesce(last_run_at, 0);"
+        f" UPDATE {_TABLE} SET skipped_at = coalesce(old.skipped_at, skipped_at)"
+        " WHERE queue = old.queue AND name = old.name; END"
     ),
 )
 

@@ -212,3 +212,15 @@ def test_wrong_times_are_refused_when_they_are_given(conn, times, text):
     with pytest.raises(dqlite.ProgrammingError, match=text):
         conn.queue("q").schedule("s", **times)
     assert conn.fetch("SELECT * FROM sqlite_master") == []
+
+
+def test_plan_continues_from_a_skipped_run_that_has_passed(conn):
+    conn.queue("q").schedule("s", cron="@daily")
+    conn.execute("DELETE FROM _dqlite_jobs")
+    conn.execute("UPDATE _dqlite_schedules SET skipped_at = 86400000")
+
+    # A worker plans the skipped run again, as it does after a change of the times.
+    conn.execute("UPDATE _dqlite_schedules SET plan_at = NULL, planned_for = skipped_at")
+
+    assert conn.fetchval("SELECT count(*) FROM _dqlite_jobs") == 0
+    assert conn.fetchval("SELECT plan_at FROM _dqlite_schedules") == 86400000

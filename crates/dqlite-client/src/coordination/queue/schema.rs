@@ -239,10 +239,13 @@ pub const SCHEMA: &[&str] = &[
     ),
     // A change of the times forgets `plan_at`, and the new times may include the skipped run. So
     // do the former times, which return when an old worker restarts during a deployment.
+    // The deletion requests a plan from now on, which would pass over a later overdue run.
     "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_stay_skipped AFTER INSERT ON _dqlite_jobs \
      WHEN new.schedule IS NOT NULL BEGIN DELETE FROM _dqlite_jobs \
      WHERE queue = new.queue AND schedule = new.schedule AND due_at = (SELECT skipped_at \
-     FROM _dqlite_schedules WHERE queue = new.queue AND name = new.schedule); END",
+     FROM _dqlite_schedules WHERE queue = new.queue AND name = new.schedule); \
+     UPDATE _dqlite_schedules SET plan_at = new.due_at \
+     WHERE queue = new.queue AND name = new.schedule AND skipped_at = new.due_at; END",
     // In older tables, only a `plan_at` in the future tells of a skipped run.
     concat!(
         "UPDATE _dqlite_schedules SET skipped_at = plan_at \
