@@ -184,3 +184,18 @@ def test_backup_names_the_missing_right_and_does_not_retry(addresses, monkeypatc
     assert "does not cover" in said
     assert "may lack" not in said
     assert "trying again" not in said
+
+
+def test_database_that_the_credential_lacks_does_not_stop_the_others(cache_file):
+    run("secret", "new", "secret")
+    covered = ["--database", "accounts", "--database", "orders"]
+    run("secret", "issue", "secret", "--name", "ops", *covered, "-o", "ops")
+    (address,) = free_addresses(1)
+
+    with dqlite.Node(address, "rebuilt", secret_file="secret") as node:
+        done = run("restore", "sets", f"{address}?secret_file=ops", "--all", status=1)
+
+        assert "1 database not restored:\n  cache:" in done.stderr
+        for name in "accounts", "orders":
+            with node.connect(name) as conn:
+                assert conn.fetchval("SELECT count(*) FROM t") == ROWS

@@ -30,7 +30,7 @@ enum Target {
     Free,
     /// The same content, for example from an earlier run.
     Equal,
-    /// Content that cannot be compared, because the source is unreadable.
+    /// Content that cannot be compared, because the source or the database is unreadable.
     Unknown(Failure),
     /// Other content. The failure names it.
     Different(Failure),
@@ -54,12 +54,17 @@ pub(crate) fn into_cluster(
     // Other content may mean that this is the wrong cluster, so it stops all databases.
     let mut targets = Vec::new();
     for name in collection.names() {
-        match inspect(&config_of(name), collection, options, progress)? {
-            Target::Different(refusal) => {
+        match inspect(&config_of(name), collection, options, progress) {
+            Ok(Target::Different(refusal)) => {
                 let advice = "Without --all, the command restores one database";
                 return Err(refusal.followed_by(advice));
             }
-            target => targets.push((name, target)),
+            Ok(target) => targets.push((name, target)),
+            // These concern one database, for example one that the credential does not cover.
+            Err(failure) if matches!(failure.status, ExitStatus::Failed | ExitStatus::Damaged) => {
+                targets.push((name, Target::Unknown(failure)));
+            }
+            Err(failure) => return Err(failure),
         }
     }
 
