@@ -464,3 +464,30 @@ def test_backup_of_an_uncovered_database_says_so(node, issue, tmp_path):
     done = command("backup", target, "-o", tmp_path / "app.db", "--patience", "1h")
     assert (done.returncode, "does not cover" in done.stderr) == (1, True)
     assert "acknowledged" not in done.stderr
+
+
+def test_client_warns_before_its_credential_expires(node, issue, caplog):
+    ending = issue("administrator", "--valid-for", "5d")
+    dqlite.Client(url(node, ending.file)).databases()
+
+    warning = f"the credential {ending.name} expires in 4 days"
+    assert [warning in it.message for it in caplog.records if it.name == "dqlite"] == [True]
+
+
+def test_elastic_node_forgets_the_revocations_of_its_former_cluster(addresses, tmp_path, until):
+    first, second = addresses(2)
+    options = {"secret": SECRET, "cluster": [first], "elastic": True}
+    file = tmp_path / "elastic" / "revoked"
+    with (
+        dqlite.Node(first, tmp_path / "lost", secret=SECRET) as lost,
+        dqlite.Node(second, file.parent, **options),
+    ):
+        assert revoke(lost, "shop").returncode == 0
+        assert revoke(lost, "shop", "--undo").returncode == 0
+        until(lambda: file.exists() and json.loads(file.read_text()) == {"shop": 2})
+
+    with dqlite.Node(first, tmp_path / "rebuilt", secret=SECRET) as rebuilt:
+        assert revoke(rebuilt, "shop").returncode == 0
+        with dqlite.Node(second, file.parent, **options) as elastic:
+            until(lambda: elastic.status()["revoked"]["names"] == ["shop"])
+            assert rebuilt.status()["revoked"]["names"] == ["shop"]

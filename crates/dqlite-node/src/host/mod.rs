@@ -277,10 +277,14 @@ async fn open(
     };
     let plan = data_dir::plan(dir.read()?, wanted);
     let path = dir.path().to_owned();
-    Ok((
-        dir,
-        plan.map_err(|refusal| HostError::Refused { path, refusal })?,
-    ))
+    let plan = plan.map_err(|refusal| HostError::Refused { path, refusal })?;
+
+    // This comes before `load_revocations`, because the list in memory never forgets a name.
+    if matches!(plan, StartPlan::Lost { .. }) {
+        revocation_file::discard(&dir)
+            .map_err(|reason| HostError::data_dir(dir.path(), &reason))?;
+    }
+    Ok((dir, plan))
 }
 
 /// Gives a former member a new identity, with which it can only join, and never bootstrap.
@@ -291,6 +295,7 @@ fn return_if_left(dir: &DataDir, address: &str, state: &NodeState) -> Result<(),
     }
     former_data::move_aside(dir.path())
         .map_err(|reason| HostError::data_dir(dir.path(), &reason))?;
+    revocation_file::discard(dir).map_err(|reason| HostError::data_dir(dir.path(), &reason))?;
     NodeIdentity::drawn(contents.cluster.unwrap_or_default())?.store(dir, address)?;
     dir.returned()?;
     let text = "this node had left its cluster, or was removed: joining with a new id";

@@ -23,3 +23,12 @@ pub(crate) fn read(directory: &Path) -> io::Result<RevocationList> {
 pub(crate) fn write(directory: &DataDir, list: &RevocationList) -> io::Result<()> {
     directory.write(FILE, &serde_json::to_vec(list)?)
 }
+
+/// Empties the list of a node that starts over. It may join another cluster, where the numbers of
+/// changes of its former cluster would undo revocations.
+pub(crate) fn discard(directory: &DataDir) -> io::Result<()> {
+    if !directory.path().join(FILE).try_exists()? {
+        return Ok(());
+    }
+    write(directory, &RevocationList::default())
+}
