@@ -114,6 +114,8 @@ class Bystander:
         if action == "read":
             self.conn.execute(f"SELECT * FROM {table}").fetchall()
         elif action == "reserve":
+            # A first write would take the lock if its trigger calls `changes()`.
+            self.conn.execute("DELETE FROM seen WHERE 0")
             self.reserved.add((table, insert(self.conn, table)))
         else:
             self.conn.rollback()

@@ -600,3 +600,29 @@ def test_statements_count_conflicts_and_early_locks(server, database, mine, othe
         if one["conflicts"] + one["early_locks"]
     }
     assert counted == {"SELECT n FROM counter": (1, 0), "DROP TABLE t": (0, 1)}
+
+
+def test_foreign_keys_stay_deferred_after_too_many_private_pages(tmp_path):
+    (address,) = free_addresses(1)
+    with (
+        dqlite.Node(address, tmp_path, memory_limit_bytes=100 << 20),
+        dqlite.connect(f"{address}/app") as conn,
+    ):
+        conn.executescript("CREATE TABLE p (k PRIMARY KEY); CREATE TABLE c (k REFERENCES p, x)")
+        for setting in ("cache_size = -20000", "foreign_keys = ON", "defer_foreign_keys = ON"):
+            conn.execute(f"PRAGMA {setting}")
+
+        with conn.transaction("concurrent"):
+            conn.execute("INSERT INTO c VALUES (1, zeroblob(14000000))")
+            conn.execute("INSERT INTO p VALUES (1)")
+        assert rows(conn, "SELECT k FROM c") == [(1,)]
+
+
+def test_trigger_of_the_first_write_sees_the_changes_before_the_transaction(mine):
+    body = "INSERT INTO serial (v) VALUES (changes())"
+    mine.execute(f"CREATE TRIGGER counting AFTER INSERT ON t BEGIN {body}; END")
+    mine.execute("INSERT INTO counter VALUES (1), (2), (3), (4), (5)")
+
+    with mine.transaction("concurrent"):
+        mine.execute("INSERT INTO t (v) VALUES (0), (0), (0)")
+    assert rows(mine, "SELECT v FROM serial") == [(5,)] * 3

@@ -72,6 +72,8 @@ pub(super) enum Phase {
 pub(super) struct SessionValues {
     pub(super) last_insert_rowid: i64,
     pub(super) counts: Counts,
+    /// `PRAGMA defer_foreign_keys`, which a rollback switches off.
+    pub(super) defers_foreign_keys: bool,
 }
 
 impl Transaction {

@@ -90,9 +90,12 @@ impl Executor<'_> {
             return;
         };
 
+        let sqlite = self.connection.sqlite();
+        let read_defers = || sqlite.query_row("PRAGMA defer_foreign_keys", [], |row| row.get(0));
         let at_begin = SessionValues {
-            last_insert_rowid: self.connection.sqlite().last_insert_rowid(),
+            last_insert_rowid: sqlite.last_insert_rowid(),
             counts: self.feed.counts(),
+            defers_foreign_keys: self.functions.without_calls(read_defers) == Ok(true),
         };
         transaction.make_concurrent(at_begin, registration);
         self.learning.begin_transaction();
@@ -331,14 +334,15 @@ impl Executor<'_> {
 
         // From here on, the private pages can be ahead of the history. The phase stays so if this
         // function gives up, and the lock is then not free in time.
+        let is_first_write = concurrent.phase == Phase::Reading;
         concurrent.phase = Phase::NeedsLock;
 
         // The rows are held back. A statement that runs again under the lock would send them twice.
         let is_query = call.is_query();
         let output = if is_query { Output::Held } else { Output::None };
         let mut attempt = Call::new(call.sql, call.write, call.params, output, call.buffer);
-        let Attempt::Done((stepped, run)) = self.step_privately(kind, statement, &mut attempt)
-        else {
+        let attempted = self.step_privately(kind, is_first_write, statement, &mut attempt);
+        let Attempt::Done((stepped, run)) = attempted else {
             return Attempt::NeedsLock;
         };
 
@@ -369,6 +373,7 @@ impl Executor<'_> {
     fn step_privately<'c>(
         &self,
         kind: StatementKind,
+        is_first_write: bool,
         statement: &mut Statement<'_>,
         call: &mut Call<'c, '_>,
     ) -> Attempt<(Result<Observed, Failure>, Run<'c>)> {
@@ -377,6 +382,11 @@ impl Executor<'_> {
         let step = || {
             if kind.controls_transaction() {
                 return self.step(statement, call).map(Attempt::Done);
+            }
+
+            // A second run begins with SQLite's own `changes()` of the first run's last write.
+            if is_first_write && self.plan(sql).is_ok_and(|plan| plan.needs_real_changes) {
+                return Ok(Attempt::NeedsLock);
             }
 
             // The feed repeats a statement that the store has refused. The repetition gets its ids.

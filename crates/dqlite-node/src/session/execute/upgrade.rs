@@ -55,6 +55,8 @@ impl Executor<'_> {
     /// lock is not free in time, the transaction stays as it is. Any other failure rolls it back.
     pub(super) fn take_write_lock(&self, concurrent: &Concurrent) -> Result<(), Failure> {
         let first_state = self.connection.state_number();
+        // Too many private pages cause a rollback, after which the store cannot read the setting.
+        let has_lost_deferral = concurrent.at_begin.defers_foreign_keys && !self.in_transaction();
 
         // The lock comes before the rollback. So a client can send its COMMIT again after a
         // timeout, and still has its private pages.
@@ -63,6 +65,12 @@ impl Executor<'_> {
 
         let second_run = || {
             self.open_again(&restart, concurrent)?;
+            if has_lost_deferral {
+                let sqlite = self.connection.sqlite();
+                let deferred = sqlite.execute_batch("PRAGMA defer_foreign_keys = ON");
+                deferred.map_err(failures::of_sqlite)?;
+            }
+
             let history = &concurrent.history;
             let compare = || self.first_changed_step(history);
 
