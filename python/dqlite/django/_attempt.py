@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Final
 
-from django.db.utils import DatabaseErrorWrapper
+from django.db.utils import DatabaseErrorWrapper, OperationalError
 
 from dqlite import codes, exceptions
 from dqlite._query_log import LoggedQuery
@@ -25,6 +25,8 @@ class Attempt:
     is_retry: bool
     is_final: bool = False
     """Whether the request must not run again, above all because it may have committed something."""
+    is_abandoned: bool = False
+    """Whether another run replaces this one. Tasks that this run has started may still go on."""
     failure: exceptions.Error | None = None
     """The first conflict or failover, even if the program has caught it."""
     _readers: set[object] = field(default_factory=set[object])
@@ -73,8 +75,16 @@ current_attempt: ContextVar[Attempt | None] = ContextVar("dqlite_attempt", defau
 """Connections ask for the attempt, because a request can create connections while it runs."""
 
 
+def refuse_if_abandoned() -> None:
+    """Raise in a task that has outlived its run. The next run repeats the work of that task."""
+    if (attempt := current_attempt.get()) is not None and attempt.is_abandoned:
+        message = "the call was refused: its request has failed, and RetryMiddleware runs it again"
+        raise OperationalError(message)
+
+
 def forbid_retry() -> None:
-    """Keep the present request, if there is one, from running again."""
+    """Keep the present request, if there is one, from running again. Raise if that is too late."""
+    refuse_if_abandoned()
     if (attempt := current_attempt.get()) is not None:
         attempt.is_final = True
 

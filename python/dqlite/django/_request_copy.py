@@ -36,6 +36,10 @@ class SavedRequest:
         self._attributes = dict(vars(request))
         self._meta = dict(request.META)
 
+    def can_restore(self) -> bool:
+        """Return False if a run has closed an upload that an outer middleware has parsed."""
+        return not any(upload.closed for upload in _uploads(self._attributes))
+
     def restore(self) -> None:
         """Undo what a run has done to the request.
 

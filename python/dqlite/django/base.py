@@ -29,7 +29,12 @@ from dqlite._core.transaction_control import (
     begin_statement,
 )
 from dqlite._query_log import LoggedQuery
-from dqlite.django._attempt import ReportingErrorWrapper, current_attempt, forbid_retry
+from dqlite.django._attempt import (
+    ReportingErrorWrapper,
+    current_attempt,
+    forbid_retry,
+    refuse_if_abandoned,
+)
 from dqlite.django.client import DatabaseClient, security_in
 from dqlite.django.creation import DatabaseCreation
 from dqlite.django.features import DatabaseFeatures
@@ -174,6 +179,11 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if self.run_on_commit:
             forbid_retry()
         super().run_and_clear_commit_hooks()
+
+    def commit(self) -> None:
+        """Commit, unless `RetryMiddleware` has replaced the run that began the transaction."""
+        refuse_if_abandoned()
+        super().commit()
 
     def _check_commit(self, depth: int) -> None:
         if self._requested_rollback == depth:
@@ -443,6 +453,7 @@ class CursorWrapper(dbapi.Cursor):
 
     def execute(self, query: str, params: Any = None, **_: Any) -> Any:
         """Run one statement; without parameters the text is sent unchanged."""
+        refuse_if_abandoned()
         self._choose_connection(query)
         with confirming(self._connection._core, self.read_level):  # noqa: SLF001 - of this package
             if params is None:
@@ -460,6 +471,7 @@ class CursorWrapper(dbapi.Cursor):
 
     def executemany(self, query: str, param_list: Iterable[Any], **_: Any) -> Any:
         """Run one statement with each set of parameters."""
+        refuse_if_abandoned()
         self._choose_connection(query)
         peeked, sets = tee(iter(param_list))
         first = next(peeked, None)

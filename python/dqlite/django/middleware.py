@@ -18,6 +18,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
 
+from django.conf import settings
 from django.db import connections
 from django.db.backends.signals import connection_created
 from django.http import (
@@ -37,6 +38,10 @@ __all__ = ["RetryMiddleware"]
 
 _MAX_ATTEMPTS: Final = 8
 _TIMEOUT_S: Final = 30.0
+_REPEATABLE_SESSION_ENGINES: Final = frozenset(
+    {"django.contrib.sessions.backends.db", "django.contrib.sessions.backends.signed_cookies"}
+)
+"""The other engines write to a store that a rollback does not reach, such as a cache."""
 
 _log = logging.getLogger("dqlite.django")
 
@@ -91,7 +96,7 @@ class RetryMiddleware:
             response = self._run(request, run)
 
             # The view or another middleware may have answered the exception with an error page.
-            is_error = response.status_code >= HTTPStatus.INTERNAL_SERVER_ERROR
+            is_error = response.status_code >= HTTPStatus.BAD_REQUEST
             if is_error and not isinstance(response, StreamingHttpResponse):
                 run.plan_retry()
             if run.pause is None:
@@ -99,9 +104,11 @@ class RetryMiddleware:
 
             # Other middleware may have written since `process_exception`. And if the run has left
             # its transaction open, the next run would commit the writes of both.
-            if run.attempt.is_final or _has_unfinished_transaction():
+            has_effect = run.attempt.is_final or _may_have_stored_session(request)
+            if has_effect or _has_unfinished_transaction() or not saved.can_restore():
                 _log.warning(
                     "cannot run %s %r again: a middleware has had an effect after the failure, "
+                    "a session outside the database has changed, an upload was closed, "
                     "or a transaction was left open",
                     request.method,
                     request.path,
@@ -110,9 +117,21 @@ class RetryMiddleware:
                     raise run.error
                 return response
 
+            run.attempt.is_abandoned = True
             _log.info("running %s %r again: %s", request.method, request.path, run.attempt.failure)
             time.sleep(run.pause)
             saved.restore()
+
+    def process_view(self, request: HttpRequest, *_: Any) -> None:
+        """Count each write of the view to a session store outside the database as an effect."""
+        session = _external_session(request)
+        if session is None:
+            return
+
+        # `modified` misses `session["cart"].append(item); session.save()`.
+        for name in ("save", "asave", "delete", "adelete"):
+            if hasattr(session, name):
+                setattr(session, name, partial(_write_session, getattr(session, name)))
 
     def process_exception(self, _request: HttpRequest, error: Exception) -> HttpResponseBase | None:
         """Keep Django from reporting an error after which the request runs again."""
@@ -142,6 +161,23 @@ class RetryMiddleware:
             # A view can make a request of its own, with a test client for example.
             if run.attempt.is_final:
                 forbid_retry()
+
+
+def _external_session(request: HttpRequest) -> Any:
+    """Return the session of the request if a rollback does not undo its writes, or else None."""
+    if settings.SESSION_ENGINE in _REPEATABLE_SESSION_ENGINES:
+        return None
+    return getattr(request, "session", None)
+
+
+def _may_have_stored_session(request: HttpRequest) -> bool:
+    """Return whether such a session has new data or a new key. Middleware may have saved it."""
+    return getattr(_external_session(request), "modified", False)
+
+
+def _write_session(write: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    forbid_retry()
+    return write(*args, **kwargs)
 
 
 def _has_unfinished_transaction() -> bool:

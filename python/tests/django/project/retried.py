@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import logging
 import sys
 import tempfile
@@ -347,6 +348,53 @@ def other_middleware_sees_the_failed_run() -> None:
     assert (len(runs), logged(), warning.call_count) == (1, 1, 1)
 
 
+def client_error_after_a_failure_is_retried() -> None:
+    """A handler may answer a conflict with status 409."""
+    with (
+        override_settings(MIDDLEWARE=[*settings.MIDDLEWARE, f"{__name__}.ErrorPage"]),
+        mock.patch.object(ErrorPage, "process_exception", return_value=HttpResponse(status=409)),
+    ):
+        send(write_beside_rival)
+    assert (runs[1:], logged()) == (["locked"], 1)
+
+
+def session_in_a_cache_is_written_once() -> None:
+    """No rollback reaches the cache."""
+    with override_settings(
+        MIDDLEWARE=[*settings.MIDDLEWARE, "django.contrib.sessions.middleware.SessionMiddleware"],
+        SESSION_ENGINE="django.contrib.sessions.backends.cache",
+    ):
+        sent_once(lambda request: request.session.cycle_key())
+        sent_once(lambda request: request.session.save())
+        sent_once(lambda request: request.session.delete())
+
+
+def task_of_a_failed_run_cannot_write() -> None:
+    """A task has the context of the run that has started it."""
+    contexts = []
+
+    def work(_: Any) -> None:
+        contexts.append(contextvars.copy_context())
+        fail_over_once()
+
+    send(work, "/plain")
+    with pytest.raises(OperationalError, match="runs it again"):
+        contexts[0].run(run, "INSERT INTO log VALUES (2)")
+    assert (len(runs), logged()) == (2, 1)
+
+
+def parse_form(get_response: Any) -> Any:
+    """Return a middleware that reads the form."""
+    return lambda request: (request.POST, get_response(request))[1]
+
+
+def closed_upload_is_not_retried() -> None:
+    """The second run could not read it."""
+    form = {"file": SimpleUploadedFile("a.txt", b"text")}
+    with override_settings(MIDDLEWARE=[f"{__name__}.parse_form", *settings.MIDDLEWARE]):
+        sent_once(lambda request: request.FILES["file"].close(), data=form)
+
+
 def manual_transaction_is_retried_with_the_lock() -> None:
     """That holds also for a connection that never has autocommit."""
 
@@ -470,6 +518,10 @@ def main() -> None:
     commit_without_a_write_is_no_effect()
     any_exception_after_a_failure_is_retried()
     other_middleware_sees_the_failed_run()
+    client_error_after_a_failure_is_retried()
+    session_in_a_cache_is_written_once()
+    task_of_a_failed_run_cannot_write()
+    closed_upload_is_not_retried()
     manual_transaction_is_retried_with_the_lock()
     open_transaction_is_not_continued()
     raw_input_is_read_once()
