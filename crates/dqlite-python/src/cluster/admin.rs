@@ -25,6 +25,7 @@ use crate::interpreter::affinity::Affinity;
 use crate::interpreter::detach::detach;
 use crate::interpreter::wait::duration;
 use crate::session::config::Config;
+use crate::session::connect::warn_of_expiry;
 
 /// The interval at which signals are checked.
 const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -286,6 +287,7 @@ impl Admin {
         question: impl FnOnce(&mut ClientAdmin, &AtomicBool) -> Result<T, Error> + Send + 'static,
     ) -> PyResult<T> {
         self.affinity.check_process(py)?;
+        warn_of_expiry(py, &self.config)?;
         let cancelled = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&cancelled);
         let interrupt = Box::new(move || flag.load(Ordering::Relaxed));

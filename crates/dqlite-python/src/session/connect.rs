@@ -25,7 +25,7 @@ pub(crate) fn dial_blocking(
     timeout: f64,
     given_up: Option<&Bound<'_, PyAny>>,
 ) -> PyResult<Connection> {
-    warn_of_expiry(py, config)?;
+    warn_of_expiry(py, &config.client)?;
     let deadline = Instant::now() + duration(timeout);
     let given_up = given_up.map(|asked| asked.clone().unbind());
     let mut raised = None;
@@ -46,8 +46,8 @@ pub(crate) fn dial_blocking(
 
 /// Logs that the credential expires soon. This comes before the attempt, which would give the
 /// warning to `tracing`, where Python does not see it.
-fn warn_of_expiry(py: Python<'_>, config: &Config) -> PyResult<()> {
-    if let Some(warning) = config.client.expiry_warning() {
+pub(crate) fn warn_of_expiry(py: Python<'_>, config: &dqlite_client::Config) -> PyResult<()> {
+    if let Some(warning) = config.expiry_warning() {
         let logging = py.import("logging")?;
         let logger = logging.call_method1("getLogger", ("dqlite",))?;
         logger.call_method1("warning", ("%s", warning))?;
@@ -85,7 +85,7 @@ struct Shared {
 impl Dial {
     #[new]
     fn new(py: Python<'_>, config: &Config, timeout: f64) -> PyResult<Self> {
-        warn_of_expiry(py, config)?;
+        warn_of_expiry(py, &config.client)?;
         let deadline = Instant::now() + duration(timeout);
         let shared = Arc::new(Shared {
             given_up: AtomicBool::new(false),
