@@ -98,6 +98,11 @@ impl TargetDatabase<'_> {
         match transfer {
             Transfer::Entry => exclusive.write(source.as_bytes(), &state),
             Transfer::Reference => {
+                // A reference to a source whose first page is lost would destroy the target.
+                if let Err(reason) = state.page(1) {
+                    return Err(Error::Damaged(in_database(source.as_bytes(), &reason)));
+                }
+
                 // The copy shares only stored pages. A snapshot of format 1 has all pages twice.
                 let unstored = state.update().map_or(1, |update| update.pages.len());
                 let (host, mut claim) = (&self.store.shared.host, DiskClaim::default());

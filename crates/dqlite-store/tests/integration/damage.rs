@@ -169,6 +169,25 @@ fn copy_replaces_a_database_whose_first_page_is_lost_equally_on_all_members() {
 }
 
 #[test]
+fn copy_of_a_database_whose_first_page_is_lost_leaves_the_target() {
+    for transfer in [Transfer::Entry, Transfer::Reference] {
+        let directory = SimulatedDirectory::new(0);
+        let before = with_pages(&directory, 3);
+        let other = before.open("other", Access::ReadWrite, TIMEOUT);
+        other.script("CREATE TABLE t AS SELECT 'kept' AS a");
+        checkpoint(&before, &directory, 1).unwrap();
+        flip_both(&directory, first_page(&directory, &before));
+
+        let (node, _) = restart(&directory);
+        let refused = target(&node, "other").copy(NAME, IfExists::Replace, transfer);
+        assert!(matches!(refused, Err(Error::Damaged(_))));
+
+        let other = node.open("other", Access::ReadWrite, TIMEOUT);
+        assert_eq!(other.value("SELECT a FROM t"), "kept");
+    }
+}
+
+#[test]
 fn checkpoint_passes_a_lost_inner_node_and_a_peer_supplies_its_pages() {
     let directory = SimulatedDirectory::new(0);
     let (_, peer, _) = with_change_below_lost_node(&directory);
@@ -342,12 +361,12 @@ fn failed_checkpoint_returns_its_space_at_once_and_begins_no_migration() {
     let directory = SimulatedDirectory::new(0);
     let node = with_pages(&directory, 2000);
     directory.fill(1500 * PAGE_BYTES);
-    let before = directory.free_bytes().unwrap();
+    let before = directory.used_bytes();
 
     node.store
         .checkpoint(&mut node.store.snapshot())
         .unwrap_err();
-    assert!(directory.free_bytes().unwrap() >= before - PAGE_BYTES as u64);
+    assert!(directory.used_bytes() <= before + PAGE_BYTES);
     assert!(!node.store.page_file().is_used());
 }
 
