@@ -30,6 +30,8 @@ use crate::resources::disk_health::DiskHealth;
 
 /// A transaction measures the disk each time that it has grown by so much.
 const MEASURE_BYTES: u64 = 1 << 20;
+/// Less dropped data than this is not worth a snapshot.
+const OUTDATED_BYTES: u64 = 16 << 20;
 /// A transaction waits so long for more room to appear. An idle node needs a second for a snapshot.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a refusal, the node has freed what it can. So for this time, the next ones come at once.
@@ -98,6 +100,13 @@ impl DiskSpace {
         self.data_bytes.store(data_bytes, Relaxed);
         let has_shrunk = self.peak_data_bytes.fetch_max(data_bytes, Relaxed) > data_bytes;
         if has_shrunk && self.is_short() {
+            return 0;
+        }
+
+        // In format 1, both snapshot files keep dropped data. An idle node would keep it for ever.
+        let newest_bytes = self.newest_snapshot_bytes.load(Relaxed);
+        let largest_bytes = newest_bytes.max(self.older_snapshot_bytes.load(Relaxed));
+        if !self.page_file.is_used() && largest_bytes > 2 * data_bytes + OUTDATED_BYTES {
             return 0;
         }
 
