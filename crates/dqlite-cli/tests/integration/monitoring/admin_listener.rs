@@ -139,9 +139,9 @@ fn add_dead_letter(node: &Node) {
 
 /// These metrics need certificates and a blocked writer; `test_alert_rules.py` has both.
 const WITHOUT_SAMPLES: [&str; 3] = [
-    "dqlite_credential_expiry_timestamp_seconds",
     "dqlite_tls_certificate_expiry_timestamp_seconds",
     "dqlite_writers_blocked_seconds",
+    "dqlite_credential_expiry_timestamp_seconds",
 ];
 
 #[test]

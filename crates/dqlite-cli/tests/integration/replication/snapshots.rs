@@ -87,7 +87,9 @@ fn idle_nodes_free_the_log_of_a_large_transaction() {
         let first = || snapshots(&directory).pop().ok_or(node);
         await_that("snapshot", first).unwrap();
         await_that("short log", || {
+            // The reserve file holds no data, and keeps its size for the next snapshot.
             let files = fs::read_dir(&directory).unwrap().flatten();
+            let files = files.filter(|file| file.file_name() != "tmp-reserve");
             let sizes = files.filter_map(|file| Some(file.metadata().ok()?.len()));
             let bytes: u64 = sizes.sum();
             (bytes < 60_000_000).then_some(()).ok_or(bytes)

@@ -234,7 +234,7 @@ fn full_disk_rejects_writes_and_keeps_data() {
     let mut written = 0_i64;
     let error = loop {
         assert!(written < 200, "the disk does not fill up");
-        let sql = "INSERT INTO heap (bytes) VALUES (zeroblob(1000000))";
+        let sql = "INSERT INTO heap (bytes) VALUES (randomblob(1000000))";
         match connection.execute(sql, ()) {
             Ok(_) => written += 1,
             Err(error) => break error,
