@@ -17,12 +17,24 @@ use super::disk::Disk;
 use super::padding::PaddedMachine;
 use super::pages::check_roots;
 use super::scenario::{Scenario, pick};
-use super::storage::Upkeep;
 use crate::failure_detector::detector::Detector;
 use crate::failure_detector::evidence::VoterEvidence;
 use crate::replica::clock::RaftClock;
 use crate::replica::machine::Machine;
 use crate::replica::raft_config;
+use crate::resources::disk_health::assessment::{Evidence, Problem};
+
+/// What the threads of one process that look after its storage remember.
+#[derive(Default)]
+pub(super) struct Upkeep {
+    pub(super) evidence: Evidence,
+    pub(super) problem: Option<Problem>,
+    pub(super) has_checked_pages: bool,
+    pub(super) next_repair: Duration,
+    pub(super) next_handover: Duration,
+    /// The position of the last entry that the leader has rewritten for this node.
+    pub(super) rewritten_position: u64,
+}
 
 pub(super) struct Process {
     pub(super) own: Peer,

@@ -9,7 +9,8 @@ use dqlite_client::blocking::{Connection, Transaction};
 use dqlite_client::{Config, Error};
 use dqlite_proto::{Params, ValueRef};
 
-use super::target::{exists, remove_position};
+use super::tables::exists;
+use super::target::remove_position;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::retry::patiently;

@@ -10,7 +10,7 @@
 
 use dqlite_client::blocking::Transaction;
 
-use super::target::exists;
+use super::tables::exists;
 use crate::cli::failure::Result;
 use crate::file::schema::{MARK_PREFIX, MARKS_TABLE, STATE_TABLE, quoted};
 

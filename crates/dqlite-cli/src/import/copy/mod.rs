@@ -14,6 +14,7 @@ mod attempt;
 pub(super) mod earlier;
 mod marks;
 mod steps;
+mod tables;
 pub(super) mod target;
 
 use std::iter;

@@ -7,6 +7,7 @@ use dqlite_client::{Behavior, Config};
 
 use super::marks;
 use super::steps::Position;
+use super::tables::exists;
 use super::{Existing, STATEMENT_TIMEOUT};
 use crate::cli::failure::{Failure, Result};
 use crate::cli::retry;
@@ -75,13 +76,6 @@ pub(crate) fn objects(transaction: &mut Transaction<'_>) -> Result<Vec<(String, 
     let mut objects: Vec<(String, String)> = transaction.query_as(&sql, ())?;
     objects.retain(|(_, name)| !is_own(name));
     Ok(objects)
-}
-
-/// Returns true if the database has a table or a view with this name.
-pub(super) fn exists(transaction: &mut Transaction<'_>, name: &str) -> Result<bool> {
-    let sql = "SELECT count(*) FROM sqlite_schema \
-               WHERE type IN ('table', 'view') AND name = ? COLLATE NOCASE";
-    Ok(transaction.query_scalar::<i64>(sql, (name,))? > 0)
 }
 
 /// Returns true for a table without rows. A view may hide its rows, so it never counts as empty.

@@ -16,7 +16,6 @@ use std::time::Duration;
 use dqlite_raft::State;
 
 use self::bulk::Bulk;
-pub(super) use self::upkeep::Upkeep;
 use super::scenario::{Fault, SERVERS, pick};
 use super::{CONDITION_INTERVAL, RECOVERY_TIMEOUT, World};
 

@@ -11,10 +11,10 @@ use dqlite_store::{BlockRequest, CheckPosition, TargetDatabase};
 use super::SEGMENT_BYTES;
 use crate::replica::repairs::Members;
 use crate::resources::disk_health::INTERVAL;
-use crate::resources::disk_health::assessment::{Evidence, Problem, Test, TestResult};
+use crate::resources::disk_health::assessment::{Problem, Test, TestResult};
 use crate::resources::disk_health::succession::{Report, successor};
 use crate::simulation::clients::NoInterrupt;
-use crate::simulation::process::Process;
+use crate::simulation::process::{Process, Upkeep};
 use crate::simulation::{Step, World};
 
 /// The assessment of a disk compares its free space with real segments.
@@ -22,18 +22,6 @@ const SCALE: u64 = dqlite_log::SEGMENT_BYTES / SEGMENT_BYTES;
 /// The pause after a round of repairs that has rewritten pages, or has failed.
 const REPAIR_PAUSE: Duration = Duration::from_millis(300);
 const HANDOVER_PAUSE: Duration = Duration::from_secs(1);
-
-/// What these threads of one process remember.
-#[derive(Default)]
-pub(in crate::simulation) struct Upkeep {
-    evidence: Evidence,
-    problem: Option<Problem>,
-    has_checked_pages: bool,
-    next_repair: Duration,
-    next_handover: Duration,
-    /// The position of the last entry that the leader has rewritten for this node.
-    rewritten_position: u64,
-}
 
 /// The other members during one round of repairs.
 struct Peers<'a> {
