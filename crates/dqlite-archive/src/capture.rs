@@ -26,6 +26,11 @@ pub trait Source {
         true
     }
 
+    /// Fails if the cluster refuses this archiver. Other failures are left to the first capture.
+    fn check_rights(&mut self) -> Result<()> {
+        Ok(())
+    }
+
     /// Says which archive the next captures are for.
     fn set_archive(&mut self, _name: &str) {}
 

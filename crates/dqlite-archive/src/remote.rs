@@ -42,11 +42,16 @@ impl Remote {
         }
     }
 
-    fn connect(&self) -> dqlite_client::Result<(String, NodeConnection)> {
+    fn open_leader(&self) -> dqlite_client::Result<(String, NodeConnection)> {
         let address = Admin::new(&self.config).leader()?.address;
         let deadline = Instant::now() + self.config.connect_timeout;
-        let mut node =
-            NodeConnection::open(&self.config, &Address::advertised(&address)?, deadline)?;
+        let node = NodeConnection::open(&self.config, &Address::advertised(&address)?, deadline)?;
+        Ok((address, node))
+    }
+
+    fn connect(&self) -> dqlite_client::Result<(String, NodeConnection)> {
+        let (address, mut node) = self.open_leader()?;
+        let deadline = Instant::now() + self.config.connect_timeout;
 
         // A leader of an earlier release lacks this request, and keeps one time for all archives.
         let place = &self.place;
@@ -74,6 +79,20 @@ impl Remote {
 }
 
 impl Source for Remote {
+    fn check_rights(&mut self) -> Result<()> {
+        let Ok((_, mut node)) = self.open_leader() else {
+            return Ok(());
+        };
+
+        // This request needs the rights of a capture, but pins nothing and names no archive.
+        let (name, numbers) = ("", "");
+        let deadline = Instant::now() + self.config.connect_timeout;
+        match node.request(&AnyRequest::Pages { name, numbers }, deadline) {
+            Err(error) if error.code() == Some(Code::AUTH) => Err(failed(&error)),
+            _ => Ok(()),
+        }
+    }
+
     fn set_archive(&mut self, name: &str) {
         name.clone_into(&mut self.place);
         self.leader = None;

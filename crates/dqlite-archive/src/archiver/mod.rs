@@ -209,8 +209,13 @@ impl Archiver {
         };
         self.read_keys();
         self.archive.kept_recent.store(0, Ordering::Relaxed);
-        source.set_archive(&self.archive.place.name());
         let resumed = Recorder::resume(&session, trusts_archive);
+
+        // The name of a folder is a file in it. A refused archiver must not create the folder.
+        if resumed.as_ref().is_ok_and(Recorder::begins_archive) {
+            source.check_rights()?;
+        }
+        source.set_archive(&self.archive.place.name());
         let recorder = resumed.inspect_err(|_| source.announce())?;
         let (session, keep) = (&session, recorder.keep);
 

@@ -63,6 +63,11 @@ impl<'a> Recorder<'a> {
         })
     }
 
+    /// Returns true if the archive has no point yet.
+    pub(super) const fn begins_archive(&self) -> bool {
+        self.last.is_none()
+    }
+
     /// The index that the next record continues; `None` if that record is full.
     pub(super) const fn index(&self) -> Option<&Index> {
         self.index.as_ref()
