@@ -175,7 +175,13 @@ class ClusterClient:
     async def cluster_info(self, *, policy: RedirectPolicy | None = None) -> list[NodeInfo]:
         """Return the members whose addresses the policy accepts."""
         accept = policy or self.redirect_policy
-        members = await (await self._cluster(policy)).cluster()
+
+        # A policy of this call selects members, so it may leave out a leader that is in the store.
+        cluster = await self._cluster(policy)
+        if policy is None and accept is not None:
+            await cluster.get_leader()
+
+        members = await cluster.cluster()
         return [member for member in members if accept is None or accept(member.address)]
 
     async def connect(

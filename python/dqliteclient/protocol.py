@@ -53,7 +53,7 @@ class AdminConnection:
 
     async def cluster(self) -> list[NodeInfo]:
         """Return the members."""
-        members = await self._call_leader(_native.Admin.cluster)
+        members = await self._call(_native.Admin.cluster)
         return [NodeInfo(node_id, address, Role(role)) for node_id, address, role in members]
 
     async def add(self, node_id: int, address: str, role: Role = Role.SPARE) -> None:
