@@ -414,7 +414,7 @@ def test_show_prints_name_rights_and_expiry(issue, tmp_path, until):
 
 
 def test_credential_warns_before_it_expires(node, issue, caplog, until):
-    ending, lasting = issue("ending", "--valid-for", "5d"), issue("lasting")
+    ending, lasting = issue("ending", "--valid-for", "108h"), issue("lasting")
     warning = f"the credential {ending.name} expires in 4 days"
     for credential in ending, ending, lasting:
         assert reads(node, credential)
@@ -467,7 +467,7 @@ def test_backup_of_an_uncovered_database_says_so(node, issue, tmp_path):
 
 
 def test_client_warns_before_its_credential_expires(node, issue, caplog):
-    ending = issue("administrator", "--valid-for", "5d")
+    ending = issue("administrator", "--valid-for", "108h")
     dqlite.Client(url(node, ending.file)).databases()
 
     warning = f"the credential {ending.name} expires in 4 days"
