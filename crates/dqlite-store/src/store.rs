@@ -232,16 +232,26 @@ impl Store {
             match Command::parse(entry)? {
                 Command::Nothing => {}
                 Command::Frames(frames) => self.apply_frames(&frames)?,
-                Command::Reference { database, source } => self.apply_reference(&database, &source),
+                Command::Reference { database, source } => {
+                    self.apply_reference(&database, &source)?
+                }
             }
             Ok(())
         })
     }
 
-    fn apply_reference(&self, database: &[u8], source: &[u8]) {
+    fn apply_reference(&self, database: &[u8], source: &[u8]) -> Result<(), FormatError> {
         let database = lock(&self.shared.catalog).database(database);
         let source = lock(&self.shared.catalog).database(source);
         let state = source.state(Presence::Stored);
+
+        // The new first page is made of both old ones. Without them it is lost, and the next
+        // checkpoint would make that final, although a later start might read them.
+        for involved in [&source, &database] {
+            if state.is_some() && involved.committed().state.has_unread_first_page() {
+                return Err(FormatError::unread_first_page(&involved.name));
+            }
+        }
 
         // A restore moves its pages. The staging database is emptied first, because the second step
         // wakes the author of the restore, who deletes what it still finds there.
@@ -249,6 +259,7 @@ impl Store {
             source.forget();
         }
         database.apply_reference(state);
+        Ok(())
     }
 
     fn apply_frames(&self, frames: &Frames<'_>) -> Result<(), FormatError> {

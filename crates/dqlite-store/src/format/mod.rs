@@ -52,6 +52,14 @@ enum Problem {
     TrailingBytes,
 }
 
+impl FormatError {
+    /// An entry needs a first page that the disk did not deliver.
+    pub(crate) fn unread_first_page(database: &[u8]) -> Self {
+        let reason = "the disk has reported a read error; check the disk, and start the node again";
+        Problem::Disk(io::Error::other(reason)).of_database("page 1", database)
+    }
+}
+
 impl Problem {
     fn of(self, what: &str) -> FormatError {
         FormatError {

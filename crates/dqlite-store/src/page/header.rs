@@ -42,13 +42,30 @@ static LOST: LazyLock<Page> = LazyLock::new(|| {
     page
 });
 
+/// Like [`LOST`], after an error of the system. The page may be intact on the disk.
+static UNREAD: LazyLock<Page> = LazyLock::new(|| {
+    let mut page = lost();
+    // `LOST` shares the page, so this makes a copy, which has an address of its own.
+    Arc::make_mut(&mut page);
+    page
+});
+
 /// The stand-in for a lost first page. It is never shown to SQLite, stored or replicated.
 pub(crate) fn lost() -> Page {
     Page::clone(&LOST)
 }
 
+/// The stand-in for a first page that a read error has hidden. It counts as lost, too.
+pub(crate) fn unread() -> Page {
+    Page::clone(&UNREAD)
+}
+
 pub(crate) fn is_lost(page: &Page) -> bool {
-    Arc::ptr_eq(page, &LOST)
+    Arc::ptr_eq(page, &LOST) || is_unread(page)
+}
+
+pub(crate) fn is_unread(page: &Page) -> bool {
+    Arc::ptr_eq(page, &UNREAD)
 }
 
 /// The only page of a database that was never written. Each upstream node creates it by itself.

@@ -111,6 +111,11 @@ impl State {
         self.overlay.get(1).is_some_and(header::is_lost)
     }
 
+    /// Returns true if the first page is lost only to a read error, which may pass.
+    pub(crate) fn has_unread_first_page(&self) -> bool {
+        self.overlay.get(1).is_some_and(header::is_unread)
+    }
+
     /// Returns true if this page was written since the checkpoint.
     pub(crate) fn has_changed(&self, number: u32) -> bool {
         let found = self.overlay.get_with_version(number);
@@ -257,7 +262,11 @@ impl State {
     /// databases from loading, so this cannot fail.
     pub(crate) fn load(base: Arc<Tree>) -> Self {
         let mut state = Self::default();
-        state.push(base.page(1).unwrap_or_else(|_| header::lost()));
+        state.push(match base.page(1) {
+            Ok(page) => page,
+            Err(reason) if reason.kind() == io::ErrorKind::InvalidData => header::lost(),
+            Err(_) => header::unread(),
+        });
         state.page_count = base.page_count();
         state.stored_as(Some(base))
     }

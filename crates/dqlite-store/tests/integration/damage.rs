@@ -188,6 +188,27 @@ fn copy_of_a_database_whose_first_page_is_lost_leaves_the_target() {
 }
 
 #[test]
+fn copy_is_not_replayed_while_a_read_error_hides_the_first_page() {
+    let directory = SimulatedDirectory::new(0);
+    let before = with_pages(&directory, 3);
+    checkpoint(&before, &directory, 1).unwrap();
+    let copied = target(&before, "copy").copy(NAME, IfExists::Fail, Transfer::Reference);
+    copied.unwrap();
+    let entry = before.log().pop().unwrap();
+
+    directory.fail_reads(PAGES, true);
+    let (node, _) = restart(&directory);
+    let error = node.store.apply(&entry).unwrap_err();
+    assert!(error.to_string().contains("read error"), "{error}");
+
+    directory.fail_reads(PAGES, false);
+    let (node, _) = restart(&directory);
+    node.store.apply(&entry).unwrap();
+    let copy = node.open("copy", Access::ReadWrite, TIMEOUT);
+    assert_eq!(copy.value(SUM), before.reader().value(SUM));
+}
+
+#[test]
 fn checkpoint_passes_a_lost_inner_node_and_a_peer_supplies_its_pages() {
     let directory = SimulatedDirectory::new(0);
     let (_, peer, _) = with_change_below_lost_node(&directory);
