@@ -233,7 +233,7 @@ impl Store {
                 Command::Nothing => {}
                 Command::Frames(frames) => self.apply_frames(&frames)?,
                 Command::Reference { database, source } => {
-                    self.apply_reference(&database, &source)?
+                    self.apply_reference(&database, &source)?;
                 }
             }
             Ok(())
