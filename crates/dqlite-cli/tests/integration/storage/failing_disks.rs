@@ -401,9 +401,11 @@ fn page_file_stops_growing_before_the_disk_is_full_and_a_delete_makes_room() {
     await_that("room", || nodes.connect().execute(large, ())).unwrap();
 }
 
-/// Lets each new segment of a process take a while, until the returned one is killed.
-fn delay_segments(pid: u32) -> Child {
-    let arguments = "-f -qq -o /dev/null -e trace=fallocate -e inject=fallocate:delay_exit=3s -p";
+/// Lets each allocation of a process take a while and then fail, until the returned one is killed.
+/// A disk that is really full would not do: its node reports that, and gets no large entry.
+fn fail_allocations(pid: u32) -> Child {
+    let arguments =
+        "-f -qq -o /dev/null -e trace=fallocate -e inject=fallocate:error=ENOSPC:delay_exit=3s -p";
     let mut strace = Command::new("strace");
     let strace = strace
         .args(arguments.split(' '))
@@ -427,28 +429,17 @@ fn as_root_follower_survives_a_failed_write_while_the_next_one_waits_for_a_segme
     let nodes = OnOwnDisks::in_memory(3);
     let (mut connection, follower) = (nodes.connect(), nodes.cluster.node(2));
     nodes.cluster.wait_until_caught_up("app").unwrap();
-    let mut strace = delay_segments(follower.pid().unwrap());
-    // The leader must not learn of the full disk, or it would withhold the entries.
-    nodes.cluster.pause(2).unwrap();
-    nodes.take_all_space(2);
-    let filler = File::options()
-        .write(true)
-        .open(nodes.directory(2).join("filler"))
-        .unwrap();
-    filler
-        .set_len(filler.metadata().unwrap().len() - (9 << 20))
-        .unwrap();
-    drop(filler);
-    // It gets these entries at once. The first two take its spare segments, and the second fails.
-    for mebibytes in [8, 20, 0] {
+    let mut strace = fail_allocations(follower.pid().unwrap());
+
+    // The second entry is larger than a spare segment, and fails. The third waits behind it.
+    for mebibytes in [0, 10, 0] {
         let write = "INSERT INTO t (data) VALUES (zeroblob(? << 20))";
         connection.execute(write, (mebibytes,)).unwrap();
     }
-    nodes.cluster.resume(2).unwrap();
     nodes.wait_for_disk(2, "no space is left");
+
     strace.kill().unwrap();
     strace.wait().unwrap();
-    nodes.free(2);
     nodes.cluster.wait_until_caught_up("app").unwrap();
     assert_eq!(follower.last_crash(), None);
 }
