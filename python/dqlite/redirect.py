@@ -23,7 +23,7 @@ def redirect_sqlite3(paths: Mapping[Any, Target], /, **options: Any) -> Redirect
         cache = diskcache.Cache("cache")
 
     All other paths still open files. It applies to the whole process, and also to
-    ``sqlite3.Connection(path)``, subclasses, aiosqlite and SQLAlchemy. `options` are those of
+    subclasses of ``Connection`` and ``Cursor``, aiosqlite and SQLAlchemy. `options` are those of
     `dqlite.dbapi.connect`, such as `secret`.
 
     A path without a file gets a placeholder: now if its database has a schema, and otherwise at the
@@ -31,7 +31,7 @@ def redirect_sqlite3(paths: Mapping[Any, Target], /, **options: Any) -> Redirect
     call asks each cluster, and waits up to 3 seconds or `connect_timeout` for one that neither
     answers nor refuses the connection. Other files are never changed.
 
-    A ``connect`` or ``Connection`` that was imported before this call raises
+    ``sqlite3.Connection(path)``, and a ``connect`` that was imported before this call, raise
     `dqlite.NotSupportedError` for these paths. ATTACH, VACUUM INTO, other bindings of SQLite and
     other processes fail at the text of a placeholder. If they write a file there, a
     `RuntimeWarning` follows at the next connection to the path, or when the redirection ends.

@@ -11,7 +11,7 @@ from dqlite import _native, exceptions
 from dqlite._blocking.executor import finish
 from dqlite._connect_options import Timeout
 from dqlite._redirect.backup import backup, replace_content
-from dqlite._redirect.served import served_by
+from dqlite._redirect.served import Served, served_by
 from dqlite._redirect.subclasses import describe, new_cursor
 from dqlite.dbapi import _standard
 from dqlite.rows import RowFactory
@@ -19,7 +19,7 @@ from dqlite.rows import RowFactory
 _MAY_COMMIT_SCHEMA: Final = frozenset({"create", "commit", "end", "release"})
 
 
-class Cursor(_standard.Cursor):
+class Cursor(_standard.Cursor, Served):
     """A cursor that may stand behind one of the program's own class."""
 
     program_cursor: weakref.ref[Any] | None = None
@@ -27,10 +27,6 @@ class Cursor(_standard.Cursor):
 
     _described: tuple[str, ...] = ()
     """The columns that C code sees in that cursor."""
-
-    @property
-    def _dqlite_served(self) -> Cursor:
-        return self
 
     def execute(self, sql: str, params: Any = (), /, *, timeout: Timeout = ...) -> Cursor:
         """Run one statement, drop the previous result, and return this cursor."""
@@ -59,14 +55,10 @@ class Cursor(_standard.Cursor):
         return lambda _cursor, row: make(program_cursor(), row)
 
 
-class Connection(_standard.Connection):
+class Connection(_standard.Connection, Served):
     """A connection that takes subclasses of ``sqlite3.Cursor``, and is a target of ``backup``."""
 
     update_placeholder: Callable[[], None] | None = None
-
-    @property
-    def _dqlite_served(self) -> Connection:
-        return self
 
     def note_schema(self) -> None:
         """Fill an empty placeholder after a call that may have committed the first table."""

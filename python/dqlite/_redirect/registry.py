@@ -2,8 +2,8 @@
 
 | way to the path | result |
 |---|---|
-| the names in `entry_points`, and subclasses | a connection to the cluster |
-| any other call of ``sqlite3``'s C class | an audit hook refuses it |
+| ``sqlite3.connect``, and subclasses of ``Connection`` | a connection to the cluster |
+| any other call of ``Connection`` itself | an audit hook refuses it |
 | ATTACH, other bindings, other processes | SQLite refuses a placeholder; else a warning follows |
 
 An authorizer on each local connection could refuse some ATTACH statements. But it does not see a
@@ -29,6 +29,7 @@ from dqlite._redirect.entry_points import EntryPoints, with_factory
 from dqlite._redirect.existence import update_while_connected
 from dqlite._redirect.names import named_file
 from dqlite._redirect.paths import RedirectedPath, resolved
+from dqlite._redirect.subclasses import serve_subclasses
 from dqlite.dbapi import _standard
 
 
@@ -42,7 +43,7 @@ class Registry:
         self._paths: tuple[RedirectedPath, ...] = ()
         self._ended_files: set[Path] = set()
         """The files of redirections that have ended; other processes may hold a placeholder."""
-        self._entry_points = EntryPoints(self._serve, self._is_redirected)
+        self._entry_points = EntryPoints(self._serve)
         self._has_hooks = False
 
     def add(self, paths: Sequence[RedirectedPath]) -> None:
@@ -55,7 +56,7 @@ class Registry:
             self._entry_points.replace()
 
     def remove(self, paths: Sequence[RedirectedPath]) -> None:
-        """End the redirection of these paths. Without any left, ``sqlite3`` is as it was."""
+        """End the redirection of these paths. Without any left, ``connect`` is as it was."""
         with self._lock:
             ended = set(paths).intersection(self._paths)
             self._paths = tuple(path for path in self._paths if path not in ended)
@@ -78,13 +79,10 @@ class Registry:
             if event == "sqlite3.connect":
                 self._check_local_opening(args[0])
 
+        serve_subclasses(self._serve)
         sys.addaudithook(audit)
         atexit.register(lambda: _warn_of_local_changes(self._paths))
         self._has_hooks = True
-
-    def _is_redirected(self, database: Any) -> bool:
-        file = named_file(database)
-        return file is not None and self._find(file.path) is not None
 
     def _serve(self, /, database: Any, *args: Any, **kwargs: Any) -> Any:
         """Connect to the cluster if the name is redirected, and return None otherwise."""
@@ -112,8 +110,9 @@ class Registry:
         if path := self._find(file.path):
             text = (
                 f"{str(path.absolute)!r} is redirected to a cluster, but this call would open the "
-                "local file; nothing was opened. Call redirect_sqlite3 before the library is "
-                "imported. To open the file itself, do so outside the redirection"
+                "local file; nothing was opened. Call sqlite3.connect in place of "
+                "sqlite3.Connection, and call redirect_sqlite3 before a library imports connect. "
+                "To open the file itself, do so outside the redirection"
             )
             raise exceptions.NotSupportedError(text, outcome="not_sent")
 

@@ -2,12 +2,52 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final, NamedTuple
+
+from dqlite._redirect.native_classes import ORIGINALS
+
+_LINK_FIELDS: Final = tuple((native, ORIGINALS[native]["row_factory"]) for native in ORIGINALS)
+"""Where a real object of ``sqlite3`` has its link. A subclass with ``__slots__`` has no other room.
+
+C code never calls a link as a row factory, because the object's own connection is closed.
+"""
+
+
+class Served:
+    """The base of our own connections and cursors for a redirected path."""
+
+    __slots__ = ()
+
+
+class Link(NamedTuple):
+    """Leads from an instance of a program's subclass to the object that does its work."""
+
+    served: Any
+    connection: Any = None
+    """For a cursor, the connection that the program has given."""
 
 
 def served_by(instance: object) -> Any:
     """Return our connection or cursor that does the work of an object; None for a file."""
-    # The class is asked first: a program's `__getattr__` may answer any name.
-    if not hasattr(type(instance), "_dqlite_served"):
-        return None
-    return object.__getattribute__(instance, "_dqlite_served")
+    if (link := link_of(instance)) is not None:
+        return link.served
+    return instance if is_of(Served, instance) else None
+
+
+def link_of(instance: object) -> Link | None:
+    """Return the link of a real object of ``sqlite3``, if it has one."""
+    for native, field in _LINK_FIELDS:
+        if is_of(native, instance):
+            link = field.__get__(instance)
+            return link if type(link) is Link else None
+    return None
+
+
+def set_link(native: Any, instance: object, link: Link) -> None:
+    """Link an instance of `native`. The ``__init__`` of that class removes the link again."""
+    ORIGINALS[native]["row_factory"].__set__(instance, link)
+
+
+def is_of(kind: Any, instance: object) -> bool:
+    """Unlike ``isinstance``, this does not believe the ``__class__`` of our own objects."""
+    return issubclass(type(instance), kind)

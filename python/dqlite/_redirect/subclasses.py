@@ -1,176 +1,73 @@
-"""Base classes that let a program's subclass of ``Connection`` or ``Cursor`` serve a cluster.
+"""Lets a program's subclass of ``Connection`` or ``Cursor`` serve a cluster.
 
 An instance is a real object of ``sqlite3``. For a file, it works as such. For a redirected path,
-it forwards each method and attribute of ``sqlite3`` to an object of ours, its `_dqlite_served`.
-So the names that a subclass adds, such as ``_rows`` or ``timeout``, never meet those of our
-classes.
+each method and attribute of ``sqlite3`` forwards to an object of ours. So the names that a subclass
+adds, such as ``_rows`` or ``timeout``, never meet those of our classes.
+
+The members are replaced in two steps, because forwarding slows the calls on local files too:
+
+| when | replaced |
+|---|---|
+| the first redirect | both ``__init__``, and ``backup`` |
+| a subclass first serves a redirected path | all others |
+
+They are never restored, because a connection stays with its cluster when the redirect ends.
 """
 
 from __future__ import annotations
 
-import _sqlite3
-import types
 from collections.abc import Callable
 from contextlib import closing
-from functools import cache, wraps
-from typing import Any, ClassVar, Final, cast
+from functools import cache, partial, wraps
+from typing import Any, Final
 
 from dqlite._native import quote_identifier
 from dqlite._redirect.backup import backup
-from dqlite._redirect.served import served_by
+from dqlite._redirect.native_classes import CONNECTION, CURSOR, ORIGINALS, replace_members
+from dqlite._redirect.served import Link, is_of, link_of, served_by, set_link
 from dqlite.dbapi.cursor import check_cursor
-
-NATIVE_CONNECTION: Final[Any] = vars(_sqlite3)["Connection"]
-NATIVE_CURSOR: Final[Any] = vars(_sqlite3)["Cursor"]
 
 Serve = Callable[..., Any]
 """Takes the arguments of ``sqlite3.connect``; returns a connection, or None for a local file."""
 
+_C_CONNECTION: Final = ORIGINALS[CONNECTION]
+_C_CURSOR: Final = ORIGINALS[CURSOR]
+
 _SPECIAL_METHODS: Final = frozenset({"__enter__", "__exit__", "__iter__", "__next__"})
+_ON_NEW_CURSOR: Final = ("execute", "executemany", "executescript")
 
 
-def _forwarding(owner: Any) -> Any:
-    """Give a class each member of its base in ``sqlite3`` that it does not define itself."""
-    members: dict[str, Any] = dict(owner.__base__.__dict__)
-    for name, native in members.items():
-        # Names with a capital letter are the classes of exceptions, which catch ours too.
-        is_public = name[0].islower() or name in _SPECIAL_METHODS
-        if is_public and name not in vars(owner):
-            made = _method(owner, name) if callable(native) else _attribute(native, name)
-            setattr(owner, name, made)
-    return owner
+class _PlainCursor(CURSOR):
+    """Stands for ``sqlite3.Cursor`` itself, whose ``__init__`` and iteration cannot forward."""
+
+    __slots__ = ()
 
 
-def _method(owner: Any, name: str) -> Any:
-    native = getattr(owner.__base__, name)
+def serve_subclasses(serve: Serve) -> None:
+    """Let subclasses open redirected paths, and let ``backup`` take a redirected target."""
 
-    @wraps(native)
-    def method(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        served = served_by(self)
+    @wraps(_C_CONNECTION["__init__"])
+    def init(self: Any, /, database: Any, *args: Any, **kwargs: Any) -> None:
+        served = serve(database, *args, **kwargs) if is_of(CONNECTION, self) else None
         if served is None:
-            return _inherited(owner, self, name)(*args, **kwargs)
-
-        result = getattr(served, name)(*args, **kwargs)
-        return self if result is served else result
-
-    vars(method)["__text_signature__"] = native.__text_signature__
-    return method
-
-
-def _attribute(native: Any, name: str) -> property:
-    def read(self: Any) -> Any:
-        served = served_by(self)
-        return native.__get__(self) if served is None else getattr(served, name)
-
-    def write(self: Any, value: Any) -> None:
-        served = served_by(self)
-        if served is None:
-            native.__set__(self, value)
-        else:
-            setattr(served, name, value)
-
-    return property(read, write, doc=native.__doc__)
-
-
-def _inherited(owner: Any, instance: Any, name: str) -> Any:
-    """Return the method that an object for a file would have without `owner`."""
-    if _is_of(owner, instance):
-        return getattr(cast("Any", super(owner, instance)), name)
-
-    # `sqlite3.Cursor.execute(cursor, ...)` also takes a cursor that is not of a subclass.
-    return getattr(owner.__base__, name).__get__(instance)
-
-
-def _is_of(kind: Any, instance: object) -> bool:
-    """Unlike ``isinstance``, this does not believe the ``__class__`` of our own objects."""
-    return issubclass(type(instance), kind)
-
-
-def _store(instance: object, **attributes: Any) -> None:
-    """Set attributes without the ``__setattr__`` of a subclass."""
-    instance.__dict__.update(attributes)
-
-
-@_forwarding
-class ForwardingCursor(NATIVE_CURSOR):
-    """A cursor of a local or a redirected connection."""
-
-    _dqlite_served: Any = None
-    _dqlite_connection: Any = None
-
-    def __init__(self, connection: Any, /) -> None:
-        """Start without a result."""
-        served = served_by(connection)
-        if served is None or not _is_of(ForwardingCursor, self):
-            _inherited(ForwardingCursor, self, "__init__")(connection)
+            _C_CONNECTION["__init__"](self, database, *args, **kwargs)
             return
 
-        NATIVE_CURSOR.__init__(self, _closed_connection())
-        _store(self, _dqlite_served=served.cursor_for(self), _dqlite_connection=connection)
+        # C code that gets this object, such as `sqlite3.Cursor`, expects it to be initialized.
+        _C_CONNECTION["__init__"](self, ":memory:", check_same_thread=False)
+        _C_CONNECTION["close"](self)
 
-    @property
-    def connection(self) -> Any:
-        """The connection that the program has given."""
-        given = self._dqlite_connection
-        return NATIVE_CURSOR.connection.__get__(self) if given is None else given
+        _forward_members()
+        set_link(CONNECTION, self, Link(served))
 
-
-@_forwarding
-class ForwardingConnection(NATIVE_CONNECTION):
-    """A connection to a file, or to the cluster if the path is redirected."""
-
-    _dqlite_serve: ClassVar[Serve]
-    _dqlite_served: Any = None
-
-    def __init__(self, database: Any, *args: Any, **kwargs: Any) -> None:
-        """Open the database."""
-        # A subclass from before the redirect gets here by `sqlite3.Connection.__init__(self, ...)`.
-        # It cannot forward, so the audit hook must refuse it.
-        if not _is_of(ForwardingConnection, self):
-            NATIVE_CONNECTION.__init__(self, database, *args, **kwargs)
-            return
-
-        served = ForwardingConnection._dqlite_serve(database, *args, **kwargs)
-        if served is None:
-            _inherited(ForwardingConnection, self, "__init__")(database, *args, **kwargs)
-        else:
-            # C code that gets this object, such as `_sqlite3.Cursor`, expects it to be initialized.
-            NATIVE_CONNECTION.__init__(self, ":memory:", check_same_thread=False)
-            NATIVE_CONNECTION.close(self)
-
-        _store(self, _dqlite_served=served)
-
-    def cursor(self, *args: Any, **kwargs: Any) -> Any:
-        """Return a cursor for the connection."""
-        if served_by(self) is None:
-            return _inherited(ForwardingConnection, self, "cursor")(*args, **kwargs)
-        return new_cursor(self, *args, **kwargs)
-
-    def execute(self, /, *args: Any, **kwargs: Any) -> Any:
-        """Run one statement on a new cursor."""
-        return _on_new_cursor(self, "execute")(*args, **kwargs)
-
-    def executemany(self, /, *args: Any, **kwargs: Any) -> Any:
-        """Run a statement once for each set of parameters, on a new cursor."""
-        return _on_new_cursor(self, "executemany")(*args, **kwargs)
-
-    def executescript(self, /, *args: Any, **kwargs: Any) -> Any:
-        """Run a script on a new cursor."""
-        return _on_new_cursor(self, "executescript")(*args, **kwargs)
-
-    def backup(self, target: Any, **options: Any) -> None:
-        """Copy the database into that of another connection."""
-        served = served_by(self)
-        if served is None:
-            backup(_inherited(ForwardingConnection, self, "backup"), target, options)
-        else:
-            served.backup(target, **options)
+    replace_members(CONNECTION, {"__init__": init, "backup": _backup})
+    replace_members(CURSOR, {"__init__": _init_cursor})
 
 
-def new_cursor(connection: Any, factory: Any = NATIVE_CURSOR) -> Any:
+def new_cursor(connection: Any, factory: Any = CURSOR) -> Any:
     """Do what ``Connection.cursor`` does, for a redirected connection."""
-    made = with_forwarding(factory, ForwardingCursor)(connection)
-    if not _is_of(NATIVE_CURSOR, made):
+    made = _PlainCursor(connection) if factory is CURSOR else factory(connection)
+    if not is_of(CURSOR, made):
         return check_cursor(made)
 
     # Like the C code, this ignores a `row_factory` that a subclass has as a class attribute.
@@ -181,50 +78,130 @@ def new_cursor(connection: Any, factory: Any = NATIVE_CURSOR) -> Any:
 
 
 def describe(cursor: Any, names: tuple[str, ...]) -> None:
-    """Give a forwarding cursor these columns in C, where ``sqlite3.Row(cursor, row)`` reads them.
+    """Give a linked cursor these columns in C, where ``sqlite3.Row(cursor, row)`` reads them.
 
     Only a query sets that field. Its connection is closed again, so C code cannot write to it.
     """
+    link = link_of(cursor)
+    if link is None:  # the program has initialized the cursor again, for a file
+        return
+
     columns = ", ".join(f"0 AS {quote_identifier(name)}" for name in names)
-    with closing(NATIVE_CONNECTION(":memory:", check_same_thread=False)) as local:
-        NATIVE_CURSOR.__init__(cursor, local)
-        NATIVE_CURSOR.execute(cursor, f"SELECT {columns} WHERE 0")
+    with closing(CONNECTION(":memory:", check_same_thread=False)) as local:
+        try:
+            _C_CURSOR["__init__"](cursor, local)
+        finally:
+            set_link(CURSOR, cursor, link)
+        _C_CURSOR["execute"](cursor, f"SELECT {columns} WHERE 0")
 
 
-def with_forwarding(factory: Any, forwarding: Any) -> Any:
-    """Return a factory that can serve a cluster, also for a subclass from before the redirect."""
-    native = forwarding.__base__
-    if factory is native:
-        return forwarding
+@wraps(_C_CURSOR["__init__"])
+def _init_cursor(self: Any, /, *args: Any, **kwargs: Any) -> None:
+    served = served_by(args[0]) if len(args) == 1 and not kwargs else None
+    if served is None:
+        _C_CURSOR["__init__"](self, *args, **kwargs)
+        return
 
-    is_subclass = isinstance(factory, type) and issubclass(factory, native)
-    if is_subclass and not issubclass(factory, forwarding):
-        return _derived(factory, forwarding)
-    return factory
+    # C code reads the fields of a cursor without a check: `sqlite3.Row(cursor, row)` would crash.
+    _C_CURSOR["__init__"](self, _closed_connection())
+
+    _forward_members()
+    set_link(CURSOR, self, Link(served.cursor_for(self), connection=args[0]))
+
+
+@wraps(_C_CONNECTION["backup"])
+def _backup(self: Any, /, target: Any, **options: Any) -> None:
+    served = served_by(self)
+    if served is None:
+        backup(partial(_C_CONNECTION["backup"], self), target, options)
+    else:
+        served.backup(target, **options)
 
 
 @cache
-def _derived(subclass: Any, forwarding: Any) -> Any:
-    """Derive a class in which `forwarding` comes between a subclass and its base in ``sqlite3``."""
-    members = {"__module__": subclass.__module__, "__qualname__": subclass.__qualname__}
-    bases = (subclass, forwarding)
-    return types.new_class(subclass.__name__, bases, exec_body=lambda body: body.update(members))
+def _forward_members() -> None:
+    """Let all other members forward. Two threads may both do this, with the same result."""
+    connection = _forwarding_members(CONNECTION)
+    del connection["backup"]
+    connection["cursor"] = _method(_C_CONNECTION["cursor"], new_cursor)
+    for name in _ON_NEW_CURSOR:
+        connection[name] = _method(_C_CONNECTION[name], partial(_call_on_new_cursor, name))
+
+    cursor = _forwarding_members(CURSOR)
+    cursor["connection"] = property(_connection_of)
+
+    replace_members(CONNECTION, connection)
+    replace_members(CURSOR, cursor)
 
 
-def _on_new_cursor(connection: Any, name: str) -> Any:
-    if served_by(connection) is None:
-        return _inherited(ForwardingConnection, connection, name)
+def _forwarding_members(native: Any) -> dict[str, Any]:
+    """Return a member for each public one of a class, which forwards under the same name."""
+    members: dict[str, Any] = {}
+    for name, original in ORIGINALS[native].items():
+        # Names with a capital letter are the classes of exceptions, which catch ours too.
+        if not name[0].islower() and name not in _SPECIAL_METHODS:
+            continue
 
+        if callable(original):
+            members[name] = _method(original, partial(_call_on_served, name))
+        else:
+            members[name] = _attribute(original, name)
+    return members
+
+
+def _method(original: Any, redirected: Callable[..., Any]) -> Any:
+    """Return a method that is `original` for a file, and `redirected` otherwise."""
+
+    @wraps(original)
+    def method(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if served_by(self) is None:
+            return original(self, *args, **kwargs)
+        return redirected(self, *args, **kwargs)
+
+    return method
+
+
+def _attribute(original: Any, name: str) -> property:
+    """Return an attribute that is `original` for a file, and that of our object otherwise."""
+
+    def read(self: Any) -> Any:
+        served = served_by(self)
+        return original.__get__(self) if served is None else getattr(served, name)
+
+    def write(self: Any, value: Any) -> None:
+        served = served_by(self)
+        if served is None:
+            original.__set__(self, value)
+        else:
+            setattr(served, name, value)
+
+    def delete(self: Any) -> None:
+        if served_by(self) is not None:
+            text = f"cannot delete {name} of a redirected database"
+            raise AttributeError(text)
+        original.__delete__(self)
+
+    return property(read, write, delete, original.__doc__)
+
+
+def _call_on_served(name: str, instance: Any, /, *args: Any, **kwargs: Any) -> Any:
+    served = served_by(instance)
+    result = getattr(served, name)(*args, **kwargs)
+    return instance if result is served else result
+
+
+def _call_on_new_cursor(name: str, connection: Any, /, *args: Any, **kwargs: Any) -> Any:
     # As in sqlite3, this does not call the `cursor` of a subclass.
-    return getattr(new_cursor(connection), name)
+    return getattr(new_cursor(connection), name)(*args, **kwargs)
+
+
+def _connection_of(cursor: Any) -> Any:
+    link = link_of(cursor)
+    return _C_CURSOR["connection"].__get__(cursor) if link is None else link.connection
 
 
 @cache
 def _closed_connection() -> Any:
-    """Return a connection with which a cursor can be initialized.
-
-    C code reads the fields of a cursor without a check: ``sqlite3.Row(cursor, row)`` would crash.
-    """
-    connection = NATIVE_CONNECTION(":memory:", check_same_thread=False)
+    connection = CONNECTION(":memory:", check_same_thread=False)
     connection.close()
     return connection

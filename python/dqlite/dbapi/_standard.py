@@ -191,7 +191,7 @@ def connect(  # noqa: PLR0917 - sqlite3's signature
     **options: Any,
 ) -> connection.Connection:
     """Connect to a cluster with the arguments of ``sqlite3.connect`` or `dqlite.dbapi.connect`."""
-    if factory == sqlite3.Connection:  # a redirect replaces that class by an equal one
+    if factory is sqlite3.Connection:
         factory = Connection
     if not (isinstance(factory, type) and issubclass(factory, Connection)):
         text = f"factory={factory!r} would open a file; it cannot connect to a cluster"

@@ -338,8 +338,12 @@ def test_trac(place, tmp_path):
         project.shutdown()
 
 
-def test_pydal(place):
+def test_pydal(place, monkeypatch):
     from pydal import DAL, Field
+    from pydal.adapters.sqlite import SQLite
+
+    # The line that the manual gives: pyDAL calls `sqlite3.Connection`, which a redirect refuses.
+    monkeypatch.setattr(SQLite, "connector", lambda a: sqlite3.connect(a.dbpath, **a.driver_args))
 
     def write(number: int) -> None:
         try:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import _sqlite3
-import abc
 import os
 import sqlite3
 import subprocess
@@ -11,19 +10,13 @@ import sys
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from sqlite3 import Connection as EarlyConnection
 from sqlite3 import connect as early_connect
-from typing import Protocol
 
 import pytest
 
 from dqlite.redirect import redirect_sqlite3
 
 WRITE = "CREATE TABLE orders (item)"
-
-
-class SupportsClose(Protocol):
-    def close(self): ...
 
 
 class EarlySubclass(sqlite3.Connection):
@@ -69,10 +62,9 @@ def later_subclass():
 
 
 SERVED = {
-    "class": lambda: sqlite3.Connection("app.db", check_same_thread=False),
-    "class of dbapi2": lambda: sqlite3.dbapi2.Connection(database=Path("app.db")),
-    "class as factory": lambda: early_connect("app.db", factory=sqlite3.Connection),
-    "early class as factory": lambda: sqlite3.connect("app.db", factory=EarlyConnection),
+    "class as factory": lambda: sqlite3.connect("app.db", factory=sqlite3.Connection),
+    "early subclass": lambda: EarlySubclass(database=Path("app.db"), check_same_thread=False),
+    "early subclass with __init__": lambda: EarlySubclassWithInit("app.db"),
     "later subclass": lambda: later_subclass()("app.db"),
     "later subclass as factory": lambda: early_connect("app.db", factory=later_subclass()),
     "early subclass as factory": lambda: sqlite3.connect("app.db", 5, 0, "", True, EarlySubclass),
@@ -91,7 +83,7 @@ def test_way_reaches_the_cluster(url, conn, folder, way):
 
 def test_positional_uri_keeps_its_mode(url):
     with redirect_sqlite3({"app.db": url}), pytest.raises(sqlite3.Error, match="readonly"):
-        write(sqlite3.connect("file:app.db?mode=ro", 5, 0, "", True, EarlyConnection, 128, True))
+        write(sqlite3.connect("file:app.db?mode=ro", 5, 0, "", True, sqlite3.Connection, 128, True))
 
 
 @pytest.mark.parametrize(
@@ -152,9 +144,7 @@ def test_relative_path_stays_in_its_directory_and_its_namesake_warns(url, conn, 
 
 REFUSED = {
     "early connect": early_connect,
-    "early class": EarlyConnection,
-    "early subclass": EarlySubclass,
-    "early subclass with __init__": EarlySubclassWithInit,
+    "class": sqlite3.Connection,
     "private module": _sqlite3.connect,
     "uri": lambda name: early_connect(f"file:{name}", uri=True),
 }
@@ -213,28 +203,6 @@ subprocess.run([sys.executable, "-c", {child!r}], check=True)
     )
     assert "app.db' was written" in done.stderr
     assert "touched.db" not in done.stderr
-
-
-def test_class_passes_for_the_original(url):
-    with closing(sqlite3.connect(":memory:")) as earlier, redirect_sqlite3({"app.db": url}):
-
-        class Own(sqlite3.Connection, abc.ABC, SupportsClose):
-            def __init__(self, *args, **kwargs):
-                sqlite3.Connection.__init__(self, *args, **kwargs)
-
-        with (
-            closing(sqlite3.Connection("other.db")) as local,
-            closing(sqlite3.Connection("app.db")) as served,
-            closing(sqlite3.connect("other.db", factory=Own)) as own,
-        ):
-            for connection in (earlier, local, served, own):
-                assert isinstance(connection, sqlite3.Connection)
-                assert isinstance(connection, EarlyConnection)
-                assert isinstance(connection, Own) == (connection is own)
-            assert type(local) == EarlyConnection == sqlite3.Connection  # noqa: E721
-            assert {sqlite3.Connection: "found"}[type(local)] == "found"
-            assert issubclass(EarlySubclass, sqlite3.Connection)
-            assert not issubclass(EarlySubclass, Own)
 
 
 def test_wrapper_of_the_program_still_opens_local_files(url, monkeypatch):

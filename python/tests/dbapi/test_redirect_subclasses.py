@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import _sqlite3
+import abc
 import gc
 import sqlite3
+import subprocess
+import sys
 from contextlib import closing
 
 import pytest
@@ -73,7 +76,7 @@ def test_cursor_subclass(path, is_early):
     with closing(sqlite3.connect(path)) as connection:
         connection.row_factory = lambda cursor, row: (cursor.label, cursor.description[0][0], row)
         cursor = connection.cursor(factory=kind)
-        assert isinstance(cursor, kind)
+        assert type(cursor) is kind
         assert cursor.connection is connection
 
         assert cursor.executescript("CREATE TABLE t (a)") is cursor
@@ -90,7 +93,7 @@ def test_cursor_subclass(path, is_early):
 def test_connection_subclass(path, conn, is_early):
     kind = EARLY["connection"] if is_early else connection_class()
     with closing(sqlite3.connect(path, isolation_level="IMMEDIATE", factory=kind)) as connection:
-        assert isinstance(connection, kind)
+        assert type(connection) is kind
         assert (connection.isolation_level, connection.timeout) == ("IMMEDIATE", "mine")
 
         connection.executescript("CREATE TABLE t (a)")
@@ -113,14 +116,77 @@ def test_connection_subclass(path, conn, is_early):
 def test_classes_can_be_called_directly(path):
     with closing(sqlite3.connect(path)) as connection:
         connection.row_factory = sqlite3.Row
-        for kind in (sqlite3.Cursor, cursor_class()):
-            assert kind(connection).execute("SELECT 1").fetchall() == [(1,)]
+        assert cursor_class()(connection).execute("SELECT 1").fetchall() == [(1,)]
+        assert [row["a"] for row in connection.cursor(sqlite3.Cursor).execute("SELECT 1 a")] == [1]
 
         cursor = sqlite3.Connection.cursor(connection)
         assert sqlite3.Cursor.execute(cursor, "SELECT 1 AS a").fetchone()["a"] == 1
         assert sqlite3.Cursor.fetchall(connection.execute("SELECT 2"))[0][0] == 2
         with pytest.raises(TypeError, match="must return a cursor"):
             connection.cursor(lambda _: None)
+
+
+def test_classes_and_local_objects_keep_their_identity():
+    with closing(connection_class()("app.db")), closing(sqlite3.connect("file.db")) as local:
+        assert type(local) is sqlite3.Connection is _sqlite3.Connection
+        assert type(local.cursor()) is sqlite3.Cursor is _sqlite3.Cursor
+        assert type(local.execute("SELECT 1")) is sqlite3.Cursor
+
+
+@pytest.mark.parametrize("base", [type, abc.ABCMeta])
+def test_subclass_with_its_own_metaclass_and_without_a_dictionary(path, base):
+    defined = []
+
+    class Recording(base):
+        def __init__(self, name, *args):
+            super().__init__(name, *args)
+            defined.append(name)
+
+    class Own(sqlite3.Connection, metaclass=Recording):
+        __slots__ = ()
+
+    class OwnCursor(sqlite3.Cursor, metaclass=Recording):
+        __slots__ = ()
+
+    with closing(sqlite3.connect(path, factory=Own)) as connection:
+        assert list(connection.cursor(OwnCursor).execute("SELECT 1")) == [(1,)]
+    assert defined == ["Own", "OwnCursor"]
+
+
+def test_subclass_that_has_served_a_file_before_the_first_redirect(url, conn):
+    # Python has filled the slots of these classes, and has cached the methods in the loop.
+    program = f"""
+import sqlite3
+from sqlite3 import Cursor
+from dqlite.redirect import redirect_sqlite3
+
+class Base(sqlite3.Connection): pass
+class Own(Base): pass
+class OwnCursor(Cursor):
+    def execute(self, sql): return Cursor.execute(self, sql)
+
+def work(rounds):
+    for number in range(rounds):
+        source, target = sqlite3.connect(":memory:"), Own("app.db" if rounds == 1 else ":memory:")
+        source.execute("CREATE TABLE t AS SELECT 7 AS a")
+        source.backup(target)
+        assert list(target.cursor(OwnCursor).execute("SELECT a FROM t")) == [(7,)]
+
+work(100)
+redirect_sqlite3({{"app.db": {url!r}}})
+work(100)
+work(1)
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+    assert conn.fetchval("SELECT a FROM t") == 7
+
+
+def test_subclass_stays_with_the_cluster_after_the_redirect(url, conn):
+    with redirect_sqlite3({"other.db": url}):
+        connection = connection_class()("other.db")
+    with closing(connection):
+        connection.cursor(cursor_class()).execute("CREATE TABLE t AS SELECT twice(2) AS a")
+    assert conn.fetchval("SELECT a FROM t") == 4
 
 
 def test_row_takes_its_columns_from_a_subclass(path):
