@@ -4,6 +4,7 @@
 |---|---|
 | ``sqlite3.connect``, and subclasses of ``Connection`` | a connection to the cluster |
 | any other call of ``Connection`` itself | an audit hook refuses it |
+| a copy by ``shutil`` | a warning is logged; SQLite refuses the copy of a placeholder |
 | ATTACH, other bindings, other processes | SQLite refuses a placeholder; else a warning follows |
 
 An authorizer on each local connection could refuse some ATTACH statements. But it does not see a
@@ -13,6 +14,8 @@ bound name, and it can deadlock threads that share a connection.
 from __future__ import annotations
 
 import atexit
+import logging
+import os
 import sys
 import threading
 import warnings
@@ -20,7 +23,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from dqlite import exceptions
 from dqlite._redirect import placeholder
@@ -32,6 +35,8 @@ from dqlite._redirect.paths import RedirectedPath, resolved
 from dqlite._redirect.subclasses import serve_subclasses
 from dqlite.dbapi import _standard
 
+_log: Final = logging.getLogger("dqlite.redirect")
+
 
 class Registry:
     """The paths of all redirections that have not ended."""
@@ -42,7 +47,7 @@ class Registry:
         # The newest comes first. The tuple is replaced as a whole, so readers need no lock.
         self._paths: tuple[RedirectedPath, ...] = ()
         self._ended_files: set[Path] = set()
-        """The files of redirections that have ended; other processes may hold a placeholder."""
+        """The placeholders that other processes held when our redirection of them ended."""
         self._entry_points = EntryPoints(self._serve)
         self._has_hooks = False
 
@@ -60,13 +65,15 @@ class Registry:
         with self._lock:
             ended = set(paths).intersection(self._paths)
             self._paths = tuple(path for path in self._paths if path not in ended)
-            self._ended_files.update(resolved(path.absolute) for path in ended)
             if not self._paths:
                 self._entry_points.restore()
 
             for path in ended:
                 path.has_ended = True
-                path.hold.end(resolved(path.absolute))
+                file = resolved(path.absolute)
+                path.hold.end(file)
+                if placeholder.is_at(file):
+                    self._ended_files.add(file)
 
         # This comes last, because a filter may turn the warning into an exception.
         _warn_of_local_changes(ended)
@@ -78,6 +85,8 @@ class Registry:
         def audit(event: str, args: tuple[Any, ...]) -> None:
             if event == "sqlite3.connect":
                 self._check_local_opening(args[0])
+            elif event == "shutil.copyfile":
+                self._report_copy(args[0])
 
         serve_subclasses(self._serve)
         sys.addaudithook(audit)
@@ -123,6 +132,27 @@ class Registry:
             with suppress(OSError):  # as in `_find`
                 if (local := resolved(file.path)) in self._ended_files:
                     placeholder.remove(local)
+
+    def _report_copy(self, source: Any) -> None:
+        """Warn if ``shutil`` is about to copy a redirected file.
+
+        This must not raise: beets and Trac make such a copy before they migrate their schema.
+        """
+        if not self._paths or not isinstance(source, (str, bytes, os.PathLike)):
+            return
+        path = self._find(os.fsdecode(cast("Any", source)))
+        if path is None:
+            return
+
+        # Another client may have made the first table. An empty copy would open as a database.
+        if placeholder.is_empty(resolved(path.absolute)):
+            update_while_connected(path)
+
+        _log.warning(
+            "the copy of %s is no backup: that path is redirected to a cluster, which has the "
+            "data. Use `dqlite backup`, or the method `backup` of a connection",
+            path.absolute,
+        )
 
     def _find(self, name: str) -> RedirectedPath | None:
         """Return the redirected path that a file's name leads to."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import sqlite3
 import subprocess
 import sys
@@ -99,6 +100,51 @@ def test_placeholder_is_empty_until_a_schema_is_committed(url, create):
         with connection:
             create(connection)
         assert APP.stat().st_size > 0
+
+
+@pytest.mark.parametrize("copy", [shutil.copy, shutil.copy2, shutil.copyfile])
+def test_copy_is_reported_and_cannot_be_opened(url, conn, caplog, copy):
+    with redirect_sqlite3({APP: url}), closing(sqlite3.connect(APP)):
+        conn.execute("CREATE TABLE t (a)")  # by another client, so the placeholder is still empty
+        copy(APP, "backup.db")
+        copy("backup.db", "other.db")
+    assert caplog.text.count("is no backup") == 1
+
+    # The copy does not pass for a new database at the old path either.
+    copy("backup.db", APP)
+    for name in ("backup.db", APP):
+        with (
+            closing(sqlite3.connect(name)) as local,
+            pytest.raises(sqlite3.DatabaseError, match="not a database"),
+        ):
+            local.execute("SELECT * FROM sqlite_master")
+
+
+def test_copy_of_an_old_file_at_the_path_is_reported(url, caplog):
+    with closing(sqlite3.connect(APP)) as local:
+        local.execute("CREATE TABLE old (a)")
+    with redirect_sqlite3({APP: url}):
+        shutil.copy(APP, "backup.db")
+    assert "is no backup" in caplog.text
+    assert Path("backup.db").read_bytes() == APP.read_bytes()
+
+
+def test_placeholder_that_another_process_holds_makes_way_after_the_redirect(url):
+    start(url)
+    program = f"""
+from dqlite.redirect import redirect_sqlite3
+with redirect_sqlite3({{"app.db": {url!r}}}):
+    print(flush=True)
+    input()
+"""
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-c", program], **pipes) as holder:
+        holder.stdout.readline()
+        start(url)
+        with closing(sqlite3.connect(APP)) as local:
+            local.execute("CREATE TABLE t (a)")
+        holder.communicate(b"\n")
+    assert APP.read_bytes().startswith(b"SQLite format 3")
 
 
 def test_last_redirect_removes_the_placeholder(url):
