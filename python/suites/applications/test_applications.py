@@ -328,7 +328,7 @@ def test_trac(place, tmp_path):
         place.fail_over(write, "SELECT summary FROM ticket")
         project.shutdown()
 
-    file.unlink()  # as on a second machine
+    assert not file.exists()  # as on a second machine
     with redirect_sqlite3({file: place.url}):
         project = Environment(str(path))
         assert not project.needs_upgrade()
@@ -386,7 +386,7 @@ def test_roundup(place, tmp_path):
         tracker = instance.open(str(home))
         place.fail_over(write, "SELECT _title FROM _issue")
 
-    (home / "db" / "db").unlink()  # as on a second machine
+    assert not (home / "db" / "db").exists()  # as on a second machine
     with redirect_sqlite3(paths):
         tracker = instance.open(str(home))
         assert tracker.exists()
@@ -415,7 +415,7 @@ def test_devpi_server(place, tmp_path):
         server = start()
         place.fail_over(write, "SELECT substr(key, 2) + 0 FROM kv WHERE key GLOB 'n*/.config'")
 
-    file.unlink()  # as on a second machine
+    assert not file.exists()  # as on a second machine
     with redirect_sqlite3({file: place.url}):
         assert '"n0"' in page(start().create_app(), "/n0", HTTP_ACCEPT="application/json")
 
