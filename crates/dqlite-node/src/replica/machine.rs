@@ -184,7 +184,7 @@ impl StateMachine for Machine {
     }
 
     fn apply(&self, entry: &[u8]) -> io::Result<()> {
-        self.store.apply(entry).map_err(io::Error::other)
+        Ok(self.store.apply(entry)?)
     }
 
     fn is_portable(&self, entry: &[u8]) -> bool {
