@@ -265,11 +265,19 @@ impl Store {
     fn apply_frames(&self, frames: &Frames<'_>) -> Result<(), FormatError> {
         let database = lock(&self.shared.catalog).database(&frames.database);
 
+        let deletions = database.deletions();
+
         let record = |transactions, round| self.record_commit(&database, transactions, round);
-        if database.apply_own(frames, record) {
-            return Ok(());
+        if !database.apply_own(frames, record) {
+            database.apply_foreign(frames)?;
         }
-        database.apply_foreign(frames)
+
+        // The roots keep a dropped database with any damage that it has. `doctor` and `convert`
+        // read the roots, and an idle node would never replace them.
+        if database.deletions() != deletions && self.page_file.is_used() {
+            self.want_checkpoint();
+        }
+        Ok(())
     }
 
     fn record_commit(&self, database: &Arc<Database>, transactions: u32, round: Duration) {

@@ -3,6 +3,7 @@
 use std::iter;
 
 use dqlite_log::names::PAGES;
+use dqlite_log::snapshot::is_disk_failure;
 use dqlite_log::{Directory as _, SimulatedDirectory};
 use dqlite_store::{
     Access, BlockRequest, Connection, Error, IfExists, PAGE_BYTES, Repair, Snapshot, Transfer,
@@ -200,6 +201,7 @@ fn copy_is_not_replayed_while_a_read_error_hides_the_first_page() {
     let (node, _) = restart(&directory);
     let error = node.store.apply(&entry).unwrap_err();
     assert!(error.to_string().contains("read error"), "{error}");
+    assert!(is_disk_failure(&error.into()));
 
     directory.fail_reads(PAGES, false);
     let (node, _) = restart(&directory);
@@ -405,4 +407,18 @@ fn root_that_keeps_a_second_copy_of_the_data_asks_for_a_checkpoint() {
     checkpoint(&node, &directory, 3).unwrap();
     assert_eq!(node.store.sweep().unwrap(), node.store.bytes());
     assert!(!node.store.wants_checkpoint());
+}
+
+#[test]
+fn drop_behind_the_newest_root_asks_for_a_checkpoint_after_a_restart() {
+    let directory = SimulatedDirectory::new(0);
+    let before = with_pages(&directory, 3);
+    checkpoint(&before, &directory, 1).unwrap();
+    target(&before, NAME).drop_database().unwrap();
+    let entry = before.log().pop().unwrap();
+
+    let (node, _) = restart(&directory);
+    assert!(!node.store.wants_checkpoint());
+    node.store.apply(&entry).unwrap();
+    assert!(node.store.wants_checkpoint());
 }
