@@ -60,14 +60,12 @@ pub(crate) async fn run(node: Arc<NodeContext>) {
 /// pages.
 fn find_problem(replica: &Replica) -> Option<Problem> {
     let damage = || replica.resources.damage.unmended().map(Problem::Damaged);
-    let reserve = || {
-        replica
-            .resources
-            .space
-            .refuses_growth()
-            .then_some(Problem::NoRoomToGrow)
+    let refusal = || {
+        let space = &replica.resources.space;
+        let problem = || Problem::NoRoomToGrow(space.room().growth_bytes);
+        space.has_just_refused().then(problem)
     };
-    replica.disk.problem().or_else(damage).or_else(reserve)
+    replica.disk.problem().or_else(damage).or_else(refusal)
 }
 
 async fn find_successor(node: &NodeContext, problem: &Problem) -> Option<NodeInfo> {
@@ -110,7 +108,9 @@ fn report(status: &Value, problem: &Problem) -> Report {
     let is_no_better = match problem {
         Problem::AlmostFull(_) => room_bytes < MIN_ROOM_BYTES,
         Problem::Damaged(_) => status["disk"]["damaged_count"].as_u64() > Some(0),
-        Problem::NoRoomToGrow => status["disk"]["growth_bytes"].as_u64() < Some(MIN_ROOM_BYTES),
+        Problem::NoRoomToGrow(own_bytes) => {
+            growth_bytes(status) <= MIN_ROOM_BYTES.max(own_bytes.saturating_mul(2))
+        }
         _ => false,
     };
 
@@ -123,6 +123,17 @@ fn report(status: &Value, problem: &Problem) -> Report {
         (Some("ok"), Some(stored)) if has_passed => Report::Sound(stored),
         (Some("full"), _) => Report::Full,
         _ => Report::Unfit,
+    }
+}
+
+/// By how much the databases of a voter can grow.
+fn growth_bytes(status: &Value) -> u64 {
+    match status["disk"].get("growth_bytes") {
+        // The file system has no size.
+        Some(Value::Null) => u64::MAX,
+        Some(bytes) => bytes.as_u64().unwrap_or(0),
+        // An earlier version does not tell.
+        None => 0,
     }
 }
 

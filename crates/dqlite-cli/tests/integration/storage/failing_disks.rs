@@ -141,6 +141,18 @@ impl OnOwnDisks {
         disk.blocks_available() * disk.fragment_size()
     }
 
+    /// The size of the reserve file and of the spare segments.
+    fn reserved_bytes(&self, index: usize) -> u64 {
+        let mut bytes = 0;
+        for file in fs::read_dir(self.directory(index)).unwrap().flatten() {
+            let name = file.file_name().into_string().unwrap();
+            if name == "tmp-reserve" || name.starts_with("tmp-segment-") {
+                bytes += file.metadata().map_or(0, |it| it.len());
+            }
+        }
+        bytes
+    }
+
     fn free(&self, index: usize) {
         fs::remove_file(self.directory(index).join("filler")).unwrap();
     }
@@ -224,53 +236,57 @@ fn assert_refused(connection: &mut Connection, sql: &str, text: &str) {
 }
 
 #[test]
-fn deletes_and_a_drop_work_after_another_program_has_filled_all_disks() {
-    let formats: [fn(NodeBuilder) -> NodeBuilder; 2] = [
-        |node| node,
-        |node| {
-            node.page_file_threshold_bytes(0)
-                .memory_limit_bytes(128 << 20)
-        },
-    ];
-    for options in formats {
-        let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", options);
-        let mut connection = nodes.connect();
-        load_old_database(&nodes, 40);
-        let large = "INSERT INTO t VALUES (0, randomblob(250000))";
-        connection.execute(large, ()).unwrap();
-        nodes.cluster.wait_until_caught_up("app").unwrap();
-        for index in [2, 1, 0] {
-            nodes.take_all_space(index);
-        }
+fn deletes_and_a_drop_work_in_format_1_after_another_program_has_filled_all_disks() {
+    delete_and_drop_on_filled_disks(|node| node);
+}
 
-        // These need more log than the disks have room for, so the nodes must reuse their space.
-        for _ in 0..120 {
-            let update = "UPDATE t SET data = randomblob(250000)";
-            await_that("an update", || nodes.connect().execute(update, ())).unwrap();
-        }
-        let too_large = "INSERT INTO t VALUES (1, zeroblob(60000000))";
-        // Leadership may move meanwhile, to a node that has freed more space.
-        await_that("a refusal", || {
-            let error = nodes.connect().execute(too_large, ()).unwrap_err();
-            let is_refusal = error.to_string().contains("refused: the disk of");
-            is_refusal.then_some(()).ok_or(error)
-        })
-        .unwrap();
-        await_that("a delete", || nodes.connect().execute("DELETE FROM t", ())).unwrap();
+#[test]
+fn deletes_and_a_drop_work_in_the_page_file_after_another_program_has_filled_all_disks() {
+    delete_and_drop_on_filled_disks(|node| {
+        node.page_file_threshold_bytes(0)
+            .memory_limit_bytes(128 << 20)
+    });
+}
 
-        let free_bytes = |index| nodes.free_bytes(index);
-        let before = [0, 1, 2].map(free_bytes);
-        await_that("the drop", || {
-            Admin::new(&nodes.config()).drop_database("old")
-        })
-        .unwrap();
-        for (index, before) in before.into_iter().enumerate() {
-            let is_back = |free: &u64| *free > before + 15_000_000;
-            let space = || Some(free_bytes(index)).filter(is_back).ok_or(index);
-            await_that("the space of the database", space).unwrap();
-        }
-        assert_eq!(count(&mut nodes.connect()), 0);
+fn delete_and_drop_on_filled_disks(options: fn(NodeBuilder) -> NodeBuilder) {
+    let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", options);
+    let mut connection = nodes.connect();
+    load_old_database(&nodes, 40);
+    let large = "INSERT INTO t VALUES (0, randomblob(250000))";
+    connection.execute(large, ()).unwrap();
+    nodes.cluster.wait_until_caught_up("app").unwrap();
+    for index in [2, 1, 0] {
+        nodes.take_all_space(index);
     }
+
+    // These need more log than the disks have room for, so the nodes must reuse their space.
+    for _ in 0..120 {
+        let update = "UPDATE t SET data = randomblob(250000)";
+        await_that("an update", || nodes.connect().execute(update, ())).unwrap();
+    }
+    let too_large = "INSERT INTO t VALUES (1, zeroblob(60000000))";
+    // Leadership may move meanwhile, to a node that has freed more space.
+    await_that("a refusal", || {
+        let error = nodes.connect().execute(too_large, ()).unwrap_err();
+        let is_refusal = error.to_string().contains("refused: the disk of");
+        is_refusal.then_some(()).ok_or(error)
+    })
+    .unwrap();
+    await_that("a delete", || nodes.connect().execute("DELETE FROM t", ())).unwrap();
+
+    // The nodes first use the freed space to renew their reserves.
+    let free_bytes = |index| nodes.free_bytes(index) + nodes.reserved_bytes(index);
+    let before = [0, 1, 2].map(free_bytes);
+    await_that("the drop", || {
+        Admin::new(&nodes.config()).drop_database("old")
+    })
+    .unwrap();
+    for (index, before) in before.into_iter().enumerate() {
+        let is_back = |free: &u64| *free > before + 20_000_000;
+        let space = || Some(free_bytes(index)).filter(is_back).ok_or(index);
+        await_that("the space of the database", space).unwrap();
+    }
+    assert_eq!(count(&mut nodes.connect()), 0);
 }
 
 #[test]
@@ -340,6 +356,47 @@ fn single_node_names_its_full_disk_and_continues_later() {
 
     nodes.free(0);
     await_that("room", || nodes.connect().execute(too_large, ())).unwrap();
+}
+
+#[test]
+fn deletes_go_on_after_another_program_has_filled_the_disk_of_data_in_format_1() {
+    // The first node has no snapshot yet. The second one has grown until it was refused.
+    for (mebibytes, most_rows) in [(220, 48), (128, 200)] {
+        let mount = format!("mount -t tmpfs -o size={mebibytes}m none DIR");
+        let nodes = OnOwnDisks::start(1, "-rm", &mount, |it| it);
+        let mut connection = nodes.connect();
+        let insert = "INSERT INTO t (data) VALUES (randomblob(500000))";
+        let refusal = (0..most_rows).find_map(|_| connection.execute(insert, ()).err());
+        assert_eq!(refusal.is_some(), most_rows == 200, "{refusal:?}");
+
+        await_that("a reserve for all data", || {
+            let reserve = fs::metadata(nodes.directory(0).join("tmp-reserve"));
+            let needed_bytes = count(&mut connection).unsigned_abs() * 500_000 + (8 << 20);
+            let bytes = reserve.map_or(0, |it| it.len());
+            (bytes >= needed_bytes).then_some(()).ok_or(bytes)
+        })
+        .unwrap();
+        nodes.take_all_space(0);
+
+        // Together these need more log than the disk has room for, and so several snapshots.
+        let replace = "UPDATE t SET data = randomblob(500000) WHERE id = 1";
+        for _ in 0..60 {
+            await_that("an update", || nodes.connect().execute(replace, ())).unwrap();
+        }
+        let delete = "DELETE FROM t WHERE id = 1";
+        await_that("a delete", || nodes.connect().execute(delete, ())).unwrap();
+    }
+}
+
+#[test]
+fn leader_that_refuses_a_large_row_hands_over_to_a_voter_with_room_for_it() {
+    let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", |it| it);
+    fs::write(nodes.directory(0).join("filler"), vec![0; 250 << 20]).unwrap();
+    let large = "INSERT INTO t VALUES (0, zeroblob(30000000))";
+    assert_refused(&mut nodes.connect(), large, "refused: the disk of");
+
+    nodes.cluster.wait_for_leader_but(Some(0)).unwrap();
+    await_that("the row", || nodes.connect().execute(large, ())).unwrap();
 }
 
 #[test]

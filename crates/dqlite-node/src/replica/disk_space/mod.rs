@@ -79,12 +79,8 @@ impl DiskSpace {
         self.waiters.load(Relaxed) > 0 || self.room().growth_bytes < 2 * self.sizes.segment_bytes
     }
 
-    /// Returns true if the node has just refused a transaction, and its databases cannot grow.
-    pub(crate) fn refuses_growth(&self) -> bool {
-        self.has_just_refused() && self.room().growth_bytes < self.sizes.small_entry_bytes()
-    }
-
-    fn has_just_refused(&self) -> bool {
+    /// Returns true if the node has just refused a transaction for lack of space.
+    pub(crate) fn has_just_refused(&self) -> bool {
         let last_refusal = *self.last_refusal.lock();
         last_refusal.is_some_and(|at| at.elapsed() < REFUSAL_MEMORY)
     }
@@ -406,10 +402,12 @@ impl DiskSpace {
             return truncated;
         }
 
-        // The spare segments come first.
+        // The spare segments come first. A part of the reserve still takes a smaller snapshot.
         let spare_bytes = figures.free.saturating_sub(2 * self.sizes.segment_bytes);
-        let missing = wanted.saturating_sub(figures.reserved);
-        if missing == 0 || missing > spare_bytes || figures.free == u64::MAX {
+        let possible = figures.reserved.saturating_add(spare_bytes);
+        let step = self.sizes.small_entry_bytes();
+        let wanted = wanted.min(possible - possible % step);
+        if wanted <= figures.reserved || figures.free == u64::MAX {
             return Ok(());
         }
 

@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | small, such as most deletes | nothing; its entry goes into a segment that exists already |
 //! | large | two segments, because the log prepares those at any time |
-//! | one that makes a database in the page file larger | the room for deletes and updates |
+//! | one that makes a database larger | the room for deletes, updates and the reserve file |
 
 use dqlite_raft::DiskRoom;
 
@@ -58,14 +58,14 @@ impl Figures {
             return DiskRoom::UNLIMITED;
         }
 
-        let (reusable, growth_reserve) = match self.format {
-            Format::Whole { .. } => (0, 0),
-            Format::Paged { reusable } => (reusable, sizes.disk_reserve_bytes),
+        let reusable = match self.format {
+            Format::Whole { .. } => 0,
+            Format::Paged { reusable } => reusable,
         };
         let available = self.free + self.reserved + reusable;
         let beside_checkpoint = available.saturating_sub(self.checkpoint_bytes());
         let beside_segments = beside_checkpoint.saturating_sub(2 * sizes.segment_bytes);
-        let beside_reserve = beside_segments.min(available.saturating_sub(growth_reserve));
+        let beside_reserve = available.saturating_sub(self.growth_reserve(sizes));
 
         // The log can use neither free slots nor the reserve file.
         let small = sizes.small_entry_bytes();
@@ -73,12 +73,10 @@ impl Figures {
 
         let small_change = self.largest_within(beside_checkpoint).min(small);
         let large_change = self.largest_within(beside_segments).min(max_entry);
-        let large_growth = self.largest_within(beside_reserve).min(max_entry);
+        let large_growth = self.largest_within(beside_reserve).min(large_change);
 
         // Small data must fit on a small disk, so it leaves only one segment of free space.
-        let unreserved = beside_checkpoint
-            .min(self.free)
-            .saturating_sub(sizes.segment_bytes);
+        let unreserved = beside_reserve.min(self.free.saturating_sub(sizes.segment_bytes));
         let small_growth = match self.format {
             Format::Whole { .. } => self.largest_within(unreserved).min(small),
             Format::Paged { .. } => 0,
@@ -100,12 +98,26 @@ impl Figures {
             Format::Paged { .. } => 0,
         };
 
-        // The snapshot closes the open segment, and the spare that replaces it is a whole one.
-        let next_segment = self.backlog.min(sizes.segment_bytes);
+        // The snapshot closes the open segment, which stays until the next snapshot. The log then
+        // takes a whole new segment from the freed space, also if it had no open one before.
+        // Without these two, the first snapshot on a full disk would be the last.
+        let segments = self.backlog.min(sizes.segment_bytes) + sizes.segment_bytes;
 
         // The remainder of a step is for the root and for the entry of a drop.
         let step = sizes.segment_bytes / 2;
-        (changes + unchanged + next_segment + step / 2).next_multiple_of(step)
+        (changes + unchanged + segments + step / 2).next_multiple_of(step)
+    }
+
+    /// The space that growing databases must leave.
+    fn growth_reserve(self, sizes: Sizes) -> u64 {
+        match self.format {
+            // Two segments stay free, and two belong to the reserve file. Small data leaves less.
+            Format::Whole { .. } => {
+                let segments = sizes.segment_bytes + self.data.min(3 * sizes.segment_bytes);
+                self.checkpoint_bytes() + segments
+            }
+            Format::Paged { .. } => sizes.disk_reserve_bytes,
+        }
     }
 
     /// The most that the next snapshot writes.
@@ -205,7 +217,7 @@ mod tests {
             format,
             ..paged(312, 0)
         };
-        assert_eq!(mebibytes(figures), (20, 20));
+        assert_eq!(mebibytes(figures), (20, 12));
     }
 
     #[test]

@@ -76,8 +76,9 @@ pub(crate) enum Problem {
     NoRoomForSnapshot(u64),
     /// Pages of this database cannot be read. Only the handover counts that as a problem.
     Damaged(String),
-    /// The databases have reached the reserve of the disk. Only the handover counts that, too.
-    NoRoomToGrow,
+    /// A transaction was refused, and the databases can grow by so many bytes. Only the handover
+    /// counts that, too.
+    NoRoomToGrow(u64),
 }
 
 impl Evidence {
@@ -157,9 +158,10 @@ impl Problem {
     /// Returns true if more space would end it.
     pub(crate) const fn is_lack_of_space(&self) -> bool {
         match self {
-            Self::Full | Self::AlmostFull(_) | Self::NoRoomForSnapshot(_) | Self::NoRoomToGrow => {
-                true
-            }
+            Self::Full
+            | Self::AlmostFull(_)
+            | Self::NoRoomForSnapshot(_)
+            | Self::NoRoomToGrow(_) => true,
             Self::LogFull { lacks_space } => *lacks_space,
             Self::Failed(_) | Self::Stalled(_) | Self::Damaged(_) => false,
         }
@@ -183,7 +185,7 @@ impl Problem {
             Self::AlmostFull(_)
             | Self::NoRoomForSnapshot(_)
             | Self::Damaged(_)
-            | Self::NoRoomToGrow => false,
+            | Self::NoRoomToGrow(_) => false,
         }
     }
 
@@ -201,7 +203,7 @@ impl Problem {
                 return format!("a write has taken {seconds:.1} s; check the disk and its load");
             }
             Self::Damaged(name) => return format!("pages of the database {name:?} cannot be read"),
-            Self::NoRoomToGrow => "databases cannot grow".to_owned(),
+            Self::NoRoomToGrow(bytes) => format!("databases can grow by {} KiB", bytes >> 10),
             Self::Full => return "no space is left for the log; free some space".to_owned(),
             Self::AlmostFull(free) => {
                 format!("{} KiB are free, so the log uses its reserve", free >> 10)
