@@ -48,6 +48,11 @@ pub trait Host: Send + Sync + 'static {
         true
     }
 
+    /// The largest transaction that the disks admit now, if it makes no database larger.
+    fn transaction_room_bytes(&self) -> u64 {
+        u64::MAX
+    }
+
     /// While this is true, the page file keeps no free slots for later checkpoints.
     fn lacks_disk_space(&self) -> bool {
         false

@@ -60,11 +60,7 @@ pub(crate) async fn run(node: Arc<NodeContext>) {
 /// pages.
 fn find_problem(replica: &Replica) -> Option<Problem> {
     let damage = || replica.resources.damage.unmended().map(Problem::Damaged);
-    let refusal = || {
-        let space = &replica.resources.space;
-        let problem = || Problem::NoRoomToGrow(space.room().growth_bytes);
-        space.has_just_refused().then(problem)
-    };
+    let refusal = || replica.resources.space.problem();
     replica.disk.problem().or_else(damage).or_else(refusal)
 }
 
@@ -97,9 +93,12 @@ async fn ask(
 ) -> Result<Report, PeerError> {
     let mut peer = PeerClient::connect(security, address, limit).await?;
     let status = peer.status(MAX_TEST_TIME).await?;
-    Ok(status
-        .as_ref()
-        .map_or(Report::Unknown, |it| report(it, problem)))
+    Ok(match status {
+        Some(status) => report(&status, problem),
+        // This leader still works, so it gives way only to a voter that is known to have more room.
+        None if matches!(problem, Problem::Refused { .. }) => Report::Full,
+        None => Report::Unknown,
+    })
 }
 
 fn report(status: &Value, problem: &Problem) -> Report {
@@ -108,8 +107,8 @@ fn report(status: &Value, problem: &Problem) -> Report {
     let is_no_better = match problem {
         Problem::AlmostFull(_) => room_bytes < MIN_ROOM_BYTES,
         Problem::Damaged(_) => status["disk"]["damaged_count"].as_u64() > Some(0),
-        Problem::NoRoomToGrow(own_bytes) => {
-            growth_bytes(status) <= MIN_ROOM_BYTES.max(own_bytes.saturating_mul(2))
+        Problem::Refused { grows, room_bytes } => {
+            told_room_bytes(status, *grows) <= MIN_ROOM_BYTES.max(room_bytes.saturating_mul(2))
         }
         _ => false,
     };
@@ -126,9 +125,10 @@ fn report(status: &Value, problem: &Problem) -> Report {
     }
 }
 
-/// By how much the databases of a voter can grow.
-fn growth_bytes(status: &Value) -> u64 {
-    match status["disk"].get("growth_bytes") {
+/// The largest transaction of this kind that a voter admits.
+fn told_room_bytes(status: &Value, grows: bool) -> u64 {
+    let name = if grows { "growth_bytes" } else { "room_bytes" };
+    match status["disk"].get(name) {
         // The file system has no size.
         Some(Value::Null) => u64::MAX,
         Some(bytes) => bytes.as_u64().unwrap_or(0),

@@ -159,7 +159,11 @@ pub(crate) fn store_offer(offer: &dyn Snapshot) -> io::Result<(dqlite_store::Sna
     let offer: &StoreSnapshot = (offer as &dyn Any)
         .downcast_ref()
         .expect("the machine made it");
-    offer.store_with(Store::store_pages)
+
+    // The majority may need this member. Then no entry commits before the member has the snapshot,
+    // and so no checkpoint of this node frees any space.
+    let store = || offer.store_with(Store::store_pages);
+    offer.host.space.store_offer(&offer.store, store)
 }
 
 impl StateMachine for Machine {
@@ -259,6 +263,14 @@ impl dqlite_store::Host for StoreHost {
 
     fn may_begin_page_file(&self, bytes: u64) -> bool {
         self.space.fits_page_file(bytes)
+    }
+
+    fn transaction_room_bytes(&self) -> u64 {
+        let followers_room = self.raft.status().followers_room;
+        self.space
+            .room()
+            .change_bytes
+            .min(followers_room.change_bytes)
     }
 
     fn lacks_disk_space(&self) -> bool {

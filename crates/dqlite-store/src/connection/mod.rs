@@ -104,7 +104,7 @@ impl Connection {
         sqlite.busy_handler(Some(move |_| lock(&busy_view).should_retry()))?;
         add_functions(&sqlite)?;
         list_functions();
-        vfs::auto_vacuum::limit(&sqlite)?;
+        vfs::auto_vacuum::limit(&sqlite, Arc::clone(&store.shared.host))?;
 
         let polled = Arc::clone(&client);
         // Some aggregates go on after a failed allocation, and report it only with their result.

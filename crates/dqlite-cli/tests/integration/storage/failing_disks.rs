@@ -400,6 +400,55 @@ fn leader_that_refuses_a_large_row_hands_over_to_a_voter_with_room_for_it() {
 }
 
 #[test]
+fn filled_leader_uses_its_reserve_for_a_member_that_the_majority_needs() {
+    let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", |node| {
+        let node = node
+            .page_file_threshold_bytes(0)
+            .memory_limit_bytes(512 << 20);
+        node.snapshot_threshold(64).snapshot_trailing(64)
+    });
+    nodes.cluster.wait_until_caught_up("app").unwrap();
+    nodes.cluster.pause(2).unwrap();
+
+    // The small rows move the log beyond the paused member. No checkpoint has the large one.
+    let mut connection = nodes.connect();
+    let insert = "INSERT INTO t (data) VALUES (zeroblob(?))";
+    for bytes in [50_000; 320].into_iter().chain([12_000_000]) {
+        connection.execute(insert, (bytes,)).unwrap();
+    }
+    await_that("a reserve for the large row", || {
+        let bytes = nodes.reserved_bytes(0);
+        (bytes >= 44 << 20).then_some(()).ok_or(bytes)
+    })
+    .unwrap();
+
+    nodes.cluster.pause(1).unwrap();
+    nodes.take_all_space(0);
+    nodes.cluster.resume(2).unwrap();
+    let delete = "DELETE FROM t WHERE id = 1";
+    await_that("a delete", || nodes.connect().execute(delete, ())).unwrap();
+    nodes.cluster.resume(1).unwrap();
+}
+
+#[test]
+fn small_delete_works_on_a_filled_disk_although_auto_vacuum_has_pages_to_move() {
+    let nodes = OnOwnDisks::start(1, "-rm", "mount -t tmpfs -o size=320m none DIR", |it| it);
+    let mut connection = Connection::open(&nodes.config().with_database("vacuumed")).unwrap();
+    for statement in [
+        "PRAGMA auto_vacuum = FULL",
+        "CREATE TABLE early AS SELECT randomblob(12000000)",
+        "CREATE TABLE late AS SELECT randomblob(12000000)",
+        "CREATE TABLE tiny AS SELECT 1",
+        "DELETE FROM early",
+    ] {
+        connection.execute(statement, ()).unwrap();
+    }
+
+    nodes.fill(0);
+    connection.execute("DELETE FROM tiny", ()).unwrap();
+}
+
+#[test]
 fn large_updates_follow_each_other_and_one_that_cannot_fit_is_refused() {
     let nodes = OnOwnDisks::start(1, "-rm", "mount -t tmpfs -o size=220m none DIR", |node| {
         node.page_file_threshold_bytes(0)

@@ -27,6 +27,7 @@ use parking_lot::Mutex;
 use self::room::{Figures, Format};
 use super::sizes::Sizes;
 use crate::resources::disk_health::DiskHealth;
+use crate::resources::disk_health::assessment::Problem;
 
 /// A transaction measures the disk each time that it has grown by so much.
 const MEASURE_BYTES: u64 = 1 << 20;
@@ -64,7 +65,15 @@ pub(crate) struct DiskSpace {
     large_claims: Arc<AtomicU64>,
     /// The number of transactions that wait for room.
     waiters: AtomicU32,
-    last_refusal: Mutex<Option<Instant>>,
+    last_refusal: Mutex<Option<(Refusal, Instant)>>,
+}
+
+/// A transaction that has not fit.
+#[derive(Clone, Copy)]
+struct Refusal {
+    /// False if the disks of the followers were the limit.
+    is_own: bool,
+    grows: bool,
 }
 
 // What the disk can take. No method here touches the disk.
@@ -79,10 +88,16 @@ impl DiskSpace {
         self.waiters.load(Relaxed) > 0 || self.room().growth_bytes < 2 * self.sizes.segment_bytes
     }
 
-    /// Returns true if the node has just refused a transaction for lack of space.
-    pub(crate) fn has_just_refused(&self) -> bool {
-        let last_refusal = *self.last_refusal.lock();
-        last_refusal.is_some_and(|at| at.elapsed() < REFUSAL_MEMORY)
+    /// Describes the room on this disk if the disk has just been too small for a transaction.
+    pub(crate) fn problem(&self) -> Option<Problem> {
+        let Refusal { is_own, grows } = self.recent_refusal()?;
+        let room_bytes = self.room().bytes(grows);
+        is_own.then_some(Problem::Refused { grows, room_bytes })
+    }
+
+    fn recent_refusal(&self) -> Option<Refusal> {
+        let (refusal, time) = (*self.last_refusal.lock())?;
+        (time.elapsed() < REFUSAL_MEMORY).then_some(refusal)
     }
 
     /// Returns true if the page file can take so many more bytes, and still leave the reserve.
@@ -204,7 +219,7 @@ impl DiskSpace {
     fn wait_for_room(&self, mut check: impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
         let began = Instant::now();
         let mut quiet_until = began;
-        if !self.has_just_refused() {
+        if self.recent_refusal().is_none() {
             quiet_until += QUIET_TIMEOUT;
         }
 
@@ -223,8 +238,8 @@ impl DiskSpace {
         };
         self.waiters.fetch_sub(1, Relaxed);
 
-        if result.is_err() {
-            *self.last_refusal.lock() = Some(Instant::now());
+        if let Err(Error::LacksDiskSpace { is_own, grows, .. }) = result {
+            *self.last_refusal.lock() = Some((Refusal { is_own, grows }, Instant::now()));
         }
         result
     }
@@ -293,8 +308,7 @@ impl DiskSpace {
         }
     }
 
-    /// Runs `write`, which writes a snapshot of so much data. If the disk is full, frees space and
-    /// tries once more.
+    /// Runs `write`, which writes a snapshot of so much data. It may use the reserve.
     pub(super) fn store_snapshot(
         &self,
         store: &Store,
@@ -302,12 +316,7 @@ impl DiskSpace {
         write: &dyn Fn() -> io::Result<()>,
     ) -> io::Result<()> {
         let _files = self.files.lock();
-
-        let mut written = write();
-        if written.as_ref().is_err_and(is_lack_of_space) && self.free_all(store) {
-            written = write();
-        }
-        written?;
+        self.write_with_reserve(store, write)?;
 
         // A node that takes a snapshot has the entries, and no longer catches up.
         store.forget_partial_copy();
@@ -315,6 +324,30 @@ impl DiskSpace {
         self.may_have_fallback.store(true, Relaxed);
         self.measure_files();
         Ok(())
+    }
+
+    /// Runs `write`, which stores the changed pages for a member that catches up. It may use the
+    /// reserve, because the next checkpoint then has those pages already.
+    pub(super) fn store_offer<T>(
+        &self,
+        store: &Store,
+        write: impl Fn() -> io::Result<T>,
+    ) -> io::Result<T> {
+        let _files = self.files.lock();
+        self.write_with_reserve(store, write)
+    }
+
+    /// If the disk is full, frees space and tries once more. The caller holds the lock `files`, so
+    /// that `maintain` does not take the reserve back between the attempts.
+    fn write_with_reserve<T>(
+        &self,
+        store: &Store,
+        write: impl Fn() -> io::Result<T>,
+    ) -> io::Result<T> {
+        match write() {
+            Err(reason) if is_lack_of_space(&reason) && self.free_all(store) => write(),
+            written => written,
+        }
     }
 
     /// Measures how much data the leader's snapshot can write. It gets the space of the reserve

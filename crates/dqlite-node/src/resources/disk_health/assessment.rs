@@ -76,9 +76,9 @@ pub(crate) enum Problem {
     NoRoomForSnapshot(u64),
     /// Pages of this database cannot be read. Only the handover counts that as a problem.
     Damaged(String),
-    /// A transaction was refused, and the databases can grow by so many bytes. Only the handover
+    /// A transaction was refused, and one of its kind has room for so many bytes. Only the handover
     /// counts that, too.
-    NoRoomToGrow(u64),
+    Refused { grows: bool, room_bytes: u64 },
 }
 
 impl Evidence {
@@ -161,7 +161,7 @@ impl Problem {
             Self::Full
             | Self::AlmostFull(_)
             | Self::NoRoomForSnapshot(_)
-            | Self::NoRoomToGrow(_) => true,
+            | Self::Refused { .. } => true,
             Self::LogFull { lacks_space } => *lacks_space,
             Self::Failed(_) | Self::Stalled(_) | Self::Damaged(_) => false,
         }
@@ -185,7 +185,7 @@ impl Problem {
             Self::AlmostFull(_)
             | Self::NoRoomForSnapshot(_)
             | Self::Damaged(_)
-            | Self::NoRoomToGrow(_) => false,
+            | Self::Refused { .. } => false,
         }
     }
 
@@ -203,7 +203,9 @@ impl Problem {
                 return format!("a write has taken {seconds:.1} s; check the disk and its load");
             }
             Self::Damaged(name) => return format!("pages of the database {name:?} cannot be read"),
-            Self::NoRoomToGrow(bytes) => format!("databases can grow by {} KiB", bytes >> 10),
+            Self::Refused { room_bytes, .. } => {
+                format!("a transaction has room for {} KiB", room_bytes >> 10)
+            }
             Self::Full => return "no space is left for the log; free some space".to_owned(),
             Self::AlmostFull(free) => {
                 format!("{} KiB are free, so the log uses its reserve", free >> 10)
