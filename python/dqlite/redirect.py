@@ -31,10 +31,13 @@ def redirect_sqlite3(paths: Mapping[Any, Target], /, **options: Any) -> Redirect
     call asks each cluster, and waits up to 3 seconds or `connect_timeout` for one that neither
     answers nor refuses the connection. Other files are never changed.
 
-    ``sqlite3.Connection(path)``, and a ``connect`` that was imported before this call, raise
-    `dqlite.NotSupportedError` for these paths. ATTACH, VACUUM INTO, other bindings of SQLite and
-    other processes fail at the text of a placeholder. If they write a file there, a
-    `RuntimeWarning` follows at the next connection to the path, or when the redirection ends.
+    ``sqlite3.Connection(path)``, and a ``connect`` that was imported before this call, are not
+    redirected. They open a local database that is at the path, with a logged warning, and so does a
+    direct call of a subclass. Without one, they raise `dqlite.NotSupportedError`.
+
+    ATTACH, VACUUM INTO, other bindings of SQLite and other processes fail at the text of a
+    placeholder. If they write a file there, a `RuntimeWarning` follows at the next connection to
+    the path, or when the redirection ends.
     """
     return Redirection(paths, options)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import _sqlite3
 import re
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
@@ -15,6 +14,7 @@ from dqlite._backup.dump import dump_of_shell
 from dqlite._connect_options import NO_FOREIGN_KEYS
 from dqlite._core.executor import RUN, Executor
 from dqlite._core.transaction import Block
+from dqlite._redirect.native_classes import CONNECTION
 from dqlite._redirect.served import served_by
 
 # Virtual tables come before the others, because each drops its own shadow tables.
@@ -38,7 +38,7 @@ def backup(copy_to: Callable[..., None], target: Any, options: dict[str, Any]) -
 
     with tempfile.TemporaryDirectory(prefix="dqlite-") as folder:
         file = Path(folder) / "copy.db"
-        with closing(_sqlite3.connect(file)) as copy:
+        with closing(CONNECTION(file)) as copy:
             copy_to(copy, **options)
 
         try:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import sqlite3
 import sqlite3.dbapi2
 from collections.abc import Callable
+from contextvars import ContextVar
 from functools import wraps
 from typing import Any, Final, NamedTuple
 
 from dqlite._redirect.connection import Connection
-from dqlite._redirect.native_classes import CONNECTION
-from dqlite._redirect.subclasses import Serve
+from dqlite._redirect.native_classes import CONNECTION, obstacle
 
 _MODULES: Final[tuple[Any, ...]] = (sqlite3, sqlite3.dbapi2)
 
@@ -30,10 +30,15 @@ class _Replacement(NamedTuple):
 class EntryPoints:
     """The function ``connect`` in the two public modules of ``sqlite3``."""
 
-    def __init__(self, serve: Serve) -> None:
-        """Change nothing in ``sqlite3`` yet."""
+    def __init__(self, serve: Callable[..., Any]) -> None:
+        """Change nothing yet. `serve` returns a connection, or None for a local file."""
         self._serve = serve
         self._replacements: list[_Replacement] = []
+        self._is_connecting = ContextVar("is_connecting", default=False)
+
+    def is_calling_factory(self) -> bool:
+        """Return whether the caller runs inside our ``connect``, as the program's factory does."""
+        return self._is_connecting.get()
 
     def replace(self) -> None:
         """Let ``connect`` serve redirected paths, unless it does so already."""
@@ -53,16 +58,26 @@ class EntryPoints:
                 made.module.connect = made.original
 
     def _substitute(self, original: Callable[..., Any]) -> Any:
+        # A finalizer may call this when the globals are None; see `members`.
+        plain, ours, public = CONNECTION, Connection, sqlite3.Connection
+        place = slice(_FACTORY_INDEX, _FACTORY_INDEX + 1)
+        has_subclasses = obstacle() is None
+
         @wraps(original)
         def connect(database: Any, *args: Any, **kwargs: Any) -> Any:
-            # Any other factory connects when it calls the `__init__` of its base class.
-            factory = _factory_among(args, kwargs)
-            if factory is CONNECTION or factory is Connection:
-                served = self._serve(database, *args, **kwargs)
-                if served is not None:
-                    return served
+            (factory,) = args[place] or (kwargs.get("factory", plain),)
+            is_plain = factory is plain or factory is ours or factory is public
 
-            return original(database, *args, **kwargs)
+            # Any other factory connects when it calls the `__init__` of its base class.
+            if has_subclasses and not is_plain:
+                token = self._is_connecting.set(True)
+                try:
+                    return original(database, *args, **kwargs)
+                finally:
+                    self._is_connecting.reset(token)
+
+            served = self._serve(database, args, kwargs, is_plain=is_plain)
+            return original(database, *args, **kwargs) if served is None else served
 
         return connect
 
@@ -74,9 +89,3 @@ def with_factory(
     if len(args) > _FACTORY_INDEX:
         return (*args[:_FACTORY_INDEX], factory, *args[_FACTORY_INDEX + 1 :]), kwargs
     return args, {**kwargs, "factory": factory}
-
-
-def _factory_among(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    if len(args) > _FACTORY_INDEX:
-        return args[_FACTORY_INDEX]
-    return kwargs.get("factory", CONNECTION)

@@ -20,10 +20,13 @@ class RedirectedPath:
         self.given = Path(given)
         self.absolute = self.given.absolute()
         self.resolved = resolved(given)
+        self.names = (str(self.absolute), str(self.resolved))
+        """For the shutdown of Python, when ``pathlib`` may no longer work."""
         self.target = target
         self.options = options
         self.hold = Hold()
         self.has_ended = False
+        self.was_opened_locally = False
         self._version = self._local_version()
 
     def is_now(self, file: Path) -> bool:
@@ -56,6 +59,17 @@ class RedirectedPath:
                 if status.st_size >= MIN_DATABASE_BYTES:  # no placeholder, and not only touched
                     version.add((suffix, status.st_size, status.st_mtime_ns))
         return version
+
+
+def has_data(file: Path) -> bool:
+    """Return whether a file is large enough for a database, which a placeholder never is.
+
+    This must not read the header: closing a file drops the locks of SQLite in this process.
+    """
+    try:
+        return file.stat().st_size >= MIN_DATABASE_BYTES
+    except OSError:
+        return False
 
 
 def resolved(path: str | Path) -> Path:

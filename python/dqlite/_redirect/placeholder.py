@@ -15,7 +15,7 @@ import threading
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 if sys.platform != "win32":
     import fcntl
@@ -33,6 +33,9 @@ _EMPTY_MARK_NS: Final = 314_159_200
 
 _HOLDS: Final = threading.Semaphore(64)
 """Each hold takes a descriptor. A path for each of many tenants must not use them all up."""
+
+_HELD_OFFSET: Final = 271_828_183
+"""The position of a descriptor that holds a placeholder. Nothing is read or written there."""
 
 MIN_DATABASE_BYTES: Final = 512
 """SQLite's smallest page. A shorter file has no data."""
@@ -106,6 +109,23 @@ def remove(file: Path) -> None:
             file.unlink()
 
 
+class _Descriptor(NamedTuple):
+    number: int
+    status: os.stat_result
+
+    def is_ours(self) -> bool:
+        """Return whether the number still belongs to the descriptor that we have opened.
+
+        A daemon closes all descriptors, and the program's next file gets the same number.
+        """
+        try:
+            # The inode alone is no proof: a new file may get that of a removed placeholder.
+            is_same_file = os.path.samestat(os.fstat(self.number), self.status)
+            return is_same_file and os.lseek(self.number, 0, os.SEEK_CUR) == _HELD_OFFSET
+        except OSError:
+            return False
+
+
 class Hold:
     """Keeps a placeholder in place when another redirect of its path ends, in any process.
 
@@ -114,13 +134,15 @@ class Hold:
 
     def __init__(self) -> None:
         """Hold nothing yet."""
-        self._descriptors: list[int] = []
+        self._descriptors: list[_Descriptor] = []
 
     def take(self, file: Path) -> None:
         """Hold the placeholder that is at this place now, in place of an earlier one."""
         with suppress(OSError):
-            if any(os.path.samestat(os.fstat(held), file.lstat()) for held in self._descriptors):
-                return
+            status = file.lstat()
+            for held in self._descriptors:
+                if os.path.samestat(held.status, status) and held.is_ours():
+                    return
 
         self._drop()
         if not is_at(file) or not _HOLDS.acquire(blocking=False):
@@ -132,7 +154,14 @@ class Hold:
             _HOLDS.release()
             return
 
-        self._descriptors.append(descriptor)
+        try:
+            os.lseek(descriptor, _HELD_OFFSET, os.SEEK_SET)
+            self._descriptors.append(_Descriptor(descriptor, os.fstat(descriptor)))
+        except OSError:
+            os.close(descriptor)
+            _HOLDS.release()
+            return
+
         if sys.platform != "win32":
             with suppress(OSError):
                 fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -158,5 +187,7 @@ class Hold:
         # `pop` is atomic, so two threads never close the same descriptor.
         with suppress(IndexError):
             while True:
-                os.close(self._descriptors.pop())
+                held = self._descriptors.pop()
+                if held.is_ours():
+                    os.close(held.number)
                 _HOLDS.release()

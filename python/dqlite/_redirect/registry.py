@@ -2,7 +2,9 @@
 
 | way to the path | result |
 |---|---|
-| ``sqlite3.connect``, and subclasses of ``Connection`` | a connection to the cluster |
+| ``sqlite3.connect``, with any factory | a connection to the cluster |
+| any other call of ``Connection`` or a subclass, with a database there | that file, and a warning |
+| any other call of a subclass | a connection to the cluster |
 | any other call of ``Connection`` itself | an audit hook refuses it |
 | a copy by ``shutil`` | a warning is logged; SQLite refuses the copy of a placeholder |
 | ATTACH, other bindings, other processes | SQLite refuses a placeholder; else a warning follows |
@@ -30,9 +32,11 @@ from dqlite._redirect import placeholder
 from dqlite._redirect.connection import Connection
 from dqlite._redirect.entry_points import EntryPoints, with_factory
 from dqlite._redirect.existence import update_while_connected
-from dqlite._redirect.names import named_file
-from dqlite._redirect.paths import RedirectedPath, resolved
-from dqlite._redirect.subclasses import serve_subclasses
+from dqlite._redirect.names import NamedFile, named_file
+from dqlite._redirect.native_classes import obstacle
+from dqlite._redirect.paths import RedirectedPath, has_data, resolved
+from dqlite._redirect.shutdown import local_file_test
+from dqlite._redirect.subclasses import Wrappers
 from dqlite.dbapi import _standard
 
 _log: Final = logging.getLogger("dqlite.redirect")
@@ -48,7 +52,9 @@ class Registry:
         self._paths: tuple[RedirectedPath, ...] = ()
         self._ended_files: set[Path] = set()
         """The placeholders that other processes held when our redirection of them ended."""
-        self._entry_points = EntryPoints(self._serve)
+        self._entry_points = EntryPoints(self._serve_connect)
+        self._wrappers = Wrappers(self._serve_subclass)
+        self._is_local_at_shutdown = local_file_test()
         self._has_hooks = False
 
     def add(self, paths: Sequence[RedirectedPath]) -> None:
@@ -57,16 +63,18 @@ class Registry:
             if not self._has_hooks:
                 self._add_hooks()
 
+            self._wrappers.start()
             self._paths = (*reversed(paths), *self._paths)
             self._entry_points.replace()
 
     def remove(self, paths: Sequence[RedirectedPath]) -> None:
-        """End the redirection of these paths. Without any left, ``connect`` is as it was."""
+        """End the redirection of these paths. Without any left, ``sqlite3`` is as it was."""
         with self._lock:
             ended = set(paths).intersection(self._paths)
             self._paths = tuple(path for path in self._paths if path not in ended)
             if not self._paths:
                 self._entry_points.restore()
+                self._wrappers.stop()
 
             for path in ended:
                 path.has_ended = True
@@ -80,29 +88,60 @@ class Registry:
 
     def _add_hooks(self) -> None:
         """Python cannot remove an audit hook, so one hook serves all redirections."""
+        is_finalizing = sys.is_finalizing
 
         # Python calls this for every event, even for `id`. A bound method would be much slower.
         def audit(event: str, args: tuple[Any, ...]) -> None:
             if event == "sqlite3.connect":
                 self._check_local_opening(args[0])
-            elif event == "shutil.copyfile":
+            elif event == "shutil.copyfile" and not is_finalizing():
                 self._report_copy(args[0])
 
-        serve_subclasses(self._serve)
         sys.addaudithook(audit)
         atexit.register(lambda: _warn_of_local_changes(self._paths))
         self._has_hooks = True
 
-    def _serve(self, /, database: Any, *args: Any, **kwargs: Any) -> Any:
-        """Connect to the cluster if the name is redirected, and return None otherwise."""
-        file = named_file(database)
-        path = file and self._find(file.path)
-        if file is None or path is None:
+    def _serve_connect(
+        self, database: Any, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_plain: bool
+    ) -> Any:
+        """Serve ``sqlite3.connect`` if the name is redirected, and return None otherwise."""
+        found = self._redirected(database, opens_old_file=False)
+        if found is None:
             return None
 
+        if not is_plain:
+            text = f"cannot connect to {str(found[1].absolute)!r} with a factory. {obstacle()}"
+            raise exceptions.NotSupportedError(text, outcome="not_sent")
+        return self._connect(*found, args, kwargs)
+
+    def _serve_subclass(self, /, database: Any, *args: Any, **kwargs: Any) -> Any:
+        """Serve the ``__init__`` of a subclass, or return None for a local file."""
+        opens_old_file = not self._entry_points.is_calling_factory()
+        found = self._redirected(database, opens_old_file=opens_old_file)
+        if found is None or (opens_old_file and has_data(found[1].absolute)):
+            return None
+        return self._connect(*found, args, kwargs)
+
+    def _redirected(
+        self, database: Any, *, opens_old_file: bool
+    ) -> tuple[NamedFile, RedirectedPath] | None:
+        """Return what a name leads to, if it is redirected."""
+        paths = self._paths
+        if not paths or self._is_local_at_shutdown(database, paths, opens_old_file=opens_old_file):
+            return None
+
+        file = named_file(database)
+        path = None if file is None else self._find(file.path)
+        return None if file is None or path is None else (file, path)
+
+    def _connect(
+        self, file: NamedFile, path: RedirectedPath, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Any:
+        """Connect to the cluster, with the arguments of ``sqlite3.connect`` after the name."""
         _warn_of_local_changes([path])
         args, kwargs = with_factory(Connection, args, {**kwargs, **path.options})
         made: Any = _standard.connect(path.target, *args, **kwargs)
+        self._wrappers.keep_for(made)
         if file.is_read_only:
             made.execute("PRAGMA query_only = 1")
         else:
@@ -111,19 +150,19 @@ class Registry:
         return made
 
     def _check_local_opening(self, database: Any) -> None:
-        """Raise if ``sqlite3`` is about to open a redirected file, and make way for others."""
+        """Raise if ``sqlite3`` is about to open a redirected path that has no local database."""
+        if not self._paths and not self._ended_files:
+            return
+        if self._is_local_at_shutdown(database, self._paths, opens_old_file=True):
+            return
+
         file = named_file(database)
         if file is None:
             return
 
         if path := self._find(file.path):
-            text = (
-                f"{str(path.absolute)!r} is redirected to a cluster, but this call would open the "
-                "local file; nothing was opened. Call sqlite3.connect in place of "
-                "sqlite3.Connection, and call redirect_sqlite3 before a library imports connect. "
-                "To open the file itself, do so outside the redirection"
-            )
-            raise exceptions.NotSupportedError(text, outcome="not_sent")
+            _admit_old_file(path)
+            return
 
         self._warn_of_other_directory(Path(file.path))
 
@@ -179,6 +218,32 @@ class Registry:
                 )
                 warnings.warn(text, RuntimeWarning, stacklevel=1)
                 return
+
+
+def _admit_old_file(path: RedirectedPath) -> None:
+    """Let a program open the database that it had before the redirect, as to copy its rows."""
+    advice = (
+        "Call sqlite3.connect in place of sqlite3.Connection, and call redirect_sqlite3 before a "
+        "library imports connect"
+    )
+    if not has_data(path.absolute):
+        text = (
+            f"{str(path.absolute)!r} is redirected to a cluster, but this call would open a local "
+            f"file without a database; nothing was opened. {advice}"
+        )
+        if reason := obstacle():
+            text = f"{text}. {reason}"
+        raise exceptions.NotSupportedError(text, outcome="not_sent")
+
+    # This is no `RuntimeWarning`, because a filter could turn that into a refusal.
+    if not path.was_opened_locally:
+        path.was_opened_locally = True
+        _log.warning(
+            "%s is redirected to a cluster, but a call opens the old local file. %s, if you meant "
+            "the cluster",
+            path.absolute,
+            advice,
+        )
 
 
 def _warn_of_local_changes(paths: Iterable[RedirectedPath]) -> None:

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from dqlite._redirect.native_classes import ORIGINALS
 
-_LINK_FIELDS: Final = tuple((native, ORIGINALS[native]["row_factory"]) for native in ORIGINALS)
+_LINK_FIELDS: Final = tuple(
+    (native, members["row_factory"])
+    for native, members in ORIGINALS.items()
+    if "row_factory" in members  # another interpreter or binding may differ, and gets no links
+)
 """Where a real object of ``sqlite3`` has its link. A subclass with ``__slots__`` has no other room.
 
 C code never calls a link as a row factory, because the object's own connection is closed.
@@ -27,20 +32,29 @@ class Link(NamedTuple):
     """For a cursor, the connection that the program has given."""
 
 
-def served_by(instance: object) -> Any:
-    """Return our connection or cursor that does the work of an object; None for a file."""
-    if (link := link_of(instance)) is not None:
-        return link.served
-    return instance if is_of(Served, instance) else None
+def _lookups() -> tuple[Callable[[object], Link | None], Callable[[object], Any]]:
+    """Return functions that use no global and no builtin; `members` gives the reason."""
+    fields, link_class, served_class = _LINK_FIELDS, Link, Served
+    type_of, is_subclass = type, issubclass
+
+    def link_of(instance: object) -> Link | None:
+        """Return the link of a real object of ``sqlite3``, if it has one."""
+        for native, field in fields:
+            if is_subclass(type_of(instance), native):
+                link = field.__get__(instance)
+                return link if type_of(link) is link_class else None
+        return None
+
+    def served_by(instance: object) -> Any:
+        """Return our connection or cursor that does the work of an object; None for a file."""
+        if (link := link_of(instance)) is not None:
+            return link.served
+        return instance if is_subclass(type_of(instance), served_class) else None
+
+    return link_of, served_by
 
 
-def link_of(instance: object) -> Link | None:
-    """Return the link of a real object of ``sqlite3``, if it has one."""
-    for native, field in _LINK_FIELDS:
-        if is_of(native, instance):
-            link = field.__get__(instance)
-            return link if type(link) is Link else None
-    return None
+link_of, served_by = _lookups()
 
 
 def set_link(native: Any, instance: object, link: Link) -> None:

@@ -11,19 +11,33 @@ The members are replaced in two steps, because forwarding slows the calls on loc
 | the first redirect | both ``__init__``, and ``backup`` |
 | a subclass first serves a redirected path | all others |
 
-They are never restored, because a connection stays with its cluster when the redirect ends.
+The originals return when the last redirect ends, unless a redirected connection still exists.
 """
 
 from __future__ import annotations
 
+import os
+import sys
+import threading
+import weakref
 from collections.abc import Callable
-from contextlib import closing
-from functools import cache, partial, wraps
+from contextlib import closing, suppress
+from enum import IntEnum
+from functools import cache, partial
 from typing import Any, Final
 
+from dqlite import exceptions
 from dqlite._native import quote_identifier
 from dqlite._redirect.backup import backup
-from dqlite._redirect.native_classes import CONNECTION, CURSOR, ORIGINALS, replace_members
+from dqlite._redirect.members import ForwardingMethod, Method, forwarding_attribute
+from dqlite._redirect.native_classes import (
+    CONNECTION,
+    CURSOR,
+    ORIGINALS,
+    Members,
+    obstacle,
+    replace_members,
+)
 from dqlite._redirect.served import Link, is_of, link_of, served_by, set_link
 from dqlite.dbapi.cursor import check_cursor
 
@@ -43,29 +57,126 @@ class _PlainCursor(CURSOR):
     __slots__ = ()
 
 
-def serve_subclasses(serve: Serve) -> None:
-    """Let subclasses open redirected paths, and let ``backup`` take a redirected target."""
+class _Step(IntEnum):
+    """Which members are replaced. A step includes those before it."""
 
-    @wraps(_C_CONNECTION["__init__"])
-    def init(self: Any, /, database: Any, *args: Any, **kwargs: Any) -> None:
-        served = serve(database, *args, **kwargs) if is_of(CONNECTION, self) else None
-        if served is None:
-            _C_CONNECTION["__init__"](self, database, *args, **kwargs)
-            return
+    NONE = 0
+    OPENING = 1
+    ALL = 2
 
-        # C code that gets this object, such as `sqlite3.Cursor`, expects it to be initialized.
-        _C_CONNECTION["__init__"](self, ":memory:", check_same_thread=False)
-        _C_CONNECTION["close"](self)
 
-        _forward_members()
-        set_link(CONNECTION, self, Link(served))
+class Wrappers:
+    """Our members of the two classes. The one instance lives as long as the process."""
 
-    replace_members(CONNECTION, {"__init__": init, "backup": _backup})
-    replace_members(CURSOR, {"__init__": _init_cursor})
+    def __init__(self, serve: Serve) -> None:
+        """Change nothing in ``sqlite3`` yet."""
+        self._lock = threading.RLock()
+        self._step = _Step.NONE
+        self._connections: weakref.WeakSet[Any] = weakref.WeakSet()
+
+        # Each member is made once and never dropped, because Python's caches borrow it.
+        self._serve = serve
+        self._members: dict[_Step, Members] = {}
+
+        if sys.platform != "win32":
+            os.register_at_fork(after_in_child=self._renew_lock)
+
+    def start(self) -> None:
+        """Let subclasses open redirected paths, and let ``backup`` take a redirected target."""
+        self._advance(_Step.OPENING)
+
+    def keep_for(self, connection: Any) -> None:
+        """Keep the members while a redirected connection exists, also after its redirect."""
+        with self._lock:
+            self._connections.add(connection)
+            self._advance(_Step.OPENING)  # another thread may have ended the redirect
+
+    def stop(self) -> None:
+        """Put the originals back, unless a redirected connection exists."""
+        with self._lock:
+            if self._step is not _Step.NONE and not self._connections:
+                self._step = _Step.NONE
+                for members in self._members.values():
+                    replace_members(_originals_of(members))
+
+    def _advance(self, step: _Step) -> None:
+        with self._lock:
+            if self._step >= step or obstacle() is not None:
+                return
+
+            made = self._opening_members() if step is _Step.OPENING else _forwarding_members()
+            replace_members(self._members.setdefault(step, made))
+            self._step = max(self._step, step)  # a finalizer may have gone further meanwhile
+
+    def _renew_lock(self) -> None:
+        # The thread that held the lock does not exist in a forked child.
+        self._lock = threading.RLock()
+
+    def _opening_members(self) -> Members:
+        # For a local file, these functions use no global and no builtin; see `members`.
+        c_connection, c_cursor, served_of, serve = _C_CONNECTION, _C_CURSOR, served_by, self._serve
+
+        def init_connection(instance: Any, /, *args: Any, **kwargs: Any) -> None:
+            served = serve(*args, **kwargs) if args or "database" in kwargs else None
+            if served is None:
+                c_connection["__init__"](instance, *args, **kwargs)
+                return
+
+            # C code that gets this object, such as `sqlite3.Cursor`, needs it to be initialized.
+            c_connection["__init__"](instance, ":memory:", check_same_thread=False)
+            c_connection["close"](instance)
+            self._link(CONNECTION, instance, Link(served))
+
+        def init_cursor(instance: Any, /, *args: Any, **kwargs: Any) -> None:
+            served = served_of(args[0]) if args and not args[1:] and not kwargs else None
+            if served is None:
+                c_cursor["__init__"](instance, *args, **kwargs)
+                return
+
+            # C code reads the fields of a cursor without a check: `sqlite3.Row` would crash.
+            c_cursor["__init__"](instance, _closed_connection())
+            self._link(CURSOR, instance, Link(served.cursor_for(instance), connection=args[0]))
+
+        def copy_to(instance: Any, /, *args: Any, **kwargs: Any) -> None:
+            target = args[0] if args else kwargs.get("target")
+            if served_of(instance) is None and served_of(target) is None:
+                c_connection["backup"](instance, *args, **kwargs)
+            else:
+                _backup(instance, *args, **kwargs)
+
+        return {
+            CONNECTION: {
+                "__init__": Method(c_connection["__init__"], init_connection),
+                "backup": Method(c_connection["backup"], copy_to),
+            },
+            CURSOR: {"__init__": Method(c_cursor["__init__"], init_cursor)},
+        }
+
+    def _link(self, native: Any, instance: Any, link: Link) -> None:
+        """Let an instance forward to our object."""
+        self._advance(_Step.ALL)
+
+        # A class may have stored a member of C, as in `really_close = sqlite3.Connection.close`.
+        forwarding = self._members[_Step.ALL][native]
+        ours = {id(ORIGINALS[native][name]): member for name, member in forwarding.items()}
+        for kind in type(instance).__mro__:
+            if kind is native:
+                continue
+            for alias, member in vars(kind).copy().items():
+                if id(member) in ours:
+                    with suppress(TypeError):  # a subclass in C
+                        type.__setattr__(kind, alias, ours[id(member)])
+
+        set_link(native, instance, link)
 
 
 def new_cursor(connection: Any, factory: Any = CURSOR) -> Any:
     """Do what ``Connection.cursor`` does, for a redirected connection."""
+    reason = obstacle()
+    if reason is not None and isinstance(factory, type) and issubclass(factory, CURSOR):
+        text = f"cannot make a {factory.__name__} for a redirected database. {reason}"
+        raise exceptions.NotSupportedError(text, outcome="not_sent")
+
     made = _PlainCursor(connection) if factory is CURSOR else factory(connection)
     if not is_of(CURSOR, made):
         return check_cursor(made)
@@ -95,46 +206,35 @@ def describe(cursor: Any, names: tuple[str, ...]) -> None:
         _C_CURSOR["execute"](cursor, f"SELECT {columns} WHERE 0")
 
 
-@wraps(_C_CURSOR["__init__"])
-def _init_cursor(self: Any, /, *args: Any, **kwargs: Any) -> None:
-    served = served_by(args[0]) if len(args) == 1 and not kwargs else None
+def _backup(source: Any, /, target: Any, **options: Any) -> None:
+    served = served_by(source)
     if served is None:
-        _C_CURSOR["__init__"](self, *args, **kwargs)
-        return
-
-    # C code reads the fields of a cursor without a check: `sqlite3.Row(cursor, row)` would crash.
-    _C_CURSOR["__init__"](self, _closed_connection())
-
-    _forward_members()
-    set_link(CURSOR, self, Link(served.cursor_for(self), connection=args[0]))
-
-
-@wraps(_C_CONNECTION["backup"])
-def _backup(self: Any, /, target: Any, **options: Any) -> None:
-    served = served_by(self)
-    if served is None:
-        backup(partial(_C_CONNECTION["backup"], self), target, options)
+        backup(partial(_C_CONNECTION["backup"], source), target, options)
     else:
         served.backup(target, **options)
 
 
-@cache
-def _forward_members() -> None:
-    """Let all other members forward. Two threads may both do this, with the same result."""
-    connection = _forwarding_members(CONNECTION)
+def _originals_of(members: Members) -> Members:
+    return {
+        native: {name: ORIGINALS[native][name] for name in named}
+        for native, named in members.items()
+    }
+
+
+def _forwarding_members() -> Members:
+    """Return the members of the second step."""
+    connection = _namesakes(CONNECTION)
     del connection["backup"]
-    connection["cursor"] = _method(_C_CONNECTION["cursor"], new_cursor)
+    connection["cursor"] = ForwardingMethod(_C_CONNECTION["cursor"], new_cursor)
     for name in _ON_NEW_CURSOR:
-        connection[name] = _method(_C_CONNECTION[name], partial(_call_on_new_cursor, name))
+        connection[name] = ForwardingMethod(_C_CONNECTION[name], partial(_call_on_new_cursor, name))
 
-    cursor = _forwarding_members(CURSOR)
-    cursor["connection"] = property(_connection_of)
-
-    replace_members(CONNECTION, connection)
-    replace_members(CURSOR, cursor)
+    cursor = _namesakes(CURSOR)
+    cursor["connection"] = forwarding_attribute(_C_CURSOR["connection"], _connection_of)
+    return {CONNECTION: connection, CURSOR: cursor}
 
 
-def _forwarding_members(native: Any) -> dict[str, Any]:
+def _namesakes(native: Any) -> dict[str, Any]:
     """Return a member for each public one of a class, which forwards under the same name."""
     members: dict[str, Any] = {}
     for name, original in ORIGINALS[native].items():
@@ -143,45 +243,14 @@ def _forwarding_members(native: Any) -> dict[str, Any]:
             continue
 
         if callable(original):
-            members[name] = _method(original, partial(_call_on_served, name))
+            members[name] = ForwardingMethod(original, partial(_call_on_served, name))
         else:
-            members[name] = _attribute(original, name)
+            members[name] = forwarding_attribute(original, partial(_read_from_served, name))
     return members
 
 
-def _method(original: Any, redirected: Callable[..., Any]) -> Any:
-    """Return a method that is `original` for a file, and `redirected` otherwise."""
-
-    @wraps(original)
-    def method(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        if served_by(self) is None:
-            return original(self, *args, **kwargs)
-        return redirected(self, *args, **kwargs)
-
-    return method
-
-
-def _attribute(original: Any, name: str) -> property:
-    """Return an attribute that is `original` for a file, and that of our object otherwise."""
-
-    def read(self: Any) -> Any:
-        served = served_by(self)
-        return original.__get__(self) if served is None else getattr(served, name)
-
-    def write(self: Any, value: Any) -> None:
-        served = served_by(self)
-        if served is None:
-            original.__set__(self, value)
-        else:
-            setattr(served, name, value)
-
-    def delete(self: Any) -> None:
-        if served_by(self) is not None:
-            text = f"cannot delete {name} of a redirected database"
-            raise AttributeError(text)
-        original.__delete__(self)
-
-    return property(read, write, delete, original.__doc__)
+def _read_from_served(name: str, instance: Any) -> Any:
+    return getattr(served_by(instance), name)
 
 
 def _call_on_served(name: str, instance: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -197,7 +266,7 @@ def _call_on_new_cursor(name: str, connection: Any, /, *args: Any, **kwargs: Any
 
 def _connection_of(cursor: Any) -> Any:
     link = link_of(cursor)
-    return _C_CURSOR["connection"].__get__(cursor) if link is None else link.connection
+    return cursor.connection if link is None else link.connection
 
 
 @cache

@@ -151,19 +151,31 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("way", REFUSED)
-def test_way_is_refused_and_the_existing_file_stays(url, way):
-    write(sqlite3.connect("app.db"))
-    content = Path("app.db").read_bytes()
-
-    with redirect_sqlite3({"app.db": url, "new.db": url}):
-        for name in ("app.db", "new.db"):
+def test_way_is_refused_without_a_local_database(url, way):
+    Path("empty.db").touch()
+    with redirect_sqlite3({"app.db": url, "empty.db": url, "new.db": url}):
+        write(sqlite3.connect("app.db"))
+        for name in ("app.db", "empty.db", "new.db"):
             with pytest.raises(sqlite3.NotSupportedError, match=f"{name}' is redirected"):
                 REFUSED[way](name)
         write(REFUSED[way]("other.db"))
+        assert not Path("new.db").exists()
 
-    assert (Path("app.db").read_bytes(), Path("new.db").exists()) == (content, False)
-    with closing(REFUSED[way]("app.db")) as local:
-        assert local.execute("SELECT name FROM sqlite_master").fetchall() == [("orders",)]
+    write(REFUSED[way]("app.db"))
+
+
+@pytest.mark.parametrize("way", [*REFUSED, "subclass"])
+def test_way_opens_an_old_database_with_one_warning(url, conn, caplog, way):
+    write(sqlite3.connect("app.db"))
+    with redirect_sqlite3({"app.db": url}):
+        for _ in range(2):
+            with closing(REFUSED.get(way, EarlySubclass)("app.db")) as old:
+                dump = "".join(old.iterdump())
+        with closing(sqlite3.connect("app.db", factory=EarlySubclass)) as new:
+            new.executescript(dump)
+
+    assert tables(conn) == ["orders"]
+    assert caplog.text.count("opens the old local file") == 1
 
 
 @pytest.mark.parametrize(
