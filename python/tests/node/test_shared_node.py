@@ -112,6 +112,20 @@ def test_worker_adds_its_revoked_names_and_takes_none_away(worker, until):
     assert first.status()["settings"]["tls_revoked"] == ["a", "b", "c"]
 
 
+@pytest.mark.parametrize("setter_leaves", [False, True])
+def test_revoked_names_survive_a_crash_of_the_supervisor(worker, until, setter_leaves):
+    setter, other = worker(tls_revoked=["a"]), worker()
+    setter.set(tls_revoked=["b"])
+    other.status()  # the reply follows all that the supervisor has sent to this worker before
+    if setter_leaves:
+        setter.stop()
+
+    crashed = other.pid
+    os.kill(supervisor_of(other), signal.SIGKILL)
+    until(lambda: other.pid not in {crashed, None} and other.state == "ready")
+    assert other.status()["settings"]["tls_revoked"] == ["b"]
+
+
 def test_failed_start_reaches_the_worker(worker):
     with pytest.raises(dqlite.NodeStartError, match="/bin/false: exit status: 1"):
         worker(executable="/bin/false")

@@ -65,7 +65,9 @@ pub fn supervise_shared(data_dir: &Path) -> io::Result<i32> {
     let (sender, inputs) = sync_channel(MAX_INPUTS);
     let of_workers = sender.clone();
     thread::spawn(move || accept(&listener, &of_workers));
-    if let Ok(Input::Joined(id, stream, join)) = inputs.recv_timeout(JOIN_TIMEOUT) {
+    if let Ok(Input::Joined(id, stream, mut join)) = inputs.recv_timeout(JOIN_TIMEOUT) {
+        // The node must refuse the revoked names from its first connection on.
+        join.options.extend(join.kept_options.clone());
         match start(&join, sender) {
             Ok(node) => {
                 let mut workers = Workers::new(&node, &join.options);

@@ -81,22 +81,27 @@ impl<'a> Workers<'a> {
             worker.send(&ToWorker::Log(text));
         }
         self.joined.insert(id, worker);
+        self.share_revoked_names();
     }
 
     /// A worker adds its revoked names and takes none away: during a reload, a worker with the old
     /// settings may start after one with the new.
     fn revoke_names_of(&self, join: &Join) {
-        let names_in = |options: &Options| options.get(REVOKED_OPTION)?.as_array().cloned();
         let mut node = self.node.shared.lock();
-        let present = names_in(&node.kept_options).or_else(|| names_in(self.options));
-        let mut names = present.unwrap_or_default();
+        let mut names = revoked_names(self.options, &node.kept_options);
 
-        let mut added = names_in(&join.options).unwrap_or_default();
+        let mut added = revoked_names(&join.options, &join.kept_options);
         added.retain(|name| !names.contains(name));
         if !added.is_empty() {
             names.append(&mut added);
             node.keep_option(REVOKED_OPTION, Value::Array(names));
         }
+    }
+
+    /// The worker that has set the names may have left when this process crashes.
+    fn share_revoked_names(&self) {
+        let names = revoked_names(self.options, &self.node.shared.lock().kept_options);
+        self.send_to_all(&ToWorker::Revoked(names));
     }
 
     pub(super) fn remove(&mut self, id: u64) {
@@ -126,7 +131,13 @@ impl<'a> Workers<'a> {
         let refusal = match AnyToNode::deserialize(request) {
             Ok(request) if node.progress >= StartProgress::Serving => {
                 self.requests.insert(self.last_request, (id, own));
-                return node.queue(request);
+                let sets_options = matches!(request, AnyToNode::Set { .. });
+                node.queue(request);
+                drop(node);
+                if sets_options {
+                    self.share_revoked_names();
+                }
+                return;
             }
             Ok(_) => Refusal::new("not_running", node.state_with_reason()),
             Err(reason) => Refusal::new("unknown_request", reason.to_string()),
@@ -193,6 +204,14 @@ impl Worker {
 /// Also ends the thread that reads this connection.
 pub(super) fn disconnect(stream: &UnixStream) {
     let _closed = stream.shutdown(Shutdown::Both);
+}
+
+/// The value of `tls_revoked`: that of the last change at runtime, or else that of the start.
+fn revoked_names(at_start: &Options, kept: &Options) -> Vec<Value> {
+    let names = kept
+        .get(REVOKED_OPTION)
+        .or_else(|| at_start.get(REVOKED_OPTION));
+    names.and_then(Value::as_array).cloned().unwrap_or_default()
 }
 
 /// The names of the options that a worker wants and does not get.

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use dqlite_control::{App, FromNode, Options};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::crash_report::CrashReport;
 use crate::shared_state::RunResult;
@@ -24,6 +25,10 @@ pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct Join {
     /// All options. Those of the first worker start the node.
     pub(crate) options: Options,
+    /// What has changed at runtime, as far as this worker knows. It is no part of `options`,
+    /// because the supervisor of an earlier release refuses a worker with another `tls_revoked`.
+    #[serde(default)]
+    pub(crate) kept_options: Options,
     pub(crate) app: App,
     /// The process that would start the worker's successor.
     pub(crate) parent: i32,
@@ -36,6 +41,9 @@ pub(crate) enum ToWorker {
     Joined(Vec<FromNode>),
     Control(FromNode),
     Log(String),
+    /// The node's present `tls_revoked`. Each worker keeps it, because any of them may start the
+    /// next supervisor.
+    Revoked(Vec<Value>),
     Crashed(#[serde(with = "crash")] CrashReport),
     /// The last message: the node has ended, or the worker is refused.
     Ended(RunResult),

@@ -18,7 +18,7 @@ use super::sharing::{Join, ToWorker, WRITE_TIMEOUT, open_directory, socket_path}
 use super::{child_process, wake_pipe};
 use crate::checked_options::{Sharing, SupervisorPlan};
 use crate::log_line::LogLine;
-use crate::shared_state::{Event, NodeSnapshot, RunResult, SharedState, Stopped};
+use crate::shared_state::{Event, NodeSnapshot, REVOKED_OPTION, RunResult, SharedState, Stopped};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -135,6 +135,7 @@ impl Worker<'_> {
         stream.set_write_timeout(Some(WRITE_TIMEOUT))?;
         let join = Join {
             options: self.sharing.options.clone(),
+            kept_options: self.shared.lock().kept_options.clone(),
             app: self.plan.app.clone(),
             parent: getppid().as_raw(),
         };
@@ -181,6 +182,9 @@ impl Worker<'_> {
             ToWorker::Log(line) => {
                 LogLine::parse(&line).trace();
                 self.shared.lock().publish(&Event::Log(line));
+            }
+            ToWorker::Revoked(names) => {
+                self.shared.lock().keep_option(REVOKED_OPTION, names.into());
             }
             ToWorker::Crashed(crash) => self.shared.report_crash(crash),
             ToWorker::Ended(result) => return Some(result),
