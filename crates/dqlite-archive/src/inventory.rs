@@ -142,11 +142,16 @@ impl InventoryReader<'_> {
                     .point
                     .map_or(0, |it| it.number.saturating_add(1));
                 self.pass_snapshots(next)?;
-                self.replay.break_off(&damage);
-                self.found.damage.push(damage.to_string());
+                self.break_off(&damage);
                 Ok(())
             }
         }
+    }
+
+    fn break_off(&mut self, damage: &Error) {
+        let described = self.replay.with_last_point(damage);
+        self.found.damage.push(described.to_string());
+        self.replay.break_off(damage);
     }
 
     /// Checks the snapshots before this record. A broken chain goes on from them.
@@ -173,9 +178,7 @@ impl InventoryReader<'_> {
             }
             Ok(_) => {
                 let text = format!("the records before {} are missing", snapshot.time);
-                let damage = Error::Damaged(text);
-                self.replay.break_off(&damage);
-                self.found.damage.push(damage.to_string());
+                self.break_off(&Error::Damaged(text));
                 self.advance(&record);
             }
             Err(_) => self.advance(&record),

@@ -127,11 +127,17 @@ impl Listing {
         self.snapshots.first().copied().filter(|_| !has_first)
     }
 
-    /// From where a point can be rebuilt, the nearest first. `None` stands for the first record.
+    /// From where a point can be rebuilt, the nearest first. `None` stands for the first record
+    /// that is left. A point before the origin has no base.
     pub(crate) fn bases(&self, is_after_point: impl Fn(&Summary) -> bool) -> Vec<Option<Summary>> {
         let snapshots = self.snapshots.iter().rev().filter(|it| !is_after_point(it));
-        let first = self.origin().is_none().then_some(None);
-        snapshots.copied().map(Some).chain(first).collect()
+        let mut bases: Vec<_> = snapshots.copied().map(Some).collect();
+
+        // Even if the first records have expired, a full record may follow damaged snapshots.
+        if !bases.is_empty() || self.origin().is_none() {
+            bases.push(None);
+        }
+        bases
     }
 
     pub(crate) fn is_packed(&self, number: u64) -> bool {

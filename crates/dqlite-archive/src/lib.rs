@@ -26,6 +26,7 @@ mod compaction;
 mod envelope;
 mod error;
 mod index;
+mod intact_point;
 mod inventory;
 mod layout;
 mod notes;

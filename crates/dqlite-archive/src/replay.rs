@@ -121,12 +121,17 @@ impl Replay {
     }
 
     pub(crate) fn break_off(&mut self, damage: &Error) {
-        self.index = match self.intact_until {
-            Some(Point { time, .. }) => Err(Error::Damaged(format!(
-                "{damage}; the last point before it is {time}"
-            ))),
-            None => Err(damage.clone()),
-        };
+        self.index = Err(self.with_last_point(damage));
+    }
+
+    /// Adds the point to which a restore can go instead.
+    pub(crate) fn with_last_point(&self, damage: &Error) -> Error {
+        match self.intact_until {
+            Some(Point { time, .. }) => {
+                Error::Damaged(format!("{damage}; the last point before it is {time}"))
+            }
+            None => damage.clone(),
+        }
     }
 }
 
@@ -205,12 +210,11 @@ impl Archive {
     pub(crate) fn replay_all(&self, detail: Detail) -> Result<Replay> {
         for base in self.listing()?.bases(|_| false) {
             match self.replay(base, Until::Newest, detail) {
-                Err(Error::Damaged(_)) => {}
+                Err(Error::Damaged(_)) if base.is_some() => {}
                 replayed => return Ok(replayed?.0),
             }
         }
-        // A full record may follow the lost snapshots.
-        Ok(self.replay(None, Until::Newest, detail)?.0)
+        unreachable!("the last base of the newest point is no snapshot")
     }
 
     /// Replays to the newest point. Its index is also damaged if a file of pages is missing.

@@ -56,32 +56,12 @@ impl Archive {
         })
     }
 
-    /// The last point up to the target whose records are intact. It is named by its time, unless
-    /// that time names several points.
-    pub fn last_intact(&self, target: Target) -> Result<Option<Target>> {
-        let (until, listing) = (self.until(target)?, self.existing_listing()?);
-        for base in listing.bases(|it| until.compare(it.last, it.time).is_gt()) {
-            let intact = match self.replay(base, until, Detail::Hashes) {
-                Err(Error::Damaged(_)) => None,
-                replayed => replayed?.0.intact_until,
-            };
-            let Some(point) = intact else {
-                continue;
-            };
-
-            let (by_time, by_number) = (Target::Time(point.time), Target::Point(point.number));
-            let is_unique = self.databases_at(by_time).is_ok_and(|it| it.0 == by_number);
-            return Ok(Some(if is_unique { by_time } else { by_number }));
-        }
-        Ok(None)
-    }
-
     /// The names of the credentials that were revoked at the newest point.
     pub fn revoked(&self) -> Result<Vec<String>> {
         Ok(self.replay_all(Detail::Hashes)?.revoked.unwrap_or_default())
     }
 
-    fn until(&self, target: Target) -> Result<Until> {
+    pub(crate) fn until(&self, target: Target) -> Result<Until> {
         match target {
             Target::Newest => Ok(Until::Newest),
             Target::Point(number) => Ok(Until::Number(number)),
@@ -105,7 +85,7 @@ impl Archive {
     }
 
     /// Calls `work` with the index of a point, and again if `work` meets damage.
-    fn with_index<T>(
+    pub(crate) fn with_index<T>(
         &self,
         until: Until,
         mut work: impl FnMut(&Index, Point) -> Result<T>,

@@ -107,9 +107,61 @@ def test_corrupt_record_names_the_command_that_creates_a_node(cache_file, addres
     said = run(*restore, "--all", status=2).stderr
     assert "No node was created" in said
 
-    run(*restore, *re.search("`(--all --at .*)`", said)[1].split())
+    advice = re.search("`(--all --at .*)`", said)[1].split()
+    verified = run("archive", "verify", "archive", status=2).stderr
+    assert f"the last point before it is {advice[-1]}" in verified
+    run(*restore, *advice)
     with dqlite.Node(address, "new") as node:
         assert row_counts(node)["cache"] == ROWS
+
+
+def write_and_archive(node, names):
+    for name in names:
+        with node.connect(name) as conn:
+            conn.execute("CREATE TABLE IF NOT EXISTS t (x)")
+            conn.execute("INSERT INTO t VALUES (1)")
+    archive_once(node.address, "archive")
+
+
+def test_corrupt_pages_of_all_databases_name_the_command_that_creates_a_node(addresses):
+    old, new = addresses(2)
+    with dqlite.Node(old, "data") as node:
+        for _ in range(2):
+            write_and_archive(node, NAMES)
+            archive_once(old, "archive")  # compaction leaves the newest file alone
+            run("archive", "compact", "archive", "--keep", "7d")
+    flip_bit(max(Path("archive/pages").iterdir()))
+    restore = ("restore", "archive", "--into", "new", "--address", new)
+    said = run(*restore, "--all", status=2).stderr
+    assert "No node was created" in said
+
+    run(*restore, *re.search("`(--all --at .*)`", said)[1].split())
+    with dqlite.Node(new, "new") as node:
+        assert row_counts(node) == dict.fromkeys(NAMES, 1)
+
+
+def test_archive_whose_snapshots_are_corrupt_restores_after_a_new_upload(addresses, until):
+    with dqlite.Node(addresses(1)[0], "data") as node:
+        writes = 0
+
+        def has_expired_first_record():
+            nonlocal writes
+            writes += 1
+            write_and_archive(node, ["cache"])
+            run("archive", "compact", "archive", "--keep", "1s")
+            files = [*Path().glob("archive/packs/*"), *Path().glob("archive/recent/*")]
+            return not any(file.name.startswith(f"{1:012}") for file in files)
+
+        until(has_expired_first_record)
+        for snapshot in Path("archive/snapshots").iterdir():
+            flip_bit(snapshot)
+        run("restore", "archive", "cache", "-o", "cache.db", status=2)
+        archive_once(node.address, "archive")
+
+    (address,) = addresses(1)
+    run("restore", "archive", "--all", "--into", "new", "--address", address)
+    with dqlite.Node(address, "new") as node:
+        assert row_counts(node) == {"cache": writes}
 
 
 def row_counts(node):

@@ -30,7 +30,8 @@ impl Collection {
     pub(crate) fn of_point(archive: Archive, target: Target) -> Result<Self> {
         let (target, time, names) = match archive.databases_at(target) {
             Err(damage @ Error::Damaged(_)) => {
-                let advice = advice_for_damage(&archive, target);
+                // A lost record may have changed any database, so none is certain after it.
+                let advice = advice_for_damage(&archive.last_intact(target));
                 return Err(Failure::from(damage).followed_by(&advice));
             }
             found => found?,
@@ -80,6 +81,17 @@ impl Collection {
         Ok(())
     }
 
+    /// What to try if damage has hit all databases. A set has no earlier state.
+    pub(super) fn advice_for_total_damage(&self) -> Option<String> {
+        let Self::Point {
+            archive, target, ..
+        } = self
+        else {
+            return None;
+        };
+        Some(advice_for_damage(&archive.last_complete(*target)))
+    }
+
     /// Names the source in a report.
     pub(super) fn describe(&self, report: &mut Value) {
         match self {
@@ -92,12 +104,11 @@ impl Collection {
     }
 }
 
-/// A lost record may have changed any database, so no database of a later point is certain.
-fn advice_for_damage(archive: &Archive, target: Target) -> String {
-    let option = match archive.last_intact(target) {
+fn advice_for_damage(last_point: &Result<Option<Target>, Error>) -> String {
+    let option = match last_point {
         Ok(Some(Target::Time(time))) => format!("--at {time}"),
         Ok(Some(Target::Point(number))) => format!("--point {number}"),
-        _ => return "`dqlite archive list` shows what can be restored".to_owned(),
+        _ => return "No intact point was found; `dqlite archive verify` lists the damage".into(),
     };
     format!("To restore the last point before the damage, repeat the command with `--all {option}`")
 }

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::all::{Outcome, combined};
 use super::collection::Collection;
+use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, Unit, counted, size};
 use crate::cli::report::Report;
@@ -112,9 +113,7 @@ impl NewNode<'_> {
         finish(collected).context(self.directory.display())?;
 
         if reports.is_empty() {
-            let empty = || Failure::failed(format!("{collection} has no database"));
-            let failure = combined(&failures).unwrap_or_else(empty);
-            return Err(failure.followed_by("No node was created"));
+            return Err(nothing_restored(collection, &failures));
         }
         let count = reports.len() as u64;
         progress.begin("storing", Unit::Bytes, total);
@@ -187,6 +186,17 @@ impl NewNode<'_> {
         directory.found(&snapshot).map_err(Failure::failed)?;
         Ok(())
     }
+}
+
+fn nothing_restored(collection: &Collection, failures: &[(&str, Failure)]) -> Failure {
+    let empty = || Failure::failed(format!("{collection} has no database"));
+    let mut failure = combined(failures).unwrap_or_else(empty);
+    if failure.status == ExitStatus::Damaged
+        && let Some(advice) = collection.advice_for_total_damage()
+    {
+        failure = failure.followed_by(&advice);
+    }
+    failure.followed_by("No node was created")
 }
 
 /// Opens a file that a node can take as it is.
