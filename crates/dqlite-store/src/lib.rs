@@ -102,7 +102,7 @@ pub use crate::sqlite::vfs::extensions::{extension_names, load_extensions};
 #[cfg(target_os = "linux")]
 pub use crate::sqlite::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};
 pub use crate::state::State;
-pub use crate::store::{Access, Settings, Statistics, Store};
+pub use crate::store::{Access, INTERNAL_DATABASE, Settings, Statistics, Store};
 pub use crate::whole::exclusive::{IfExists, PendingDrop, TargetDatabase, Transfer};
 pub use crate::whole::rewrite::Rewrite;
 pub use crate::whole::upload::Upload;

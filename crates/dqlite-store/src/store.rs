@@ -26,6 +26,10 @@ use crate::sync::lock;
 /// can open it.
 pub(crate) const STAGING: &[u8] = b"\xffdqlite-restore";
 
+/// The database in which nodes replicate facts about their cluster, such as its id. Clients cannot
+/// open it, and no list shows it.
+pub const INTERNAL_DATABASE: &str = "dqlite-internal";
+
 /// What a connection may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {

@@ -3,8 +3,7 @@
 use std::fmt;
 use std::num::NonZeroU64;
 
-/// The database in which raft replicates the id. Clients cannot open it, and no list shows it.
-pub(crate) const INTERNAL_DATABASE: &str = "dqlite-internal";
+pub(crate) use dqlite_store::INTERNAL_DATABASE;
 
 /// Its text is 16 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

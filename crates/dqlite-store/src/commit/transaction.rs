@@ -17,6 +17,8 @@ pub const MAX_TRANSACTION_BYTES: u64 = 400 << 20;
 const FRAME_BYTES: u64 = PAGE_BYTES as u64 + 24;
 /// Smaller transactions never lack memory, so that a full node can still delete data.
 pub(crate) const SMALL_PAGES: usize = 256;
+/// The size up to which [`Transaction::allow_small_growth`] lets a database grow.
+const SMALL_DATABASE_PAGES: u32 = 256;
 /// The host is asked for memory each time a transaction has written so many more pages.
 const ROOM_INTERVAL_PAGES: usize = 64;
 
@@ -81,6 +83,8 @@ pub(crate) struct Transaction {
     earlier_pages: usize,
     /// With so many pages, the host is asked for memory again.
     next_room_check: usize,
+    /// The transaction counts as growth if it makes the database larger than this.
+    pages_without_growth: u32,
     claim: DiskClaim,
 }
 
@@ -88,6 +92,7 @@ impl Transaction {
     pub(crate) fn new(base: State, earlier_pages: usize) -> Self {
         Self {
             page_count: base.page_count(),
+            pages_without_growth: base.page_count(),
             base,
             written: BTreeMap::new(),
             change_counter: None,
@@ -95,6 +100,12 @@ impl Transaction {
             next_room_check: SMALL_PAGES,
             claim: DiskClaim::default(),
         }
+    }
+
+    /// While the database is small, its new pages count as changed ones. So they may use the
+    /// reserves of memory and disk.
+    pub(crate) fn allow_small_growth(&mut self) {
+        self.pages_without_growth = self.pages_without_growth.max(SMALL_DATABASE_PAGES);
     }
 
     pub(crate) fn page_count(&self) -> u32 {
@@ -183,11 +194,11 @@ impl Transaction {
         if !fits_entry(pages as u64) {
             return Err(Error::TransactionTooLarge);
         }
-        if number > self.base.page_count() && !host.may_grow() {
+        if number > self.pages_without_growth && !host.may_grow() {
             return Err(Error::GrowthForbidden);
         }
 
-        let grows = self.page_count.max(number) > self.base.page_count();
+        let grows = self.page_count.max(number) > self.pages_without_growth;
         let own_bytes = (self.written.len() + added) * PAGE_BYTES;
         host.claim_disk_space(&mut self.claim, own_bytes as u64, grows)?;
 

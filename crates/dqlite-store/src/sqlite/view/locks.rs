@@ -24,7 +24,7 @@ use crate::error::Error;
 use crate::invariant::invariant;
 use crate::page::header;
 use crate::state::State;
-use crate::store::Access;
+use crate::store::{Access, INTERNAL_DATABASE};
 
 impl View {
     /// SQLite's busy handler: returns true if another attempt will see the tip.
@@ -92,7 +92,7 @@ impl View {
         }
         self.take_lock()?;
 
-        let transaction = if let Some(staged) = &self.staged {
+        let mut transaction = if let Some(staged) = &self.staged {
             Transaction::new(staged.state.clone(), staged.numbers.len())
         } else {
             // Only this check counts: until the lock was taken, another writer could move the tip.
@@ -100,6 +100,11 @@ impl View {
             self.check_schema(&tip)?;
             Transaction::new(tip, 0)
         };
+
+        // An operator must be able to revoke the client that has filled the disk.
+        if self.database.name == INTERNAL_DATABASE.as_bytes() {
+            transaction.allow_small_growth();
+        }
         self.activity = Activity::Writing(transaction);
         Ok(())
     }
