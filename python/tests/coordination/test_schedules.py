@@ -82,6 +82,29 @@ def test_overdue_run_survives_a_change_of_the_times(conn):
     assert next_job(conn, queue).payload == "next"
 
 
+def change_times_while_overdue(conn, queue):
+    queue.schedule("daily", every=DAY)
+    conn.execute("UPDATE _dqlite_jobs SET due_at = 0")
+    queue.schedule("daily", every=365 * DAY)
+
+
+def test_overdue_run_of_the_former_times_is_the_last_run(conn):
+    queue = conn.queue("q")
+    change_times_while_overdue(conn, queue)
+    with queue.get(timeout=0) as job:
+        (row,) = conn.fetch("SELECT last_job, last_run_at IS NOT NULL FROM _dqlite_schedules")
+        assert tuple(row) == (job.id, 1)
+        assert queue.unschedule("daily")
+    assert queue.find(job.id).state == "done"
+
+
+def test_unschedule_removes_the_overdue_run_of_the_former_times(conn):
+    queue = conn.queue("q")
+    change_times_while_overdue(conn, queue)
+    assert queue.unschedule("daily")
+    assert conn.fetchval("SELECT count(*) FROM _dqlite_jobs") == 0
+
+
 @pytest.mark.parametrize("times", [{"every": 0.1}, {"cron": "* * * * * *"}], ids=str)
 def test_each_job_has_the_priority_of_its_schedule(conn, times):
     queue = conn.queue("q")

@@ -107,6 +107,7 @@ pub const SCHEMA: &[&str] = &[
     "ALTER TABLE _dqlite_jobs ADD COLUMN interruptions INTEGER",
     "ALTER TABLE _dqlite_jobs ADD COLUMN is_suspect INTEGER",
     "ALTER TABLE _dqlite_jobs ADD COLUMN returned_at INTEGER",
+    "ALTER TABLE _dqlite_jobs ADD COLUMN former_schedule TEXT",
     // Older tables do not tell when a pause has begun. The start of the attempt is near enough.
     "UPDATE _dqlite_jobs SET returned_at = started_at \
      WHERE state = 'waiting' AND started_at IS NOT NULL AND returned_at IS NULL",
@@ -179,9 +180,10 @@ pub const SCHEMA: &[&str] = &[
     "DROP TRIGGER IF EXISTS _dqlite_schedules_define",
     concat!(
         "CREATE TRIGGER _dqlite_schedules_define BEFORE INSERT ON _dqlite_schedules BEGIN ",
-        // An overdue run survives a change of the times, as an ordinary job.
-        "UPDATE _dqlite_jobs SET schedule = NULL WHERE due_at <= ", now!(), " AND ",
-        has_other_times!(), "; ",
+        // An overdue run survives a change of the times. It makes room for the next job, and has
+        // the name of its schedule in `former_schedule` until its first claim.
+        "UPDATE _dqlite_jobs SET former_schedule = schedule, schedule = NULL \
+         WHERE due_at <= ", now!(), " AND ", has_other_times!(), "; ",
         // A future job is replaced. It first loses its time, or its run would count as skipped.
         "UPDATE _dqlite_jobs SET due_at = -1 WHERE ", has_other_times!(), "; \
          DELETE FROM _dqlite_jobs WHERE queue = new.queue AND schedule = new.name AND due_at = -1; \
@@ -227,6 +229,13 @@ pub const SCHEMA: &[&str] = &[
          WHEN old.schedule IS NOT NULL AND new.schedule IS NULL AND new.state = 'running' \
          BEGIN UPDATE _dqlite_schedules SET last_job = old.id, last_run_at = ", now!(),
         " WHERE queue = old.queue AND name = old.schedule; END"
+    ),
+    concat!(
+        "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_run_kept AFTER UPDATE OF state ON _dqlite_jobs \
+         WHEN old.former_schedule IS NOT NULL AND new.state = 'running' \
+         BEGIN UPDATE _dqlite_schedules SET last_job = old.id, last_run_at = ", now!(),
+        " WHERE queue = old.queue AND name = old.former_schedule; \
+         UPDATE _dqlite_jobs SET former_schedule = NULL WHERE id = old.id; END"
     ),
     concat!(
         "CREATE TRIGGER IF NOT EXISTS _dqlite_jobs_skip_cancelled AFTER UPDATE OF schedule \

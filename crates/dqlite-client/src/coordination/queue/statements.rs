@@ -106,8 +106,11 @@ pub const SCHEDULE: &str = concat!(
      WHEN (cron, zone) IS (?6, ?7) THEN coalesce(plan_at, excluded.plan_at) \
      ELSE excluded.plan_at END"
 );
-/// Removes the schedule with a name, and its next job.
+/// Removes the schedule with a name, its next job, and the overdue jobs of its former times.
 pub const UNSCHEDULE: &[&str] = &[
     adopt_schedule!("schedule"),
+    // No trigger does this, because a Django worker of version 0.1 deletes schedules that newer
+    // workers then restore.
+    "DELETE FROM _dqlite_jobs WHERE queue = ?1 AND former_schedule = ?2 AND ended_at IS NULL",
     "DELETE FROM _dqlite_schedules WHERE queue = ?1 AND name = ?2",
 ];
