@@ -15,6 +15,8 @@ const EMPTY_DIGEST: &str = "00000000";
 struct Lists<'m> {
     by_digest: BTreeMap<&'m str, Vec<&'m str>>,
     too_old: Vec<&'m str>,
+    /// One of the members that are too old has TLS, so it may refuse names of its own.
+    may_hide_names: bool,
     has_replicated: bool,
 }
 
@@ -35,7 +37,10 @@ impl<'m> Lists<'m> {
                         .push(address);
                     lists.has_replicated |= revoked.replicated > 0;
                 }
-                None => lists.too_old.push(address),
+                None => {
+                    lists.too_old.push(address);
+                    lists.may_hide_names |= member.report().is_some_and(|it| it.tls.is_some());
+                }
             }
         }
         lists
@@ -48,6 +53,7 @@ pub(super) fn revocation_faults(members: &[MemberHealth<'_>]) -> Vec<String> {
         by_digest,
         too_old,
         has_replicated,
+        ..
     } = Lists::of(members);
 
     let mut faults = Vec::new();
@@ -74,8 +80,10 @@ pub(super) fn revocation_faults(members: &[MemberHealth<'_>]) -> Vec<String> {
 pub(super) fn unchecked_revocations(members: &[MemberHealth<'_>]) -> Option<String> {
     let lists = Lists::of(members);
     let has_names = lists.by_digest.keys().any(|digest| *digest != EMPTY_DIGEST);
+    let may_differ = members.len() > 1 && (has_names || lists.may_hide_names);
+
     // With replicated names, these members are a fault.
-    if !has_names || lists.has_replicated || lists.too_old.is_empty() {
+    if !may_differ || lists.has_replicated || lists.too_old.is_empty() {
         return None;
     }
     Some(format!(

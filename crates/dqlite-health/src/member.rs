@@ -114,11 +114,12 @@ impl<'s> MemberHealth<'s> {
     /// What is wrong with this member, or with the work that it does as the leader.
     pub fn problem(&self) -> Option<Problem> {
         self.redundancy_problem()
+            .or_else(|| memory_problem(self.report()?))
             .or_else(|| work_problem(self.report()?))
     }
 
-    /// Why the cluster cannot count on this member. A leader with blocked writers or a failing
-    /// archive still votes and stores.
+    /// Why the cluster cannot count on this member. A member at its memory limit, with blocked
+    /// writers or with a failing archive still votes and stores.
     pub(super) fn redundancy_problem(&self) -> Option<Problem> {
         let answer = match &self.answer {
             Ok(answer) => answer,
@@ -135,7 +136,6 @@ impl<'s> MemberHealth<'s> {
         disk_problem(report)
             .or_else(|| state_problem(report))
             .or_else(|| self.lag_problem())
-            .or_else(|| memory_problem(report))
             .or_else(|| damage_problem(report))
     }
 

@@ -1,6 +1,7 @@
 //! The fields of a status document that matter for health. PURE.
 
 use dqlite_control::State;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -23,6 +24,8 @@ pub struct Report {
     pub(super) archive_error: Option<String>,
     /// `None` for a version without `dqlite secret revoke`.
     pub(super) revoked: Option<Revoked>,
+    /// `None` without TLS. Only an administrator gets it.
+    pub(super) tls: Option<IgnoredAny>,
     /// The credentials of its clients. Only an administrator gets them.
     pub(super) credentials: Vec<Credential>,
 }

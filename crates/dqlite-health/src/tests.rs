@@ -179,7 +179,6 @@ async fn each_problem_of_a_voter_costs_the_redundancy() {
             "a stalled disk",
         ),
         (three().set(3, ("raft", "stored"), 4), "it lacks 3 entries"),
-        (three().set(3, ("process", "rss"), 20), "memory limit"),
         (
             three().set(3, ("node", "state"), "joining"),
             "the state joining",
@@ -229,6 +228,24 @@ async fn damaged_database_is_named_and_costs_the_redundancy() {
     let named = counted().set(2, ("disk", "damaged"), json!(["app"]));
     let found = named.is(Verdict::Degraded, "databases: \"app\".").await;
     assert_eq!(found.failure_tolerance, Some(0));
+}
+
+#[tokio::test]
+async fn voter_at_its_memory_limit_is_no_lost_redundancy() {
+    let cluster = Cluster::new(3).set(3, ("process", "rss"), 20);
+    let found = cluster.is(Verdict::Degraded, "memory limit").await;
+    assert_eq!(found.failure_tolerance, Some(1));
+}
+
+#[tokio::test]
+async fn revoked_names_of_an_older_member_with_tls_are_reported_as_unchecked() {
+    let empty = json!({ "digest": "00000000", "replicated": 0 });
+    let cluster = Cluster::new(3).each(|node| node.document["revoked"] = empty.clone());
+    let cluster = cluster.one(3, |node| {
+        node.document["revoked"] = Value::Null;
+        node.document["tls"] = json!({});
+    });
+    cluster.is(Verdict::Healthy, "whether tls_revoked").await;
 }
 
 #[tokio::test]
