@@ -320,6 +320,15 @@ def test_running_cluster_takes_its_archive_back_from_a_copy(addresses, until, is
     assert new_timelines() == 1 + is_recovered
 
 
+def test_former_leader_shows_no_age_of_an_archive(tmp_path, until):
+    with Cluster(tmp_path / "cluster", archive="archive") as cluster:
+        former = until(lambda: (it := cluster.wait_for_leader()).status()["archived_s"] and it)
+        cluster.flip_leader()
+        status = former.status()
+    assert (status["archives"], status["archived_s"]) == ({}, 0)
+    assert len(status["archives_as_leader"]) == 1
+
+
 def test_current_archive_does_not_hide_a_stale_one(tmp_path, until):
     with Cluster(tmp_path / "cluster", size=1, archive="current") as cluster:
         node, stale = cluster.nodes[0], str(Path.cwd() / "archive")

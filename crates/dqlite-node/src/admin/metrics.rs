@@ -148,7 +148,8 @@ fn columns<const N: usize>(row: &str) -> [&str; N] {
 
 fn add_archives(text: &mut Text, document: &Value) {
     let mut samples: Vec<Sample> = Vec::new();
-    for (place, time) in document["archives"].as_object().into_iter().flatten() {
+    let archives = &document["archives_as_leader"];
+    for (place, time) in archives.as_object().into_iter().flatten() {
         samples.extend(number(time).map(|time| (labels(&[("archive", place)]), time)));
     }
     if samples.is_empty() {

@@ -95,17 +95,27 @@ pub(crate) fn document(
     all.insert("raft".to_owned(), replica.map(raft).into());
     all.insert("blocked".to_owned(), blocked_writers::describe(state));
     all.insert("disk".to_owned(), disk(state, replica));
-    let archives = replica.map(|replica| replica.archives.seconds(unix_ms()));
-    let archives = archives.unwrap_or_default();
-    let oldest = archives.iter().map(|(_, time)| *time).min();
-    all.insert("archived_s".to_owned(), oldest.unwrap_or(0).into());
-    all.insert("archives".to_owned(), archives.into_iter().collect());
+    add_archive_times(&mut all, replica);
     let failure = state.archiver.lock().upgrade().and_then(|it| it.failure());
     all.insert(
         "archive_error".to_owned(),
         failure.map(|it| it.to_string()).into(),
     );
     all
+}
+
+/// Archivers report only to the leader, so the times of a former leader are no ages. The metric
+/// still has them: its alert takes the latest time of all nodes, and so outlasts a failover.
+fn add_archive_times(all: &mut Map<String, Value>, replica: Option<&Replica>) {
+    let seen = replica.map(|replica| replica.archives.seconds(unix_ms()));
+    let seen = seen.unwrap_or_default();
+    let leads = replica.is_some_and(|it| it.raft.status().state == dqlite_raft::State::Leader);
+    let current = if leads { seen.clone() } else { Vec::new() };
+
+    let oldest = current.iter().map(|(_, time)| *time).min();
+    all.insert("archived_s".to_owned(), oldest.unwrap_or(0).into());
+    all.insert("archives".to_owned(), current.into_iter().collect());
+    all.insert("archives_as_leader".to_owned(), seen.into_iter().collect());
 }
 
 /// The part of a document that every client may see.
