@@ -18,7 +18,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, oneshot};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use super::access::{Access, Refusal, Transport};
@@ -157,6 +157,15 @@ impl Server {
         }
     }
 
+    /// A node that has just started may not know yet that an administrator is revoked.
+    async fn wait_until_informed(&self) {
+        if self.state.revocations.is_informed() {
+            return;
+        }
+        let state = Arc::clone(&self.state);
+        let _cancelled = spawn_blocking(move || state.revocations.wait_until_informed()).await;
+    }
+
     async fn requests(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -165,6 +174,11 @@ impl Server {
     ) {
         let transport = &transport;
         let answer = service_fn(|request| async move {
+            // A probe must answer at once, and shows no data.
+            let is_probe = PROBES.contains(&request.uri().path());
+            if !is_probe && matches!(transport(), Transport::MutualTls) {
+                self.wait_until_informed().await;
+            }
             Ok::<_, Infallible>(self.answer(&request, transport(), place))
         });
         let mut http = http1::Builder::new();

@@ -83,6 +83,10 @@ impl Revocations {
         self.informed.notify_all();
     }
 
+    pub(crate) fn is_informed(&self) -> bool {
+        self.known.lock().is_informed
+    }
+
     /// Blocks during the first moments of the node.
     pub(crate) fn wait_until_informed(&self) {
         let is_waiting = |known: &mut Known| !known.is_informed;
