@@ -302,6 +302,66 @@ def test_certificates_of_members_and_of_the_caller_are_not_revoked(certified):
     assert "revoked" in command("sessions", url_of("ops")).stderr
 
 
+def test_credential_with_the_name_of_a_members_host_is_revoked(node, issue):
+    credential = issue("127.0.0.1")
+    assert revoke(node, "127.0.0.1").returncode == 0
+    assert not reads(node, credential)
+
+
+@pytest.mark.needs("openssl")
+@pytest.mark.parametrize(
+    ("subject", "name", "shown"),
+    [("/", "shop.example", "shop.example"), ("/CN=Doe, Jane", "Doe, Jane", "CN=Doe, Jane")],
+)
+def test_certificate_of_another_tool_is_shown_and_revoked(certified, subject, name, shown):
+    url_of, certs, _ = certified
+    request = ["openssl", "req", "-x509", "-CA", "ca.pem", "-CAkey", "ca.key", "-subj", subject]
+    request += ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
+    request += ["-addext", "subjectAltName=critical,DNS:shop.example"]
+    request += ["-addext", "basicConstraints=CA:FALSE", "-keyout", "own.key", "-out", "own.pem"]
+    subprocess.run(request, cwd=certs, capture_output=True, check=True)
+    with dqlite.connect(url_of("own")), dqlite.Client(url_of("ops")) as admin:
+        assert shown in {session.credential for session in admin.sessions()}
+
+    assert f"matches {shown}" in command("secret", "revoke", name, url_of("ops")).stdout
+    with pytest.raises(dqlite.Error, match="revoked"):
+        dqlite.connect(url_of("own"))
+
+
+def test_option_takes_the_names_that_the_status_lists(node):
+    for name in "Jane Roe", "CN=Jane Roe, O=Example":
+        assert revoke(node, name).returncode == 0
+    names = node.status()["revoked"]["names"]
+    node.set(tls_revoked=names)
+    assert node.status()["settings"]["tls_revoked"] == ["cn=jane roe, o=example", "jane roe"]
+
+
+FILL_DISK_AND_REVOKE = """
+import subprocess, sys, dqlite
+address, disk, secret = sys.argv[1:]
+subprocess.run(["mount", "-t", "tmpfs", "-o", "size=72m", "tmpfs", disk], check=True)
+with dqlite.Node(address, f"{disk}/n", secret=secret) as node, node.connect("app") as conn:
+    conn.execute("CREATE TABLE t (x)")
+    for size in 500_000, 3000:
+        try:
+            while True:
+                conn.execute("INSERT INTO t VALUES (randomblob(?))", [size])
+        except dqlite.OperationalError as error:
+            print(error)
+    target = f"dqlite://{address}?secret={secret}"
+    subprocess.run([sys.executable, "-m", "dqlite", "secret", "revoke", "shop", target])
+"""
+
+
+@pytest.mark.namespaces
+def test_first_revocation_is_committed_although_databases_cannot_grow(addresses, tmp_path):
+    program = [sys.executable, "-c", FILL_DISK_AND_REVOKE, *addresses(1), tmp_path, SECRET]
+    words = ["unshare", "--map-root-user", "--mount", *program]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=120, check=False)
+    assert "databases cannot grow" in done.stdout, done.stderr
+    assert "revoked shop" in done.stdout, done.stderr
+
+
 def test_admin_pages_need_an_administrator_that_is_not_revoked(certified):
     url_of, certs, admin = certified
 

@@ -71,6 +71,8 @@ impl OptionSpec {
         if self.is_path_list() {
             let paths = value.as_array().ok_or("must be a list of paths")?;
             paths.iter().try_for_each(|it| self.value_type.check(it))?;
+        } else if self.name == "tls_revoked" {
+            value_type::check_revoked_names(value)?;
         } else {
             self.value_type.check(value)?;
         }

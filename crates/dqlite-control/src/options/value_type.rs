@@ -3,6 +3,7 @@
 use std::fmt;
 
 use dqlite_client::secrets::redacted;
+use dqlite_client::tls::canonical_name;
 use serde_json::Value;
 
 use crate::address;
@@ -203,6 +204,16 @@ fn check_path(value: &Value) -> Result<(), String> {
         Some(text) if !text.is_empty() && !text.contains('\0') => Ok(()),
         _ => Err("must be a path in UTF-8".into()),
     }
+}
+
+/// Accepts the names that `dqlite secret revoke` accepts, because the status lists both together.
+pub(super) fn check_revoked_names(value: &Value) -> Result<(), String> {
+    let expected = "must be a list of names";
+    for name in value.as_array().ok_or(expected)? {
+        let name = name.as_str().ok_or(expected)?;
+        canonical_name(name).map_err(|rule| format!("{expected}: {rule}"))?;
+    }
+    Ok(())
 }
 
 fn is_name_pattern_value(value: &Value) -> bool {

@@ -85,7 +85,7 @@ impl Entry {
         };
         tracing::warn!(
             "a connection of {:?} is closed, because a new one would be refused: {reason}",
-            self.facts.subject
+            self.facts.shown_name()
         );
         self.orders
             .kill("its secret or certificate is no longer valid");

@@ -87,7 +87,10 @@ impl<'a> Client<'a> {
     ) -> Listed<'a> {
         let (orders, socket) = self.channel.controls();
         (info.node, info.peer) = (replica.own.address.clone(), peer_of(&socket));
-        info.credential = self.certificate.as_ref().map(|it| it.subject.clone());
+        info.credential = self
+            .certificate
+            .as_ref()
+            .map(|it| it.shown_name().to_owned());
 
         let handles = Handles {
             orders,

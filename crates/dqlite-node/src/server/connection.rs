@@ -71,7 +71,7 @@ fn serve(
         && shared.state.credentials.note(facts)
     {
         let peer = peer_of(&channel.controls().1);
-        tracing::info!("first connection of {:?}, from {peer}", facts.subject);
+        tracing::info!("first connection of {:?}, from {peer}", facts.shown_name());
     }
     let client = Client {
         shared,
@@ -225,7 +225,7 @@ impl Client<'_> {
             return Ok(());
         }
 
-        let text = format!("not authorized: {:?} is revoked", certificate.subject);
+        let text = format!("not authorized: {:?} is revoked", certificate.shown_name());
         let why = failure(Code::AUTH, text);
         self.channel.refuse(RefusalReason::Denied, why);
         Err(Closed)

@@ -1,7 +1,7 @@
 //! Answers REVOKE.
 
 use dqlite_client::tls::{Facts, Tls, canonical_name, name_matches};
-use dqlite_proto::Failure;
+use dqlite_proto::{Code, Failure};
 
 use super::Shared;
 use crate::config::address;
@@ -25,11 +25,18 @@ pub(super) fn run(
     if revokes {
         check_nobody_is_locked_out(shared, replica, caller, &name)?;
     }
-    check_disks(replica)?;
+    let advised = |failure| {
+        if revokes {
+            with_way_out(failure)
+        } else {
+            failure
+        }
+    };
+    check_disks(replica).map_err(advised)?;
 
     // A new leader may not have read the table since it has applied its predecessor's entries.
     let revocations = &shared.state.revocations;
-    let failed = |error| of_store(error, replica);
+    let failed = |error| advised(of_store(error, replica));
     revocations.learn(&revocation_table::read(&replica.store).map_err(failed)?);
 
     // Peers copy what this node has learnt, so it learns the change only after the commit.
@@ -46,6 +53,15 @@ pub(super) fn run(
     Ok(())
 }
 
+/// A revocation is urgent, so the operator should not have to free space first.
+fn with_way_out(mut failure: Failure) -> Failure {
+    if failure.code == Code::FULL {
+        let advice = ". Until then, add the name to the option tls_revoked of each node";
+        failure.message.push_str(advice);
+    }
+    failure
+}
+
 /// The nodes would go on accepting the certificate of a member, so its revocation must not look
 /// like a success. And as the caller keeps its rights, one administrator is always left.
 fn check_nobody_is_locked_out(
@@ -56,7 +72,8 @@ fn check_nobody_is_locked_out(
 ) -> Result<(), Failure> {
     let identity = shared.security.tls().map(Tls::identity);
     let own = identity.as_ref().and_then(|it| it.own());
-    if own.is_some_and(|own| own.is_made_from_secret() && own.is_named(name)) {
+    let has_secret = own.is_some_and(Facts::is_made_from_secret);
+    if has_secret && own.is_some_and(|own| own.is_named(name)) {
         return Err(refused(format_args!(
             "{name:?} names everybody who has the secret, also the nodes; rotate the secret instead"
         )));
@@ -77,9 +94,10 @@ fn check_nobody_is_locked_out(
             let has_host = |facts: &&Facts| facts.names.iter().any(|it| name_matches(&host, it));
             let own = own.filter(|_| member.id == replica.own.id);
             let mut candidates = seen.iter().filter(has_host).chain(own);
-            candidates.any(|it| it.is_named(name))
+            // A certificate usually names its host. One that is made from a secret does not.
+            candidates.any(|it| it.is_named(name)) || !has_secret && name_matches(&host, name)
         };
-        if is_named || name_matches(&host, name) {
+        if is_named {
             return Err(refused(format_args!(
                 "{name:?} names the certificate of the member {}; remove that member first, or \
                  give it a certificate with other names",

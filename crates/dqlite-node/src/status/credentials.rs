@@ -21,7 +21,10 @@ const WARNING_INTERVAL: Duration = Duration::from_hours(24);
 
 /// By subject and expiry, because a renewed certificate keeps its subject.
 #[derive(Debug, Default)]
-pub(crate) struct Credentials(Mutex<BTreeMap<(String, i64), Seen>>);
+pub(crate) struct Credentials(Mutex<BTreeMap<Key, Seen>>);
+
+/// The subject, the alternative names and the expiry. A CA may give one subject to all its clients.
+type Key = (String, Vec<String>, i64);
 
 #[derive(Debug)]
 struct Seen {
@@ -38,7 +41,8 @@ impl Credentials {
             return false;
         }
 
-        let (mut all, key) = (self.0.lock(), (facts.subject.clone(), facts.not_after));
+        let key = (facts.subject.clone(), facts.names.clone(), facts.not_after);
+        let mut all = self.0.lock();
         if let Some(seen) = all.get_mut(&key) {
             seen.used = Instant::now();
             return false;

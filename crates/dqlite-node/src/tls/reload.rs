@@ -95,7 +95,7 @@ fn ending(tls: &Tls, now: SystemTime) -> Option<String> {
 }
 
 fn soon(what: &str, facts: &Facts, now: SystemTime) -> Option<String> {
-    let subject = &facts.subject;
+    let subject = facts.shown_name();
     match facts.left(now) {
         None => Some(format!("{what}, \"{subject}\", has expired")),
         Some(left) if left < AHEAD => {

@@ -145,8 +145,8 @@ impl Revoke {
 
     /// A misspelt name must not look like a success.
     fn report_matches(&self, answers: &[Answer]) -> Result<()> {
-        let matched = self.matches(answers).into_iter();
-        let subjects: BTreeSet<String> = matched.map(|it| it.subject).collect();
+        let matched = self.matches(answers);
+        let subjects: BTreeSet<&str> = matched.iter().map(Facts::shown_name).collect();
         for subject in &subjects {
             writeln!(io::stdout(), "  matches {}", escaped_line(subject))?;
         }

@@ -1,8 +1,8 @@
 //! Reads certificate fields for messages: subject, issuer, names, dates.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fmt, iter};
 
 use x509_parser::prelude::{GeneralName, X509Name, parse_x509_certificate};
 
@@ -51,8 +51,16 @@ impl Facts {
 
     /// The common name of the subject.
     pub fn common_name(&self) -> Option<&str> {
-        let mut attributes = self.subject.split(", ");
-        attributes.find_map(|attribute| attribute.strip_prefix("CN="))
+        attributes(&self.subject).find_map(|attribute| attribute.strip_prefix("CN="))
+    }
+
+    /// The subject, or the first alternative name if the subject is empty.
+    #[doc(hidden)]
+    pub fn shown_name(&self) -> &str {
+        match self.names.first() {
+            Some(first) if self.subject.is_empty() => first,
+            _ => &self.subject,
+        }
     }
 
     /// The names as one line: `a, b`.
@@ -89,6 +97,32 @@ impl Facts {
             .ok()
             .map(Duration::from_secs)
     }
+}
+
+/// Splits a subject in front of each label. A value may have a comma too, as in `CN=Doe, Jane`.
+pub(super) fn attributes(subject: &str) -> impl Iterator<Item = &str> {
+    let mut rest = Some(subject);
+    iter::from_fn(move || {
+        let text = rest.take()?;
+        for (at, separator) in text.match_indices(", ") {
+            let following = &text[at + separator.len()..];
+            if starts_with_label(following) {
+                rest = Some(following);
+                return Some(&text[..at]);
+            }
+        }
+        Some(text)
+    })
+}
+
+/// Ignores case, because a revoked name is stored in lower case.
+fn starts_with_label(text: &str) -> bool {
+    let Some((label, _)) = text.split_once('=') else {
+        return false;
+    };
+    ATTRIBUTES
+        .iter()
+        .any(|(_, known)| known.eq_ignore_ascii_case(label))
 }
 
 /// A time span, displayed in its largest whole unit.

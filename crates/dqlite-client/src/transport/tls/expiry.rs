@@ -24,7 +24,7 @@ impl Facts {
             None => self.dates_text(now)?,
         };
 
-        let name = self.common_name().unwrap_or(&self.subject);
+        let name = self.common_name().unwrap_or_else(|| self.shown_name());
         Some(format!("the credential {name} {end}; issue a new one"))
     }
 }
@@ -36,10 +36,10 @@ pub(super) fn due_warning(own: &Facts) -> Option<String> {
     // A forked process may have inherited the lock from a thread that it does not have.
     let mut warned = WARNED.try_lock().ok()?;
     warned.retain(|_, at| at.elapsed() < WARNING_INTERVAL);
-    if warned.contains_key(&own.subject) {
+    if warned.contains_key(own.shown_name()) {
         return None;
     }
-    warned.insert(own.subject.clone(), Instant::now());
+    warned.insert(own.shown_name().to_owned(), Instant::now());
     Some(warning)
 }
 

@@ -1,6 +1,6 @@
 //! The names by which operators refer to certificates. PURE.
 
-use super::certificate::Facts;
+use super::certificate::{Facts, attributes};
 
 /// `dqlite secret issue` appends a dash and so many hexadecimal digits to the given name.
 const SUFFIX_DIGITS: usize = 8;
@@ -62,8 +62,9 @@ pub fn canonical_name(pattern: &str) -> Result<String, &'static str> {
 
 /// Removes `CN=` from a subject that has no other attribute.
 fn without_label(pattern: &str) -> &str {
+    let is_single = || attributes(pattern).nth(1).is_none();
     match pattern.split_at_checked("CN=".len()) {
-        Some((label, name)) if label.eq_ignore_ascii_case("CN=") && !name.contains(", ") => name,
+        Some((label, name)) if label.eq_ignore_ascii_case("CN=") && is_single() => name,
         _ => pattern,
     }
 }
@@ -99,6 +100,7 @@ mod tests {
     fn each_printed_name_matches_also_in_its_stored_form() {
         let credential = certificate("CN=shop-eu-0a1b2c3d", &[]);
         let person = certificate("CN=Jane Doe, O=Example", &[]);
+        let comma = certificate("CN=Doe, Jane, O=Example, Inc.", &[]);
         let host = certificate("CN=db-20260301", &["db-20260301"]);
         for (facts, pattern, is_named) in [
             (&credential, "CN=shop-eu-0a1b2c3d", true),
@@ -110,6 +112,10 @@ mod tests {
             (&person, "CN=Jane Doe, O=Example", true),
             (&person, "Jane Doe", true),
             (&person, "CN=Jane Doe, O=Other", false),
+            (&comma, "Doe, Jane", true),
+            (&comma, "CN=Doe, Jane", true),
+            (&comma, "CN=Doe, Jane, O=Example, Inc.", true),
+            (&comma, "Doe", false),
             (&host, "db", false),
         ] {
             let stored = canonical_name(pattern).unwrap();

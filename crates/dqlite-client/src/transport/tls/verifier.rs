@@ -82,7 +82,12 @@ pub(super) fn describe(der: &[u8], reason: &CertificateError, ca: &TrustSource) 
         | CertificateError::NotValidYetContext { .. } => {
             // If its own dates are valid, an issuer has expired.
             facts.dates_text(SystemTime::now()).map_or_else(
-                || format!("an issuer of certificate \"{}\" has expired", facts.subject),
+                || {
+                    format!(
+                        "an issuer of certificate \"{}\" has expired",
+                        facts.shown_name()
+                    )
+                },
                 |dates| format!("certificate {dates}"),
             )
         }
@@ -92,7 +97,7 @@ pub(super) fn describe(der: &[u8], reason: &CertificateError, ca: &TrustSource) 
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             format!("certificate is for {}", facts.names_text())
         }
-        CertificateError::Revoked => format!("\"{}\" is revoked", facts.subject),
+        CertificateError::Revoked => format!("\"{}\" is revoked", facts.shown_name()),
         other => error::certificate(other),
     }
 }
