@@ -24,6 +24,8 @@ struct Statements<'a> {
     newest: Statement<'a>,
     prune: Statement<'a>,
     insert: Statement<'a>,
+    repeat: Statement<'a>,
+    change_nothing: Statement<'a>,
     commit: Statement<'a>,
 }
 
@@ -38,11 +40,15 @@ impl<'a> Log<'a> {
 
     /// Appends data of the transaction with this tag. With a `retention` in bytes it first removes
     /// what is further from the end. After an error, the caller rolls back.
+    ///
+    /// SQLite's own `changes()` stays as it is. No function can hide the log from that counter,
+    /// because SQLite restores the counter at the end of each trigger of the next statement.
     pub(super) fn append(&mut self, tag: i64, data: &[u8], retention: Option<i64>) -> Result<()> {
         let statements = match &mut self.statements {
             Some(statements) => statements,
             none => none.insert(Statements::prepare(self.sqlite)?),
         };
+        let changes = self.sqlite.changes();
         let now = (self.clock)().duration_since(UNIX_EPOCH);
         let time_ms = i64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(i64::MAX);
 
@@ -71,6 +77,17 @@ impl<'a> Log<'a> {
         // SQLite holds a copy of the data until then.
         statements.insert.clear_bindings();
 
+        // SQLite has no call that sets the counter, so a last write changes so many rows.
+        if changes == 0 {
+            run(&mut statements.change_nothing, ())?;
+        } else if changes != self.sqlite.changes()
+            && let Some(last_part) = data.chunks(MAX_ROW_BYTES).next_back()
+        {
+            let values = (id, tag, time_ms, last_part, changes.cast_signed());
+            run(&mut statements.repeat, values)?;
+            statements.repeat.clear_bindings();
+        }
+
         if is_outside {
             run(&mut statements.commit, ())?;
         }
@@ -90,6 +107,14 @@ impl<'a> Statements<'a> {
                  WHERE id < (SELECT id FROM LOG WHERE id <= ? ORDER BY id DESC LIMIT 1)",
             )?,
             insert: prepare("INSERT INTO LOG (id, tag, time_ms, data) VALUES (?, ?, ?, ?)")?,
+            // Writes one row `?5` times. Only the last copy has the data, which can be large.
+            repeat: prepare(
+                "REPLACE INTO LOG (id, tag, time_ms, data) \
+                 WITH RECURSIVE copies(n) AS \
+                 (SELECT 1 UNION ALL SELECT n + 1 FROM copies LIMIT ?5) \
+                 SELECT ?1, ?2, ?3, CASE n WHEN ?5 THEN ?4 ELSE x'' END FROM copies",
+            )?,
+            change_nothing: prepare("DELETE FROM LOG WHERE 0")?,
             commit: prepare("COMMIT")?,
         })
     }
