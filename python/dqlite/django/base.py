@@ -14,6 +14,7 @@ from types import FrameType
 from typing import Any, ClassVar, Final, cast
 
 from django.core.exceptions import ImproperlyConfigured
+from django.db import Error
 from django.db.backends.sqlite3 import base as sqlite
 from django.db.transaction import Atomic, TransactionManagementError
 from django.utils.asyncio import async_unsafe
@@ -358,6 +359,21 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         return False
 
     def _set_autocommit(self, autocommit: bool) -> None:
+        # Switching autocommit on commits. The caller is mostly a `finally`: if autocommit stayed
+        # off after a failure, nothing would ever commit the writes that follow.
+        if autocommit and self._driver._core._has_failed_commit:  # noqa: SLF001 - of this package
+            self.rollback()
+
+        try:
+            self._set_isolation_level(autocommit)
+        except Error:
+            if autocommit:
+                self.rollback()
+                self._set_isolation_level(autocommit)
+                self.autocommit = True
+            raise
+
+    def _set_isolation_level(self, autocommit: bool) -> None:
         wrapped: Any = self.wrap_database_errors
         with wrapped:
             self._driver.autocommit = LEGACY_TRANSACTION_CONTROL

@@ -120,4 +120,4 @@ def test_blocks_of_djangos_own_calls_are_not_concurrent(check: Check) -> None:
 
 def test_concurrent_mode_loses_no_update(check: Check) -> None:
     own = ("concurrent_inserts", "concurrent_retry", "savepoints", "foreign_keys")
-    check(*RACES, *own, transaction_mode="CONCURRENT")
+    check(*RACES, *own, "autocommit_after_conflict", transaction_mode="CONCURRENT")

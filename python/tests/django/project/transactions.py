@@ -451,6 +451,30 @@ def concurrent_retry() -> None:
     assert (locked, Item.objects.get().n) == ([False, False, True], 2)
 
 
+def autocommit_after_conflict() -> None:
+    """A failed commit leaves neither autocommit off nor its functions of `on_commit` behind."""
+    for commit in (transaction.commit, partial(transaction.set_autocommit, True)):
+        transaction.set_autocommit(False)
+        Item.objects.create(name="lost")
+        with transaction.atomic():
+            Item.objects.get(name="first")
+            transaction.on_commit(partial(pytest.fail, "nothing was committed"))
+
+        with dqlite.connect(f"{HOST}/{NAME}") as other:
+            other.execute("UPDATE shop_item SET n = n + 1")
+        with pytest.raises(OperationalError, match="is locked"):
+            commit()
+        if commit is transaction.commit:
+            transaction.set_autocommit(True)
+
+        assert transaction.get_autocommit()
+        with transaction.atomic():
+            Item.objects.create(name="kept")
+
+    connection.close()
+    assert [item.name for item in Item.objects.order_by("pk")] == ["first", "kept", "kept"]
+
+
 def blocks_of_django() -> None:
     """The blocks of Django's own calls hold the lock, unless a block of the program is around."""
     locked = []
