@@ -544,3 +544,59 @@ def test_insert_that_is_rolled_back_takes_no_reserved_id(ordinary, mine):
     ordinary.executescript("BEGIN; INSERT INTO serial (id) VALUES (1); ROLLBACK")
     mine.commit()
     assert ordinary.execute("SELECT id FROM serial").fetchall() == [(1,)]
+
+
+AUDIT = """
+    CREATE TABLE audit (id INTEGER PRIMARY KEY AUTOINCREMENT, what);
+    CREATE TABLE parent (k UNIQUE);
+    CREATE TABLE child (k REFERENCES parent (k) ON DELETE CASCADE);
+    CREATE TRIGGER gone AFTER DELETE ON child BEGIN INSERT INTO audit (what) VALUES (old.k); END;
+    INSERT INTO parent VALUES (1);
+    INSERT INTO child VALUES (1), (1);
+"""
+NEW_AUDIT = "INSERT INTO audit (what) VALUES (0)"
+
+
+def test_trigger_that_others_have_moved_skips_the_own_reservation(ordinary, mine):
+    ordinary.executescript(AUDIT)
+    mine.execute("BEGIN CONCURRENT")
+    mine.execute("DELETE FROM child")
+    assert mine.execute(NEW_AUDIT).lastrowid == 3
+    assert ordinary.execute(NEW_AUDIT).lastrowid == 1
+
+    mine.commit()
+    assert ordinary.execute("SELECT count(*) FROM audit").fetchall() == [(4,)]
+
+
+@pytest.mark.parametrize("setting", ["authorizer", "temporary trigger", "foreign keys"])
+def test_autoincrement_skips_reserved_ids_whatever_the_session_has_set(ordinary, mine, setting):
+    ordinary.executescript(AUDIT)
+    mine.execute("BEGIN CONCURRENT")
+    mine.execute(NEW_AUDIT)
+
+    if setting == "authorizer":
+        ordinary.set_authorizer(lambda *_: 0)
+        ordinary.execute(NEW_AUDIT)
+    elif setting == "temporary trigger":
+        ordinary.execute("CREATE TEMP TRIGGER x BEFORE INSERT ON audit BEGIN SELECT new.id; END")
+        ordinary.execute(NEW_AUDIT)
+    else:
+        for key, enforced in enumerate(["OFF", "ON"]):
+            ordinary.execute(f"PRAGMA foreign_keys = {enforced}")
+            ordinary.execute("DELETE FROM parent WHERE k = ?", [key])
+
+    mine.commit()
+    assert ordinary.execute("SELECT id FROM audit").fetchall()[:2] == [(1,), (2,)]
+
+
+def test_bystander_keeps_foreign_keys_deferred_outside_a_transaction(ordinary, mine):
+    ordinary.executescript("""
+        CREATE TABLE parent (k UNIQUE);
+        CREATE TABLE child (k REFERENCES parent (k) ON DELETE RESTRICT);
+        INSERT INTO parent VALUES (1);
+        INSERT INTO child VALUES (1);
+    """)
+    mine.execute("BEGIN CONCURRENT")
+
+    ordinary.execute("PRAGMA defer_foreign_keys = ON")
+    assert ordinary.execute("REPLACE INTO parent VALUES (1)").rowcount == 1

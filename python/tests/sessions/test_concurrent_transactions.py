@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import sqlite3
 import subprocess
@@ -249,6 +250,61 @@ def test_reader_takes_no_lock_at_a_pragma_or_an_invalid_query(mine, other, sql):
         else:
             assert mine.fetch(sql)
         assert count(mine) == 0
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "PRAGMA table_info(t)",
+        "PRAGMA user_version",
+        "EXPLAIN QUERY PLAN SELECT * FROM t WHERE v = 1",
+        "SELECT * FROM none",
+    ],
+)
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_second_run_compares_a_pragma_or_an_invalid_query(mine, other, sql, is_changed):
+    mine.execute("INSERT INTO t VALUES (1, 0), (2, 0)")
+    mine.execute("BEGIN CONCURRENT")
+    mine.fetch("SELECT v FROM t WHERE id = 1")
+    with contextlib.suppress(dqlite.OperationalError):
+        mine.fetch(sql)
+    mine.execute("UPDATE t SET v = 1 WHERE id = 1")
+
+    other.execute("UPDATE t SET v = 2 WHERE id = 2")
+    if is_changed:
+        other.executescript("""
+            PRAGMA user_version = 1; CREATE TABLE none (v);
+            ALTER TABLE t ADD w; CREATE INDEX by_v ON t (v);
+        """)
+        with pytest.raises(dqlite.BusyError):
+            mine.commit()
+    else:
+        mine.commit()
+        assert rows(other, "SELECT v FROM t") == [(1,), (2,)]
+
+
+def test_count_of_the_feed_has_the_own_changes(mine):
+    mine.track_changes("t")
+    counting = "SELECT count(*) FROM _dqlite_changes"
+    before = mine.fetchval(counting)
+    with mine.transaction("concurrent"):
+        mine.execute("INSERT INTO t (v) VALUES (1)")
+        assert mine.fetchval(counting) == before + 1
+
+
+@pytest.mark.parametrize("mode", ["immediate", "concurrent"])
+@pytest.mark.parametrize(("table", "expected"), [("t", 3), ("view", 0)])
+def test_feed_does_not_change_what_triggers_see_of_changes(mine, mode, table, expected):
+    mine.executescript("""
+        CREATE VIEW view AS SELECT v FROM t;
+        CREATE TRIGGER x INSTEAD OF INSERT ON view BEGIN INSERT INTO t (v) VALUES (new.v); END;
+        CREATE TRIGGER y AFTER INSERT ON named BEGIN INSERT INTO serial (v) VALUES (changes()); END;
+    """)
+    mine.track_changes("t")
+    with mine.transaction(mode):
+        mine.execute(f"INSERT INTO {table} (v) VALUES (1), (2), (3)")
+        mine.execute("INSERT INTO named (name) VALUES ('a'), ('b')")
+        assert rows(mine, "SELECT v FROM serial") == [(expected,)] * 2
 
 
 @pytest.mark.parametrize(
@@ -522,13 +578,13 @@ def statements(server, database):
     return [one for one in listed if one["database"] == database]
 
 
-def ending_of_reader(mine, other, *, has_rival):
-    """Returns how a transaction ends that reads the counter first."""
+def ending_of_reader(mine, other, *, has_rival, first=()):
+    """Returns how a transaction ends that reads the counter after the statements of `first`."""
     try:
         with mine.transaction("concurrent"), mine.transaction():
+            for sql in first:
+                mine.fetch(sql)
             seen = count(mine)
-            if is_locked(other):
-                return "locked"
             if has_rival:
                 other.execute("UPDATE counter SET n = n + 1")
             mine.execute("INSERT INTO t (v) VALUES (?)", [seen])
@@ -537,27 +593,87 @@ def ending_of_reader(mine, other, *, has_rival):
     return "committed"
 
 
-def learn(mine, other):
-    assert [ending_of_reader(mine, other, has_rival=True) for _ in range(8)] == ["conflict"] * 8
+def learn(mine, other, first=()):
+    endings = [ending_of_reader(mine, other, has_rival=True, first=first) for _ in range(8)]
+    assert endings == ["conflict"] * 8
 
 
-def test_node_locks_where_conflicts_are_frequent_and_tries_again(server, database, mine, other):
-    learn(mine, other)
-    endings = [ending_of_reader(mine, other, has_rival=True) for _ in range(70)]
-    assert endings.count("locked") > 60
-    assert "conflict" in endings
+def learned_locks(server, database):
+    listed = statements(server, database)
+    return {one["statement"]: one["learned_locks"] for one in listed if one["learned_locks"]}
 
-    learned = {one["statement"]: one["learned_locks"] for one in statements(server, database)}
-    assert learned.pop("SELECT n FROM counter") == endings.count("locked")
-    assert not any(learned.values())
 
+@pytest.mark.parametrize("first", ["SELECT n FROM counter", "PRAGMA user_version"])
+def test_node_locks_where_conflicts_are_frequent_and_tries_again(
+    server, database, mine, other, first
+):
+    learn(mine, other, [first])
     with mine.transaction("concurrent"):
         mine.execute("INSERT INTO t (v) VALUES (1)")
         count(mine)
-        assert not is_locked(other)
 
-    endings = [ending_of_reader(mine, other, has_rival=False) for _ in range(150)]
-    assert endings[-10:] == ["committed"] * 10
+    for _ in range(150):
+        assert ending_of_reader(mine, other, has_rival=False, first=[first]) == "committed"
+    learned = learned_locks(server, database)
+    assert learned.keys() == {first}
+    assert 60 < learned[first] <= 127
+
+
+@pytest.mark.parametrize("busy_timeout_ms", [0, 3_600_000])
+@pytest.mark.parametrize("has_written", [False, True])
+def test_writer_takes_a_learned_lock_from_a_silent_client(tmp_path, busy_timeout_ms, has_written):
+    (address,) = free_addresses(1)
+    with (
+        dqlite.Node(address, tmp_path, busy_timeout_ms=busy_timeout_ms) as node,
+        dqlite.connect(f"{address}/app") as mine,
+        dqlite.connect(f"{address}/app", timeout=20) as other,
+    ):
+        mine.executescript(SCHEMA)
+        learn(mine, other)
+        with mine.transaction("concurrent"):
+            assert count(mine) == 8
+            if has_written:
+                mine.execute("INSERT INTO t (v) VALUES ('mine')")
+            other.execute("INSERT INTO t (v) VALUES ('other')")
+
+        assert len(rows(other, "SELECT * FROM t")) == 1 + has_written
+        assert learned_locks(node, "app") == {"SELECT n FROM counter": 1}
+
+
+def test_locks_that_writers_take_back_end_the_locking(server, database, mine, other):
+    learn(mine, other)
+    for _ in range(20):
+        with mine.transaction("concurrent"):
+            count(mine)
+            other.execute("INSERT INTO t (v) VALUES (1)")
+    assert 0 < learned_locks(server, database)["SELECT n FROM counter"] <= 7
+
+
+def test_statement_after_the_token_tells_the_group(server, database, mine, other):
+    def run(work):
+        mine.run_transaction(work, mode="concurrent", token=dqlite.new_token())
+
+    def add_one(conn):
+        seen = count(conn)
+        if rivals:
+            other.execute(rivals.pop())
+        conn.execute("UPDATE counter SET n = ?", [seen + 1])
+
+    def add_one_after_a_rival(conn):
+        other.execute("UPDATE counter SET n = 100")
+        add_one(conn)
+
+    mine.run_transaction(count, token=dqlite.new_token())
+    for _ in range(8):
+        rivals = ["UPDATE counter SET n = n + 1"]
+        run(add_one)
+
+    # A retry would hold the lock, so that the rival would fail.
+    run(add_one_after_a_rival)
+    run(lambda conn: conn.execute("INSERT INTO t (v) VALUES (1)"))
+    assert count(other) == 101
+    assert rows(other, "SELECT count(*) FROM _dqlite_tokens") == [(11,)]
+    assert learned_locks(server, database) == {"SELECT n FROM counter": 1}
 
 
 def test_learned_lock_fails_no_reader(mine, other):

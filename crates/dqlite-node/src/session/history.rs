@@ -207,6 +207,22 @@ impl History {
     }
 }
 
+impl<'a> Run<'a> {
+    /// The run of a query that SQLite could not prepare.
+    pub(super) fn of_invalid(sql: &'a str) -> Self {
+        Self {
+            sql,
+            write: Write::Nothing,
+            params: ParamsRef::NONE,
+            is_query: true,
+            inputs: Inputs::default(),
+            rowids: None,
+            instructions: 0,
+            time: Duration::ZERO,
+        }
+    }
+}
+
 impl Opening {
     pub(super) fn statements(&self) -> &[Box<str>] {
         &self.statements

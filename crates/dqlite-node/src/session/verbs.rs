@@ -1,6 +1,7 @@
 //! What the first words of a statement say about it. PURE.
 
 use dqlite_proto::sql::{self, StatementKind, Token, TokenKind, Tokens};
+use dqlite_store::is_reading_pragma;
 
 /// What a statement may write. The first word tells it, so that every statement can afford this.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,6 +49,37 @@ impl Write {
 pub(super) fn is_lock_request(text: &str) -> bool {
     let pragma = sql::statements(text).next().and_then(|it| it.pragma);
     pragma.is_some_and(|it| it.is("dqlite_write_lock"))
+}
+
+/// Returns true for the statements by which the clients store a token, and remove old ones.
+pub(super) fn is_about_token(text: &str) -> bool {
+    text.starts_with("INSERT INTO _dqlite_tokens ")
+        || text.starts_with("DELETE FROM _dqlite_tokens ")
+}
+
+/// Returns true for a PRAGMA or an EXPLAIN that a second run can compare like a query.
+pub(super) fn is_inspection(text: &str) -> bool {
+    let Some(first) = sql::statements(text).next() else {
+        return false;
+    };
+
+    // A plain EXPLAIN shows addresses. And an explained PRAGMA acts when it is prepared.
+    if first.kind == StatementKind::Explain {
+        let mut tokens = Tokens::new(first.text).filter(|it| it.kind != TokenKind::Comment);
+        return tokens.nth(1).is_some_and(|it| it.is("query")) && !tokens.any(|it| it.is("pragma"));
+    }
+
+    // Each new transaction has another `data_version`, and so has the second run.
+    let Some(pragma) = first.pragma.filter(|it| !it.is("data_version")) else {
+        return false;
+    };
+    is_reading_pragma(pragma.name, pragma.has_value) && !is_assigning_pragma(text)
+}
+
+/// Returns true for a PRAGMA that decides which triggers a statement runs.
+pub(super) fn changes_triggers(text: &str) -> bool {
+    let pragma = sql::statements(text).next().and_then(|it| it.pragma);
+    pragma.is_some_and(|it| it.is("foreign_keys") || it.is("recursive_triggers"))
 }
 
 /// Returns true for a statement that a client needs to free the memory of its session.

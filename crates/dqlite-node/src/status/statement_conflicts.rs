@@ -12,6 +12,10 @@
 //! A transaction with the lock has no conflict, so it cannot show that the lock is still needed.
 //! Only a *trial* can, which runs without the lock. One good trial proves little: its rivals may
 //! have paused. So each good trial only halves the distance to the next one.
+//!
+//! A lock that was taken back has only delayed a writer, and counts as a good trial. A holder that
+//! has not written counts less, and only brings the next trial nearer: of eight clients that get or
+//! create the same row, seven write nothing just because they have waited for the lock.
 
 use std::time::{Duration, Instant};
 
@@ -48,11 +52,15 @@ pub(crate) enum Start {
     Locked,
 }
 
-/// How a transaction without the lock has ended.
+/// How a transaction has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
     Conflict,
     NoConflict,
+    /// It has held the lock, and had nothing to commit.
+    UnusedLock,
+    /// A waiting writer has taken the lock from it.
+    RevokedLock,
 }
 
 impl Default for Record {
@@ -88,18 +96,21 @@ impl Record {
         };
 
         match (&mut *self, ending) {
-            (Self::Optimistic { score }, Ending::NoConflict) => *score = score.saturating_sub(1),
+            (Self::Optimistic { .. }, _) if start == Start::Locked => {}
             (Self::Optimistic { score }, Ending::Conflict) => {
                 *score += CONFLICT_SCORE;
                 if *score >= LOCKING_SCORE {
                     *self = locking;
                 }
             }
-            // The transaction began before the locking. With many clients, seven of those would
-            // soon end the locking again.
-            (Self::Locking { .. }, _) if start != Start::Trial => {}
+            (Self::Optimistic { score }, _) => *score = score.saturating_sub(1),
+            (Self::Locking { locked, .. }, Ending::UnusedLock) => *locked += 1,
+            // The transaction has had the lock, or began before the locking. With many clients,
+            // seven of the latter would soon end the locking again.
+            (Self::Locking { .. }, Ending::Conflict | Ending::NoConflict)
+                if start != Start::Trial => {}
             (Self::Locking { .. }, Ending::Conflict) => *self = locking,
-            (Self::Locking { interval, .. }, Ending::NoConflict) => {
+            (Self::Locking { interval, .. }, Ending::NoConflict | Ending::RevokedLock) => {
                 *interval /= 2;
                 if *interval == 0 {
                     *self = Self::default();
@@ -159,6 +170,32 @@ mod tests {
         assert!(simulate(&mut record, 100).1 > 95);
         assert_eq!(simulate(&mut record, 0), (0, 1));
         assert_eq!(record, Record::default());
+    }
+
+    #[test]
+    fn holders_that_do_not_need_the_lock_end_the_locking_sooner() {
+        let locks_until_the_end = |ending| {
+            let (mut record, now) = (Record::default(), Instant::now());
+            for _ in 0..8 {
+                record.end(Start::Optimistic, Ending::Conflict, now);
+            }
+
+            let mut locks = 0;
+            while record != Record::default() {
+                let start = record.begin(now);
+                if start == Start::Locked {
+                    locks += 1;
+                    record.end(start, ending, now);
+                } else {
+                    record.end(start, Ending::NoConflict, now);
+                }
+            }
+            locks
+        };
+
+        assert_eq!(locks_until_the_end(Ending::NoConflict), 127);
+        assert_eq!(locks_until_the_end(Ending::UnusedLock), 64);
+        assert!(locks_until_the_end(Ending::RevokedLock) <= 7);
     }
 
     #[test]

@@ -3,6 +3,10 @@
 //! A writer holds the lock while its [`WriteGuard`] is the first in the queue. Only the holder sees
 //! the tip and moves it. [`view`](crate::sqlite::view) decides when a guard is dropped.
 //!
+//! A [`RevocableGuard`] is a place in the same queue that only keeps others from committing. Its
+//! owner reads committed states and writes private pages. So a waiting writer can take the place
+//! away at any time, also while the owner's client is silent.
+//!
 //! The end of a leadership closes the lock, and takes it from nobody. A session that is stuck in a
 //! statement thus keeps a lock that means nothing, and the next leadership begins with a new one.
 
@@ -10,7 +14,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread, ThreadId};
 use std::time::{Duration, Instant};
 
@@ -24,6 +28,9 @@ use crate::sync::lock;
 const INTERRUPT_INTERVAL_PER_WAITER: Duration = Duration::from_millis(3);
 const MIN_INTERRUPT_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_INTERRUPT_INTERVAL: Duration = Duration::from_millis(150);
+/// A writer waits so long for revocable guards. And a revocable guard waits so long for one holder:
+/// its client has not asked for the lock, and the node does not know the client's timeout.
+const REVOCABLE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Writers that have given up count as blocked for this time, because they will come again.
 const RETRY_TIME: Duration = Duration::from_secs(30);
 
@@ -39,32 +46,24 @@ pub(crate) struct WriteLock {
 struct Queue {
     /// The first one holds the lock. So nobody can overtake a waiter that is about to wake.
     writers: VecDeque<Writer>,
+    /// How many of them are revocable.
+    revocable: usize,
     last_number: u64,
     /// From the first to the last time at which a writer has waited for the present holder.
     waits: Option<Range<Instant>>,
 }
 
 struct Writer {
-    /// The number of its guard. The numbers rise along the queue.
+    /// The number of its guard.
     number: u64,
     thread: Thread,
+    kind: Kind,
 }
 
-/// How long a writer waits for the lock.
-#[derive(Clone, Copy)]
-pub(crate) struct LockTimeouts {
-    pub(crate) total: Duration,
-    /// The wait also ends if one holder keeps the lock for so long.
-    pub(crate) per_holder: Duration,
-}
-
-impl LockTimeouts {
-    pub(crate) const fn total(total: Duration) -> Self {
-        Self {
-            total,
-            per_holder: Duration::MAX,
-        }
-    }
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Firm,
+    Revocable,
 }
 
 /// Tells other threads about the place of one connection in the queue.
@@ -77,23 +76,47 @@ pub struct LockProbe {
 pub(crate) struct WriteGuard {
     write_lock: Arc<WriteLock>,
     number: u64,
+    kind: Kind,
 }
+
+/// The first place in the queue, until a writer takes it away.
+pub(crate) struct RevocableGuard(WriteGuard);
 
 impl WriteLock {
     /// Waits for the lock. Returns `None` after the timeout, an interrupt, or [`Self::close`].
     pub(crate) fn acquire(
         self: &Arc<Self>,
-        timeouts: LockTimeouts,
+        timeout: Duration,
+        interrupt: &dyn Interrupt,
+    ) -> Option<WriteGuard> {
+        self.acquire_as(Kind::Firm, timeout, interrupt)
+    }
+
+    /// Like [`Self::acquire`], but also gives up if one holder keeps the lock for long. A queue
+    /// that moves is worth the wait: all that leave it would have conflicts.
+    pub(crate) fn acquire_revocable(
+        self: &Arc<Self>,
+        timeout: Duration,
+        interrupt: &dyn Interrupt,
+    ) -> Option<RevocableGuard> {
+        let guard = self.acquire_as(Kind::Revocable, timeout, interrupt)?;
+        Some(RevocableGuard(guard))
+    }
+
+    fn acquire_as(
+        self: &Arc<Self>,
+        kind: Kind,
+        timeout: Duration,
         interrupt: &dyn Interrupt,
     ) -> Option<WriteGuard> {
         // A writer that finds the lock free reads no clock, and reports no wait.
-        let guard = self.enqueue();
+        let guard = self.enqueue(kind);
         if !self.is_closed() && guard.is_first() {
             return Some(guard);
         }
 
         let start = Instant::now();
-        let acquired = self.wait(guard, start, timeouts, interrupt);
+        let acquired = self.wait(guard, start, timeout, interrupt);
         interrupt.waited_for_lock(start.elapsed());
         acquired
     }
@@ -103,9 +126,12 @@ impl WriteLock {
         &self,
         guard: WriteGuard,
         start: Instant,
-        timeouts: LockTimeouts,
+        timeout: Duration,
         interrupt: &dyn Interrupt,
     ) -> Option<WriteGuard> {
+        // Most of the timeout must stay for the writers that are queued before this one.
+        let patience = REVOCABLE_TIMEOUT.min(timeout / 4);
+
         let (mut last_holder, mut holder_seen) = (self.holder(), start);
         while !self.is_closed() {
             let holder = self.holder();
@@ -116,9 +142,29 @@ impl WriteLock {
                 (last_holder, holder_seen) = (holder, Instant::now());
             }
 
-            let left_for_holder = timeouts.per_holder.saturating_sub(holder_seen.elapsed());
-            let left = timeouts.total.saturating_sub(start.elapsed());
-            let left = left.min(left_for_holder);
+            let mut left = timeout.saturating_sub(start.elapsed());
+            match guard.kind {
+                // A guard can be revoked before its thread has woken.
+                Kind::Revocable if lock(&self.queue).position(guard.number).is_none() => break,
+                // Without the revocation, one silent reader would make each later transaction of
+                // its kind wait as long.
+                Kind::Revocable if holder_seen.elapsed() >= REVOCABLE_TIMEOUT => {
+                    self.overtake(guard.number, true);
+                    return guard.is_first().then_some(guard);
+                }
+                Kind::Revocable => {
+                    left = left.min(REVOCABLE_TIMEOUT.saturating_sub(holder_seen.elapsed()));
+                }
+                // Overtaking costs the others only time, but a revoked holder may have a conflict.
+                // So each holder gets the whole patience, however long the queue has been.
+                Kind::Firm if start.elapsed() >= patience => {
+                    let must_revoke = holder_seen.elapsed() >= patience || left.is_zero();
+                    if self.overtake(guard.number, must_revoke) {
+                        continue;
+                    }
+                }
+                Kind::Firm => {}
+            }
             if left.is_zero() || interrupt.is_requested() {
                 break;
             }
@@ -131,6 +177,59 @@ impl WriteLock {
             thread::park_timeout(left.min(interval));
         }
         None
+    }
+
+    /// Moves a waiting writer, and those before it, ahead of the revocable waiters. With
+    /// `must_revoke`, a revocable holder also loses its place. Returns true if one has lost it.
+    fn overtake(&self, number: u64, must_revoke: bool) -> bool {
+        let mut queue = lock(&self.queue);
+        if queue.revocable == 0 {
+            return false;
+        }
+        let Some(position @ 1..) = queue.position(number) else {
+            return false;
+        };
+
+        // The sort is stable, so each kind keeps its order.
+        let waiters = &mut queue.writers.make_contiguous()[1..=position];
+        waiters.sort_by_key(|writer| writer.kind == Kind::Revocable);
+
+        let revokes = must_revoke && queue.writers[0].kind == Kind::Revocable;
+        if revokes {
+            self.remove(queue, 0);
+        }
+        revokes
+    }
+
+    /// Takes a guard out of the queue. If it was the first, the lock passes on.
+    fn remove(&self, mut queue: MutexGuard<'_, Queue>, position: usize) {
+        let removed = queue.writers.remove(position);
+        if removed.is_some_and(|writer| writer.kind == Kind::Revocable) {
+            queue.revocable -= 1;
+        }
+
+        // A waiter has given up, and the holder stays the same.
+        if position > 0 {
+            queue.note_wait();
+            return;
+        }
+
+        // This is done under the lock of the queue. Otherwise the next writer could begin at once,
+        // and its first inserts would be forgotten, too.
+        lock(&self.rowids).end_write();
+
+        // The remaining waiters wait for a new holder from now on.
+        queue.waits = None;
+        if queue.writers.len() > 1 {
+            queue.note_wait();
+        }
+
+        // The next writer wakes after the unlock, because its first step is to lock the queue.
+        let next = queue.writers.front().map(|writer| writer.thread.clone());
+        drop(queue);
+        if let Some(thread) = next {
+            thread.unpark();
+        }
     }
 
     /// Ends the lock for good. The next leadership has a new one, which no old session can hold.
@@ -147,8 +246,16 @@ impl WriteLock {
         self.is_closed.load(Ordering::Acquire)
     }
 
+    /// The number of waiters that could join the entry of the holder. A revocable one cannot,
+    /// because it begins only after the commit of that entry.
+    pub(crate) fn next_writers(&self) -> u32 {
+        let queue = lock(&self.queue);
+        let waiters = (queue.writers.len() - queue.revocable).saturating_sub(1);
+        waiters.try_into().unwrap_or(u32::MAX)
+    }
+
     /// The number of writers behind the one that holds the lock.
-    pub(crate) fn waiters(&self) -> u32 {
+    fn waiters(&self) -> u32 {
         let waiters = lock(&self.queue).writers.len().saturating_sub(1);
         waiters.try_into().unwrap_or(u32::MAX)
     }
@@ -158,12 +265,17 @@ impl WriteLock {
         lock(&self.queue).writers.front().map(|first| first.number)
     }
 
-    fn enqueue(self: &Arc<Self>) -> WriteGuard {
+    fn enqueue(self: &Arc<Self>, kind: Kind) -> WriteGuard {
         let mut queue = lock(&self.queue);
         queue.last_number += 1;
         let number = queue.last_number;
         let thread = thread::current();
-        queue.writers.push_back(Writer { number, thread });
+        queue.writers.push_back(Writer {
+            number,
+            thread,
+            kind,
+        });
+        queue.revocable += usize::from(kind == Kind::Revocable);
 
         if queue.writers.len() > 1 {
             queue.note_wait();
@@ -172,11 +284,16 @@ impl WriteLock {
         WriteGuard {
             write_lock: Arc::clone(self),
             number,
+            kind,
         }
     }
 }
 
 impl Queue {
+    fn position(&self, number: u64) -> Option<usize> {
+        self.writers.iter().position(|it| it.number == number)
+    }
+
     fn note_wait(&mut self) {
         let now = Instant::now();
         let waits = self.waits.get_or_insert(now..now);
@@ -239,39 +356,38 @@ impl WriteGuard {
     }
 }
 
+impl RevocableGuard {
+    pub(crate) fn is_revoked(&self) -> bool {
+        !self.0.is_first()
+    }
+
+    /// Makes the owner an ordinary holder of the lock. `None` if the guard was revoked.
+    pub(crate) fn into_firm(self) -> Option<WriteGuard> {
+        let Self(mut guard) = self;
+        let write_lock = Arc::clone(&guard.write_lock);
+        let mut queue = lock(&write_lock.queue);
+        let is_held = queue.position(guard.number) == Some(0);
+        if is_held {
+            queue.writers[0].kind = Kind::Firm;
+            queue.revocable -= 1;
+            guard.kind = Kind::Firm;
+        }
+
+        // Dropping a revoked guard locks the queue.
+        drop(queue);
+        is_held.then_some(guard)
+    }
+}
+
 impl Drop for WriteGuard {
     fn drop(&mut self) {
-        let mut queue = lock(&self.write_lock.queue);
-        let position = queue
-            .writers
-            .partition_point(|writer| writer.number < self.number);
-        let is_own = queue
-            .writers
-            .remove(position)
-            .is_some_and(|writer| writer.number == self.number);
-        invariant(is_own, "a guard stays in the queue until it is dropped");
-
-        // A waiter has given up, and the holder stays the same.
-        if position > 0 {
-            queue.note_wait();
-            return;
-        }
-
-        // This is done under the lock of the queue. Otherwise the next writer could begin at once,
-        // and its first inserts would be forgotten, too.
-        lock(&self.write_lock.rowids).end_write();
-
-        // The remaining waiters wait for a new holder from now on.
-        queue.waits = None;
-        if queue.writers.len() > 1 {
-            queue.note_wait();
-        }
-
-        // The next writer wakes after the unlock, because its first step is to lock the queue.
-        let next = queue.writers.front().map(|writer| writer.thread.clone());
-        drop(queue);
-        if let Some(thread) = next {
-            thread.unpark();
+        let queue = lock(&self.write_lock.queue);
+        match queue.position(self.number) {
+            Some(position) => self.write_lock.remove(queue, position),
+            None => invariant(
+                self.kind == Kind::Revocable,
+                "a firm guard stays in the queue until it is dropped",
+            ),
         }
     }
 }

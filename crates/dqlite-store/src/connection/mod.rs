@@ -21,7 +21,7 @@ use self::rowid_supply::{ConcurrentRegistration, RowidSupply};
 use self::upgrade::Restart;
 use crate::commit::database::Watch;
 use crate::commit::pending::PendingCommit;
-use crate::commit::write_lock::{LockProbe, LockTimeouts};
+use crate::commit::write_lock::LockProbe;
 use crate::error::Error;
 use crate::host::Interrupt;
 use crate::sqlite::authorizer::{ClientAuthorizer, Rules};
@@ -31,6 +31,7 @@ use crate::sqlite::vfs;
 use crate::sqlite::vfs::change_counts::ChangeCounts;
 #[cfg(target_os = "linux")]
 use crate::sqlite::vfs::preupdate::{self, PreupdateHook};
+use crate::sqlite::view::revocable_lock::LockOutcome;
 use crate::sqlite::view::schema_guard::SchemaGuard;
 use crate::sqlite::view::{View, Writes};
 use crate::store::{Access, Store};
@@ -198,7 +199,7 @@ impl Connection {
 
         let (name, busy_timeout) = {
             let view = lock(&self.view);
-            (view.name(), view.lock_timeouts.total)
+            (view.name(), view.busy_timeout)
         };
         let target = crate::TargetDatabase {
             store,
@@ -347,22 +348,26 @@ impl Connection {
         None
     }
 
-    /// Lets `work` wait for the write lock at most so long in all, and so long for each holder. The
-    /// busy timeout still applies.
-    pub fn with_lock_timeouts<T>(
-        &self,
-        total: Duration,
-        per_holder: Duration,
-        work: impl FnOnce() -> T,
-    ) -> T {
-        let usual = lock(&self.view).lock_timeouts;
-        lock(&self.view).lock_timeouts = LockTimeouts {
-            total: total.min(usual.total),
-            per_holder,
-        };
-        let result = work();
-        lock(&self.view).lock_timeouts = usual;
-        result
+    /// Keeps others from committing until the open concurrent transaction ends, or until a writer
+    /// has waited for some time. Returns false if the lock is not free within `timeout` and the
+    /// busy timeout, or if one holder keeps it for long.
+    pub fn lock_revocably(&self, timeout: Duration) -> bool {
+        lock(&self.view).lock_revocably(timeout)
+    }
+
+    /// Tells once what has become of the lock of [`Self::lock_revocably`].
+    pub fn take_lock_outcome(&self) -> Option<LockOutcome> {
+        lock(&self.view).take_lock_outcome()
+    }
+
+    /// Returns true if the open transaction has read another state than the committed one.
+    pub fn is_outdated(&self) -> bool {
+        lock(&self.view).is_outdated()
+    }
+
+    /// Rolls back, so that a concurrent transaction can be opened again on the committed state.
+    pub fn restart_without_lock(&self) -> Result<Restart<'_>, Error> {
+        Restart::after_rollback(&self.sqlite)
     }
 
     /// Waits for the write lock, and then rolls back, so that the transaction can be opened again

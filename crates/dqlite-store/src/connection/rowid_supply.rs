@@ -255,8 +255,8 @@ impl RowidClaim<'_> {
     ///
     /// A second run names the reservations of its transaction in `own`. The first run has not
     /// skipped them, so a trigger gets the same ids only if the second run does not either. They
-    /// count only if the inserts of others have moved the next row onto one. For example, a trigger
-    /// has got the id 1, its transaction has reserved 2, and another client has then inserted 1.
+    /// count only if the inserts of others have moved the rows. For example, a trigger has got the
+    /// ids 1 and 2, its transaction has reserved 3, and another client has then inserted 1.
     pub fn add_table(&self, table: &str, largest_id: i64, own: &[&ReservedRowids]) -> Option<i64> {
         let mut rowids = lock(&self.supply.write_lock.rowids);
         rowids.claim(table.as_bytes(), Range::ALL);
@@ -271,7 +271,7 @@ impl RowidClaim<'_> {
         let own_ids = of_table.flat_map(|it| it.ids());
         let own_count = own_ids.filter(|id| (first..=last).contains(id)).count();
 
-        let must_skip = reserved.len() > own_count || (has_moved && first == largest_id + 1);
+        let must_skip = reserved.len() > own_count || has_moved;
         must_skip.then_some(last + 1)
     }
 

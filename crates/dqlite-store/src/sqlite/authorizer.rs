@@ -173,16 +173,20 @@ impl Action<'_> {
 
     fn only_reads(&self) -> bool {
         match self.code {
-            ffi::SQLITE_PRAGMA => {
-                is_one_of(self.first, QUERY_PRAGMAS)
-                    || self.second.is_none() && is_one_of(self.first, VALUE_PRAGMAS)
-            }
+            ffi::SQLITE_PRAGMA => self
+                .first
+                .is_some_and(|name| is_reading_pragma(name, self.second.is_some())),
             ffi::SQLITE_SELECT | ffi::SQLITE_RECURSIVE | ffi::SQLITE_READ | ffi::SQLITE_FUNCTION
             // Virtual tables prepare these also when they are only read. The view refuses them.
             | ffi::SQLITE_INSERT | ffi::SQLITE_UPDATE | ffi::SQLITE_DELETE => true,
             _ => false,
         }
     }
+}
+
+/// Returns true for a pragma that changes neither the database nor the connection.
+pub fn is_reading_pragma(name: &[u8], has_argument: bool) -> bool {
+    is_one_of(Some(name), QUERY_PRAGMAS) || !has_argument && is_one_of(Some(name), VALUE_PRAGMAS)
 }
 
 fn is_one_of(name: Option<&[u8]>, names: &[&str]) -> bool {

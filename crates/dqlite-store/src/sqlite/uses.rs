@@ -15,6 +15,8 @@ thread_local! {
 pub enum Use {
     /// Reads a table.
     Read(String),
+    /// Reads no column of a table of any schema, or of a common table. The name is as written.
+    Count(String),
     /// Deletes from a table.
     Delete(String),
     /// Inserts into a table. The first insert is that of the statement itself.
@@ -42,7 +44,7 @@ impl Use {
 
         let known = match action.code {
             // SQLite names no schema if the statement only counts rows, also of a common table.
-            ffi::SQLITE_READ if action.database.is_none() => return None,
+            ffi::SQLITE_READ if action.database.is_none() => text(action.first).map(Self::Count),
             ffi::SQLITE_READ => table().map(Self::Read),
             ffi::SQLITE_DELETE => table().map(Self::Delete),
             ffi::SQLITE_INSERT => table().map(Self::Insert),

@@ -11,7 +11,7 @@ use crate::commit::database::Database;
 use crate::commit::outcome::Commit;
 use crate::commit::transaction::{Changes, SMALL_PAGES, fits_entry};
 use crate::commit::versions::Presence;
-use crate::commit::write_lock::{LockTimeouts, WriteGuard, WriteLock};
+use crate::commit::write_lock::{WriteGuard, WriteLock};
 use crate::error::{Error, in_database};
 use crate::host::{DiskClaim, Host, Interrupt};
 use crate::invariant::invariant;
@@ -145,7 +145,7 @@ impl TargetDatabase<'_> {
         // The value exists before the checks, because its `drop` closes the database.
         let exclusive = Exclusive {
             store: Arc::clone(&self.store.shared),
-            guard: write_lock.acquire(LockTimeouts::total(self.busy_timeout), self.interrupt),
+            guard: write_lock.acquire(self.busy_timeout, self.interrupt),
             database,
             write_lock,
         };

@@ -19,8 +19,10 @@
 //!    lease. Each such case returns [`Attempt::NeedsLock`], here or in `rowids`.
 //! 4. The first write, if a query before it could not be recorded. See
 //!    [`Transaction::Unrepeatable`].
-//! 5. The first statement, if transactions that begin with it often have conflicts. Only this case
-//!    can make a transaction wait that has nothing but queries. See `learning`.
+//!
+//! A *learned* lock changes none of this. If transactions that begin with the same statement often
+//! have conflicts, the transaction holds the lock revocably from that statement on, and goes
+//! through the same phases. Only this can make a transaction wait that has nothing but queries.
 //!
 //! Taking the lock can end in these ways:
 //!
@@ -44,14 +46,12 @@ use crate::session::failures;
 use crate::session::history::{Observed, Run};
 use crate::session::plans::Choice;
 use crate::session::transaction::{Concurrent, Phase, SessionValues, Transaction};
-use crate::session::verbs::{Write, is_assigning_pragma, is_lock_request, kind};
+use crate::session::verbs::{
+    Write, is_about_token, is_assigning_pragma, is_inspection, is_lock_request, kind,
+};
 
 /// The private pages of all sessions may take the node's memory limit, divided by this number.
 const PRIVATE_PAGES_DIVISOR: u64 = 8;
-/// The longest wait for one holder of a learned lock. The client has not asked for the lock, and
-/// the node does not know the client's timeout. A queue that moves is worth the wait: all that
-/// leave it would have conflicts.
-const LEARNED_LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// What happens to a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,11 +91,10 @@ impl Executor<'_> {
         };
 
         let sqlite = self.connection.sqlite();
-        let read_defers = || sqlite.query_row("PRAGMA defer_foreign_keys", [], |row| row.get(0));
         let at_begin = SessionValues {
             last_insert_rowid: sqlite.last_insert_rowid(),
             counts: self.feed.counts(),
-            defers_foreign_keys: self.functions.without_calls(read_defers) == Ok(true),
+            defers_foreign_keys: self.defers_foreign_keys(),
         };
         transaction.make_concurrent(at_begin, registration);
         self.learning.begin_transaction();
@@ -108,8 +107,9 @@ impl Executor<'_> {
         call: &mut Call<'_, '_>,
     ) -> Result<(), Failure> {
         let kind = kind(call.sql);
-        if !kind.controls_transaction() && self.take_learned_lock(transaction, call.sql)? {
-            return self.run_ordinary(transaction, statement, call).map(drop);
+        // All transactions with a token begin alike, so the statement after it tells their group.
+        if !kind.controls_transaction() && !is_about_token(call.sql) {
+            self.take_learned_lock(transaction, call.sql)?;
         }
         let Transaction::Concurrent(concurrent) = transaction else {
             return self.run_unrepeatable(transaction, statement, call);
@@ -146,17 +146,14 @@ impl Executor<'_> {
         self.run_ordinary(transaction, statement, call).map(drop)
     }
 
-    /// Takes the write lock before the first statement, if transactions that begin with it often
-    /// have conflicts. Returns true if the transaction has the lock.
-    fn take_learned_lock(&self, transaction: &mut Transaction, sql: &str) -> Result<bool, Failure> {
+    /// Takes the write lock revocably before the first statement, if transactions that begin with
+    /// it often have conflicts.
+    fn take_learned_lock(&self, transaction: &mut Transaction, sql: &str) -> Result<(), Failure> {
         let Some(totals) = self.learning.advises_lock(sql) else {
-            return Ok(false);
-        };
-        let Transaction::Concurrent(concurrent) = transaction else {
-            return Ok(false);
+            return Ok(());
         };
         if self.is_query_only() {
-            return Ok(false);
+            return Ok(());
         }
 
         // The wait counts for `statement_timeout`, and must leave time for the statement itself.
@@ -164,23 +161,36 @@ impl Executor<'_> {
             Some(limit) => limit / 4,
             None => Duration::MAX,
         };
-        let take_lock = || self.take_write_lock(concurrent);
-        let locked = self
-            .connection
-            .with_lock_timeouts(timeout, LEARNED_LOCK_TIMEOUT, take_lock);
-        if let Err(failure) = self.record_lock(transaction, locked) {
-            // The client has not asked for the lock, and may only read. So the client does not get
-            // a timeout, and goes on without the lock.
-            let is_timeout = failure.code == Code::BUSY && !self.is_interrupted();
-            if is_timeout && transaction.is_optimistic() {
-                return Ok(false);
-            }
-            return Err(failure);
+        // The client has not asked for the lock, and may only read. So the client does not get a
+        // timeout, and goes on without the lock.
+        if !self.connection.lock_revocably(timeout) {
+            return Ok(());
         }
-
         totals.count_learned_lock();
         self.counters.count_early_lock();
-        Ok(true)
+
+        // The insert of a token has fixed the state before the wait. Without a move, the
+        // transaction would miss the commits of all that it has waited for.
+        if let Transaction::Concurrent(concurrent) = transaction
+            && concurrent.phase == Phase::Private
+            && concurrent.history.reservations().is_empty()
+            && self.connection.is_outdated()
+        {
+            let moved = self.move_to_committed(concurrent);
+            if moved.is_err() {
+                *transaction = Transaction::Aborted;
+            }
+            return moved;
+        }
+        Ok(())
+    }
+
+    /// Lets `work` write private pages. `None` if they were too many, and are rolled back.
+    pub(super) fn write_privately<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
+        let memory_limit = self.replica.memory.limit().unwrap_or(u64::MAX);
+        let budget_bytes = memory_limit / PRIVATE_PAGES_DIVISOR;
+        let privately = || self.connection.write_privately(budget_bytes, work);
+        self.functions.without_calls(privately)
     }
 
     /// Call this before the client learns or changes something that no history has, by `sql`.
@@ -311,6 +321,9 @@ impl Executor<'_> {
                 let mut plan = self.plan(call.sql)?;
                 Ok(matches!(plan.choose(call.params), Choice::Unchanged))
             }
+            StatementKind::Pragma | StatementKind::Explain => {
+                Ok(is_inspection(call.sql) && !self.functions.has_authorizer())
+            }
             _ => Ok(kind.controls_transaction()),
         }
     }
@@ -402,10 +415,7 @@ impl Executor<'_> {
 
         let with_feed = || self.feed.run(&self.functions, sql, step);
         let with_inputs = || Inputs::record(with_feed);
-        let memory_limit = self.replica.memory.limit().unwrap_or(u64::MAX);
-        let budget_bytes = memory_limit / PRIVATE_PAGES_DIVISOR;
-        let privately = || self.connection.write_privately(budget_bytes, with_inputs);
-        let Some((attempt, inputs)) = self.functions.without_calls(privately) else {
+        let Some((attempt, inputs)) = self.write_privately(with_inputs) else {
             return Attempt::NeedsLock;
         };
 

@@ -7,6 +7,8 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Instant;
 
+use dqlite_store::LockOutcome;
+
 use crate::status::statement_conflicts::{Ending, Start};
 use crate::status::statement_totals::{StatementFinder, Totals};
 
@@ -20,9 +22,9 @@ enum Stage {
     /// The session has no transaction that could teach anything.
     #[default]
     Idle,
-    /// The transaction has no statement yet, except for its BEGIN and savepoints.
+    /// The transaction has no statement yet, except for its BEGIN, its token and savepoints.
     Begun,
-    /// The transaction has run its first statement, which has these totals, without the lock.
+    /// The transaction has run its first statement, which has these totals.
     Started(Arc<Totals>, Start),
 }
 
@@ -50,17 +52,25 @@ impl<'a> Learning<'a> {
 
         let totals = self.statements.borrow_mut().find(sql);
         let start = totals.record.lock().begin(Instant::now());
-        if start == Start::Locked {
-            return Some(totals);
-        }
+        let advice = (start == Start::Locked).then(|| Arc::clone(&totals));
         self.stage.set(Stage::Started(totals, start));
-        None
+        advice
     }
 
-    /// Call this when the transaction has ended, or has got the lock. Only the first call counts.
+    /// Call this when the transaction has ended, or has got the lock for good. Only the first call
+    /// counts.
     pub(super) fn end_transaction(&self, ending: Ending) {
         if let Stage::Started(totals, start) = self.stage.take() {
             totals.record.lock().end(start, ending, Instant::now());
         }
+    }
+}
+
+/// The ending of a transaction without a conflict, by the outcome of its learned lock.
+pub(super) const fn ending_without_conflict(outcome: Option<LockOutcome>) -> Ending {
+    match outcome {
+        None | Some(LockOutcome::Used) => Ending::NoConflict,
+        Some(LockOutcome::Unused) => Ending::UnusedLock,
+        Some(LockOutcome::Revoked) => Ending::RevokedLock,
     }
 }

@@ -28,13 +28,13 @@ use std::hash::RandomState;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use dqlite_proto::sql;
+use dqlite_proto::sql::{self, StatementKind};
 use dqlite_proto::{Code, Failure, ParamsRef, Response, TransactionStatus};
 use dqlite_store::rusqlite::{self, Statement, TransactionState};
 use dqlite_store::{Access, Connection, Inputs};
 
 use self::counters::Counters;
-use self::learning::Learning;
+use self::learning::{Learning, ending_without_conflict};
 use self::step::Call;
 use super::failures;
 use super::feed::Feed;
@@ -44,10 +44,9 @@ use super::plans::Plans;
 use super::rows::RowFormat;
 use super::transaction::Transaction;
 use super::vacuum;
-use super::verbs::{Write, for_sqlite, kind, may_free_memory};
+use super::verbs::{Write, changes_triggers, for_sqlite, is_inspection, kind, may_free_memory};
 use crate::channel::Channel;
 use crate::replica::Replica;
-use crate::status::statement_conflicts::Ending;
 use crate::status::statement_totals::{RequestStatistics, StatementFinder};
 
 /// A larger buffer for rows is freed after its statement.
@@ -180,7 +179,8 @@ impl<'a> Executor<'a> {
 
         transaction.end_statement(before, sql, result.is_ok(), self.in_transaction());
         if !transaction.is_optimistic() {
-            self.learning.end_transaction(Ending::NoConflict);
+            let ending = ending_without_conflict(self.connection.take_lock_outcome());
+            self.learning.end_transaction(ending);
         }
         result
     }
@@ -304,6 +304,11 @@ impl<'a> Executor<'a> {
                 let vacuum = || vacuum::apply_auto_vacuum(self.connection.sqlite(), sql);
                 let vacuumed = self.functions.without_calls(vacuum);
                 vacuumed.map_err(failures::of_sqlite)?;
+
+                // A plan lists the tables into which the triggers of its statement insert.
+                if changes_triggers(sql) {
+                    self.plans.borrow_mut().clear();
+                }
             }
             Ok(observed)
         });
@@ -354,7 +359,13 @@ impl<'a> Executor<'a> {
             Err(failure) => (None, Err(failure)),
         };
 
-        transaction.record_read(kind(call.sql), run, rows);
+        let is_concurrent = matches!(transaction, Transaction::Concurrent(_));
+        let kind = if is_concurrent && is_inspection(call.sql) {
+            StatementKind::Select
+        } else {
+            kind(call.sql)
+        };
+        transaction.record_read(kind, run, rows);
         result
     }
 
@@ -443,8 +454,16 @@ impl<'a> Executor<'a> {
 
     /// Returns true if SQLite refuses all writes of this session, and so the write lock.
     fn is_query_only(&self) -> bool {
+        self.is_on("PRAGMA query_only")
+    }
+
+    fn defers_foreign_keys(&self) -> bool {
+        self.is_on("PRAGMA defer_foreign_keys")
+    }
+
+    fn is_on(&self, pragma: &str) -> bool {
         let sqlite = self.connection.sqlite();
-        let read = || sqlite.query_row("PRAGMA query_only", [], |row| row.get(0));
+        let read = || sqlite.query_row(pragma, [], |row| row.get(0));
         self.functions.without_calls(read) == Ok(true)
     }
 

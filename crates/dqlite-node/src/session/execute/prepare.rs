@@ -9,8 +9,9 @@ use dqlite_store::rusqlite::{self, Statement};
 
 use super::Executor;
 use crate::session::failures;
-use crate::session::transaction::Transaction;
-use crate::session::verbs::{for_sqlite, is_lock_request, kind};
+use crate::session::history::{Reply, Run};
+use crate::session::transaction::{Phase, Transaction};
+use crate::session::verbs::{for_sqlite, is_inspection, is_lock_request, kind};
 
 /// `Ok(None)` if the text has no statement.
 type Preparation<'a> = Result<Option<Statement<'a>>, Failure>;
@@ -60,24 +61,37 @@ impl<'a> Executor<'a> {
     /// Otherwise `PRAGMA reverse_unordered_selects = ON` would change the second run of earlier
     /// queries. The request for the lock acts only when it runs.
     fn prepare_with_effects(&self, transaction: &mut Transaction, sql: &str) -> Preparation<'a> {
-        if matches!(transaction, Transaction::Concurrent(_))
+        if let Transaction::Concurrent(concurrent) = transaction
             && matches!(kind(sql), StatementKind::Pragma | StatementKind::Explain)
             && !is_lock_request(sql)
+            && !(concurrent.phase == Phase::Reading && is_inspection(sql))
         {
             self.leave_history(transaction, sql)?;
         }
         self.prepare_in_sqlite(sql)
     }
 
-    /// No second run can compare a failed prepare. After "no such table", for example, another
-    /// client may create that table. If a concurrent transaction takes the lock for that reason,
-    /// its client gets the result on the tip.
+    /// A failed prepare tells the client something. After "no such table", for example, another
+    /// client may create that table. Before the first write, an invalid query becomes a step. If a
+    /// concurrent transaction takes the lock instead, its client gets the result on the tip.
     fn prepare_after_failure(
         &self,
         transaction: &mut Transaction,
         sql: &str,
         failure: Failure,
     ) -> Preparation<'a> {
+        if let Transaction::Concurrent(concurrent) = transaction
+            && concurrent.phase == Phase::Reading
+            && matches!(kind(sql), StatementKind::Select | StatementKind::Values)
+            && failure.code == Code::ERROR
+            && !self.functions.has_authorizer()
+        {
+            let reply = Reply::Failure(failure.clone());
+            if concurrent.history.record_step(Run::of_invalid(sql), reply) {
+                return Err(failure);
+            }
+        }
+
         let has_moved_to_tip = self.leave_history(transaction, sql)?;
         if has_moved_to_tip {
             self.prepare_in_sqlite(sql)

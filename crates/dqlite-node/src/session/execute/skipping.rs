@@ -56,8 +56,9 @@ impl<'a> Executor<'a> {
             return stepped;
         }
 
-        // The client's authorizer must see the client's own statement.
-        if call.sql.len() <= MAX_SQL_BYTES && !self.functions.has_authorizer() {
+        // Outside a transaction, each query of the node ends `PRAGMA defer_foreign_keys`.
+        let would_end_deferral = !self.in_transaction() && self.defers_foreign_keys();
+        if call.sql.len() <= MAX_SQL_BYTES && !would_end_deferral {
             if !self.lock_tip_for_insert(call.sql)? {
                 return self.step(statement, call);
             }
@@ -182,8 +183,9 @@ impl<'a> Executor<'a> {
             return Some(raised.and_then(|()| self.step(statement, call)));
         }
 
-        // The rows get the ids that SQLite chooses, and not the claimed ones.
-        if insert.fails_differently() {
+        // The rows get the ids that SQLite chooses, and not the claimed ones. The client's
+        // authorizer must see the client's own statement.
+        if insert.fails_differently() || self.functions.has_authorizer() {
             skips.claim.add_table(&rows.table, rows.largest_id, &[]);
             return Some(self.step(statement, call));
         }

@@ -19,7 +19,7 @@ use super::step::Call;
 use super::{Executor, Output};
 use crate::session::failures;
 use crate::session::history::{History, Observed, Reads, Reply, Step};
-use crate::session::transaction::{Concurrent, Transaction};
+use crate::session::transaction::{Concurrent, Phase, Transaction};
 use crate::status::statement_conflicts::Ending;
 
 impl Executor<'_> {
@@ -64,7 +64,9 @@ impl Executor<'_> {
         let restart = restart.map_err(|error| failures::of_store(error, self.replica))?;
 
         let second_run = || {
-            self.open_again(&restart, concurrent)?;
+            // IMMEDIATE replaces the client's BEGIN. A transaction whose steps write nothing would
+            // otherwise lose the lock at the end of its next statement.
+            self.open_again(&restart, "BEGIN IMMEDIATE", concurrent)?;
             if has_lost_deferral {
                 let sqlite = self.connection.sqlite();
                 let deferred = sqlite.execute_batch("PRAGMA defer_foreign_keys = ON");
@@ -81,7 +83,32 @@ impl Executor<'_> {
             }
             self.connection.bound_second_run(history.time(), compare)
         };
-        match self.functions.without_calls(second_run) {
+        self.end_second_run(self.functions.without_calls(second_run))
+    }
+
+    /// Opens a concurrent transaction again on the committed state, and repeats its steps on
+    /// private pages. The steps have reserved no ids. Any failure rolls the transaction back.
+    pub(super) fn move_to_committed(&self, concurrent: &mut Concurrent) -> Result<(), Failure> {
+        let second_run = || {
+            let restart = self.connection.restart_without_lock();
+            let restart = restart.map_err(|error| failures::of_store(error, self.replica))?;
+            self.open_again(&restart, "BEGIN", concurrent)?;
+
+            let compare = || self.first_changed_step(&concurrent.history);
+            self.write_privately(compare).unwrap_or(Ok(None))
+        };
+        self.end_second_run(self.functions.without_calls(second_run))?;
+
+        // The private pages were too many, and are gone.
+        if !self.in_transaction() {
+            concurrent.phase = Phase::NeedsLock;
+        }
+        Ok(())
+    }
+
+    /// Rolls the transaction back, unless all its steps have had the same replies.
+    fn end_second_run(&self, changed: Result<Option<&Step>, Failure>) -> Result<(), Failure> {
+        match changed {
             Ok(None) => Ok(()),
             Ok(Some(changed)) => Err(self.conflict(Some(&changed.sql))),
             Err(failure) => {
@@ -125,11 +152,13 @@ impl Executor<'_> {
         self.functions.without_calls(upgrade)
     }
 
-    /// Opens a concurrent transaction on the tip, with the session as it was at BEGIN.
-    fn open_again(&self, restart: &Restart<'_>, concurrent: &Concurrent) -> Result<(), Failure> {
-        // IMMEDIATE replaces the client's BEGIN. A transaction whose steps write nothing would
-        // otherwise lose the lock at the end of its next statement.
-        let begin = "BEGIN IMMEDIATE";
+    /// Opens a concurrent transaction by `begin`, with the session as it was at the client's BEGIN.
+    fn open_again(
+        &self,
+        restart: &Restart<'_>,
+        begin: &str,
+        concurrent: &Concurrent,
+    ) -> Result<(), Failure> {
         let opening = concurrent.history.opening().statements();
         self.feed.run(&self.functions, begin, || {
             let savepoints = opening.iter().skip(1).map(AsRef::as_ref);
@@ -206,7 +235,8 @@ impl Executor<'_> {
         own: &[&ReservedRowids],
         call: &mut Call<'_, '_>,
     ) -> Result<Option<Observed>, Failure> {
-        if step.write.counts_rows() {
+        // Only the holder of the write lock claims ids.
+        if step.write.counts_rows() && self.connection.is_writing() {
             return self.repeat_write(step.rowids.as_ref(), own, call);
         }
 

@@ -8,6 +8,7 @@ mod triggers;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use dqlite_client::changes::sql::LOG;
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{ParamsRef, ValueRef};
 use dqlite_store::rusqlite::{Connection, Result, Statement};
@@ -132,7 +133,9 @@ impl<'a> Plans<'a> {
 
         let mut numberings = Vec::new();
         for name in inserted.collect::<BTreeSet<_>>() {
-            if let Table::WithRowids(shape) = self.table(sqlite, name)? {
+            if let Table::WithRowids(shape) | Table::WithWatchedRowids(shape) =
+                self.table(sqlite, name)?
+            {
                 numberings.push(Numbering::new(sqlite, shape)?);
             }
         }
@@ -151,6 +154,7 @@ impl<'a> Plans<'a> {
                 Use::Read(name) | Use::Delete(name) | Use::Insert(name) | Use::Update(name, _) => {
                     !matches!(self.table(sqlite, name)?, Table::NotRepeatable)
                 }
+                Use::Count(name) => !name.eq_ignore_ascii_case(LOG),
                 Use::Function(name) => is_own_function(name),
                 Use::Other => false,
             };
@@ -168,7 +172,9 @@ impl<'a> Plans<'a> {
         Ok(match target {
             None | Some(Table::WithoutRowids) => Method::Unchanged,
             Some(Table::WithRowids(shape)) => plan_insert(sqlite, statement, sql, shape, uses),
-            Some(Table::OwnRowids | Table::NotRepeatable) => Method::NeedsLock,
+            Some(Table::WithWatchedRowids(_) | Table::OwnRowids | Table::NotRepeatable) => {
+                Method::NeedsLock
+            }
         })
     }
 

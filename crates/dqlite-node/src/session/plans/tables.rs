@@ -21,6 +21,8 @@ const REPEATABLE_NAMES: [&str; 6] = [
 
 pub(super) enum Table {
     WithRowids(Shape),
+    /// A trigger could tell a given rowid from one that SQLite chooses.
+    WithWatchedRowids(Shape),
     /// A view, or a table `WITHOUT ROWID`.
     WithoutRowids,
     /// The table has rowids, but an INSERT cannot be given reserved ones.
@@ -60,10 +62,7 @@ fn of_definition(sqlite: &Connection, name: &str, definition: &[u8]) -> Result<T
     if has_option(&tokens, "WITHOUT") {
         return Ok(Table::WithoutRowids);
     }
-    match shape(sqlite, name, &tokens)? {
-        Some(shape) => Ok(Table::WithRowids(shape)),
-        None => Ok(Table::OwnRowids),
-    }
+    with_rowids(sqlite, name, &tokens)
 }
 
 /// Returns true if the word follows the columns in the definition of a table.
@@ -73,9 +72,8 @@ fn has_option(definition: &[Token<'_>], word: &str) -> bool {
     options.any(|it| it.is(word))
 }
 
-/// `None` if columns hide all names of the rowid, if a name is not UTF-8, or if a trigger could
-/// tell a given rowid from one that SQLite chooses.
-fn shape(sqlite: &Connection, name: &str, definition: &[Token<'_>]) -> Result<Option<Shape>> {
+/// A table has no shape if columns hide all names of the rowid, or if a name is not UTF-8.
+fn with_rowids(sqlite: &Connection, name: &str, definition: &[Token<'_>]) -> Result<Table> {
     let pragma = |verb| sqlite.prepare(&format!("PRAGMA main.{verb}({})", quote_identifier(name)));
     // A primary key has an index unless it is the rowid.
     let origins: Vec<String> =
@@ -88,7 +86,7 @@ fn shape(sqlite: &Connection, name: &str, definition: &[Token<'_>]) -> Result<Op
     let mut rows = statement.raw_query();
     while let Some(row) = rows.next()? {
         let Ok(column) = row.get::<_, String>("name") else {
-            return Ok(None);
+            return Ok(Table::OwnRowids);
         };
         all.push(column.to_ascii_lowercase());
         if row.get::<_, bool>("pk")? && !has_key_index {
@@ -104,29 +102,33 @@ fn shape(sqlite: &Connection, name: &str, definition: &[Token<'_>]) -> Result<Op
     let aliases = ["rowid", "_rowid_", "oid"].map(String::from);
     keys.extend(aliases.into_iter().filter(|it| !all.contains(it)));
     if keys.is_empty() {
-        return Ok(None);
+        return Ok(Table::OwnRowids);
     }
 
     // A BEFORE trigger sees the rowid -1 if SQLite will choose it, and schemas rely on that. A
     // generated column can depend on the rowid.
     let before_triggers = triggers::before_insert(sqlite, name)?;
+    let mut is_watched = false;
     for trigger in &before_triggers {
         let mut read = triggers::columns_of_new_row(trigger).into_iter();
         let shows_rowid = |column: String| {
             let mut names = keys.iter().chain(&generated);
             names.any(|it| it.eq_ignore_ascii_case(&column))
         };
-        if read.any(shows_rowid) {
-            return Ok(None);
-        }
+        is_watched |= read.any(shows_rowid);
     }
 
-    Ok(Some(Shape {
+    let shape = Shape {
         name: name.to_owned(),
         columns,
         keys,
         has_autoincrement: definition.iter().any(|it| it.is("AUTOINCREMENT")),
         is_strict: has_option(definition, "STRICT"),
         has_before_trigger: !before_triggers.is_empty(),
-    }))
+    };
+    Ok(if is_watched {
+        Table::WithWatchedRowids(shape)
+    } else {
+        Table::WithRowids(shape)
+    })
 }

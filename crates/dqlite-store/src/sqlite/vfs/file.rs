@@ -303,7 +303,7 @@ unsafe fn pragma(file: *mut sqlite3_file, [result, name, value]: &mut [*mut c_ch
             && is(c"dqlite_busy_timeout")
             && let Ok(milliseconds) = CStr::from_ptr(*value).to_string_lossy().parse()
             && let Err(code) = with_view(file, |view| {
-                view.lock_timeouts.total = Duration::from_millis(milliseconds);
+                view.busy_timeout = Duration::from_millis(milliseconds);
                 Ok(())
             })
         {

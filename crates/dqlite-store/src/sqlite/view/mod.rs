@@ -15,11 +15,13 @@
 //! [`locks`] has the rows about locks, [`pages`] those about pages, and [`statement_end`] the last
 //! two, with the rule for when the write lock passes on. [`cache_tracker`] follows what SQLite
 //! remembers between transactions. [`schema_guard`] and [`private_pages`] serve two special writes.
+//! [`revocable_lock`] keeps other writers away from a concurrent transaction.
 
 mod cache_tracker;
 mod locks;
 mod pages;
 mod private_pages;
+pub(crate) mod revocable_lock;
 pub(crate) mod schema_guard;
 mod statement_end;
 
@@ -29,11 +31,12 @@ use std::time::Duration;
 
 use self::cache_tracker::{CacheTracker, Purpose};
 use self::private_pages::PrivatePages;
+use self::revocable_lock::RevocableLock;
 use self::schema_guard::SchemaGuard;
 use crate::commit::database::{Database, Watch};
 use crate::commit::outcome::Commit;
 use crate::commit::transaction::{Changes, Transaction};
-use crate::commit::write_lock::{LockTimeouts, WriteGuard, WriteLock};
+use crate::commit::write_lock::{WriteGuard, WriteLock};
 use crate::error::Error;
 use crate::host::Interrupt;
 use crate::page::pool::Page;
@@ -91,7 +94,7 @@ pub(crate) struct View {
     access: Access,
     /// `None` if the connection reads on any node.
     write_lock: Option<Arc<WriteLock>>,
-    pub(crate) lock_timeouts: LockTimeouts,
+    pub(crate) busy_timeout: Duration,
     interrupt: Arc<dyn Interrupt>,
     activity: Activity,
     /// What SQLite's page cache has.
@@ -108,6 +111,7 @@ pub(crate) struct View {
     returns_to: Option<FormerState>,
     /// Present while the view holds the write lock.
     guard: Option<WriteGuard>,
+    revocable: RevocableLock,
     /// The number of the tip on which the view has begun to write.
     base: u64,
     /// What SQLite has committed during the present statement.
@@ -146,7 +150,7 @@ impl View {
             database,
             access,
             write_lock,
-            lock_timeouts: LockTimeouts::total(busy_timeout),
+            busy_timeout,
             interrupt,
             activity: Activity::Idle,
             cache: CacheTracker::default(),
@@ -154,6 +158,7 @@ impl View {
             purpose: Purpose::Statement,
             returns_to: None,
             guard: None,
+            revocable: RevocableLock::Absent,
             base: 0,
             staged: None,
             seen: None,

@@ -63,6 +63,10 @@ impl View {
         } else {
             Purpose::Statement
         };
+        if !in_transaction {
+            self.revocable.release();
+        }
+
         // If SQLite still has its SHARED lock, the next statement continues on the same state.
         if matches!(self.activity, Activity::Reading) {
             self.activity = Activity::ReadTransaction;
@@ -165,7 +169,7 @@ impl View {
         };
 
         let schema_version = header::schema_version(changes.state.first_page());
-        let waiting_writers = write_lock.waiters();
+        let waiting_writers = write_lock.next_writers();
         let published = match self.database.publish(changes, write_lock) {
             Ok(published) => published,
             Err(error) => {
