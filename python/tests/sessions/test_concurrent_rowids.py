@@ -597,6 +597,8 @@ def test_bystander_keeps_foreign_keys_deferred_outside_a_transaction(ordinary, m
         INSERT INTO child VALUES (1);
     """)
     mine.execute("BEGIN CONCURRENT")
+    mine.execute("INSERT INTO parent VALUES (2)")
 
+    ordinary.execute("UPDATE parent SET k = k WHERE 0")
     ordinary.execute("PRAGMA defer_foreign_keys = ON")
     assert ordinary.execute("REPLACE INTO parent VALUES (1)").rowcount == 1
