@@ -89,7 +89,7 @@ pub use crate::host::{DiskClaim, Host, Interrupt};
 pub use crate::page::pool::{
     PAGE_BYTES, Page, PageBuffer, prepare_chunks_with, release_free_pages,
 };
-pub use crate::sqlite::authorizer::{Action, ClientAuthorizer};
+pub use crate::sqlite::authorizer::{Action, ClientAuthorizer, is_reading_pragma};
 pub use crate::sqlite::functions::{add_functions, built_in_function, is_own_function};
 #[cfg(target_os = "linux")]
 pub use crate::sqlite::limits::temporary_file::set_data_directory;
@@ -101,6 +101,7 @@ pub use crate::sqlite::vfs::crash::report_crashes;
 pub use crate::sqlite::vfs::extensions::{extension_names, load_extensions};
 #[cfg(target_os = "linux")]
 pub use crate::sqlite::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};
+pub use crate::sqlite::view::revocable_lock::LockOutcome;
 pub use crate::state::State;
 pub use crate::store::{Access, INTERNAL_DATABASE, Settings, Statistics, Store};
 pub use crate::whole::exclusive::{IfExists, PendingDrop, TargetDatabase, Transfer};

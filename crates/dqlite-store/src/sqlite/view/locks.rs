@@ -162,6 +162,11 @@ impl View {
         self.returns_to = Some(former);
     }
 
+    /// See [`Connection::is_outdated`](crate::Connection::is_outdated).
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.state.is_some() && self.cache.number != Some(self.database.committed_number())
+    }
+
     fn reads_older_state(&self) -> bool {
         matches!(self.activity, Activity::Reading | Activity::ReadTransaction)
             && self.cache.number != Some(self.database.tip().number)
@@ -174,7 +179,10 @@ impl View {
             _ => return Err(Refusal::ReadOnly),
         };
         if self.guard.is_none() {
-            self.guard = write_lock.acquire(self.lock_timeouts, &*self.interrupt);
+            self.guard = self.revocable.make_firm();
+        }
+        if self.guard.is_none() {
+            self.guard = write_lock.acquire(self.busy_timeout, &*self.interrupt);
         }
 
         // A closed lock also ends the wait. The client must then find the leader, and not try here
