@@ -31,6 +31,9 @@ class Gap:
         """If it is set, the cut waits for these bytes behind the mark."""
         self.lost_answer = None
         """The first answer with these bytes is lost, together with its connection."""
+        self.is_late = False
+        """If it is set, the cut request arrives just before the next BEGIN of any client."""
+        self.late_request = None
         self.threads = [threading.Thread(target=self.accept)]
         self.threads[0].start()
 
@@ -66,12 +69,22 @@ class Gap:
                 heard += data
                 self.marks += is_marked
                 if is_marked and self.marks <= self.cuts:
+                    if self.is_late:
+                        self.late_request = node.dup(), data
                     if self.after_delivery:
                         node.sendall(data)
                         node.recv(1)
                         self.after_delivery()
                     return
+                if self.late_request and b"BEGIN" in data:
+                    self.deliver_late_request()
                 node.sendall(data)
+
+    def deliver_late_request(self):
+        (node, request), self.late_request = self.late_request, None
+        with node:
+            node.sendall(request)
+            node.recv(1)
 
 
 @pytest.fixture
@@ -518,6 +531,92 @@ def test_refused_import_names_its_line_and_leaves_nothing_if_an_answer_is_lost(g
     assert "line 3" in done.stderr
     assert "The copy is complete" not in done.stderr
     assert execute(gap, "SELECT name FROM sqlite_schema") == ["t", "u"]
+
+
+@pytest.mark.parametrize("step", [FILLING_STEP, LAST_STEP], ids=["rows", "last"])
+def test_commit_that_arrives_during_the_retry_counts_once(gap, tmp_path, step):
+    lose_commit(gap, tmp_path, step, then=None)
+    gap.is_late = True
+    (tmp_path / "rows.csv").write_text("v\nnew\nbad\n")
+    done = run(tmp_path, *APPEND[:-1], *SKIP, "--json", gap.address, "app")
+    assert_finished(gap, done, ["new"])
+    report = json.loads(done.stdout)
+    assert (report["rows"], report["skipped"], gap.marks > 0) == (1, 1, True)
+
+
+def replace_u(gap, columns):
+    execute(gap, "DROP TABLE u")
+    execute(gap, f"CREATE TABLE u ({columns})")
+
+
+def test_rows_are_staged_again_for_a_table_with_other_types(gap, tmp_path):
+    execute(gap, "CREATE TABLE u (v INTEGER)")
+    again = interrupt(gap, tmp_path, FILLING_STEP, "v\n01067\n")
+    replace_u(gap, "v TEXT")
+    assert_finished(gap, again("--no-compare"), ["01067"])
+
+
+@pytest.mark.parametrize("exists", [False, True], ids=["created", "existing"])
+def test_import_stops_if_its_table_is_replaced_during_the_run(gap, tmp_path, exists):
+    if exists:
+        execute(gap, "CREATE TABLE u (v INTEGER)")
+    (tmp_path / "rows.csv").write_text("v\n01067\n")
+    gap.mark, gap.cuts, gap.last_request = FILLING_STEP, 1, b"COMMIT"
+    gap.after_delivery = lambda: replace_u(gap, "v TEXT")
+
+    command = (*APPEND[:-1], "--no-compare", gap.address, "app")
+    done = run(tmp_path, *command)
+    assert (done.returncode, "table u was dropped" in done.stderr) == (1, True), done.stderr
+    assert execute(gap, "SELECT v FROM u") == []
+    assert_finished(gap, run(tmp_path, *command), ["01067"])
+
+
+def test_restart_keeps_an_older_virtual_table_that_was_renamed(gap, tmp_path):
+    execute(gap, "CREATE VIRTUAL TABLE kept USING fts5(v)")
+    execute(gap, "INSERT INTO kept VALUES ('mine')")
+    again = interrupt_file(gap, tmp_path, "app.sql", DUMP)
+    execute(gap, "DROP TABLE words")
+    execute(gap, "ALTER TABLE kept RENAME TO words")
+    execute(gap, "VACUUM")
+    assert "words was replaced" in again("--restart").stderr
+    assert execute(gap, "SELECT v FROM words") == ["mine"]
+
+
+NOTES = """CREATE TABLE notes_content (v); INSERT INTO notes_content VALUES ('tea');
+CREATE TRIGGER added AFTER INSERT ON notes_content BEGIN SELECT 1; END;
+CREATE VIRTUAL TABLE notes USING fts5(v, content=notes_content);
+INSERT INTO notes (notes) VALUES ('rebuild');
+"""
+
+
+@pytest.mark.parametrize("step", [FILLING_STEP, b'INSERT INTO "notes" '], ids=["table", "index"])
+@pytest.mark.parametrize("options", [(), ("--restart",)], ids=["continue", "restart"])
+def test_table_that_is_named_like_a_shadow_table_is_imported(gap, tmp_path, step, options):
+    again = interrupt_file(gap, tmp_path, "app.sql", NOTES, step)
+    for done in (again(*options), again("--force", command="restore")):
+        assert done.returncode == 0, done.stderr
+    assert execute(gap, "SELECT v FROM notes WHERE notes MATCH 'tea'") == ["tea"]
+    assert execute(gap, "SELECT name FROM sqlite_schema WHERE type = 'trigger'") == ["added"]
+
+
+@pytest.mark.parametrize(
+    ("write", "statuses", "is_saved"),
+    [
+        ("SELECT 1", [0], False),
+        ("CREATE TABLE later (v)", [0], True),
+        ("INSERT INTO u VALUES ('later')", [2, 0], True),
+    ],
+    ids=["nothing", "table", "row"],
+)
+def test_forced_restore_keeps_nothing_that_others_wrote(gap, tmp_path, write, statuses, is_saved):
+    execute(gap, "DROP TABLE t")
+    again = interrupt_file(gap, tmp_path, "app.sql", "CREATE TABLE u AS SELECT 'new' AS v;")
+    execute(gap, write)
+    for status in statuses:
+        assert again("--force", "--no-compare", command="restore").returncode == status
+    assert execute(gap, "SELECT name FROM sqlite_schema") == ["u"]
+    assert execute(gap, "SELECT v FROM u") == ["new"]
+    assert any(tmp_path.glob("app-before-restore-*.db")) == is_saved
 
 
 @pytest.mark.parametrize("source", ["any", "leader"])

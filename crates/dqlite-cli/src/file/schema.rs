@@ -26,10 +26,13 @@ pub(crate) const REJECTED: &str = "_dqlite_rejected";
 /// Selects the rows of `sqlite_schema` that users created, and not SQLite or a virtual table.
 /// sqlite-vec does not declare the tables of its vectors as shadow tables. This misses the users'
 /// tables that are named like shadow tables; [`of_users`] adds them.
-pub(crate) const OF_USERS: &str = "name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND name NOT IN \
+const OF_USERS: &str = "name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND name NOT IN \
      (SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'shadow') \
      AND NOT (name GLOB '*_vector_chunks[0-9][0-9]' AND substr(name, 1, length(name) - 16) IN \
      (SELECT name FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL TABLE%USING%vec0%'))";
+/// Selects the names and statements of the virtual tables.
+pub(crate) const VIRTUAL_TABLES: &str =
+    "SELECT name, sql FROM sqlite_schema WHERE type = 'table' AND sql LIKE 'CREATE VIRTUAL %'";
 
 /// Everything that a copy consists of, in the order in which it is created.
 #[derive(Default)]
@@ -180,6 +183,15 @@ impl Schema {
         )))
     }
 
+    /// Returns true if SQLite takes another table of the schema for a shadow table of this one.
+    pub(crate) fn is_shadowing(&self, table: &Table) -> bool {
+        unused_suffixes(&table.sql).into_iter().any(|suffix| {
+            let name = format!("{}_{suffix}", table.name);
+            let mut tables = self.tables.iter();
+            tables.any(|other| other.name.eq_ignore_ascii_case(&name))
+        })
+    }
+
     /// The names of all objects.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         let others = self.indexes.iter().chain(&self.others);
@@ -197,20 +209,16 @@ pub(crate) fn is_own(name: &str) -> bool {
 ///
 /// SQLite tells a shadow table by its name alone. But beside `notes` with `content=notes_content`,
 /// the table `notes_content` is the user's, and has the only copy of the documents.
-pub(crate) fn of_users(source: &mut impl Reader) -> Result<String> {
-    let virtual_tables = "SELECT name, sql FROM sqlite_schema WHERE type = 'table' \
-         AND sql LIKE 'CREATE VIRTUAL %'";
+pub(crate) fn of_users(virtual_tables: &[(String, String)]) -> String {
     let mut free_names = Vec::new();
-    for [name, sql] in source.text_rows(virtual_tables)? {
-        for suffix in unused_suffixes(&sql) {
+    for (name, sql) in virtual_tables {
+        for suffix in unused_suffixes(sql) {
             free_names.push(quoted_text(&format!("{name}_{suffix}")));
         }
     }
 
     let free_names = free_names.join(", ");
-    Ok(format!(
-        "({OF_USERS} OR name COLLATE NOCASE IN ({free_names}))"
-    ))
+    format!("({OF_USERS} OR name COLLATE NOCASE IN ({free_names}))")
 }
 
 /// The suffixes of the shadow tables that a module knows, but does not create for this table.
@@ -249,7 +257,10 @@ pub(crate) fn objects<'p>(
     let like = |pattern| format!("tbl_name LIKE {}", quoted_text(pattern));
     let chosen = patterns.into_iter().map(like);
     let chosen = chosen.reduce(|all, next| format!("{all} OR {next}"));
-    let of_users = of_users(source)?;
+    let virtual_tables = source.text_rows::<2>(VIRTUAL_TABLES)?;
+    let virtual_tables: Vec<(String, String)> =
+        virtual_tables.into_iter().map(Into::into).collect();
+    let of_users = of_users(&virtual_tables);
     let mut objects = source.text_rows(&format!(
         "SELECT type, name, sql FROM sqlite_schema WHERE sql IS NOT NULL AND {of_users} \
          AND ({}) ORDER BY rowid",

@@ -25,6 +25,8 @@ pub(crate) struct Identity {
     table: Option<String>,
     /// The tables that get the rows.
     tables: Vec<String>,
+    /// The names of all objects of a dump or an SQLite file.
+    objects: Vec<String>,
     /// The id with or without `--table`, whichever `id` is not, if both mean the same table.
     alias: Option<StoredId>,
 }
@@ -59,18 +61,20 @@ impl StoredId {
 }
 
 impl Identity {
-    /// The identity of an SQLite file.
-    pub(super) const fn of_database(digest: String, tables: Vec<String>) -> Self {
+    /// The identity of an SQLite file. `objects` has the type, name and statement of each object.
+    pub(super) fn of_database(digest: String, objects: &[[String; 3]]) -> Self {
+        let tables = objects.iter().filter(|[kind, ..]| kind == "table");
         Self {
             id: StoredId(digest),
             table: None,
-            tables,
+            tables: tables.map(|[_, name, _]| name.clone()).collect(),
+            objects: objects.iter().map(|[_, name, _]| name.clone()).collect(),
             alias: None,
         }
     }
 
-    pub(super) fn of_dump(digest: &str, options: &TextOptions, tables: Vec<String>) -> Self {
-        Self::of_database(format!("{digest} {options:?}"), tables)
+    pub(super) fn of_dump(digest: &str, options: &TextOptions, objects: &[[String; 3]]) -> Self {
+        Self::of_database(format!("{digest} {options:?}"), objects)
     }
 
     /// The identity of a file whose rows go into `table`. `default` is the table without `--table`.
@@ -82,6 +86,7 @@ impl Identity {
             id: StoredId(format!("{digest} {options:?}")),
             table: Some(table.to_owned()),
             tables: vec![table.to_owned()],
+            objects: Vec::new(),
             alias: has_alias.then(|| StoredId(format!("{digest} {other:?}"))),
         }
     }
@@ -104,6 +109,10 @@ impl Identity {
 
     pub(crate) fn tables(&self) -> &[String] {
         &self.tables
+    }
+
+    pub(crate) fn has_object(&self, name: &str) -> bool {
+        self.objects.iter().any(|own| own == name)
     }
 
     pub(crate) fn table(&self) -> Option<&str> {

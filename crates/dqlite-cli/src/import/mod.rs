@@ -75,7 +75,7 @@ pub(crate) fn copy_file(
     // JSON lines of an empty table are empty.
     if format == FileFormat::Sqlite || input.bytes == 0 && format != FileFormat::Jsonl {
         let source = Source::open(input, progress)?;
-        let identity = Identity::of_database(source.id.clone(), tables_of(&source.database));
+        let identity = Identity::of_database(source.id.clone(), &objects_of(&source.database));
         return copy(&source, &identity, None, progress);
     }
 
@@ -93,7 +93,7 @@ pub(crate) fn copy_file(
             };
             return run_on_node(&dump, before_write, progress);
         }
-        let identity = Identity::of_dump(&digest, text, tables_of(&database));
+        let identity = Identity::of_dump(&digest, text, &objects_of(&database));
         return copy(&Source::loaded(database, digest), &identity, None, progress);
     }
 
@@ -120,16 +120,14 @@ pub(crate) fn is_unfinished(
     source: &Source,
     options: CopyOptions,
 ) -> Result<bool> {
-    let identity = Identity::of_database(source.id.clone(), tables_of(&source.database));
+    let identity = Identity::of_database(source.id.clone(), &objects_of(&source.database));
     let present = Earlier::present(config, &identity, options)?;
     Ok(matches!(present, Present::UnfinishedCopy))
 }
 
-/// The names of the tables of a file. A schema that cannot be read fails later, in `rehearse`.
-fn tables_of(mut database: &Database) -> Vec<String> {
-    let objects = schema::objects(&mut database, None).unwrap_or_default();
-    let tables = objects.into_iter().filter(|[kind, ..]| kind == "table");
-    tables.map(|[_, name, _]| name).collect()
+/// The objects of a file. A schema that cannot be read fails later, in `rehearse`.
+fn objects_of(mut database: &Database) -> Vec<[String; 3]> {
+    schema::objects(&mut database, None).unwrap_or_default()
 }
 
 /// Imports a dump that this process cannot load.

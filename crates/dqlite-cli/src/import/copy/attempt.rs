@@ -3,12 +3,13 @@
 use std::time::Instant;
 
 use dqlite_client::blocking::{Connection, Transaction};
+use dqlite_client::{Error, FailureKind};
 
 use super::added::{self, Added};
 use super::append::{self, Outcome};
-use super::marks;
+use super::marks::{self, Marks};
 use super::steps::{Position, Step};
-use super::target::{remove_position, stored_position};
+use super::target::{drop_table, remove_position, stored_position};
 use super::{ClusterCopy, Existing, STATEMENT_TIMEOUT, Started};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Context as _, Failure, Result};
@@ -37,6 +38,8 @@ pub(super) struct Attempt<'a> {
     pub(super) advanced: Instant,
     /// True while it is unknown whether the last step has removed the stored position.
     pub(super) may_have_ended: bool,
+    /// The version of the schema after the last commit, which had checked the tables.
+    pub(super) schema_version: Option<i64>,
 }
 
 impl Attempt<'_> {
@@ -77,6 +80,7 @@ impl Attempt<'_> {
 
         for step in self.steps.iter().skip(passed) {
             match step {
+                Step::Tables(tables) => self.create(connection, at, tables)?,
                 Step::Script(what, statements) => {
                     self.progress.item(what);
                     self.script(connection, at, statements)?;
@@ -88,7 +92,7 @@ impl Attempt<'_> {
             at = at.next_step();
         }
         if self.copy.appended.is_none() {
-            self.compare(connection)?;
+            self.check_rows(connection, at)?;
         }
 
         // The refused lines are dropped with the position, and the last commit may get no answer.
@@ -97,7 +101,26 @@ impl Attempt<'_> {
             (self.copy.on_left_out)(refused.unwrap_or_default(), self.progress)?;
             self.has_reported = true;
         }
-        self.end(connection)
+        self.end(connection, at)
+    }
+
+    /// Compares the created tables with the file.
+    fn check_rows(&mut self, connection: &mut Connection, at: Position) -> Result<()> {
+        let Err(failure) = self.compare(connection) else {
+            return Ok(());
+        };
+        let is_forced = self.copy.options.existing == Existing::Replace;
+        if !is_forced || failure.status != ExitStatus::Damaged {
+            return Err(failure);
+        }
+
+        // A restore has no --restart. With its position, each further run would fail here, too.
+        // An error here must not cause another attempt, which would drop the rows without a backup.
+        let advice = match self.abandon(connection, at) {
+            Ok(()) => "The same command saves the present content, and starts over".to_owned(),
+            Err(cause) => format!("Since then: {cause}"),
+        };
+        Err(failure.followed_by(&advice))
     }
 
     fn compare(&mut self, connection: &mut Connection) -> Result<()> {
@@ -140,36 +163,66 @@ impl Attempt<'_> {
     fn append(&mut self, connection: &mut Connection, at: Position, to: &Appended) -> Result<()> {
         self.compare(connection)?;
 
-        let staging = quoted(&to.staging);
-        let mut transaction = connection.transaction()?;
-        self.advance(&mut transaction, at, at.next_step())?;
-        let added = match append::add_rows(&mut transaction, to, self.counts.iter().sum())? {
+        let mut transaction = self.begin(connection, at, at.next_step())?;
+        let added = match append::add_rows(&mut transaction, to)? {
             Outcome::Added(added) => added,
             Outcome::Refused(text) => {
                 drop(transaction);
-                self.abandon(connection, &staging).context(&text)?;
+                self.abandon(connection, at).context(&text)?;
                 return Err(Failure::failed(text));
             }
         };
 
-        transaction.execute(&format!("DROP TABLE {staging}"), ())?;
-        marks::set(&mut transaction, self.id(), self.copy.identity.tables())?;
+        let sql = format!("DROP TABLE {}", quoted(&to.staging));
+        transaction.within(STATEMENT_TIMEOUT).execute(&sql, ())?;
+        // A released version may have stored the position.
+        marks::record(&mut transaction, self.id(), self.copy.identity.tables())?;
+        marks::set(&mut transaction, self.id(), &to.table)?;
         added.store(&mut transaction, &to.table)?;
-        self.commit(transaction)?;
-        self.added = Some(added);
-        Ok(())
+
+        let Err(failure) = self.commit(transaction) else {
+            self.added = Some(added);
+            return Ok(());
+        };
+        let error = failure.client_error.as_ref();
+        if error.and_then(Error::failure_kind) != Some(FailureKind::Constraint) {
+            return Err(failure);
+        }
+
+        let text = "a row violates a deferred foreign key. Nothing was imported. Such a key is \
+                    checked only for all rows at once, so the row cannot be skipped. Correct it or \
+                    remove it";
+        self.abandon(connection, at).context(text)?;
+        Err(Failure::failed(text))
     }
 
-    /// Removes all traces of a copy whose rows are refused.
-    fn abandon(&mut self, connection: &mut Connection, staging: &str) -> Result<()> {
-        let id = self.id().to_owned();
-        self.started = None;
-
+    /// Removes the position and the staged rows of a copy that can never finish.
+    fn abandon(&mut self, connection: &mut Connection, at: Position) -> Result<()> {
         // Both go at once. A position without its staging table could never continue.
-        let mut transaction = connection.transaction()?;
-        transaction.within(STATEMENT_TIMEOUT);
-        transaction.execute(&format!("DROP TABLE {staging}"), ())?;
-        remove_position(&mut transaction, &id)?;
+        let mut transaction = self.begin(connection, at, at)?;
+        if let Some(appended) = self.copy.appended {
+            drop_table(&mut transaction, &appended.staging)?;
+        }
+        remove_position(&mut transaction, self.id())?;
+
+        self.started = None;
+        self.commit(transaction)
+    }
+
+    /// Creates tables, and marks them as those of this copy.
+    fn create(&mut self, connection: &mut Connection, at: Position, all: &[&Table]) -> Result<()> {
+        self.progress.item("schema");
+        let mut transaction = self.begin(connection, at, at.next_step())?;
+        // A released version may have stored the position.
+        marks::record(&mut transaction, self.id(), self.copy.identity.tables())?;
+
+        for table in all {
+            if table.is_virtual() {
+                marks::set_lower(&mut transaction, self.id(), &table.name)?;
+            }
+            execute(&mut transaction, &table.sql)?;
+            marks::set(&mut transaction, self.id(), &table.name)?;
+        }
         self.commit(transaction)
     }
 
@@ -180,24 +233,16 @@ impl Attempt<'_> {
         at: Position,
         script: &[String],
     ) -> Result<()> {
-        let mut transaction = connection.transaction()?;
-        self.advance(&mut transaction, at, at.next_step())?;
+        let mut transaction = self.begin(connection, at, at.next_step())?;
         for sql in script {
-            let done = transaction.within(STATEMENT_TIMEOUT).execute(sql, ());
-            done.context(shortened(sql))?;
-        }
-
-        let has_created_tables = at.step == 0 && self.copy.appended.is_none();
-        if has_created_tables {
-            marks::set(&mut transaction, self.id(), self.copy.identity.tables())?;
+            execute(&mut transaction, sql)?;
         }
         self.commit(transaction)
     }
 
     /// Sets `user_version` and `application_id`, but not those of a database that was in use.
     fn numbers(&mut self, connection: &mut Connection, at: Position) -> Result<()> {
-        let mut transaction = connection.transaction()?;
-        self.advance(&mut transaction, at, at.next_step())?;
+        let mut transaction = self.begin(connection, at, at.next_step())?;
         for (pragma, value) in self.copy.schema.numbers {
             let present: i64 = transaction.query_scalar(&format!("PRAGMA {pragma}"), ())?;
             let is_free = present == 0 || self.copy.options.existing != Existing::Keep;
@@ -226,8 +271,7 @@ impl Attempt<'_> {
                 0 => at.next_step(),
                 rows => at.with_rows(rows),
             };
-            let mut transaction = connection.transaction()?;
-            self.advance(&mut transaction, *at, next)?;
+            let mut transaction = self.begin(connection, *at, next)?;
             let inserted = batch.insert(table, &mut transaction);
             inserted.context(format_args!("table {}", table.name))?;
             self.commit(transaction)?;
@@ -239,22 +283,43 @@ impl Attempt<'_> {
         }
     }
 
-    /// Moves the stored position. Fails if it is not where this process believes it to be.
-    fn advance(
+    /// Begins a transaction that writes, and moves the stored position. Fails unless the position
+    /// and the created tables are as this process has left them.
+    fn begin<'c>(
         &mut self,
-        transaction: &mut Transaction<'_>,
+        connection: &'c mut Connection,
         from: Position,
         to: Position,
-    ) -> Result<()> {
+    ) -> Result<Transaction<'c>> {
+        let mut transaction = connection.transaction()?;
+        let is_same_schema = self.schema_version == Some(schema_version(&mut transaction)?);
+
+        // The table of the positions may be gone, too.
+        if !is_same_schema && stored_position(&mut transaction, self.id())?.is_none() {
+            return Err(self.taken_over());
+        }
         let sql = format!(
             "UPDATE {STATE_TABLE} SET step = ?, rows = ? WHERE source = ? AND step = ? AND rows = ?"
         );
-        let id = self.id();
-        let moved = transaction.execute(&sql, (to.step, to.rows, id, from.step, from.rows))?;
-        if moved.rows_affected == 1 {
-            return Ok(());
+        let moved =
+            transaction.execute(&sql, (to.step, to.rows, self.id(), from.step, from.rows))?;
+        if moved.rows_affected != 1 {
+            return Err(self.taken_over());
         }
-        Err(self.taken_over())
+
+        // An existing table gets its rows in one transaction, which checks its columns.
+        if is_same_schema || self.copy.appended.is_some() {
+            return Ok(transaction);
+        }
+        let marks = Marks::read(&mut transaction, self.id())?;
+        if let Some(table) = marks.lost_table() {
+            self.started = None;
+            return Err(Failure::failed(format!(
+                "the table {table} was dropped, renamed or replaced during the copy, so the copy \
+                 is incomplete. A further run starts over, or says what prevents that"
+            )));
+        }
+        Ok(transaction)
     }
 
     /// Gives up the copy, because another process has moved or removed its position. That process
@@ -274,15 +339,18 @@ impl Attempt<'_> {
     }
 
     fn commit(&mut self, mut transaction: Transaction<'_>) -> Result<()> {
+        let version = schema_version(&mut transaction)?;
         transaction.within(STATEMENT_TIMEOUT);
         transaction.commit()?;
+
+        self.schema_version = Some(version);
         self.advanced = Instant::now();
         Ok(())
     }
 
     /// Ends a copy that has all its rows.
-    fn end(&mut self, connection: &mut Connection) -> Result<()> {
-        let mut transaction = connection.transaction()?;
+    fn end(&mut self, connection: &mut Connection, at: Position) -> Result<()> {
+        let mut transaction = self.begin(connection, at, at)?;
         if let Some(appended) = self.copy.appended {
             Added::remove(&mut transaction, &appended.table)?;
         }
@@ -319,6 +387,16 @@ impl Attempt<'_> {
         };
         failure.followed_by(advice.trim_start_matches(". "))
     }
+}
+
+fn execute(transaction: &mut Transaction<'_>, sql: &str) -> Result<()> {
+    let done = transaction.within(STATEMENT_TIMEOUT).execute(sql, ());
+    done.map(drop).context(shortened(sql))
+}
+
+/// SQLite raises this number with each change of the schema.
+fn schema_version(transaction: &mut Transaction<'_>) -> Result<i64> {
+    Ok(transaction.query_scalar("SELECT * FROM pragma_schema_version", ())?)
 }
 
 /// The beginning of a statement, for messages.

@@ -9,7 +9,7 @@
 //! | created what is dropped now | begin | begin |
 //! | written to a table that another with rows has replaced | refuse | refuse |
 //! | created tables of which some are dropped | refuse (1) | |
-//! | staged rows for an existing table | continue; begin if the options differ | refuse (1) |
+//! | staged rows for an existing table | continue; begin if options or columns differ | refuse (1) |
 //! | created the table | continue; refuse (1) if the options differ | refuse |
 //! | added its rows to an existing table | only report that (2) (3) | refuse (2) |
 //!
@@ -26,10 +26,10 @@ use dqlite_client::blocking::{Connection, Transaction};
 use dqlite_client::{Behavior, Config};
 
 use super::added::Added;
-use super::marks::{self, Holder};
+use super::marks::{Holder, Marks};
 use super::steps::STEPS_OF_APPEND;
 use super::tables::exists;
-use super::target::{Present, has_older_objects, is_empty_table};
+use super::target::{Present, is_empty_table, objects};
 use super::{CopyOptions, Existing};
 use crate::cli::failure::{Failure, Result};
 use crate::cli::retry;
@@ -124,9 +124,12 @@ impl Earlier {
             if is_restore && !own.is(&id) {
                 continue;
             }
-            // A restore begins with an empty database, so this position is that of an import.
-            if options.existing == Existing::Replace && has_older_objects(transaction)? {
-                continue;
+            // After a forced restore, the database has the objects of the file and no others.
+            if options.existing == Existing::Replace {
+                let present = objects(transaction)?;
+                if !present.iter().all(|(_, name)| own.has_object(name)) {
+                    continue;
+                }
             }
             let Some(stage) = stage_if_concerned(transaction, own, &id, step)? else {
                 continue;
@@ -260,11 +263,12 @@ fn stage_if_concerned(
     id: &StoredId,
     step: i64,
 ) -> Result<Option<Stage>> {
-    let recorded = marks::tables(transaction, &id.0)?;
+    let marks = Marks::read(transaction, &id.0)?;
+    let recorded = marks.tables();
     let Some(table) = own.table() else {
         let is_concerned = own.is_named_by(id);
         return is_concerned
-            .then(|| stage(transaction, own, id, step))
+            .then(|| stage(transaction, own, id, step, &marks))
             .transpose();
     };
 
@@ -276,7 +280,7 @@ fn stage_if_concerned(
         return Ok(None);
     }
 
-    let stage = stage(transaction, own, id, step)?;
+    let stage = stage(transaction, own, id, step, &marks)?;
     // A dump needs its position for its other tables.
     let is_elsewhere = recorded.len() > 1 && stage == Stage::Dropped;
     Ok((!is_elsewhere).then_some(stage))
@@ -313,6 +317,7 @@ fn stage(
     own: &Identity,
     id: &StoredId,
     step: i64,
+    marks: &Marks,
 ) -> Result<Stage> {
     if step == 0 {
         return Ok(Stage::Begun);
@@ -331,10 +336,11 @@ fn stage(
 
     let (mut dropped, mut unmarked) = (Vec::new(), Vec::new());
     for table in own.tables() {
-        match marks::holder(transaction, &id.0, table)? {
+        match marks.holder(table) {
             Holder::Marked => {}
             Holder::Unmarked => unmarked.push(table.clone()),
-            Holder::Nothing => dropped.push(table.clone()),
+            Holder::NothingYet if own.table().is_none() => {}
+            Holder::Nothing | Holder::NothingYet => dropped.push(table.clone()),
             // A file with rows can go into the new table, and no row is there twice.
             Holder::Other if own.table().is_some() && is_empty_table(transaction, table)? => {
                 return Ok(Stage::Dropped);

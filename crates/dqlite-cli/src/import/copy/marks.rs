@@ -6,7 +6,11 @@
 //!
 //! A virtual table or a view cannot have such a trigger, so its mark is a trigger on
 //! `_dqlite_marks`. An object that is created later has a higher row id in `sqlite_schema` than
-//! that trigger. `VACUUM` keeps this order for all objects without pages.
+//! that trigger. An import also creates a trigger just before each of its virtual tables. An older
+//! table that is renamed has a lower row id than that trigger. `VACUUM` keeps this order for all
+//! objects without pages.
+
+use std::collections::HashMap;
 
 use dqlite_client::blocking::Transaction;
 
@@ -18,6 +22,8 @@ use crate::file::schema::{MARK_PREFIX, MARKS_TABLE, STATE_TABLE, quoted};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Holder {
     Nothing,
+    /// Nothing, and the import has not created the table yet.
+    NothingYet,
     /// The table that the import has marked.
     Marked,
     /// Another table than the import has marked.
@@ -27,13 +33,125 @@ pub(super) enum Holder {
     Unmarked,
 }
 
-/// Records the tables of a position, before any of them has its rows.
+/// The tables of one position, and the schema of the database at one moment.
+#[derive(Default)]
+pub(super) struct Marks {
+    recorded: Vec<Recorded>,
+    /// The tables and views, by their names in lower case.
+    tables: HashMap<String, Object>,
+    triggers: HashMap<String, Object>,
+}
+
+/// A row of `_dqlite_marks`.
+struct Recorded {
+    number: i64,
+    name: String,
+    is_marked: bool,
+}
+
+/// A row of `sqlite_schema`.
+struct Object {
+    row_id: i64,
+    /// The table of a trigger.
+    host: String,
+    has_pages: bool,
+}
+
+impl Marks {
+    pub(super) fn read(transaction: &mut Transaction<'_>, id: &str) -> Result<Self> {
+        let mut marks = Self::default();
+
+        let sql = "SELECT rowid, type, name, tbl_name, rootpage FROM sqlite_schema \
+                   WHERE type <> 'index'";
+        let objects: Vec<(i64, String, String, String, i64)> = transaction.query_as(sql, ())?;
+        for (row_id, kind, name, host, root_page) in objects {
+            let object = Object {
+                row_id,
+                host,
+                has_pages: root_page != 0,
+            };
+            if kind == "trigger" {
+                marks.triggers.insert(name, object);
+            } else {
+                marks.tables.insert(name.to_ascii_lowercase(), object);
+            }
+        }
+
+        if marks.tables.contains_key(MARKS_TABLE) {
+            let sql = format!("SELECT number, name, is_marked FROM {MARKS_TABLE} WHERE source = ?");
+            let rows: Vec<(i64, String, i64)> = transaction.query_as(&sql, (id,))?;
+            for (number, name, is_marked) in rows {
+                marks.recorded.push(Recorded {
+                    number,
+                    name,
+                    is_marked: is_marked != 0,
+                });
+            }
+        }
+        Ok(marks)
+    }
+
+    /// The tables of the position; none if a released version has stored it.
+    pub(super) fn tables(&self) -> Vec<&str> {
+        self.recorded.iter().map(|it| it.name.as_str()).collect()
+    }
+
+    /// A table that the position has marked, and that was dropped, renamed or replaced since.
+    pub(super) fn lost_table(&self) -> Option<&str> {
+        let is_lost = |it: &&Recorded| it.is_marked && self.holder_of(it) != Holder::Marked;
+        let lost = self.recorded.iter().find(is_lost)?;
+        Some(&lost.name)
+    }
+
+    /// Finds out whether the table with this name is the one that the position has marked.
+    pub(super) fn holder(&self, table: &str) -> Holder {
+        let mut recorded = self.recorded.iter();
+        match recorded.find(|it| it.name.eq_ignore_ascii_case(table)) {
+            Some(recorded) => self.holder_of(recorded),
+            None if self.tables.contains_key(&table.to_ascii_lowercase()) => Holder::Unmarked,
+            None => Holder::Nothing,
+        }
+    }
+
+    fn holder_of(&self, recorded: &Recorded) -> Holder {
+        let table = self.tables.get(&recorded.name.to_ascii_lowercase());
+        let table = match (table, recorded.is_marked) {
+            (Some(table), true) => table,
+            (Some(_), false) => return Holder::Unmarked,
+            (None, true) => return Holder::Nothing,
+            (None, false) => return Holder::NothingYet,
+        };
+        let Some(mark) = self.triggers.get(&mark_name(recorded.number)) else {
+            return Holder::Other;
+        };
+
+        let is_marked = if table.has_pages {
+            mark.host.eq_ignore_ascii_case(&recorded.name)
+        } else {
+            let before = self.triggers.get(&lower_mark_name(recorded.number));
+            let is_older = before.is_some_and(|before| table.row_id < before.row_id);
+            mark.host == MARKS_TABLE && table.row_id < mark.row_id && !is_older
+        };
+        if is_marked {
+            Holder::Marked
+        } else {
+            Holder::Other
+        }
+    }
+}
+
+/// Records the tables of a position before any of them has its rows, unless they are recorded.
 pub(super) fn record(transaction: &mut Transaction<'_>, id: &str, tables: &[String]) -> Result<()> {
     let create = format!(
         "CREATE TABLE IF NOT EXISTS {MARKS_TABLE} \
          (number INTEGER PRIMARY KEY, source TEXT, name TEXT, is_marked INTEGER)"
     );
     transaction.execute(&create, ())?;
+
+    let count = format!("SELECT count(*) FROM {MARKS_TABLE} WHERE source = ?");
+    if transaction.query_scalar::<i64>(&count, (id,))? > 0 {
+        return Ok(());
+    }
 
     let insert = format!("INSERT INTO {MARKS_TABLE} VALUES (NULL, ?, ?, 0)");
     for table in tables {
@@ -42,72 +160,34 @@ pub(super) fn record(transaction: &mut Transaction<'_>, id: &str, tables: &[Stri
     Ok(())
 }
 
-/// The recorded tables of a position; none if a released version has stored it.
-pub(super) fn tables(transaction: &mut Transaction<'_>, id: &str) -> Result<Vec<String>> {
-    if !exists(transaction, MARKS_TABLE)? {
-        return Ok(Vec::new());
+/// Sets the mark that comes before the creation of a virtual table.
+pub(super) fn set_lower(transaction: &mut Transaction<'_>, id: &str, table: &str) -> Result<()> {
+    match number_of(transaction, id, table)? {
+        Some(number) => create_trigger(transaction, &lower_mark_name(number), MARKS_TABLE),
+        None => Ok(()),
     }
-    let sql = format!("SELECT name FROM {MARKS_TABLE} WHERE source = ?");
-    let names: Vec<(String,)> = transaction.query_as(&sql, (id,))?;
-    Ok(names.into_iter().map(|(name,)| name).collect())
 }
 
-/// Marks the tables of a position, in the transaction that creates them or adds the rows.
-pub(super) fn set(transaction: &mut Transaction<'_>, id: &str, tables: &[String]) -> Result<()> {
-    if self::tables(transaction, id)?.is_empty() {
-        record(transaction, id, tables)?;
-    }
-
+/// Marks a table, in the transaction that creates it or adds the rows to it.
+pub(super) fn set(transaction: &mut Transaction<'_>, id: &str, table: &str) -> Result<()> {
     // SQLite allows no trigger on its own tables, such as `sqlite_sequence`.
-    let sql = format!(
-        "UPDATE {MARKS_TABLE} SET is_marked = 1 \
-         WHERE source = ? AND lower(name) NOT GLOB 'sqlite_*'"
-    );
-    transaction.execute(&sql, (id,))?;
-
-    let sql = format!(
-        "SELECT m.number, t.name, t.rootpage FROM {MARKS_TABLE} m, sqlite_schema t \
-         WHERE m.source = ? AND m.is_marked \
-         AND t.type IN ('table', 'view') AND t.name = m.name COLLATE NOCASE"
-    );
-    let found: Vec<(i64, String, i64)> = transaction.query_as(&sql, (id,))?;
-    for (number, name, root_page) in found {
-        let host = quoted(if root_page == 0 { MARKS_TABLE } else { &name });
-        let create = format!(
-            "CREATE TRIGGER {MARK_PREFIX}{number} AFTER UPDATE OF _dqlite_no_column ON {host} \
-             BEGIN SELECT 1; END"
-        );
-        drop_mark(transaction, number)?;
-        transaction.execute(&create, ())?;
+    if table.to_ascii_lowercase().starts_with("sqlite_") {
+        return Ok(());
     }
+    // A staging table is not recorded.
+    let Some(number) = number_of(transaction, id, table)? else {
+        return Ok(());
+    };
 
+    let sql = "SELECT count(*) FROM sqlite_schema \
+               WHERE type = 'table' AND name = ? COLLATE NOCASE AND rootpage <> 0";
+    let has_pages = transaction.query_scalar::<i64>(sql, (table,))? > 0;
+    let host = if has_pages { table } else { MARKS_TABLE };
+    create_trigger(transaction, &mark_name(number), host)?;
+
+    let sql = format!("UPDATE {MARKS_TABLE} SET is_marked = 1 WHERE number = ?");
+    transaction.execute(&sql, (number,))?;
     Ok(())
-}
-
-/// Finds out whether the table with this name is the one that a position has marked.
-pub(super) fn holder(transaction: &mut Transaction<'_>, id: &str, table: &str) -> Result<Holder> {
-    if !exists(transaction, table)? {
-        return Ok(Holder::Nothing);
-    }
-    if !exists(transaction, MARKS_TABLE)? {
-        return Ok(Holder::Unmarked);
-    }
-
-    let sql = format!(
-        "SELECT EXISTS (SELECT * FROM sqlite_schema t, sqlite_schema g \
-           WHERE t.type IN ('table', 'view') AND t.name = m.name COLLATE NOCASE \
-           AND g.type = 'trigger' AND g.name = '{MARK_PREFIX}' || m.number \
-           AND CASE WHEN t.rootpage = 0 THEN g.tbl_name = '{MARKS_TABLE}' AND t.rowid < g.rowid \
-                    ELSE g.tbl_name = t.name COLLATE NOCASE END) \
-         FROM {MARKS_TABLE} m WHERE m.source = ? AND m.name = ? COLLATE NOCASE AND m.is_marked"
-    );
-    Ok(
-        match transaction.query_opt_as::<(i64,)>(&sql, (id, table))? {
-            None => Holder::Unmarked,
-            Some((0,)) => Holder::Other,
-            Some(_) => Holder::Marked,
-        },
-    )
 }
 
 /// Removes the marks whose position is gone. A user or a released version may have removed it, too.
@@ -120,7 +200,8 @@ pub(super) fn remove_unused(transaction: &mut Transaction<'_>) -> Result<()> {
         format!("FROM {MARKS_TABLE} WHERE source NOT IN (SELECT source FROM {STATE_TABLE})");
     let numbers: Vec<(i64,)> = transaction.query_as(&format!("SELECT number {unused}"), ())?;
     for (number,) in numbers {
-        drop_mark(transaction, number)?;
+        drop_trigger(transaction, &mark_name(number))?;
+        drop_trigger(transaction, &lower_mark_name(number))?;
     }
     transaction.execute(&format!("DELETE {unused}"), ())?;
 
@@ -131,7 +212,33 @@ pub(super) fn remove_unused(transaction: &mut Transaction<'_>) -> Result<()> {
     Ok(())
 }
 
-fn drop_mark(transaction: &mut Transaction<'_>, number: i64) -> Result<()> {
-    transaction.execute(&format!("DROP TRIGGER IF EXISTS {MARK_PREFIX}{number}"), ())?;
+fn number_of(transaction: &mut Transaction<'_>, id: &str, table: &str) -> Result<Option<i64>> {
+    let sql =
+        format!("SELECT number FROM {MARKS_TABLE} WHERE source = ? AND name = ? COLLATE NOCASE");
+    let found = transaction.query_opt_as::<(i64,)>(&sql, (id, table))?;
+    Ok(found.map(|(number,)| number))
+}
+
+fn mark_name(number: i64) -> String {
+    format!("{MARK_PREFIX}{number}")
+}
+
+fn lower_mark_name(number: i64) -> String {
+    format!("{MARK_PREFIX}{number}_lower")
+}
+
+fn create_trigger(transaction: &mut Transaction<'_>, name: &str, host: &str) -> Result<()> {
+    drop_trigger(transaction, name)?;
+
+    let create = format!(
+        "CREATE TRIGGER {name} AFTER UPDATE OF _dqlite_no_column ON {} BEGIN SELECT 1; END",
+        quoted(host)
+    );
+    transaction.execute(&create, ())?;
+    Ok(())
+}
+
+fn drop_trigger(transaction: &mut Transaction<'_>, name: &str) -> Result<()> {
+    transaction.execute(&format!("DROP TRIGGER IF EXISTS {name}"), ())?;
     Ok(())
 }

@@ -7,6 +7,9 @@
 //!
 //! The position is changed in the same transaction as the data. So after a lost connection, an
 //! unanswered COMMIT or a killed process, the next attempt reads it and continues there.
+//!
+//! Other programs may change the database at any time. So each transaction first checks that the
+//! position is the one that the copy left, and that the tables are those that it created.
 
 pub(super) mod added;
 mod append;
@@ -148,6 +151,7 @@ impl ClusterCopy<'_> {
             has_reported: false,
             advanced: Instant::now(),
             may_have_ended: false,
+            schema_version: None,
         };
         while let Err(error) = attempt.run(&mut connection) {
             let again = self.reconnect(error, attempt.advanced);
@@ -218,7 +222,7 @@ impl ClusterCopy<'_> {
     /// Records the copy in the cluster, unless an earlier run has done that.
     fn start(&self, connection: &mut Connection) -> Result<Started> {
         let mut transaction = connection.transaction()?;
-        let judged = Earlier::judge_all(&mut transaction, self.identity, self.options)?;
+        let mut judged = Earlier::judge_all(&mut transaction, self.identity, self.options)?;
 
         // An earlier look at the cluster has found no such import, but it held no lock.
         if judged.iter().any(|(_, it)| *it == Verdict::Finish) {
@@ -226,11 +230,26 @@ impl ClusterCopy<'_> {
                         changed";
             return Err(Failure::failed(text));
         }
+
+        for (earlier, verdict) in &mut judged {
+            let continues_staging =
+                *verdict == Verdict::Continue && earlier.stage == Stage::Staging;
+            if continues_staging && !self.has_own_staging_table(&mut transaction)? {
+                *verdict = Verdict::Discard;
+            }
+        }
+
         if let Some((earlier, _)) = judged.iter().find(|(_, it)| *it == Verdict::Continue) {
             transaction.rollback()?;
-            // Without a mark, only the comparison shows that the table is still the same.
-            let is_unsure =
-                matches!(&earlier.stage, Stage::Creating { unmarked, .. } if !unmarked.is_empty());
+            let is_unsure = match &earlier.stage {
+                // The rows may have been read for other columns, whose staged types are the same.
+                Stage::Staging => true,
+                // A forced restore must not keep rows that others have written since.
+                _ if self.options.existing == Existing::Replace => true,
+                // Without a mark, only the comparison shows that the table is still the same.
+                Stage::Creating { unmarked, .. } => !unmarked.is_empty(),
+                _ => false,
+            };
             return Ok(Started {
                 id: earlier.id.0.clone(),
                 is_continued: true,
@@ -260,6 +279,15 @@ impl ClusterCopy<'_> {
             is_continued: false,
             compares: self.options.compares,
         })
+    }
+
+    /// Returns true if the staging table has the columns and types that this run would give it.
+    fn has_own_staging_table(&self, transaction: &mut Transaction<'_>) -> Result<bool> {
+        let [staging] = self.schema.tables.as_slice() else {
+            return Ok(false);
+        };
+        let sql = "SELECT count(*) FROM sqlite_schema WHERE sql = ? COLLATE NOCASE";
+        Ok(transaction.query_scalar::<i64>(sql, (staging.sql.as_str(),))? > 0)
     }
 
     /// Stores the first position, and returns its key.

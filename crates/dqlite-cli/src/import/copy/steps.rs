@@ -1,7 +1,7 @@
 //! The steps of a copy, which depend only on the file.
 
 use crate::file::database::Database;
-use crate::file::schema::{Object, Schema, Table};
+use crate::file::schema::{Schema, Table};
 use crate::import::text::loaded::Appended;
 
 /// The steps of every import into an existing table. The last one adds the rows.
@@ -16,6 +16,8 @@ pub(super) struct Position {
 
 /// One part of the copy.
 pub(super) enum Step<'s> {
+    /// Creates tables, and marks them.
+    Tables(Vec<&'s Table>),
     /// Statements in one transaction, and what they are.
     Script(&'s str, Vec<String>),
     /// The rows of a table: its index in the schema, and the database that has them.
@@ -44,18 +46,40 @@ impl Position {
 
 /// All steps, which depend only on the file.
 pub(super) fn steps<'s>(source: &'s Database, schema: &'s Schema) -> Vec<Step<'s>> {
-    let tables = schema.tables.iter().map(|table| table.sql.clone());
-    let mut steps = vec![Step::Script("schema", tables.collect())];
+    let others = || {
+        let statements = schema.others.iter().map(|object| object.sql.clone());
+        Step::Script("views and triggers", statements.collect())
+    };
+
+    // Once the full-text table `notes` exists, a node takes the user's table `notes_content` for a
+    // shadow table, and allows it neither new rows nor triggers. So `notes` comes after both.
     let numbered = schema.tables.iter().enumerate();
-    steps.extend(
-        numbered
-            .filter_map(|(index, table)| Some(Step::Rows(index, table, table.rows_in(source)?))),
-    );
+    let (late, early): (Vec<_>, Vec<_>) = numbered.partition(|(_, it)| schema.is_shadowing(it));
+    let mut steps = table_steps(source, &early);
+    if !late.is_empty() {
+        steps.push(others());
+        steps.extend(table_steps(source, &late));
+    }
+
     steps.push(Step::Script("settings", schema.settings.clone()));
-    let index = |index: &'s Object| Step::Script(&index.name, vec![index.sql.clone()]);
-    steps.extend(schema.indexes.iter().map(index));
-    let others = schema.others.iter().map(|object| object.sql.clone());
-    steps.push(Step::Script("views and triggers", others.collect()));
+    for index in &schema.indexes {
+        steps.push(Step::Script(&index.name, vec![index.sql.clone()]));
+    }
+    if late.is_empty() {
+        steps.push(others());
+    }
     steps.push(Step::Numbers);
+    steps
+}
+
+/// Creates these tables, and then fills them. Each comes with its index in the schema.
+fn table_steps<'s>(source: &'s Database, tables: &[(usize, &'s Table)]) -> Vec<Step<'s>> {
+    let created = tables.iter().map(|(_, table)| *table);
+    let mut steps = vec![Step::Tables(created.collect())];
+    for &(index, table) in tables {
+        if let Some(rows) = table.rows_in(source) {
+            steps.push(Step::Rows(index, table, rows));
+        }
+    }
     steps
 }

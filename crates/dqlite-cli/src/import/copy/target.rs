@@ -11,7 +11,7 @@ use super::tables::exists;
 use super::{Existing, STATEMENT_TIMEOUT};
 use crate::cli::failure::{Failure, Result};
 use crate::cli::retry;
-use crate::file::schema::{FENCE_TABLE, OF_USERS, STATE_TABLE, is_own, quoted};
+use crate::file::schema::{FENCE_TABLE, STATE_TABLE, VIRTUAL_TABLES, is_own, of_users, quoted};
 
 /// What a database has before a copy.
 pub(crate) enum Present {
@@ -72,7 +72,10 @@ pub(super) fn refuse(database: &str, objects: &[(String, String)], rule: Existin
 
 /// The type and name of all objects that users created.
 pub(crate) fn objects(transaction: &mut Transaction<'_>) -> Result<Vec<(String, String)>> {
-    let sql = format!("SELECT type, name FROM sqlite_schema WHERE {OF_USERS} ORDER BY rowid");
+    let virtual_tables: Vec<(String, String)> = transaction.query_as(VIRTUAL_TABLES, ())?;
+    let of_users = of_users(&virtual_tables);
+
+    let sql = format!("SELECT type, name FROM sqlite_schema WHERE {of_users} ORDER BY rowid");
     let mut objects: Vec<(String, String)> = transaction.query_as(&sql, ())?;
     objects.retain(|(_, name)| !is_own(name));
     Ok(objects)
@@ -86,16 +89,6 @@ pub(super) fn is_empty_table(transaction: &mut Transaction<'_>, name: &str) -> R
     }
     let sql = format!("SELECT EXISTS (SELECT * FROM {})", quoted(name));
     Ok(transaction.query_scalar::<i64>(&sql, ())? == 0)
-}
-
-/// Returns true if an object of users is older than all stored positions.
-pub(super) fn has_older_objects(transaction: &mut Transaction<'_>) -> Result<bool> {
-    let sql = format!(
-        "SELECT name FROM sqlite_schema WHERE ({OF_USERS}) \
-         AND rowid < (SELECT rowid FROM sqlite_schema WHERE name = '{STATE_TABLE}')"
-    );
-    let names: Vec<(String,)> = transaction.query_as(&sql, ())?;
-    Ok(names.iter().any(|(name,)| !is_own(name)))
 }
 
 /// Drops all objects of users, and all that unfinished imports have stored about them.
@@ -123,20 +116,25 @@ pub(super) fn drop_objects(
     transaction: &mut Transaction<'_>,
     which: impl Fn(&str) -> bool,
 ) -> Result<()> {
-    let is_virtual = "SELECT name FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL%'";
-    let virtual_tables: Vec<(String,)> = transaction.query_as(is_virtual, ())?;
+    let virtual_tables: Vec<(String, String)> = transaction.query_as(VIRTUAL_TABLES, ())?;
+    let is_virtual = |name: &str| virtual_tables.iter().any(|(other, _)| other == name);
+
     let mut objects = objects(transaction)?;
     objects.retain(|(kind, name)| which(name) && (kind == "table" || kind == "view"));
     // A virtual table may need its content table until it is gone itself.
-    objects.sort_by_key(|(kind, name)| {
-        (
-            kind == "table",
-            !virtual_tables.iter().any(|(other,)| other == name),
-        )
-    });
+    objects.sort_by_key(|(kind, name)| (kind == "table", !is_virtual(name)));
+
     for (kind, name) in objects {
         let sql = format!("DROP {kind} {}", quoted(&name));
         transaction.within(STATEMENT_TIMEOUT).execute(&sql, ())?;
+
+        // SQLite protects the user's table `notes_content` as a shadow table of `notes` until it
+        // reads the schema again. It does that after a rollback to a savepoint.
+        if is_virtual(&name) {
+            for sql in ["SAVEPOINT reread", "ROLLBACK TO reread", "RELEASE reread"] {
+                transaction.execute(sql, ())?;
+            }
+        }
     }
     Ok(())
 }

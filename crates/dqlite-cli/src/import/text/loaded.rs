@@ -1,5 +1,6 @@
 //! What a text file was loaded as.
 
+use super::target::TargetColumn;
 use crate::file::schema::STAGING_PREFIX;
 
 /// A text file as a table.
@@ -20,8 +21,8 @@ pub(crate) struct Appended {
     /// The table with the rows. Its columns are `line`, `c0`, `c1` and so on.
     pub(crate) staging: String,
     pub(crate) table: String,
-    /// The quoted columns of the table, in the order of those of the staging table.
-    pub(crate) columns: Vec<String>,
+    /// The columns of the table, in the order of those of the staging table.
+    pub(crate) columns: Vec<TargetColumn>,
     /// True to leave out the rows that the table refuses.
     pub(crate) skips: bool,
     /// The rows of a wrong length, which the staging table lacks.

@@ -58,7 +58,7 @@ impl Loader<'_> {
         let appended = (!targets.is_empty()).then(|| Appended {
             staging: staging_table(&self.name),
             table: self.name.clone(),
-            columns: stored.iter().map(|at| quoted(&targets[*at].name)).collect(),
+            columns: stored.iter().map(|at| targets[*at].clone()).collect(),
             skips: self.options.on_bad_row == BadRows::Skip,
             misfits: skipped,
         });

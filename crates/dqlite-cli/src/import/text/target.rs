@@ -6,9 +6,9 @@ use crate::cli::failure::{Failure, Result};
 use crate::format::quoted_text;
 
 /// A column of an existing table.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TargetColumn {
-    pub(super) name: String,
+    pub(crate) name: String,
     pub(super) affinity: Affinity,
     /// True if it does not store NULL.
     pub(super) is_required: bool,
