@@ -41,7 +41,8 @@ pub trait Source {
     /// is complete, for the leader's metrics.
     fn capture(&mut self, archived: Time) -> Result<Capture>;
 
-    /// Pages of the last capture, one after the other.
+    /// Pages of the last capture, one after the other. A damaged page gives
+    /// [`Error::Unreadable`](crate::Error::Unreadable), and the capture stays valid.
     fn pages(&mut self, database: &str, numbers: &[u32]) -> Result<Vec<u8>>;
 
     /// Forgets the last capture, so that the next one lists all pages.

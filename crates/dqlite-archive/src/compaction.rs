@@ -139,6 +139,7 @@ impl Archive {
         let origin = listing.origin().map_or(0, |origin| origin.last);
         replay.setbacks.retain(|setback| setback.number > origin);
         let (index, point) = (replay.index?, replay.point.unwrap_or_default());
+        let behind = index.behind.clone();
         let (changes, extents) = self.copy_pages(index, point.number)?;
         let record = Record {
             point,
@@ -153,6 +154,7 @@ impl Archive {
                 heartbeat: None,
                 setbacks: replay.setbacks,
                 revoked: replay.revoked,
+                behind,
             },
         };
         let (records, pages) = (vec![record], Vec::new());

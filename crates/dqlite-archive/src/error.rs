@@ -12,6 +12,9 @@ pub enum Error {
     /// The leader has failed, or there is none.
     #[error("{0}")]
     Cluster(String),
+    /// The leader cannot read a page of one database. The other databases are not affected.
+    #[error("{0}")]
+    Unreadable(String),
     /// A file is missing, corrupt, or unreadable while others are readable.
     #[error("{0}")]
     Damaged(String),

@@ -6,6 +6,7 @@ use std::num::NonZeroU32;
 
 use crate::capture::Change;
 use crate::error::{Error, Result};
+use crate::notes::Behind;
 use crate::record::Record;
 
 /// What an index keeps of each page.
@@ -22,6 +23,7 @@ pub(crate) enum Detail {
 pub(crate) struct Index {
     detail: Detail,
     pub(crate) databases: BTreeMap<String, Database>,
+    pub(crate) behind: Behind,
     /// The files with the pages of all applied records, and the numbers by which locations refer
     /// to them.
     pub(crate) files: BTreeMap<String, NonZeroU32>,
@@ -83,6 +85,7 @@ impl Index {
         }
         self.databases
             .retain(|_, database| !database.hashes.is_empty());
+        self.behind.clone_from(&record.notes.behind);
         Ok(())
     }
 

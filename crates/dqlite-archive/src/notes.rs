@@ -1,14 +1,19 @@
-//! What a record says about clocks, timelines, retention and revocations. PURE.
+//! What a record says about clocks, timelines, retention, revocations and damage. PURE.
 //!
 //! A note is a name and some numbers, or a text. A file has it as the name of an extent without
 //! pages. Older versions pass over such extents, so all nodes can use the archive during a rolling
 //! upgrade.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::clock::{Setback, Uptime};
 use crate::time::Time;
 use crate::timeline::{Mark, Timeline};
+
+/// The databases whose state a point lacks, because the leader could not read them. Each has the
+/// time of the state that the point has instead; `None` if it has no state of that database.
+pub(crate) type Behind = BTreeMap<String, Option<Time>>;
 
 /// The records of older versions have no notes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,6 +29,7 @@ pub(crate) struct Notes {
     pub(crate) setbacks: Vec<Setback>,
     /// All names that are revoked. Each record has them, so that damage to others loses none.
     pub(crate) revoked: Option<Vec<String>>,
+    pub(crate) behind: Behind,
 }
 
 impl Notes {
@@ -62,6 +68,9 @@ impl Notes {
             notes.push(format!("revocations {}", names.len()));
             notes.extend(names.iter().map(|name| format!("revoked {name}")));
         }
+        for (name, time) in &self.behind {
+            notes.push(format!("behind {} {name}", time.unwrap_or_default().0));
+        }
         notes
     }
 
@@ -91,9 +100,23 @@ impl Notes {
                 }
                 ("revocations", _) => notes.revoked = Some(Vec::new()),
                 ("revoked", _) => notes.revoked.get_or_insert_default().push(rest.to_owned()),
+                ("behind", &[ms, ..]) => {
+                    let (_, database) = rest.split_once(' ').unwrap_or_default();
+                    let time = (ms > 0).then_some(Time(ms));
+                    notes.behind.insert(database.to_owned(), time);
+                }
                 _ => {}
             }
         }
         notes
     }
+}
+
+/// Says that a database is behind, and what the archive has of it.
+pub(crate) fn lacks_state(database: &str, last: Option<Time>) -> String {
+    let lack = match last {
+        Some(time) => format!("the archive has its commits only until {time}"),
+        None => "the archive has no state of it".to_owned(),
+    };
+    format!("the leader could not read the database {database}, so {lack}")
 }

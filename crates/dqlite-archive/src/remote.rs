@@ -68,6 +68,15 @@ impl Remote {
         let leader = self.leader.take().map_or_else(|| self.connect(), Ok);
         let (address, mut node) = leader.map_err(|it| failed(&it))?;
         let reply = node.request(request, Instant::now() + timeout);
+
+        // The connection holds the capture, whose other databases are still needed.
+        if let Err(error) = &reply
+            && error.code() == Some(Code::CORRUPT)
+        {
+            self.leader = Some((address, node));
+            return Err(Error::Unreadable(error.to_string()));
+        }
+
         let wrong = |why| Error::Cluster(format!("the leader {address} {why}"));
         let reply = reply.map_err(|it| failed(&it))?.ok_or_else(|| {
             wrong("cannot be archived: it is an upstream node, or has an older version")

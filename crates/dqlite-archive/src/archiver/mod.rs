@@ -12,6 +12,7 @@ mod recorder;
 mod scrub;
 mod signal;
 mod standby;
+mod unreadable;
 mod upkeep;
 mod uploader;
 
@@ -250,8 +251,13 @@ impl Archiver {
         own.zip(other).is_some_and(|(own, other)| own != other)
     }
 
-    fn note_archived(&self, time: Time, leadership: Option<u64>) {
+    /// `lack` says which databases the stored point lacks. With it, the archive is not up to date.
+    fn note_stored(&self, time: Time, leadership: Option<u64>, lack: Option<Error>) {
         *self.stored_leadership.lock() = leadership;
+        if let Some(lack) = lack {
+            return self.report(lack);
+        }
+
         self.archived.store(time.0, Ordering::Relaxed);
         let before = std::mem::replace(&mut *self.health.lock(), Health::Archiving);
         if !matches!(before, Health::Archiving) {
@@ -260,7 +266,10 @@ impl Archiver {
     }
 
     fn note_failure(&self, error: &Error) {
-        let may_pass = matches!(error, Error::Cluster(_) | Error::Place(_));
+        let may_pass = matches!(
+            error,
+            Error::Cluster(_) | Error::Place(_) | Error::Unreadable(_)
+        );
         let counts = Instant::now()
             + if may_pass {
                 FAILURE_GRACE

@@ -3,14 +3,19 @@
 use std::time::{Duration, Instant};
 
 use super::queue::Item;
+use super::unreadable::{self, Unreadable};
 use super::{DEFAULT_KEEP, MAX_HEARTBEAT, MIN_HEARTBEAT, RETRY_PAUSE, Session};
 use crate::capture::{Capture, Change, MAX_REQUESTED_PAGES, PAGE_BYTES, Source, page_hash};
 use crate::clock::{Movement, Reading};
 use crate::error::{Error, Result};
 use crate::index::Index;
-use crate::notes::Notes;
+use crate::notes::{Behind, Notes};
 use crate::record::{Point, Record};
+use crate::time::Time;
 use crate::timeline::{Admission, Timeline};
+
+/// The pages that the leader could not read are tried again with one of so many captures.
+const CAPTURES_PER_PROBE: u32 = 4;
 
 pub(super) struct Recorder<'a> {
     session: &'a Session<'a>,
@@ -30,6 +35,7 @@ pub(super) struct Recorder<'a> {
     due: Instant,
     /// When this session has last seen a change.
     changed: Instant,
+    unreadable: Unreadable,
 }
 
 impl<'a> Recorder<'a> {
@@ -60,6 +66,7 @@ impl<'a> Recorder<'a> {
             seen: replay.reading,
             due: Instant::now(),
             changed: Instant::now(),
+            unreadable: Unreadable::default(),
         })
     }
 
@@ -88,7 +95,8 @@ impl<'a> Recorder<'a> {
                     RETRY_PAUSE
                 }
                 Ok(()) if !is_last => archiver.interval.saturating_sub(begun.elapsed()),
-                ended => return ended,
+                Ok(()) => return unreadable::lack(&self.behind()).map_or(Ok(()), Err),
+                failed => return failed,
             };
             if archiver.stop.wait_or_wake(pause) {
                 self.due = begun;
@@ -98,8 +106,7 @@ impl<'a> Recorder<'a> {
     }
 
     fn record(&mut self, source: &mut dyn Source, is_last: bool) -> Result<()> {
-        let archiver = self.session.archiver;
-        let mut capture = source.capture(archiver.archived().unwrap_or_default())?;
+        let mut capture = self.capture(source, is_last)?;
         let admission = self.admit(&capture)?;
         let timeline = self.timeline.next(capture.lineage.as_ref(), admission);
         let (now, movement) = match self.last {
@@ -111,13 +118,18 @@ impl<'a> Recorder<'a> {
         };
         let databases = std::mem::take(&mut capture.databases);
         let known = self.index.as_ref();
-        let changes = known.unwrap_or(&Index::default()).changes_to(databases);
+        let mut changes = known.unwrap_or(&Index::default()).changes_to(databases);
+        changes.retain(|change| !self.unreadable.contains(&change.name));
+        let behind = self.behind();
         let is_unchanged = changes.is_empty()
             && movement == Movement::Regular
             && admission == Admission::Continues;
         let point = self.point(&capture, is_unchanged);
         let revoked = capture.revoked.take().or_else(|| self.revoked.clone());
-        let is_due = is_last || Instant::now() >= self.due || revoked != self.revoked;
+        let is_due = is_last
+            || Instant::now() >= self.due
+            || revoked != self.revoked
+            || known.is_some_and(|known| known.behind != behind);
         let is_same_leader = timeline.leadership() == self.timeline.leadership();
         if is_unchanged && is_same_leader && !is_due && !point.ends_gap() {
             self.seen = now;
@@ -140,6 +152,7 @@ impl<'a> Recorder<'a> {
                 heartbeat: Some(heartbeat),
                 setbacks: Vec::new(),
                 revoked: revoked.clone(),
+                behind,
             },
         };
         self.queue(source, record)?;
@@ -148,6 +161,41 @@ impl<'a> Recorder<'a> {
         (self.last, self.seen, self.timeline) = (Some(point), now, timeline);
         (self.next_number, self.due) = (point.number + 1, Instant::now() + heartbeat);
         Ok(())
+    }
+
+    fn capture(&mut self, source: &mut dyn Source, is_last: bool) -> Result<Capture> {
+        let archiver = self.session.archiver;
+        let archived = archiver.archived().unwrap_or_default();
+        let capture = source.capture(archived)?;
+
+        let pause = if is_last {
+            Duration::ZERO
+        } else {
+            archiver.interval * CAPTURES_PER_PROBE
+        };
+        if !self.unreadable.probe(source, pause) {
+            return Ok(capture);
+        }
+
+        // A capture lists only the changes since the one before, and the archive lacks older ones.
+        source.reset();
+        source.capture(archived)
+    }
+
+    /// The databases that the next record lacks.
+    fn behind(&self) -> Behind {
+        let with_time = |name: &String| (name.clone(), self.last_state_of(name));
+        self.unreadable.names().map(with_time).collect()
+    }
+
+    /// The time of the last state of a database that the next record builds on.
+    fn last_state_of(&self, database: &str) -> Option<Time> {
+        let index = self.index.as_ref()?;
+        match index.behind.get(database) {
+            Some(time) => *time,
+            None if index.databases.contains_key(database) => Some(self.last?.time),
+            None => None,
+        }
     }
 
     fn admit(&self, capture: &Capture) -> Result<Admission> {
@@ -221,22 +269,33 @@ impl<'a> Recorder<'a> {
         }
     }
 
-    fn queue(&mut self, source: &mut dyn Source, record: Record) -> Result<()> {
-        let record_pages = record.page_count();
-        if let Err(error) = self.copy_pages(source, &record) {
-            self.session.queue.push(Item::Cancel, record_pages);
-            return Err(error);
+    fn queue(&mut self, source: &mut dyn Source, mut record: Record) -> Result<()> {
+        // Each round leaves out one more database.
+        while let Err(error) = self.copy_pages(source, &record) {
+            self.session.queue.push(Item::Cancel, record.page_count());
+            let Error::Unreadable(reason) = error else {
+                return Err(error);
+            };
+
+            let text = format!("{reason}; the other databases are still archived");
+            self.session.archiver.warn(text);
+            record
+                .changes
+                .retain(|it| !self.unreadable.contains(&it.name));
+            record.notes.behind = self.behind();
         }
+
+        let record_pages = record.page_count();
         self.index.get_or_insert_default().apply(&record)?;
         self.push(Item::Record(Box::new(record)), record_pages)
     }
 
-    fn copy_pages(&self, source: &mut dyn Source, record: &Record) -> Result<()> {
+    fn copy_pages(&mut self, source: &mut dyn Source, record: &Record) -> Result<()> {
         let record_pages = record.page_count();
         for Change { name, pages, .. } in &record.changes {
             for listed in pages.chunks(MAX_REQUESTED_PAGES) {
                 let numbers: Vec<u32> = listed.iter().map(|&(number, _)| number).collect();
-                let pages = source.pages(name, &numbers)?;
+                let pages = self.unreadable.read(source, name, &numbers)?;
                 let received = numbers.iter().zip(pages.chunks(PAGE_BYTES));
                 let hashes = received.map(|(&number, page)| (number, page_hash(number, page)));
                 if pages.len() != listed.len() * PAGE_BYTES || !hashes.eq(listed.iter().copied()) {

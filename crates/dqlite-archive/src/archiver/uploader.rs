@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::queue::Item;
+use super::unreadable;
 use super::upkeep::PACK_FILES;
 use super::{Archiver, Session};
 use crate::capture::PAGE_BYTES;
@@ -64,6 +65,9 @@ fn append(
     let points: Vec<_> = records.iter().map(|record| record.point).collect();
     let (first, last) = (points[0], points[points.len() - 1]);
     let leadership = records.last().and_then(Record::leadership);
+    let lack = records
+        .last()
+        .and_then(|it| unreadable::lack(&it.notes.behind));
     let (name, place) = (recent_name(first.number), &archiver.archive.place);
     let extents = records.iter_mut().flat_map(|record| &mut record.extents);
     for extent in extents.filter(|extent| extent.file == unstored) {
@@ -94,7 +98,7 @@ fn append(
             "gap: the times between {from} and {to} cannot be restored"
         ));
     }
-    archiver.note_archived(last.time, leadership);
+    archiver.note_stored(last.time, leadership, lack);
     Ok(())
 }
 

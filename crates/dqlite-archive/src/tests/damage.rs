@@ -1,4 +1,4 @@
-//! Files of the archive are damaged or missing.
+//! Files of the archive are damaged or missing, or the leader cannot read a database.
 
 use super::*;
 
@@ -53,4 +53,34 @@ fn a_broken_chain_is_mended_by_a_full_record() {
     model.check(&archive, Time(before.0 + 1));
     let inventory = archive.inventory(Depth::Pages).unwrap();
     assert_eq!((inventory.damage.len(), inventory.gaps().count()), (1, 1));
+}
+
+#[test]
+fn an_unreadable_database_stays_behind_also_in_a_snapshot() {
+    const NAME: &str = "7 days";
+    let (mut model, archive) = (Model::new(), Memory::with(BTreeMap::new()).archive());
+    model.databases.insert(NAME.into(), vec![[1; PAGE_BYTES]]);
+    model.archive(&archive, 1).unwrap();
+    let last = model.now;
+
+    model.databases.insert(NAME.into(), vec![[2; PAGE_BYTES]]);
+    model.unreadable = Some(NAME);
+    for _ in 0..2 {
+        let error = model.archive(&archive, 2).unwrap_err();
+        assert!(error.to_string().contains(&last.to_string()), "{error}");
+        archive.compact(Duration::ZERO).unwrap();
+    }
+    assert!(archive.listing().unwrap().origin().is_some());
+    model.check(&archive, model.now);
+    assert!(matches!(
+        restore(&archive, NAME, model.now),
+        Err(Error::NotCovered(_))
+    ));
+    assert!(restore_to(&archive, NAME, Target::Newest).unwrap() == [1; PAGE_BYTES]);
+    assert_eq!(archive.inventory(Depth::Pages).unwrap().damage.len(), 1);
+
+    model.unreadable = None;
+    model.archive(&archive, 1).unwrap();
+    assert!(restore(&archive, NAME, model.now).unwrap() == [2; PAGE_BYTES]);
+    sound(&archive);
 }

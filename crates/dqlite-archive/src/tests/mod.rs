@@ -133,6 +133,8 @@ struct Model {
     databases: Databases,
     states: BTreeMap<Time, Databases>,
     sent_pages: usize,
+    /// The leader cannot read the pages of this database.
+    unreadable: Option<&'static str>,
     keep: Option<Duration>,
     compaction_interval: Duration,
     /// The archiver, and the captures until it is stopped.
@@ -154,6 +156,7 @@ impl Model {
             databases: [("app".to_owned(), vec![[1; PAGE_BYTES]; 3])].into(),
             states: BTreeMap::new(),
             sent_pages: 0,
+            unreadable: None,
             keep: Some(FOREVER),
             compaction_interval: FOREVER,
             run: None,
@@ -258,6 +261,9 @@ impl Source for Model {
     }
 
     fn pages(&mut self, database: &str, numbers: &[u32]) -> Result<Vec<u8>> {
+        if self.unreadable == Some(database) {
+            return Err(Error::Unreadable(format!("{database} is damaged")));
+        }
         self.sent_pages += numbers.len();
         let page = |&number: &u32| &self.databases[database][number as usize - 1][..];
         Ok(numbers.iter().map(page).collect::<Vec<_>>().concat())

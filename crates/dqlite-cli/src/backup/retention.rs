@@ -10,6 +10,8 @@ use time::macros::format_description;
 const STAMP: StaticFormatDescription =
     format_description!("[year][month][day]T[hour][minute][second]Z");
 const STAMP_CHARS: usize = 16;
+/// The end of the name of a directory that lacks a damaged database.
+pub(crate) const INCOMPLETE: &str = ".incomplete";
 /// File systems allow 255 bytes for the whole name.
 const MAX_NAME_PART_BYTES: usize = 200;
 
@@ -110,7 +112,8 @@ impl Series<'_> {
     fn time_of(self, name: &str) -> Option<OffsetDateTime> {
         let rest = name.strip_prefix(&self.start())?.strip_prefix('-')?;
         let (stamp, end) = rest.split_at_checked(STAMP_CHARS)?;
-        let is_backup = end == self.end(false) || end == self.end(true);
+        let is_incomplete_set = matches!(self, Self::All) && end == INCOMPLETE;
+        let is_backup = end == self.end(false) || end == self.end(true) || is_incomplete_set;
         let time = time::PlainDateTime::parse(stamp, STAMP).ok()?;
         is_backup.then_some(time.assume_utc())
     }

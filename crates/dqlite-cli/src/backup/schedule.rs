@@ -11,7 +11,7 @@ use time::OffsetDateTime;
 
 use super::last_backup;
 use super::retention::{Retention, Series};
-use super::set::{self, BackupSet};
+use super::set::{self, BackupSet, Written};
 use crate::backup::{self, Backup, BackupOptions};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
@@ -32,6 +32,13 @@ pub(crate) struct Schedule<'a> {
     pub(crate) options: BackupOptions,
 }
 
+/// The result of one backup.
+struct Saved {
+    report: Report,
+    /// The databases that a backup of all lacks, with the reasons.
+    damaged: Vec<(String, Failure)>,
+}
+
 impl Schedule<'_> {
     /// Makes one backup. With an interval, passes on each report and returns only with an error.
     pub(crate) fn run(
@@ -42,12 +49,24 @@ impl Schedule<'_> {
     ) -> Result<Report> {
         self.prepare_directory()?;
         let Some(interval) = self.every else {
-            return self.once(config, progress);
+            let Saved { report, damaged } = self.once(config, progress)?;
+            if damaged.is_empty() {
+                return Ok(report);
+            }
+
+            // The command fails, but the user must also learn what it has saved.
+            progress.clear();
+            on_backup(&report)?;
+            return Err(set::not_saved(&damaged));
         };
+
         loop {
             let begun = Instant::now();
             let pause = match self.once(config, progress) {
-                Ok(report) => {
+                Ok(Saved { report, damaged }) => {
+                    if !damaged.is_empty() {
+                        progress.note(&set::not_saved(&damaged).message);
+                    }
                     progress.clear();
                     on_backup(&report)?;
                     interval
@@ -78,7 +97,7 @@ impl Schedule<'_> {
             .map_err(|error| Failure::unwritten(self.output, &error))
     }
 
-    fn once(&self, config: &Config, progress: &mut Progress) -> Result<Report> {
+    fn once(&self, config: &Config, progress: &mut Progress) -> Result<Saved> {
         let begun = Instant::now();
         let is_directory = self.output.is_dir();
         if self.every.is_some() && !is_directory {
@@ -96,20 +115,23 @@ impl Schedule<'_> {
         } else {
             self.output.to_owned()
         };
-        let report = if self.all {
-            let backups = set::write(config, &path, &self.options, progress)?;
-            let named = backups.iter().map(|(name, backup)| (name.as_str(), backup));
+
+        let (path, report, damaged) = if self.all {
+            let set = set::write(config, &path, &self.options, progress)?;
+            let named = set.backups.iter().map(|(name, it)| (name.as_str(), it));
             announce(config, named, progress);
-            report_set(&path, &backups, begun.elapsed())
+            let report = report_set(&set, begun.elapsed());
+            (set.directory, report, set.damaged)
         } else {
             let backup = backup::run(config, &path, &self.options, progress)?;
             announce(config, [(config.database.as_str(), &backup)], progress);
-            backup.report(begun.elapsed())
+            (path, backup.report(begun.elapsed()), Vec::new())
         };
+
         if let Some(rules) = self.keep {
-            remove_expired(self.output, rules, series, &path, progress)?;
+            remove_expired(self.output, rules, series, &path, &damaged, progress)?;
         }
-        Ok(report)
+        Ok(Saved { report, damaged })
     }
 }
 
@@ -129,19 +151,23 @@ fn announce<'b>(
 }
 
 /// Removes the backups that the rules do not keep. The new one stays, even if the clock went back.
+/// So does each set with a database that is `damaged` now, because no new set replaces that copy.
 fn remove_expired(
     directory: &Path,
     rules: &Retention,
     series: Series<'_>,
     new: &Path,
+    damaged: &[(String, Failure)],
     progress: &mut Progress,
 ) -> Result<()> {
+    let is_damaged = |name: &str| damaged.iter().any(|(other, _)| other == name);
     for name in rules.expired(&partial::names_in(directory)?, series) {
         let path = directory.join(name);
         match series {
             _ if path == new => {}
             Series::Of(_) => backup::remove(&path)?,
             Series::All => match BackupSet::open(&path) {
+                Ok(set) if set.names().into_iter().any(is_damaged) => {}
                 Ok(set) => set.remove()?,
                 Err(error) => progress.note(&format!("not removed: {}", error.message)),
             },
@@ -150,7 +176,8 @@ fn remove_expired(
     Ok(())
 }
 
-fn report_set(directory: &Path, backups: &[(String, Backup)], time: Duration) -> Report {
+fn report_set(set: &Written, time: Duration) -> Report {
+    let (directory, backups) = (&set.directory, &set.backups);
     let databases = backups.iter().map(|(name, backup)| {
         let mut database = backup.to_json();
         database["database"] = name.as_str().into();
@@ -167,9 +194,24 @@ fn report_set(directory: &Path, backups: &[(String, Backup)], time: Duration) ->
     } else {
         ", from a node that may lack acknowledged writes"
     };
+
+    let mut failed = Vec::new();
+    for (name, failure) in &set.damaged {
+        failed.push(json!({ "database": name, "error": failure.message }));
+    }
+    let lack = match failed.len() {
+        0 => String::new(),
+        count => format!(
+            "; incomplete, {} not saved",
+            counted(count as u64, "database")
+        ),
+    };
+
     let path = directory.display();
     Report {
-        text: format!("{path}: {count}, {bytes}{doubt}, checked, in {seconds:.1} s"),
-        json: json!({ "directory": directory, "databases": databases, "seconds": seconds }),
+        text: format!("{path}: {count}, {bytes}{doubt}, checked, in {seconds:.1} s{lack}"),
+        json: json!({
+            "directory": directory, "databases": databases, "failed": failed, "seconds": seconds,
+        }),
     }
 }

@@ -7,21 +7,30 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use dqlite_client::Config;
 use dqlite_client::blocking::Admin;
+use dqlite_client::{Config, Error, FailureKind};
 use serde::{Deserialize, Serialize};
 
-use super::retention::{Series, name_part};
+use super::retention::{INCOMPLETE, Series, name_part};
 use crate::backup::{self, Backup, BackupOptions, From};
+use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Context as _, Failure, Result};
-use crate::cli::progress::{Progress, Unit};
+use crate::cli::progress::{Progress, Unit, counted};
 use crate::cli::retry::patiently;
 use crate::file::digest;
 use crate::file::partial::{self, PartialDirectory};
 
 const MANIFEST: &str = "manifest.json";
 
-/// A complete set on the disk.
+/// A new set.
+pub(crate) struct Written {
+    pub(crate) directory: PathBuf,
+    pub(crate) backups: Vec<(String, Backup)>,
+    /// The databases that the set lacks, with the reasons.
+    pub(crate) damaged: Vec<(String, Failure)>,
+}
+
+/// A finished set on the disk.
 pub(crate) struct BackupSet {
     directory: PathBuf,
     manifest: Manifest,
@@ -30,6 +39,9 @@ pub(crate) struct BackupSet {
 #[derive(Default, Deserialize, Serialize)]
 struct Manifest {
     databases: Vec<Entry>,
+    /// The databases that were damaged, and so have no file.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    damaged: Vec<String>,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -39,13 +51,14 @@ struct Entry {
     sha256: String,
 }
 
-/// Copies every database into a new directory, which appears when all are on the disk.
+/// Copies every database into a new directory, which appears when all are on the disk. If it
+/// lacks a damaged database, its name gets the end [`INCOMPLETE`].
 pub(crate) fn write(
     config: &Config,
     directory: &Path,
     options: &BackupOptions,
     progress: &mut Progress,
-) -> Result<Vec<(String, Backup)>> {
+) -> Result<Written> {
     if directory.exists() {
         let text = format!("{} exists already", directory.display());
         return Err(Failure::unsafe_without_force(text));
@@ -58,20 +71,25 @@ pub(crate) fn write(
         keeps_corrupt: false,
         ..options.clone()
     };
-    let (mut manifest, mut backups) = (Manifest::default(), Vec::new());
+
+    let (mut manifest, mut backups, mut damaged) = (Manifest::default(), Vec::new(), Vec::new());
     for (number, name) in (1..).zip(names(config, options)?) {
         let end = if options.compresses { ".lz4" } else { "" };
         let file = format!("{number}-{}.db{end}", name_part(&name));
         let own = config.clone().with_database(&name);
-        let mut backup = match backup::run(&own, &unfinished.join(&file), options, progress) {
+        let backup = match backup::run(&own, &unfinished.join(&file), options, progress) {
             Ok(backup) => backup,
             Err(_) if names(config, options).is_ok_and(|now| !now.contains(&name)) => {
                 progress.note(&format!("the database {name} was dropped meanwhile"));
                 continue;
             }
+            Err(error) if is_damage(&error) => {
+                manifest.damaged.push(name.clone());
+                damaged.push((name, error));
+                continue;
+            }
             Err(error) => return Err(error.context(format_args!("database {name}"))),
         };
-        backup.path = directory.join(&file);
         manifest.databases.push(Entry {
             name: name.clone(),
             file,
@@ -79,13 +97,51 @@ pub(crate) fn write(
         });
         backups.push((name, backup));
     }
+    if backups.is_empty() && !damaged.is_empty() {
+        return Err(not_saved(&damaged));
+    }
+
+    let mut directory = directory.to_owned();
+    if !damaged.is_empty() {
+        directory.as_mut_os_string().push(INCOMPLETE);
+    }
+    for ((_, backup), entry) in backups.iter_mut().zip(&manifest.databases) {
+        backup.path = directory.join(&entry.file);
+    }
+
     let text = serde_json::to_string_pretty(&manifest).map_err(Failure::failed)?;
     let written = partial.path().join(MANIFEST);
     fs::write(&written, text + "\n")
         .and_then(|()| partial::publish(&written, &unfinished.join(MANIFEST)))
-        .and_then(|()| partial::publish(&unfinished, directory))
+        .and_then(|()| partial::publish(&unfinished, &directory))
         .map_err(unwritten)?;
-    Ok(backups)
+    Ok(Written {
+        directory,
+        backups,
+        damaged,
+    })
+}
+
+/// The failure that lists the databases that a set lacks.
+pub(crate) fn not_saved(damaged: &[(String, Failure)]) -> Failure {
+    let mut lines = vec![format!(
+        "{} not saved:",
+        counted(damaged.len() as u64, "database")
+    )];
+    for (name, failure) in damaged {
+        lines.push(format!(
+            "  {name}: {}",
+            failure.message.replace('\n', "\n    ")
+        ));
+    }
+    Failure::damaged(lines.join("\n"))
+}
+
+/// Returns true if a node cannot read a database, or if the copy has failed its check.
+fn is_damage(failure: &Failure) -> bool {
+    let kind = failure.client_error.as_ref().and_then(Error::failure_kind);
+    failure.status == ExitStatus::Damaged
+        || matches!(kind, Some(FailureKind::Corrupt | FailureKind::Storage))
 }
 
 /// The databases that have pages. Fails if there is none, so that no empty set replaces older ones.
@@ -141,11 +197,17 @@ impl BackupSet {
         entries.map(|entry| entry.name.as_str()).collect()
     }
 
+    /// The databases that the set lacks, because they were damaged.
+    pub(crate) fn damaged(&self) -> &[String] {
+        &self.manifest.damaged
+    }
+
     /// The file of a database, after its checksum has matched.
     pub(crate) fn checked_file(&self, name: &str, progress: &mut Progress) -> Result<PathBuf> {
         let mut entries = self.manifest.databases.iter();
         let Some(entry) = entries.find(|entry| entry.name == name) else {
-            return Err(Failure::failed(format!("{MANIFEST} lacks {name}")));
+            let text = format!("this backup lacks {name}, because that database was damaged");
+            return Err(Failure::damaged(text));
         };
 
         progress.begin("reading", Unit::Bytes, 0);
@@ -173,14 +235,18 @@ impl BackupSet {
 impl Manifest {
     fn parse(text: &[u8]) -> Result<Self> {
         let manifest: Self = serde_json::from_slice(text).map_err(Failure::damaged)?;
-        let mut names = BTreeSet::new();
-        for Entry { name, file, .. } in &manifest.databases {
-            if !names.insert(name) {
-                return Err(Failure::damaged(format!("{name:?} is listed twice")));
-            }
+        for Entry { file, .. } in &manifest.databases {
             if Path::new(file).file_name() != Some(file.as_ref()) {
                 let text = format!("{file:?} is not a file of this directory");
                 return Err(Failure::damaged(text));
+            }
+        }
+
+        let mut names = BTreeSet::new();
+        let saved = manifest.databases.iter().map(|entry| &entry.name);
+        for name in saved.chain(&manifest.damaged) {
+            if !names.insert(name) {
+                return Err(Failure::damaged(format!("{name:?} is listed twice")));
             }
             let checked = dqlite_proto::database_name::check_database(name);
             checked.map_err(|why| Failure::damaged(format!("{name:?}: {why}")))?;

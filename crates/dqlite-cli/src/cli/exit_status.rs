@@ -89,7 +89,7 @@ impl ExitStatus {
         match error {
             ArchiveError::Settings(_) => Self::Usage,
             ArchiveError::Cluster(_) => Self::Unreachable,
-            ArchiveError::Damaged(_) => Self::Damaged,
+            ArchiveError::Damaged(_) | ArchiveError::Unreadable(_) => Self::Damaged,
             _ => Self::Failed,
         }
     }

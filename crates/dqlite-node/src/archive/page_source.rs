@@ -35,6 +35,8 @@ pub(crate) struct PageSource {
 struct Pinned {
     /// The states of the last capture, with their checksums.
     databases: BTreeMap<String, (State, u64)>,
+    /// The databases of the last capture whose pages could not be listed, with the reasons.
+    unlisted: BTreeMap<String, Error>,
     is_used: bool,
 }
 
@@ -105,6 +107,7 @@ impl Source for PageSource {
             .map_err(|why| Error::Cluster(format!("cannot read the marks in the log: {why}")))?;
         let mut pinned = self.pinned.lock();
         let before = std::mem::take(&mut pinned.databases);
+        pinned.unlisted.clear();
         let mut databases = Vec::new();
         for (name, state) in states.databases() {
             let Some(name) = str::from_utf8(name)
@@ -114,12 +117,18 @@ impl Source for PageSource {
                 continue;
             };
             let (older, checksum) = before.get(name).cloned().unwrap_or_default();
-            let change =
-                describe(name, state, &older, checksum).map_err(|it| damaged(name, &it))?;
-            pinned
-                .databases
-                .insert(name.to_owned(), (state.clone(), change.checksum));
-            databases.push(change);
+            match describe(name, state, &older, checksum) {
+                Ok(change) => {
+                    let described = (state.clone(), change.checksum);
+                    pinned.databases.insert(name.to_owned(), described);
+                    databases.push(change);
+                }
+                Err(reason) => {
+                    let error = damaged(name, &reason);
+                    pinned.unlisted.insert(name.to_owned(), error);
+                    databases.push(unlisted(name, state));
+                }
+            }
         }
         pinned.is_used = true;
         Ok(Capture {
@@ -137,6 +146,10 @@ impl Source for PageSource {
         let lacking = || Error::Cluster(format!("the capture has no such pages of {database}"));
         let mut pinned = self.pinned.lock();
         pinned.is_used = true;
+        if let Some(error) = pinned.unlisted.get(database) {
+            return Err(error.clone());
+        }
+
         let (state, _) = pinned.databases.get(database).ok_or_else(lacking)?;
         let mut pages = Vec::with_capacity(numbers.len() * PAGE_BYTES);
         for &number in numbers {
@@ -182,8 +195,19 @@ fn describe(name: &str, state: &State, older: &State, mut checksum: u64) -> io::
     })
 }
 
+/// Stands for a state whose pages cannot be listed. An archiver would take a missing database for
+/// a dropped one. This one has a changed page, so the archiver asks for it and gets the error.
+fn unlisted(name: &str, state: &State) -> Change {
+    Change {
+        name: name.to_owned(),
+        page_count: state.page_count(),
+        checksum: 0,
+        pages: [(1, 0)].into_iter().collect(),
+    }
+}
+
 fn damaged(database: &str, reason: &io::Error) -> Error {
-    Error::Cluster(in_database(database.as_bytes(), reason).to_string())
+    Error::Unreadable(in_database(database.as_bytes(), reason).to_string())
 }
 
 async fn release_when_unused(pinned: Weak<Mutex<Pinned>>) {

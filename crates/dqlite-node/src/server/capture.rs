@@ -1,6 +1,6 @@
 //! Answers CAPTURE and PAGES, the requests of an archiver.
 
-use dqlite_archive::{Capture, MAX_REQUESTED_PAGES, Source as _, Time};
+use dqlite_archive::{Capture, Error, MAX_REQUESTED_PAGES, Source as _, Time};
 use dqlite_proto::{Code, Response};
 
 use crate::archive::page_source::PageSource;
@@ -21,6 +21,7 @@ pub(super) fn pages(source: &mut PageSource, database: &str, numbers: &str) -> R
     };
     match source.pages(database, &numbers) {
         Ok(pages) => Capture::pages_reply(pages),
+        Err(Error::Unreadable(reason)) => Response::Failure(failure(Code::CORRUPT, reason)),
         Err(error) => Response::Failure(failure(Code::NOTFOUND, error.to_string())),
     }
 }

@@ -9,7 +9,7 @@
 //! | created what is dropped now | begin | begin |
 //! | written to a table that another with rows has replaced | refuse | refuse |
 //! | created tables of which some are dropped | refuse (1) | |
-//! | staged rows for an existing table | continue; begin if options or columns differ | refuse (1) |
+//! | staged rows for an existing table | continue; begin if options or types differ | refuse (1) |
 //! | created the table | continue; refuse (1) if the options differ | refuse |
 //! | added its rows to an existing table | only report that (2) (3) | refuse (2) |
 //!
