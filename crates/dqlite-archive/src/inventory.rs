@@ -8,6 +8,7 @@ use crate::capture::PAGE_BYTES;
 use crate::error::{Error, Result};
 use crate::index::{Detail, Index};
 use crate::layout::{PAGES, Summary};
+use crate::notes::lacks_state;
 use crate::pages::checked_page;
 use crate::record::{Contents, Extent, Record};
 use crate::replay::{Replay, Step};
@@ -103,6 +104,12 @@ impl Archive {
         reader.pass_snapshots(first)?;
         self.walk(first, |step| reader.step(step).map(ControlFlow::Continue))?;
         reader.pass_snapshots(u64::MAX)?;
+
+        if let Ok(newest) = &reader.replay.index {
+            for (name, last) in &newest.behind {
+                reader.found.damage.push(lacks_state(name, *last));
+            }
+        }
         Ok(reader.found)
     }
 }
@@ -224,7 +231,12 @@ impl InventoryReader<'_> {
                 found.databases.push(DatabaseSpan { name, span, bytes });
             }
             let life = &mut found.databases[self.living[name]];
-            (life.span.to, life.bytes) = (point.time, (database.hashes.len() * PAGE_BYTES) as u64);
+            life.bytes = (database.hashes.len() * PAGE_BYTES) as u64;
+            if let Some(&Some(last)) = index.behind.get(name) {
+                (life.span.from, life.span.to) = (life.span.from.min(last), last);
+            } else {
+                life.span.to = point.time;
+            }
         }
     }
 

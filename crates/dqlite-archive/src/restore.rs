@@ -1,5 +1,6 @@
 //! Rebuilds a database as an SQLite file.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 
 use dqlite_client::platform::FileExt as _;
@@ -13,6 +14,7 @@ use crate::clock::Stretch;
 use crate::error::{Error, Result};
 use crate::index::{Database, Detail, Index};
 use crate::layout::{Listing, Summary, recent_name};
+use crate::notes::lacks_state;
 use crate::record::{MAX_UNSEEN_TIME, Point, Record};
 use crate::replay::Until;
 use crate::time::Time;
@@ -31,7 +33,7 @@ pub enum Target {
 }
 
 impl Archive {
-    /// Writes a database to `file` as it was at the target. Returns the time of the point.
+    /// Writes a database to `file` as it was at the target. Returns the time of that state.
     /// `on_progress` gets the bytes that are written, and those of the database.
     ///
     /// Every page is checked against its hash, and their sum against the leader's checksum.
@@ -43,6 +45,12 @@ impl Archive {
         on_progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Time> {
         self.with_index(self.until(target)?, |index, Point { time, .. }| {
+            let time = match index.behind.get(database) {
+                None => time,
+                // This is the newest state of the database that the archive has.
+                Some(&Some(last)) if target == Target::Newest => last,
+                Some(&last) => return Err(Error::NotCovered(lacks_state(database, last))),
+            };
             let database = find(index, database, time)?;
             write(self, index, database, file, on_progress).map(|()| time)
         })
@@ -51,7 +59,8 @@ impl Archive {
     /// Returns the point that a target names now, its time, and the names of its databases.
     pub fn databases_at(&self, target: Target) -> Result<(Target, Time, Vec<String>)> {
         self.with_index(self.until(target)?, |index, point| {
-            let names = index.databases.keys().cloned().collect();
+            let names: BTreeSet<_> = index.databases.keys().chain(index.behind.keys()).collect();
+            let names = names.into_iter().cloned().collect();
             Ok((Target::Point(point.number), point.time, names))
         })
     }

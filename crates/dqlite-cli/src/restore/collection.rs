@@ -46,7 +46,12 @@ impl Collection {
 
     pub(super) fn names(&self) -> Vec<&str> {
         match self {
-            Self::Set(set) => set.names(),
+            // A restore lists the databases that the set lacks as failed.
+            Self::Set(set) => {
+                let mut names = set.names();
+                names.extend(set.damaged().iter().map(String::as_str));
+                names
+            }
             Self::Point { names, .. } => names.iter().map(String::as_str).collect(),
         }
     }
