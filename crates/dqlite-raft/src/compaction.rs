@@ -17,6 +17,8 @@ pub struct Compaction {
     pub keep_entries: u32,
     /// The kept entries have at most this size.
     pub keep_bytes: u64,
+    /// The disk keeps the entries since the previous snapshot if they have at most this size.
+    pub fallback_bytes: u64,
     /// A node takes no more entries once so many bytes have followed a snapshot that is still being
     /// written, or wait for its disk. A leader queues no more for a follower. That bounds the
     /// memory, whatever the writers do.
@@ -28,8 +30,7 @@ pub struct Compaction {
 pub(crate) struct Trailing {
     pub(crate) memory: u32,
     /// The disk also keeps the entries since the previous snapshot, which can then replace a
-    /// damaged new one, unless the entries have more than twice the size after which a snapshot is
-    /// due.
+    /// damaged new one, unless the entries exceed [`Compaction::fallback_bytes`].
     pub(crate) disk: u32,
 }
 
@@ -105,7 +106,7 @@ impl AppliedLog {
         }
         let memory = at_most(index - newest_dropped);
 
-        let fits_on_disk = self.bytes_since_snapshot / 2 <= limits.after_bytes;
+        let fits_on_disk = self.bytes_since_snapshot <= limits.fallback_bytes;
         let since_snapshot = if fits_on_disk {
             index - self.snapshot
         } else {
@@ -143,6 +144,7 @@ mod tests {
         after_bytes: 1000,
         keep_entries: 20,
         keep_bytes: 1000,
+        fallback_bytes: 2000,
         pause_bytes: 1000,
     };
 

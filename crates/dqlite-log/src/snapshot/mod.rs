@@ -81,7 +81,7 @@ pub fn disk_failure(reason: io::Error) -> io::Error {
 
 /// Returns true for a result of [`disk_failure`].
 pub fn is_disk_failure(reason: &io::Error) -> bool {
-    reason.get_ref().is_some_and(|it| it.is::<DiskFailure>())
+    matches!(reason.get_ref(), Some(inner) if inner.is::<DiskFailure>())
 }
 
 /// Writes a durable snapshot. `write_data` creates the data, usually with [`write_data()`].

@@ -213,6 +213,9 @@ impl StateMachine for Machine {
         limits.after_bytes = limits
             .after_bytes
             .min(self.host.space.log_limit(data_bytes));
+        limits.fallback_bytes = 2 * limits.after_bytes;
+
+        // An early checkpoint keeps its fallback like any other.
         if self.store.wants_checkpoint() {
             limits.after_bytes = 0;
         }

@@ -3,19 +3,22 @@
 //! A check of 1 TiB takes 58 hours. So the file `check-position` keeps its place over a restart.
 //! The file is not synced: after a power failure, the check repeats some pages.
 
-use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use std::{fs, mem};
 
 use dqlite_store::{CheckPosition, Store};
 
+use super::repairs::DamagedDatabases;
 use crate::storage::data_dir::write_unsynced;
 
 /// Each step reads so many pages, which is 5 MiB/s.
 const CHECKED_PAGES: u32 = 256;
 /// A check begins at each start, and so long after the last one has ended.
 const PAUSE: Duration = Duration::from_hours(24);
+/// The pause after a check that has met damage. A read error may have hidden the pages below it.
+const PAUSE_AFTER_DAMAGE: Duration = Duration::from_mins(10);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct PageCheck {
@@ -23,7 +26,8 @@ pub(super) struct PageCheck {
     position: CheckPosition,
     /// True while this check continues that of an earlier process.
     is_continued: bool,
-    next_step: Instant,
+    has_met_damage: bool,
+    next_check: Instant,
     saved: Instant,
 }
 
@@ -47,19 +51,25 @@ impl PageCheck {
             file,
             position,
             is_continued,
-            next_step: Instant::now(),
+            has_met_damage: false,
+            next_check: Instant::now(),
             saved: Instant::now(),
         }
     }
 
     /// Reads the next pages, if that is due. Each read notes its damage for the repair.
-    pub(super) fn step(&mut self, store: &Store) {
-        if Instant::now() < self.next_step {
-            return;
+    pub(super) fn step(&mut self, store: &Store, damaged: &DamagedDatabases) {
+        if self.position == CheckPosition::default() {
+            if Instant::now() < self.next_check && !damaged.needs_check() {
+                return;
+            }
+            damaged.begin_check();
         }
 
-        let (_, next) = store.snapshot().check(&self.position, CHECKED_PAGES);
+        let (damage, next) = store.snapshot().check(&self.position, CHECKED_PAGES);
+        self.has_met_damage |= !damage.is_empty();
         let Some(next) = next else {
+            damaged.end_check();
             return self.finish();
         };
 
@@ -84,7 +94,12 @@ impl PageCheck {
             return;
         }
         tracing::debug!("checked all pages");
-        self.next_step = Instant::now() + PAUSE;
+        let pause = if mem::take(&mut self.has_met_damage) {
+            PAUSE_AFTER_DAMAGE
+        } else {
+            PAUSE
+        };
+        self.next_check = Instant::now() + pause;
     }
 
     fn save(&self) {

@@ -76,7 +76,7 @@ impl Maintenance {
         while ended.recv_timeout(until_next(INTERVAL)) == Err(mpsc::RecvTimeoutError::Timeout) {
             self.replica.resources.space.maintain();
             if store.page_file().is_used() {
-                self.check.step(&store);
+                self.check.step(&store, &self.replica.resources.damage);
                 self.repair();
             }
             if store.page_file().is_open() {

@@ -32,7 +32,21 @@ pub(crate) trait Members {
 
 /// The damaged databases of this node.
 #[derive(Default)]
-pub(crate) struct DamagedDatabases(Mutex<BTreeMap<Vec<u8>, Record>>);
+pub(crate) struct DamagedDatabases {
+    records: Mutex<BTreeMap<Vec<u8>, Record>>,
+    knowledge: Mutex<Knowledge>,
+}
+
+/// Whether the store remembers all damage that reads have found.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Knowledge {
+    #[default]
+    Complete,
+    /// There were too many damaged blocks.
+    Partial,
+    /// A check of all pages has begun since, and will find the forgotten blocks again.
+    Rechecking,
+}
 
 /// What the rounds so far have found in one database.
 #[derive(Clone, Default)]
@@ -60,7 +74,7 @@ pub(crate) struct Round {
 impl DamagedDatabases {
     /// The names of the databases in which statements can fail.
     pub(crate) fn names(&self) -> Vec<String> {
-        let records = self.0.lock();
+        let records = self.records.lock();
         let damaged = records.iter().filter(|(_, record)| record.text.is_some());
         damaged
             .map(|(name, _)| String::from_utf8_lossy(name).into_owned())
@@ -69,10 +83,32 @@ impl DamagedDatabases {
 
     /// The name of a database whose damage the repairs have not got on with.
     pub(crate) fn unmended(&self) -> Option<String> {
-        let records = self.0.lock();
+        let records = self.records.lock();
         let is_stuck = |record: &Record| record.text.is_some() && record.failed_rounds > 1;
         let (name, _) = records.iter().find(|(_, record)| is_stuck(record))?;
         Some(String::from_utf8_lossy(name).into_owned())
+    }
+
+    /// Returns true if only another check of all pages can tell which damage remains.
+    pub(crate) fn needs_check(&self) -> bool {
+        *self.knowledge.lock() == Knowledge::Partial
+    }
+
+    /// Call this before a check reads its first page.
+    pub(crate) fn begin_check(&self) {
+        self.advance(Knowledge::Partial, Knowledge::Rechecking);
+    }
+
+    /// Call this when a check has read its last page.
+    pub(crate) fn end_check(&self) {
+        self.advance(Knowledge::Rechecking, Knowledge::Complete);
+    }
+
+    fn advance(&self, from: Knowledge, to: Knowledge) {
+        let mut knowledge = self.knowledge.lock();
+        if *knowledge == from {
+            *knowledge = to;
+        }
     }
 
     /// Reads blocks for a member that catches up. The member gives up its own version of a block
@@ -82,7 +118,7 @@ impl DamagedDatabases {
         offer: &Snapshot,
         request: &BlockRequest,
     ) -> io::Result<Vec<u8>> {
-        let record = self.0.lock().get(&request.database).cloned();
+        let record = self.records.lock().get(&request.database).cloned();
         if record.is_some_and(|it| it.has_lost_pages && it.failed_rounds >= LASTING_ROUNDS) {
             offer.read_blocks_or_marks(request)
         } else {
@@ -93,7 +129,7 @@ impl DamagedDatabases {
     /// Tries once to mend all known damage. Only one thread may call this.
     pub(crate) fn repair(&self, store: &Store, members: &mut dyn Members) -> Round {
         let all_damage = store.take_damage();
-        let mut former = self.0.lock().clone();
+        let mut former = self.records.lock().clone();
         let mut records = BTreeMap::new();
         let mut round = Round::default();
 
@@ -106,6 +142,16 @@ impl DamagedDatabases {
             }
         }
 
+        // A database without known damage may still have forgotten blocks, so it keeps its record.
+        if store.page_file().make_room_for_damage() {
+            *self.knowledge.lock() = Knowledge::Partial;
+        }
+        if *self.knowledge.lock() != Knowledge::Complete {
+            for (name, _) in store.snapshot().databases() {
+                records.extend(former.remove_entry(name));
+            }
+        }
+
         // A rewrite, a drop or a restore has ended the damage of the remaining databases. The roots
         // still have it, and `doctor` and `convert` read those.
         if former.values().any(|record| record.text.is_some()) {
@@ -114,7 +160,7 @@ impl DamagedDatabases {
         round
             .repaired
             .extend(former.into_values().filter_map(|record| record.text));
-        *self.0.lock() = records;
+        *self.records.lock() = records;
         round
     }
 }

@@ -55,6 +55,7 @@ impl Sizes {
                 after_bytes: log_bytes.min(LOG_BYTES),
                 keep_entries: config.snapshot_trailing,
                 keep_bytes: log_bytes.min(LOG_BYTES),
+                fallback_bytes: 2 * log_bytes.min(LOG_BYTES),
                 pause_bytes,
             },
             strategy: config.snapshot_trailing_strategy,
@@ -93,6 +94,7 @@ impl Sizes {
     #[cfg(test)]
     pub(crate) const fn with_log_of(mut self, bytes: u64) -> Self {
         (self.log.after_bytes, self.log.keep_bytes) = (bytes, bytes);
+        self.log.fallback_bytes = 2 * bytes;
         self
     }
 }

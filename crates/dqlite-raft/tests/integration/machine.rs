@@ -14,6 +14,7 @@ pub(crate) const KEEP_ALL: Compaction = Compaction {
     after_bytes: u64::MAX,
     keep_entries: 8192,
     keep_bytes: u64::MAX,
+    fallback_bytes: u64::MAX,
     pause_bytes: u64::MAX,
 };
 pub(crate) const KEEP_FEW: Compaction = Compaction {

@@ -1,7 +1,6 @@
 //! Reads and checks the blocks of the page file, and remembers the damaged ones.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
@@ -10,13 +9,13 @@ use dqlite_log::File;
 use dqlite_log::names::PAGES;
 
 use super::cache::Cache;
+use super::damage_list::DamageList;
 use super::link::Block;
+use super::space::Slots;
 use crate::invariant::invariant;
 use crate::page::pool::{PAGE_BYTES, Page, PageBuffer};
 use crate::sync::lock;
 
-/// More damaged blocks are noted when these are repaired.
-const MAX_DAMAGED_BLOCKS: usize = 4096;
 /// A run of pages may skip a few, because the pages of tables and indexes alternate.
 const RUN_GAP_PAGES: u32 = 4;
 /// A check reads at most so many adjacent slots with one call.
@@ -35,7 +34,9 @@ pub(super) struct Blocks {
     /// The same file, without the cache of the system.
     pub(super) uncached: Box<dyn File>,
     pub(super) cache: Cache,
-    pub(super) damaged: Mutex<BTreeSet<Block>>,
+    pub(super) damaged: Mutex<DamageList>,
+    /// The slots for which the system has reported a read error.
+    pub(super) unreadable_slots: Mutex<Slots>,
     /// True if a tree was dropped since the last sweep began, or if that sweep was incomplete.
     pub(super) has_garbage: AtomicBool,
 }
@@ -173,12 +174,24 @@ impl Blocks {
 
     /// Asks for a repair of this block.
     pub(super) fn note_damage(&self, block: &Block) {
-        // Lasting damage is noted again and again, and must not keep new damage out.
-        let mut damaged = lock(&self.damaged);
-        if damaged.len() >= MAX_DAMAGED_BLOCKS {
-            damaged.pop_last();
+        lock(&self.damaged).insert(*block);
+    }
+
+    /// Takes the slots out of `garbage` that still cannot be read. A bad sector would lose the
+    /// next block too, which may belong to an intact database.
+    pub(super) fn keep_bad_sectors(&self, garbage: &mut Slots) {
+        let suspects = lock(&self.unreadable_slots).clone();
+
+        for slot in suspects.iter() {
+            if !garbage.contains(slot) {
+                continue;
+            }
+
+            match self.uncached.read_at(&mut [0; PAGE_BYTES], offset(slot)) {
+                Err(reason) if reason.kind() != ErrorKind::UnexpectedEof => garbage.remove(slot),
+                _ => lock(&self.unreadable_slots).remove(slot),
+            };
         }
-        damaged.insert(*block);
     }
 
     /// Judges the result of a read. Each read of a block comes here, so this keeps invariant 4.
@@ -204,7 +217,10 @@ impl Blocks {
                     let text = format!("{position} is damaged: {reason}");
                     (ErrorKind::InvalidData, text)
                 }
-                kind => (kind, format!("{position} cannot be read: {reason}")),
+                kind => {
+                    lock(&self.unreadable_slots).insert(slot);
+                    (kind, format!("{position} cannot be read: {reason}"))
+                }
             },
         };
 

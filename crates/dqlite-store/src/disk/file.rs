@@ -1,11 +1,11 @@
 //! Opens the page file, and owns what its readers, writers and sweeps share.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
-use std::{fmt, mem};
 
 use dqlite_log::names::{PAGES, SnapshotName};
 use dqlite_log::{Directory, File};
@@ -199,9 +199,16 @@ impl PageFile {
     /// The blocks that had a damaged copy since the last call.
     pub(crate) fn take_damaged(&self) -> BTreeSet<Block> {
         match self.blocks.get() {
-            Some(blocks) => mem::take(&mut *lock(&blocks.damaged)),
+            Some(blocks) => lock(&blocks.damaged).take(),
             None => BTreeSet::new(),
         }
+    }
+
+    /// Call this after a round of repairs. Returns true if there was more damage than the page file
+    /// remembers. Only a check of all pages finds the rest again.
+    pub fn make_room_for_damage(&self) -> bool {
+        let blocks = self.blocks.get();
+        blocks.is_some_and(|blocks| lock(&blocks.damaged).make_room())
     }
 
     /// Lets the next [`Self::take_damaged`] return this block.
@@ -335,6 +342,7 @@ impl PageFile {
             uncached: self.directory.open_uncached(PAGES)?,
             cache: Cache::new(self.cache_bytes),
             damaged: Mutex::default(),
+            unreadable_slots: Mutex::default(),
             has_garbage: true.into(),
         };
         Ok(self.blocks.get_or_init(|| Arc::new(blocks)))

@@ -34,6 +34,7 @@
 
 mod blocks;
 mod cache;
+mod damage_list;
 mod file;
 mod link;
 mod root;

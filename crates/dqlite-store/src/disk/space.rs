@@ -121,7 +121,7 @@ impl Slots {
     }
 
     /// The slots in ascending order.
-    fn iter(&self) -> impl Iterator<Item = u32> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = u32> {
         let words = (0..).zip(&self.words).skip(self.first_word);
         let words = words.filter(|(_, word)| **word != 0);
         words.flat_map(|(index, word): (u32, _)| {

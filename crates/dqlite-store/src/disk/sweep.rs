@@ -108,7 +108,8 @@ impl PageFile {
         if !found.as_ref().is_ok_and(|(_, kept)| kept.damage.is_none()) {
             blocks.has_garbage.store(true, Ordering::Relaxed);
         }
-        let (garbage, kept) = found?;
+        let (mut garbage, kept) = found?;
+        blocks.keep_bad_sectors(&mut garbage);
         debug_assert!(
             self.spares_all_tops(&garbage),
             "a sweep keeps each tree, also one that was written meanwhile"

@@ -80,6 +80,9 @@ impl State {
     pub fn page(&self, number: u32) -> io::Result<Option<Page>> {
         match self.locate(number) {
             None => Ok(None),
+            Some(Location::Memory(page)) if number == 1 && header::is_unread(page) => Err(
+                io::Error::other("page 1 cannot be read: the disk has reported a read error"),
+            ),
             Some(Location::Memory(page)) if number == 1 && header::is_lost(page) => {
                 let reason = "page 1 is damaged: none of its copies could be read";
                 Err(io::Error::new(io::ErrorKind::InvalidData, reason))

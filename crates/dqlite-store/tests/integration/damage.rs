@@ -4,7 +4,7 @@ use std::iter;
 
 use dqlite_log::names::PAGES;
 use dqlite_log::snapshot::is_disk_failure;
-use dqlite_log::{Directory as _, SimulatedDirectory};
+use dqlite_log::{BadBlock, Directory as _, SimulatedDirectory};
 use dqlite_store::{
     Access, BlockRequest, Connection, Error, IfExists, PAGE_BYTES, Repair, Snapshot, Transfer,
 };
@@ -421,4 +421,30 @@ fn drop_behind_the_newest_root_asks_for_a_checkpoint_after_a_restart() {
     assert!(!node.store.wants_checkpoint());
     node.store.apply(&entry).unwrap();
     assert!(node.store.wants_checkpoint());
+}
+
+#[test]
+fn bad_sector_of_a_dropped_database_gets_no_new_page() {
+    let directory = SimulatedDirectory::new(0);
+    directory.refuse_holes();
+    let node = with_pages(&directory, 30);
+    let page = node.store.state(NAME).unwrap().page(20).unwrap().unwrap();
+    checkpoint(&node, &directory, 1).unwrap();
+    let slot = slots(&directory)
+        .iter()
+        .position(|it| *it == **page)
+        .unwrap();
+    directory.damage(PAGES, page.as_slice(), BadBlock::Unrepairable, false);
+    assert_eq!(damage(&node.store.snapshot()).len(), 1);
+
+    target(&node, NAME).drop_database().unwrap();
+    for index in [2, 3] {
+        checkpoint(&node, &directory, index).unwrap();
+    }
+    node.store.sweep().unwrap();
+    node.writer()
+        .script("CREATE TABLE t AS SELECT randomblob(400000)");
+    checkpoint(&node, &directory, 4).unwrap();
+
+    assert_eq!(slots(&directory)[slot], **page);
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use dqlite::blocking::Connection;
 use dqlite::control::FromNode;
-use dqlite::{Config, Consistency, Event, Node, NodeBuilder, Outcome};
+use dqlite::{Config, Consistency, Event, Node, NodeBuilder, Outcome, TrailingStrategy};
 use dqlite_client::admin::blocking::Admin;
 use dqlite_log::{SystemDirectory, names};
 use dqlite_testkit::Cluster;
@@ -410,6 +410,31 @@ fn single_node_names_a_database_without_its_first_page_and_drops_it() {
 }
 
 #[test]
+fn more_damage_than_a_node_remembers_hides_no_damaged_database() {
+    let cluster = start(1, 4777, |node| node);
+    let mut large = Connection::open(&config(&cluster).with_database("large")).unwrap();
+    let create = "CREATE TABLE t AS SELECT printf('%.*c', 19000000, 'x')";
+    large.execute(create, ()).unwrap();
+    replace_log(&cluster);
+
+    let node = cluster.node(0);
+    cluster.stop_node(0).unwrap();
+    damage(node, |it| {
+        it.ends_with(b" 4777") || it.ends_with(&[b'x'; 4000])
+    });
+    cluster.start_node(0).unwrap();
+
+    for is_checking in [true, false] {
+        let exists = || node.data_dir().join("check-position").exists();
+        await_that("the check", || {
+            (exists() == is_checking).then_some(()).ok_or(())
+        })
+        .unwrap();
+    }
+    await_damaged(node, &["app", "large"]);
+}
+
+#[test]
 fn survivor_with_a_lost_table_is_recovered() {
     let cluster = start(3, 1000, |node| node);
     for index in 0..3 {
@@ -472,6 +497,35 @@ fn older_root_and_the_log_replace_a_damaged_root() {
     assert_eq!(run("doctor", node).0, Some(1));
     cluster.start_node(0).unwrap();
     await_sum(node, 500_500);
+}
+
+#[test]
+fn checkpoint_after_a_drop_keeps_the_log_since_the_older_root() {
+    let cluster = start(1, 300, |node| {
+        let node = node.snapshot_threshold(64).snapshot_trailing(1000);
+        node.snapshot_trailing_strategy(TrailingStrategy::Dynamic)
+    });
+    let (node, mut client) = (cluster.node(0), connect(&cluster));
+    let before = snapshots(node).pop().unwrap();
+    for _ in 0..16 {
+        client
+            .execute("UPDATE t SET text = printf('%4000d', text + 1)", ())
+            .unwrap();
+    }
+    let sum = local_sum(node).unwrap();
+    Admin::new(&config(&cluster))
+        .drop_database("other")
+        .unwrap();
+    await_that("a root", || {
+        snapshots(node).pop().filter(|it| *it > before).ok_or(())
+    })
+    .unwrap();
+
+    cluster.stop_node(0).unwrap();
+    let newest = snapshots(node).pop().unwrap();
+    fs::write(node.data_dir().join(newest.data()), "damaged").unwrap();
+    cluster.start_node(0).unwrap();
+    await_sum(node, sum);
 }
 
 #[test]

@@ -2,10 +2,15 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
 
+use dqlite_log::names::PAGES;
 use dqlite_proto::{NodeInfo, Role};
+use dqlite_store::PAGE_BYTES;
 use rustix::fs::{AtFlags, CWD, SeekFrom, StatxAttributes, StatxFlags, seek, statx};
 use rustix::io::Errno;
 
@@ -20,6 +25,10 @@ use crate::time::unix_ms;
 
 /// Raft prepares segments of 24 MiB.
 const SPARE_BYTES: u64 = 32 << 20;
+/// A block is read again after this time, because an error may pass.
+const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// More unreadable blocks in one stretch of the page file are a failure of the disk.
+const MAX_LOST_BLOCKS: u32 = 64;
 
 /// A recovered node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -151,13 +160,23 @@ fn copy_data(source: &Inspection, copy: &Path) -> io::Result<()> {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if !is_transient(&name) && entry.file_type()?.is_file() {
-            copy_file(&entry.path(), &copy.join(entry.file_name()))?;
+            // An error that the inspection has not met would lose pages without the operator's consent.
+            let skips_bad_sectors = name == PAGES && source.is_damaged();
+            copy_file(
+                &entry.path(),
+                &copy.join(entry.file_name()),
+                skips_bad_sectors,
+            )
+            .map_err(|reason| {
+                let text = format!("copy {}: {reason}; check the disk", entry.path().display());
+                io::Error::new(reason.kind(), text)
+            })?;
         }
     }
     Ok(())
 }
 
-fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_file(from: &Path, to: &Path, skips_bad_sectors: bool) -> io::Result<()> {
     let mut options = OpenOptions::new();
     let mut file = options.write(true).create_new(true).mode(0o600).open(to)?;
     let mut source = File::open(from)?;
@@ -172,8 +191,35 @@ fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
         end = seek(&source, SeekFrom::Hole(start))?;
         seek(&source, SeekFrom::Start(start))?;
         seek(&file, SeekFrom::Start(start))?;
-        io::copy(&mut (&mut source).take(end - start), &mut file)?;
+        match io::copy(&mut (&mut source).take(end - start), &mut file) {
+            Err(_) if skips_bad_sectors => copy_readable_blocks(&source, &file, start..end)?,
+            copied => drop(copied?),
+        }
     }
+}
+
+/// Leaves zeros in place of each bad sector. The checksums then show the damaged databases, and the
+/// others are recovered. Fails if the disk itself fails, because the copy would lose intact pages.
+fn copy_readable_blocks(source: &File, copy: &File, bytes: Range<u64>) -> io::Result<()> {
+    let mut lost_blocks = 0;
+    for start in bytes.clone().step_by(PAGE_BYTES) {
+        let mut block = [0; PAGE_BYTES];
+        let length = usize::try_from(bytes.end - start).map_or(PAGE_BYTES, |it| it.min(PAGE_BYTES));
+        let block = &mut block[..length];
+
+        let mut read = source.read_exact_at(block, start);
+        if read.is_err() {
+            thread::sleep(READ_RETRY_DELAY);
+            read = source.read_exact_at(block, start);
+        }
+
+        match read {
+            Ok(()) => copy.write_all_at(block, start)?,
+            Err(reason) if lost_blocks == MAX_LOST_BLOCKS => return Err(reason),
+            Err(_) => lost_blocks += 1,
+        }
+    }
+    Ok(())
 }
 
 /// The identity, marks, locks and temporary files of the former node.

@@ -423,6 +423,7 @@ impl StateMachine for Stateless {
             after_bytes: u64::MAX,
             keep_entries: 1,
             keep_bytes: u64::MAX,
+            fallback_bytes: u64::MAX,
             pause_bytes: u64::MAX,
         }
     }
