@@ -82,7 +82,7 @@ class Lender(SessionPool):
 
         # From here on, the caller may pass the connection to another thread.
         member.connection.lock.thread = threading.get_ident()
-        member.holder = None
+        member.holder = member.entered_by = None
         return connection
 
     def reclaim(self, lent: PooledConnection, member: SessionMember) -> None:
@@ -199,10 +199,10 @@ class PooledConnection(Connection):
     def __enter__(self) -> PooledConnection:
         """Return the connection itself."""
         # Web frameworks enter and leave the block of a generator in different worker threads. So
-        # only the main thread, in which signal handlers run, is sure to leave its block itself.
+        # only the main thread, in which signal handlers run, is likely to leave its block itself.
         thread = threading.get_ident()
         if self._lender is not None and thread == threading.main_thread().ident:
-            self._member.holder = thread
+            self._member.entered_by = thread
         return self
 
     def __exit__(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 from time import monotonic
 from typing import Any, TypeAlias
@@ -41,20 +42,36 @@ class _Waiter:
 
 def _is_held_by_caller(member: SessionMember) -> bool:
     """Return whether only the current thread can return a borrowed connection."""
-    if member.holder == threading.get_ident() or member.connection.lock.is_used_by_caller():
+    if member.holder == threading.get_ident():
+        return True
+    return member.connection.lock.is_used_by_caller() or member.connection.is_in_call()
+
+
+def _seems_held_by_caller(member: SessionMember) -> bool:
+    """Return whether the current thread probably has a borrowed connection.
+
+    This is no proof: the thread may have passed the connection on, also with its ``with`` block in
+    an ``ExitStack``. So it must never make a call fail, or close a connection.
+    """
+    if _is_held_by_caller(member):
         return True
 
-    # The caller may have passed the connection to another thread, which has not used it yet.
-    was_last_user = member.holder is None and member.connection.lock.thread == threading.get_ident()
-    return was_last_user and threading.active_count() == 1
+    me = threading.get_ident()
+    if member.holder is not None or member.connection.lock.thread != me:
+        return False
+
+    # Under gevent, `me` is a greenlet and never matches. `threading.active_count` would overlook
+    # the other greenlets.
+    threads = sys._current_frames().keys()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+    return member.entered_by == me or threads == {me}
 
 
 class SessionPool(PoolState[BlockingExecutor, _Waiter]):
     """The sessions of a `ConnectionPool`. Nothing here connects: the borrower opens the session.
 
     The methods of this class take `lock`; callers of inherited ones that change the state must.
-    A signal handler or a finalizer may call them while its thread has the lock, or has borrowed a
-    connection. No method waits for either.
+    A signal handler or a finalizer may call them while its thread has the lock, or is in a call of
+    a borrowed connection. No method waits for either.
     """
 
     def __init__(self, options: Options, limits: PoolLimits) -> None:
@@ -140,12 +157,16 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
         With a timeout, everything is closed afterwards. Without one, the connections of the caller
         are closed at their return, so that a statement which a signal has interrupted can finish.
         """
+        # Without a timeout, a wait for the caller's own connection would never end. A wrong guess
+        # only ends the wait early, and leaves the connection open until its return.
+        is_own = _seems_held_by_caller if timeout is None else _is_held_by_caller
+
         if self._is_locked_by_caller():
             self.closed = True  # see `_continue_close`
         else:
             with self.lock:
                 self.refuse()
-                self._returned.wait_for(lambda: all(map(_is_held_by_caller, self._lent())), timeout)
+                self._returned.wait_for(lambda: all(map(is_own, self._lent())), timeout)
                 self.remove_idle(list(self.idle))
 
         if timeout is not None:
