@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import inspect
+import signal
+import threading
 
 import pytest
 
@@ -78,3 +82,52 @@ def test_executemany_that_ends_sessions_with_a_later_set_is_blocked(relay, datab
 
         with pytest.raises(dqlite.PoisonStatementError):
             conn.executemany(INSERT, sets)
+
+
+ENDLESS = """insert into t with recursive c(n) as (select 1 union all select n + 1 from c)
+    select count(*) || ? from c"""
+
+
+@pytest.mark.parametrize("is_many", [False, True])
+@pytest.mark.parametrize("connect", [dqlite.connect, dqlite.aio.connect], ids=["sync", "aio"])
+async def test_abandoned_statement_is_not_blocked(relay, database, connect, is_many):
+    conn = await done(connect(relay, database=database))
+
+    def run():
+        if is_many:
+            return done(conn.executemany(ENDLESS, [("flaky",)]))
+        return done(conn.execute(ENDLESS, "flaky"))
+
+    async def abandon():
+        if connect is dqlite.aio.connect:
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(run(), 0.2)
+        else:
+            with pytest.raises(KeyboardInterrupt), ctrl_c_after(0.2):
+                await run()
+
+    try:
+        await done(conn.execute("create table t(a)"))
+        for _ in range(3):
+            relay.poison_once = b"flaky"
+            with pytest.raises(dqlite.ConnectionFailedError):
+                await run()
+
+            await done(conn.fetchval("select 1"))
+            await abandon()
+            await done(conn.fetchval("select 1"))
+    finally:
+        await done(conn.close())
+
+
+@contextlib.contextmanager
+def ctrl_c_after(seconds):
+    before = signal.signal(signal.SIGUSR1, signal.default_int_handler)
+    timer = threading.Timer(seconds, signal.pthread_kill, (threading.get_ident(), signal.SIGUSR1))
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+        timer.join()
+        signal.signal(signal.SIGUSR1, before)

@@ -1,6 +1,7 @@
 //! A circuit breaker for statements that seem to crash servers, shared by the connections of one
 //! configuration.
 
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -51,6 +52,27 @@ impl CircuitBreaker {
             breaker.lived(statement);
             self.any.store(!breaker.is_empty(), Ordering::Release);
         }
+    }
+
+    /// Records that cancelled statements were answered.
+    pub(crate) fn record_drained(&self, statements: CancelledStatements) {
+        if self.any.load(Ordering::Acquire) {
+            let mut breaker = self.breaker();
+            for statement in statements.0 {
+                breaker.lived(statement);
+            }
+            self.any.store(!breaker.is_empty(), Ordering::Release);
+        }
+    }
+}
+
+/// Statements that the server has received, and whose replies will be dropped.
+#[derive(Debug, Default)]
+pub(crate) struct CancelledStatements(HashSet<Fingerprint>);
+
+impl CancelledStatements {
+    pub(crate) fn add(&mut self, statement: &Statement) {
+        self.0.extend(of(statement));
     }
 }
 

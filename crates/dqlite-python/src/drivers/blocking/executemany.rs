@@ -75,7 +75,7 @@ impl BorrowedSocket<'_> {
 
     fn abandon_all(&mut self, many: &ExecuteMany) {
         for ticket in many.executions.tickets().rev() {
-            self.abandon(ticket);
+            self.abandon(ticket, Some(&many.call.statement));
         }
     }
 }

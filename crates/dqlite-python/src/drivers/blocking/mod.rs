@@ -180,6 +180,7 @@ impl<'a> BorrowedSocket<'a> {
             }
             Ok(_) => {
                 self.drain_until = None;
+                self.home.note_drained();
                 Ok(())
             }
             Err(WaitError::Raised(error)) => Err(error),
@@ -241,14 +242,15 @@ impl<'a> BorrowedSocket<'a> {
                 }
                 Err(WaitError::Lost(why)) => return Err(self.lost(py, &call, ticket, &why)),
                 Err(WaitError::Raised(error)) => {
-                    self.abandon(ticket);
+                    self.abandon(ticket, Some(&call.statement));
                     return Err(error);
                 }
                 Err(wait @ (WaitError::TimedOut | WaitError::Interrupted)) => {
                     let was_asked = ending.is_some();
                     let why = ending.unwrap_or_else(|| wait.loss(seconds));
                     if was_asked || !self.end_statement(ticket) {
-                        return Err(self.home.lose(py, &call, self.abandon(ticket), &why));
+                        let progress = self.abandon(ticket, Some(&call.statement));
+                        return Err(self.home.lose(py, &call, progress, &why));
                     }
                     until = Some(Instant::now() + INTERRUPT_TIMEOUT);
                     ending = Some(why);
@@ -316,7 +318,7 @@ impl<'a> BorrowedSocket<'a> {
     }
 
     /// Cancels a request and returns its progress.
-    fn abandon(&mut self, ticket: Ticket) -> Progress {
+    fn abandon(&mut self, ticket: Ticket, statement: Option<&Statement>) -> Progress {
         let Some(link) = self.link.as_deref_mut() else {
             return Progress::Sent;
         };
@@ -327,7 +329,12 @@ impl<'a> BorrowedSocket<'a> {
                 // Send the INTERRUPT request now, although no call waits for it.
                 let _ = link.flush();
                 self.drain_until = Some(Instant::now() + DRAIN_TIMEOUT);
-                self.home.state().transaction.doubt();
+
+                let mut state = self.home.state();
+                state.transaction.doubt();
+                if let Some(statement) = statement {
+                    state.cancelled.add(statement);
+                }
             }
             // The server waits for the rest of this request, which is never sent.
             Abandoned::Cut => self.link = None,

@@ -46,15 +46,15 @@ pub(crate) fn staleness(
         }
         Ok(Some(Event::Failed { failure, .. })) => failure.to_string(),
         Err(WaitError::Raised(error)) => {
-            borrowed.abandon(ticket);
+            borrowed.abandon(ticket, None);
             return Err(error);
         }
         Err(WaitError::TimedOut) => {
-            borrowed.abandon(ticket);
+            borrowed.abandon(ticket, None);
             return Err(errors::drained_too_long(py, &connection.address, seconds));
         }
         Err(WaitError::Interrupted) => {
-            borrowed.abandon(ticket);
+            borrowed.abandon(ticket, None);
             return Err(errors::interrupted(py, Some(&connection.address)));
         }
         Ok(_) | Err(WaitError::Lost(_)) => {

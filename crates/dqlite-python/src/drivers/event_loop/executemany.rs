@@ -118,7 +118,7 @@ pub(crate) fn forget(slf: PyConnection<'_, '_>, future: &Bound<'_, PyAny>) -> bo
     let taken = state.many.take_if(|pending| pending.future.is(future));
     let Some(pending) = taken else { return false };
     for ticket in pending.many.executions.tickets().rev() {
-        state.abandon(ticket);
+        state.abandon(ticket, &pending.many.call.statement);
     }
     drop(state);
     drop(pending);
@@ -135,7 +135,7 @@ pub(crate) fn expire(slf: PyConnection<'_, '_>, now: Instant) {
         return;
     };
     for ticket in pending.many.executions.tickets().rev() {
-        state.abandon(ticket);
+        state.abandon(ticket, &pending.many.call.statement);
     }
     drop(state);
     let deadline = pending.deadline.unwrap_or(now);

@@ -320,7 +320,10 @@ fn settle(slf: PyConnection<'_, '_>) -> bool {
             (Vec::new(), lost)
         } else {
             state.drain_until = None;
-            (std::mem::take(&mut state.drained), lost)
+            let drained = std::mem::take(&mut state.drained);
+            drop(state);
+            connection.note_drained();
+            (drained, lost)
         }
     };
     for future in drained {

@@ -21,7 +21,7 @@ use pyo3::prelude::*;
 use crate::errors::{self, Loss};
 use crate::interpreter::affinity::Affinity;
 use crate::interpreter::interrupt::InterruptFlag;
-use crate::session::circuit_breaker::CircuitBreaker;
+use crate::session::circuit_breaker::{CancelledStatements, CircuitBreaker};
 use crate::session::config::{Config, ConnectionLimits};
 use crate::session::row_stream::OpenStream;
 use crate::session::transaction_state::TransactionState;
@@ -72,6 +72,8 @@ pub(crate) struct ConnectionState {
     pub(crate) close_reason: Option<String>,
     /// The deadline for the replies to cancelled statements.
     pub(crate) drain_until: Option<Instant>,
+    /// The statements that these replies belong to.
+    pub(crate) cancelled: CancelledStatements,
     pub(crate) drained: Vec<Py<PyAny>>,
     /// The object that runs the functions that the server calls.
     pub(crate) callee: Option<Py<PyAny>>,
@@ -119,7 +121,7 @@ impl ConnectionState {
         if pending.is_complete {
             self.discard(Some(pending.ticket));
         } else {
-            self.abandon(pending.ticket);
+            self.abandon(pending.ticket, &pending.call.statement);
         }
     }
 
@@ -131,11 +133,12 @@ impl ConnectionState {
     }
 
     /// Cancels a request: it is taken back, or its reply will be dropped.
-    pub(crate) fn abandon(&mut self, ticket: Ticket) {
+    pub(crate) fn abandon(&mut self, ticket: Ticket, statement: &Statement) {
         let first = self.drain_until.is_none();
         let Some(link) = self.link() else { return };
         if cancel_request(link.session_mut(), ticket, first) == Abandoned::Draining {
             self.transaction.doubt();
+            self.cancelled.add(statement);
             self.drain_until
                 .get_or_insert_with(|| Instant::now() + DRAIN_TIMEOUT);
         }
@@ -180,6 +183,7 @@ impl Connection {
             header: None,
             close_reason: None,
             drain_until: None,
+            cancelled: CancelledStatements::default(),
             drained: Vec::new(),
             callee: None,
             timer: None,
@@ -219,6 +223,12 @@ impl Connection {
         if let SocketState::Available(link) = &mut state.link {
             state.prepared.succeeded(statement, link.session_mut());
         }
+    }
+
+    /// Records that all replies to cancelled statements have arrived: the server has survived them.
+    pub(crate) fn note_drained(&self) {
+        let cancelled = std::mem::take(&mut self.state().cancelled);
+        self.circuit_breaker.record_drained(cancelled);
     }
 
     /// Returns an error if a statement has returned too many rows.
