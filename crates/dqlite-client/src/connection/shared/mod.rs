@@ -298,6 +298,14 @@ impl<D: Driver> ConnectionCore<D> {
         stream.is_waiting = true;
         let result = self.driver.run(&mut stream.statement, deadline).await;
         stream.is_waiting = false;
+
+        // The first rows are an answer. The caller may never read to the end, and a later loss is
+        // no crash: a server also closes the connection of a slow reader.
+        if stream.statement.has_rows() {
+            self.record_success(stream.call);
+            stream.call.statement = None;
+        }
+
         let over = result.as_ref().map_or(true, |chunk| chunk.end.is_some());
         if over {
             stream.ended = true;
@@ -314,10 +322,6 @@ impl<D: Driver> ConnectionCore<D> {
     pub(crate) fn detach(&mut self, stream: &Stream) {
         if !stream.ended {
             self.driver.abandon();
-            // A caller that only wants the first row never sees the end of the result.
-            if stream.statement.has_rows() {
-                self.record_success(stream.call);
-            }
             if stream.call.effect == Effect::Read {
                 self.state = stream.call.before.after_part_of_read();
             }

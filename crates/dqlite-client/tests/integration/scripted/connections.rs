@@ -760,6 +760,23 @@ fn half_read_stream_is_not_blocked_by_lost_sessions_around_it() {
 }
 
 #[test]
+fn stream_that_is_lost_after_its_first_rows_is_not_blocked() {
+    let server = server(|call| {
+        let first_rows = || Act::reply(&rows(&["n"], &[&[1]], false)).then(Act::close());
+        matches!(call.request, Request::QuerySql { .. }).then(first_rows)
+    });
+    let config = config(&[server.address()]);
+
+    for _ in 0..3 {
+        let mut connection = Connection::open(&config).unwrap();
+        let mut stream = connection.query_stream("SELECT n FROM t", ()).unwrap();
+        let first: i64 = stream.next().unwrap().unwrap().get(0).unwrap();
+        assert_eq!(first, 1);
+        assert_eq!(stream.next().unwrap().unwrap_err().kind(), ErrorKind::Lost);
+    }
+}
+
+#[test]
 fn single_execution_clears_the_lost_sessions_of_execute_many() {
     // Only `execute_many` sends EXEC, because a new connection has no prepared statement.
     let server = server(|call| matches!(call.request, Request::Exec { .. }).then(Act::close));
