@@ -18,11 +18,13 @@ from contextlib import (
     aclosing,
     nullcontext,
 )
+from functools import partial
 from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout
 from dqlite._core.cursor import Shape
+from dqlite._core.waiting import Allowed
 from dqlite._sql.parameters import Params
 
 TRANSACTION_BYTES: Final = 4 << 20
@@ -61,7 +63,8 @@ Progress: TypeAlias = Callable[[int], object]
 class _Connection(Protocol):
     @property
     def in_transaction(self) -> bool: ...
-    def transaction(self, *, timeout: Timeout) -> AbstractContextManager[object]: ...
+    def allowing(self, allowed: Allowed) -> AbstractContextManager[Allowed]: ...
+    def transaction_of_call(self, timeout: Timeout) -> AbstractContextManager[object]: ...
     def run_each(self, sql: str, sets: Iterable[Any], shape: Shape, timeout: Timeout) -> object: ...
 
 
@@ -100,6 +103,15 @@ class Plan:
         self.set_rows = max(SET_PARAMETERS // max(self.width, 1), 1)
         self.done = self.committed = self._base = self._before = before
         self._progress = progress
+        self.around_source: Callable[[], AbstractContextManager[object]] = nullcontext
+        """Returns the block in which the source is read between two statements."""
+        self.around_progress: Callable[[], AbstractContextManager[object]] = nullcontext
+        """Returns the block in which the progress callback runs."""
+
+    def more(self) -> bool:
+        """Return whether the source has another row."""
+        with self.around_source():
+            return self.loader.more()
 
     def sql(self, rows: int) -> str:
         """Return the statement that inserts `rows` rows."""
@@ -122,12 +134,13 @@ class Plan:
         """Record that all rows taken from the source so far are inserted."""
         self.done = self._before + self.loader.taken
         if self._progress is not None:
-            self._progress(self.done)
+            with self.around_progress():
+                self._progress(self.done)
 
     def statements(self, *, atomic: bool) -> Iterator[tuple[str, Iterable[Any]]]:
         """Yield the statements of one transaction, each with its sets of parameters."""
         budget = TRANSACTION_BYTES
-        while budget > 0 and self.loader.more():
+        while budget > 0 and self.more():
             yield self.sql(self.set_rows), self.lot()
             if (rest := self.rest()) is not None:
                 yield self.sql(rest[1]), rest[0]
@@ -152,12 +165,18 @@ def bulk_load(
 ) -> int:
     """Implement `Connection.bulk_load`; without `commits`, a transaction stays open."""
     try:
-        while plan.loader.more():
-            with connection.transaction(timeout=timeout) if commits else nullcontext():
-                for sql, sets in plan.statements(atomic=atomic or not commits):
-                    connection.run_each(sql, sets, "tuple", timeout)
-            if not connection.in_transaction:
-                plan.committed = plan.done
+        with connection.allowing("nothing") as outer:
+            # The caller's code may use the connection. A signal handler can run inside that code,
+            # so only the callback of a load that is not atomic may end the transaction.
+            plan.around_source = partial(connection.allowing, "statements")
+            plan.around_progress = partial(connection.allowing, "statements" if atomic else outer)
+
+            while plan.more():
+                with connection.transaction_of_call(timeout) if commits else nullcontext():
+                    for sql, sets in plan.statements(atomic=atomic or not commits):
+                        connection.run_each(sql, sets, "tuple", timeout)
+                if not connection.in_transaction:
+                    plan.committed = plan.done
     except exceptions.Error as error:
         plan.told(error)
         raise
@@ -205,7 +224,7 @@ async def bulk_load_async(
 ) -> int:
     """Implement `dqlite.aio.Connection.bulk_load`."""
     try:
-        while plan.loader.more():
+        while plan.more():
             async with connection.transaction(timeout=timeout):
                 for sql, sets in plan.statements(atomic=atomic):
                     await connection.executemany(sql, sets, timeout=timeout)

@@ -153,6 +153,10 @@ class Cursor(StreamedCursor):
 
     def close(self) -> None:
         """Drop the result, including rows that have not arrived yet. Idempotent."""
+        # Only a read of this cursor is in the way: finalizers close cursors during any other call.
+        if self._source is not None:
+            self._connection.check_outside_read(self._source[0])
+
         self._close()
         self._leave()
 
@@ -193,6 +197,7 @@ class Cursor(StreamedCursor):
     def _reset(self) -> None:
         """Drop the previous result; ClosedError after `close`."""
         self._check()
+        self._connection.check_outside_call()  # the interrupted call may be reading that result
         self._take(None)
         if self._source is not None:
             self._leave()
@@ -207,10 +212,15 @@ def _reading(
 ) -> Iterator[Any]:
     """Yield rows while they arrive."""
     while True:
+        # A signal handler or another thread may end the stream right after `take`. Only the next
+        # `take` then tells whether rows are missing.
+        was_done = stream.done
         rows = stream.take()
         place.rows = iter(rows)
         yield from place.rows
+
         if not rows:
-            if stream.done:
+            if was_done:
                 return
-            connection.read_on(session, stream)
+            if not stream.done:
+                connection.read_on(session, stream)

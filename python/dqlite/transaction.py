@@ -20,9 +20,12 @@ class Transaction:
             conn.execute("UPDATE accounts SET total = total - 5 WHERE id = 1")
             conn.execute("UPDATE accounts SET total = total + 5 WHERE id = 2")
 
-    The end of the block commits; an exception rolls back and is raised again. Inside another block
-    of the same connection, this is a savepoint. Other threads wait until the block ends. If the
-    response to COMMIT is lost, the error is an AmbiguousCommitError.
+    The end of the block commits; an exception rolls back and is raised again. Other threads wait
+    until the block ends. If the response to COMMIT is lost, the error is an AmbiguousCommitError.
+
+    If the connection has a transaction open, the block is a savepoint in it, even if another thread
+    has begun it. The end of the block then commits nothing: its changes are committed or rolled
+    back with that transaction.
     """
 
     def __init__(
@@ -35,6 +38,7 @@ class Transaction:
         force_rollback: bool,
         timeout: Timeout,
         begin_timeout: Timeout = ...,
+        is_part_of_call: bool = False,
     ) -> None:
         """Made by `Connection.transaction`; nothing is sent."""
         self._block = Block(
@@ -45,11 +49,12 @@ class Transaction:
             force_rollback=force_rollback,
             timeout=timeout,
             begin_timeout=begin_timeout,
+            is_part_of_call=is_part_of_call,
         )
         self._connection = connection  # it would be closed when it is garbage-collected
 
     def start(self) -> None:
-        """Send BEGIN, or SAVEPOINT inside another block."""
+        """Send BEGIN, or SAVEPOINT inside an open transaction, whoever has begun it."""
         finish(self._block.start())
 
     def commit(self) -> None:

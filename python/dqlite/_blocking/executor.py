@@ -16,6 +16,7 @@ from dqlite._core.executor import Executor
 from dqlite._core.functions import Callee
 from dqlite._core.transaction import all_or_nothing
 from dqlite._core.transaction_control import TransactionControl
+from dqlite._core.waiting import Allowed
 from dqlite._exception_bridge import reclassify
 
 T = TypeVar("T")
@@ -70,6 +71,7 @@ class Call:
         self.is_over = False
         self.deadline: float | None = None
         """The latest end of all statements of the call."""
+        self.allowed: Allowed = "everything"
 
 
 class BlockingExecutor(Executor):
@@ -83,6 +85,8 @@ class BlockingExecutor(Executor):
         """The number of statements so far."""
         self.writes: int | None = None
         """The number of statements other than reads. None until a blob needs the count."""
+        self.awaited: _native.Stream | None = None
+        """The result for whose next rows a reader waits."""
         self._interrupts = self._interrupts_sent = self._interrupts_before = 0
         self._cleared_interrupts = -1
         self._calls: dict[int, Call] = {}
@@ -96,9 +100,9 @@ class BlockingExecutor(Executor):
         control: TransactionControl | None,
     ) -> Any:
         """Do what `perform` does. If nothing watches the statement, send it without a coroutine."""
-        # The statements of `exclusive` use `perform`, so this one would come between them.
-        if self.lock.has_call:
-            self.check_outside_call()
+        # The steps of a call use `perform`, so this statement would come between them.
+        if self.lock.has_call or self._calls:
+            self.check_outside_call(sql)
 
         is_watched = self.readonly or self.loggers or self.trace is not None or self.on_success
         if is_watched or (control and control.manual) or self.options.consistency == "linearizable":
@@ -197,6 +201,20 @@ class BlockingExecutor(Executor):
 
     one_call = limited
 
+    @contextmanager
+    def allowing(self, allowed: Allowed) -> Generator[Allowed]:
+        """Limit signal handlers and callbacks during a part of a call; yield the outer limit.
+
+        The lock cannot do that: a script lets other threads in between its statements.
+        """
+        with self.limited() as call:
+            outer = call.allowed
+            try:
+                call.allowed = allowed
+                yield outer
+            finally:
+                call.allowed = outer
+
     def exclusive(self, timeout: Timeout) -> AbstractContextManager[object]:
         """Return a block between whose statements no other thread uses the connection."""
         return self.lock.call(self.seconds(timeout))
@@ -209,12 +227,20 @@ class BlockingExecutor(Executor):
         """Return whether the caller has interrupted a call of its own thread."""
         session = self.session
         is_waiting = session is not None and session.in_use and self.lock.is_inside()
-        return is_waiting or self.lock.is_in_call()
+        return is_waiting or self.lock.is_in_call() or self._allowed() == "nothing"
 
-    def check_outside_call(self) -> None:
-        """Raise InterfaceError if the caller has interrupted a call of its own thread."""
+    def check_outside_call(self, sql: str | None = None) -> None:
+        """Raise InterfaceError if the caller has interrupted a call of its own thread.
+
+        `sql` is the statement that the caller wants to run, if it may end a transaction.
+        """
         if self.is_in_call():
             self.callee.check_outside()
+            refuse_nested_call()
+
+        if sql is None or self._allowed() != "statements":
+            return
+        if _native.statement_verb(sql) in {"commit", "rollback"}:
             refuse_nested_call()
 
     async def take_turn(self, seconds: float | None) -> ConnectionLock | None:
@@ -257,12 +283,16 @@ class BlockingExecutor(Executor):
         """Wait until a stream has more rows or ends. The caller has the lock."""
         self._discard_old_interrupts()
         self._check_interrupt(None)
+        outer = self.awaited
         try:
+            self.awaited = stream
             session.wait_more(stream, self.seconds(...))
         except exceptions.Error as error:
             self._end_interrupted_calls()
             self.judge(session, error)
             raise
+        finally:
+            self.awaited = outer
 
     def interrupt(self) -> None:
         """End the running call; any thread may call this."""
@@ -334,6 +364,10 @@ class BlockingExecutor(Executor):
         except BaseException:
             self._after_signal(session, sql)
             raise
+
+    def _allowed(self) -> Allowed:
+        call = self._calls.get(threading.get_ident()) if self._calls else None
+        return "everything" if call is None else call.allowed
 
     def _count_write(self, sql: str) -> None:
         if self.writes is not None and _native.statement_kind(sql) != "read":

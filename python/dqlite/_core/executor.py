@@ -187,7 +187,7 @@ class Executor(Attempts):
     async def commit(self) -> None:
         """Commit the open transaction; nothing happens without one."""
         if self.in_transaction:
-            self.check_outside_call()
+            self.check_outside_call("COMMIT")
             await self.perform(RUN, "COMMIT", (), only_if=self.still_open("COMMIT"))
 
     async def rollback(self, *, is_part_of_call: bool = False) -> None:
@@ -195,7 +195,7 @@ class Executor(Attempts):
         if not self.in_transaction:
             return
         if not is_part_of_call:
-            self.check_outside_call()
+            self.check_outside_call("ROLLBACK")
 
         try:
             await self.perform(RUN, "ROLLBACK", (), only_if=self.still_open("ROLLBACK"))

@@ -20,10 +20,15 @@ async def run_script(
     """Run the statements of a script; `timeout` limits each one."""
     core.check_outside_call()
     split = scripts.statements(script)
+    for _, sql in split:
+        core.check_outside_call(sql)  # a callback may be forbidden to end the transaction
+
     with core.one_call():
         if control is not None and control.is_legacy:  # as in sqlite3, a script has its own BEGIN
             await core.commit()
             control = None
-        for index, (line, sql) in enumerate(split):
-            with scripts.placed(index, line, sql):
-                on_result(await core.perform(RUN, sql, (), timeout, control))
+
+        with core.allowing("nothing"):
+            for index, (line, sql) in enumerate(split):
+                with scripts.placed(index, line, sql):
+                    on_result(await core.perform(RUN, sql, (), timeout, control))

@@ -42,13 +42,17 @@ async def run_if_jobs(caller: Caller, sql: str, args: tuple[Any, ...]) -> _nativ
 
 async def migrate(core: Executor, schema: Sequence[str]) -> None:
     """Run the statements of a schema in one transaction, or in the open one."""
-    async with Block(core, "immediate", force_rollback=False, timeout=...):
-        for sql in schema:
-            try:
-                await core.perform(RUN, sql, ())
-            except exceptions.OperationalError as error:
-                if not error.raw_message.startswith(_native.DUPLICATE_COLUMN):
-                    raise
+    core.check_outside_call()
+    block = Block(core, "immediate", force_rollback=False, timeout=..., is_part_of_call=True)
+
+    with core.allowing("nothing"):
+        async with block:
+            for sql in schema:
+                try:
+                    await core.perform(RUN, sql, ())
+                except exceptions.OperationalError as error:
+                    if not error.raw_message.startswith(_native.DUPLICATE_COLUMN):
+                        raise
 
 
 async def _perform(caller: Caller, sql: str, args: tuple[Any, ...]) -> _native.Result:

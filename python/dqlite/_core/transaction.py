@@ -80,7 +80,7 @@ class Block:
         return self._savepoint is not None
 
     async def start(self) -> None:
-        """Send BEGIN, or SAVEPOINT inside another block."""
+        """Send BEGIN, or SAVEPOINT inside an open transaction, whoever has begun it."""
         if self._open:
             text = "this transaction was started before"
             raise exceptions.InterfaceError(text)
@@ -89,6 +89,8 @@ class Block:
 
         with self._core.guard():
             self._block = await self._core.enter_block(self._begin_timeout)
+            # A transaction has no owner: a program may begin it in one thread or task, and go on
+            # in another. A block that waited for its end would then wait for itself.
             inside = self._core.in_transaction
             self._savepoint = (self._name or savepoint()) if inside else None
             try:

@@ -129,16 +129,23 @@ async def run_transaction(
     core: Executor, work: Callable[[], Awaitable[Any]], mode: Mode, attempts: TransactionAttempts
 ) -> Any:
     """Run `work` in a transaction until it has taken effect exactly once, or raise."""
+    core.check_outside_call()
     result = None
-    with core.limited(attempts.deadline):
+    with core.limited(attempts.deadline), core.allowing("nothing") as outer:
         while True:
             mode, seconds = attempts.mode(mode), attempts.begin_timeout()
             try:
                 async with Block(
-                    core, mode, force_rollback=False, timeout=..., begin_timeout=seconds
+                    core,
+                    mode,
+                    force_rollback=False,
+                    timeout=...,
+                    begin_timeout=seconds,
+                    is_part_of_call=True,
                 ):
                     await attempts.store_token(lambda sql, args: core.perform(RUN, sql, args))
-                    result = await work()
+                    with core.allowing(outer):
+                        result = await work()
             except TokenUsed:
                 return attempts.result_of_used_token(result)
             except exceptions.Error as error:

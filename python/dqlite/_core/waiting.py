@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, Final
+from typing import Any, Final, Literal, TypeAlias
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout
@@ -18,6 +18,12 @@ UNSENT: Final = object()
 """The result of `Waiting._send` if the session could not take the statement."""
 
 _NO_GUARD: Final = nullcontext()
+
+Allowed: TypeAlias = Literal["nothing", "statements", "everything"]
+"""What other code of the thread may do with the connection during a call of several steps.
+
+``"statements"`` excludes the end of the transaction.
+"""
 
 
 class Waiting(SessionState, ABC):
@@ -106,8 +112,16 @@ class Waiting(SessionState, ABC):
         """Return a block that unlocks what a signal handler's exception has left locked in it."""
         return _NO_GUARD
 
-    def check_outside_call(self) -> None:
-        """Raise if the caller has interrupted a call, of which it would commit or undo a part."""
+    def check_outside_call(self, sql: str | None = None) -> None:
+        """Raise if the caller has interrupted a call, of which it would commit or undo a part.
+
+        `sql` is the statement that the caller wants to run, if it may end a transaction.
+        """
+
+    def allowing(self, allowed: Allowed) -> AbstractContextManager[Allowed]:
+        """Return a part of a call that limits handlers and callbacks; it gives the outer limit."""
+        del allowed
+        return nullcontext("everything")
 
     def one_call(self, deadline: float | None = None) -> AbstractContextManager[object]:
         """Return a block whose statements end together, at `deadline` or an interrupt."""

@@ -350,8 +350,10 @@ class Connection(SharedConnection[Executor]):
 
         `mode` is that of BEGIN: ``"immediate"`` takes the write lock at once, ``"deferred"`` at the
         first write, and ``"concurrent"`` at the commit, which fails if a result has changed by
-        then. Inside another block this is a savepoint with the name `savepoint_name`. With
-        `readonly` the transaction is deferred, and a write is a ProgrammingError.
+        then. With `readonly` the transaction is deferred, and a write is a ProgrammingError.
+
+        Inside an open transaction, also one that another thread or task has begun, the block is a
+        savepoint with the name `savepoint_name`, and its end commits nothing.
         """
         return Transaction(
             self._core,
@@ -384,6 +386,9 @@ class Connection(SharedConnection[Executor]):
         a unique idempotency `token` (see `dqlite.new_token`): the transaction is then retried if
         necessary, and applied exactly once. If an earlier call has used the token, this returns
         `if_applied`, or raises AlreadyAppliedError if that is not given.
+
+        Inside an open transaction, also one that another thread or task has begun, `fn` runs in a
+        savepoint, and this call commits nothing.
         """
 
         async def work() -> T:
@@ -395,6 +400,7 @@ class Connection(SharedConnection[Executor]):
 
     async def begin(self, mode: Mode = "immediate") -> None:
         """Begin a transaction that `commit` or `rollback` ends; all callers take part in it."""
+        self._core.check_outside_call()
         await self._core.perform(RUN, begin(mode), ())
         self._begun = True
 

@@ -65,7 +65,9 @@ class Cursor(cursor.Cursor):
 
     def _ask_declared_types(self, sql: Any, timeout: Timeout) -> None:
         """Ask the node before a statement with rows runs, as its answer does not have them."""
-        self._declared = ()
+        if self._declared:
+            self._reset()  # a call that is refused must keep the types of the running one
+            self._declared = ()
         if not (self._parses & PARSE_DECLTYPES and self._converters.declared and _has_rows(sql)):
             return
         self._reset()

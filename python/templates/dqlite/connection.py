@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from copy import copy
 from functools import partial
 from types import EllipsisType, TracebackType
@@ -39,6 +39,7 @@ from dqlite._core.session_state import refuse_released
 from dqlite._core.transaction import Mode, begin
 from dqlite._core.transaction_control import SessionMode, TransactionControl
 from dqlite._core.transaction_retry import UNSET
+from dqlite._core.waiting import Allowed
 from dqlite._sql.parameters import Params, arguments
 from dqlite._sql.text import CHANGING
 from dqlite._statement_batch import Statement, StatementResult
@@ -197,6 +198,8 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
     @autocommit.setter
     def autocommit(self, value: bool | int) -> None:
         was_manual = self._control.manual
+        if was_manual and value is True and self.in_transaction:
+            self._core.check_outside_call("COMMIT")  # before the setting changes
         self._control.autocommit = value
         if was_manual and not self._control.manual:
             finish(self._core.commit())
@@ -227,6 +230,8 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
     @sync_only
     @isolation_level.setter
     def isolation_level(self, value: str | None) -> None:
+        if value is None and self._control.manual and self.in_transaction:
+            self._core.check_outside_call("COMMIT")  # before the setting changes
         self._control.isolation_level = value
         if value is None and self._control.manual:
             self.commit()
@@ -554,10 +559,12 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         of committed rows, and ``.index`` is close to the failed row. With `atomic` there is one
         transaction; inside an open transaction, the rows become part of it. `progress` is called
         after about each MiB with the number of inserted rows; an exception of it ends the load.
-        `timeout` limits each MiB.
+        It may use the connection, but cannot end the transaction of an atomic load. `timeout`
+        limits each MiB.
         """
         from dqlite import bulk  # noqa: PLC0415 - few programs need it
 
+        self._core.check_outside_call()
         strict = self._core.options.types == "strict"
         plan = bulk.Plan(table, source, columns, strict=strict, progress=progress)
         commits = not self._control.manual
@@ -598,8 +605,10 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
 
         `mode` is that of BEGIN: ``"immediate"`` takes the write lock at once, ``"deferred"`` at the
         first write, and ``"concurrent"`` at the commit, which fails if a result has changed by
-        then. Inside another block this is a savepoint with the name `savepoint_name`. With
-        `readonly` the transaction is deferred, and a write is a ProgrammingError.
+        then. With `readonly` the transaction is deferred, and a write is a ProgrammingError.
+
+        Inside an open transaction, also one that another thread or task has begun, the block is a
+        savepoint with the name `savepoint_name`, and its end commits nothing.
         """
         return Transaction(
             self._core if ASYNC else self,
@@ -632,6 +641,9 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         a unique idempotency `token` (see `dqlite.new_token`): the transaction is then retried if
         necessary, and applied exactly once. If an earlier call has used the token, this returns
         `if_applied`, or raises AlreadyAppliedError if that is not given.
+
+        Inside an open transaction, also one that another thread or task has begun, `fn` runs in a
+        savepoint, and this call commits nothing.
         """
 
         async def work() -> T:
@@ -643,6 +655,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
 
     async def begin(self, mode: Mode = "immediate") -> None:
         """Begin a transaction that `commit` or `rollback` ends; all callers take part in it."""
+        self._core.check_outside_call()
         await self._core.perform(RUN, begin(mode), ())
         self._begun = True
 
@@ -997,6 +1010,29 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         result.add(self._core.run_many(projection, sql, sets, timeout, self._control))
         self._total_changes += result.rowcount
         return result
+
+    @sync_only
+    def allowing(self, allowed: Allowed) -> AbstractContextManager[Allowed]:
+        """Return a part of a call that limits signal handlers and callbacks. Private."""
+        return self._core.allowing(allowed)
+
+    @sync_only
+    def transaction_of_call(self, timeout: Timeout) -> Transaction:
+        """Return a transaction block that is a step of a call. Private."""
+        return Transaction(
+            self, "immediate", force_rollback=False, timeout=timeout, is_part_of_call=True
+        )
+
+    @sync_only
+    def check_outside_call(self) -> None:
+        """Raise InterfaceError in the middle of a call of this thread. For cursors."""
+        self._core.check_outside_call()
+
+    @sync_only
+    def check_outside_read(self, stream: _native.Stream) -> None:
+        """Raise InterfaceError while this thread waits for rows of a stream. For cursors."""
+        if self._core.awaited is stream:
+            self._core.check_outside_call()
 
     @sync_only
     def last_insert_rowid(self, statement: int) -> int | None:

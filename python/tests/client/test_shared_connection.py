@@ -125,3 +125,16 @@ def test_lock_follows_a_patch_of_threading_after_the_import(conn, monkeypatch):
         patch.setattr(threading, "get_ident", lambda: -1)
         with pytest.raises(dqlite.StatementTimeoutError, match="for a transaction"):
             conn.fetchval("select 1", timeout=0.01)
+
+
+@pytest.mark.parametrize(("end", "stored"), [("commit", 2), ("rollback", 0)])
+def test_block_continues_the_transaction_of_another_thread(conn, end, stored):
+    conn.execute("create table t(a)")
+    conn.begin()
+    conn.execute(INSERT, (1,))
+
+    with ThreadPoolExecutor(1) as other:
+        other.submit(conn.run_transaction, lambda conn: conn.execute(INSERT, (2,))).result()
+
+    getattr(conn, end)()
+    assert conn.fetchval("select count(*) from t") == stored

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import signal
 import sys
@@ -11,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import dqlite
+import dqlite.aio
 import dqlite.dbapi
 import dqlitedbapi
 
@@ -303,7 +305,8 @@ def test_handler_borrows_another_connection_or_fails(relay, during_next_request,
 
 def test_block_does_not_wait_for_its_own_connection(url):
     with dqlite.ConnectionPool(url, max_size=1, acquire_timeout=HOUR) as pool:
-        with pool.acquire(), pytest.raises(dqlite.PoolTimeoutError, match="borrowed all of them"):
+        refused = pytest.raises(dqlite.PoolTimeoutError, match="borrowed all of them")
+        with pool.acquire() as conn, conn.transaction(), refused:
             pool.acquire()
         assert pool.fetchval("select 1") == 1
 
@@ -410,3 +413,172 @@ def test_close_waits_for_a_connection_that_another_thread_has_not_used_yet(url, 
         threads.submit(work)
         pool.close()
         assert pool.get_size() == 0
+
+
+@pytest.mark.parametrize("call", ["acquire", "close"])
+def test_pool_waits_for_a_block_that_the_main_thread_has_passed_on(url, until, call):
+    with dqlite.ConnectionPool(url, max_size=1) as pool, ThreadPoolExecutor(1) as worker:
+        block = contextlib.ExitStack()
+        conn = block.enter_context(pool.acquire())
+
+        def work():
+            with block:
+                until(lambda: pool.closed or pool.get_stats()["waiting"] == 1)
+                return conn.fetchval("select 1")
+
+        result = worker.submit(work)
+        if call == "acquire":
+            pool.release(pool.acquire(HOUR))
+        else:
+            pool.close(HOUR)
+        assert result.result() == 1
+
+
+ROWS = 5000
+LARGE = f"""with recursive n(i) as (select 1 union all select i + 1 from n limit {ROWS})
+    select i, zeroblob(1000) from n"""
+
+CURSOR_CALLS = {
+    "execute": lambda cursor: cursor.execute("select 1"),
+    "executemany": lambda cursor: cursor.executemany("delete from missing where ?", [(1,)]),
+    "executescript": lambda cursor: cursor.executescript("select 1"),
+    "close": lambda cursor: cursor.close(),
+}
+
+
+@contextlib.contextmanager
+def at_wait_for_rows(work):
+    """Run `work` once when a reader is about to wait for more rows."""
+
+    def profile(_frame, event, function):
+        if event == "c_call" and function.__name__ == "wait_more":
+            sys.setprofile(None)
+            work()
+
+    sys.setprofile(profile)
+    try:
+        yield
+    finally:
+        sys.setprofile(None)
+
+
+@pytest.mark.parametrize("name", CURSOR_CALLS)
+def test_refused_call_of_a_cursor_keeps_its_rows(conn, name):
+    seen = []
+    cursor = conn.execute(LARGE)
+    with at_wait_for_rows(outcome_of(lambda: CURSOR_CALLS[name](cursor), seen)):
+        assert len(cursor.fetchall()) == ROWS
+    assert NESTED in str(seen[0])
+
+
+def test_finalizer_closes_another_cursor_during_a_read(conn):
+    other, cursor = conn.execute(LARGE), conn.execute(LARGE)
+    with at_wait_for_rows(other.close):
+        assert len(cursor.fetchall()) == ROWS
+    assert other.closed
+
+
+@pytest.mark.parametrize("fetch", ["fetchall", "fetch_arrow"])
+def test_fetch_fails_if_another_thread_closes_its_cursor(conn, fetch):
+    cursor = conn.execute(LARGE)
+    with (
+        ThreadPoolExecutor(1) as other,
+        at_wait_for_rows(lambda: other.submit(cursor.close).result()),
+        pytest.raises(dqlite.InterfaceError, match="dropped before it was read"),
+    ):
+        getattr(cursor, fetch)()
+    assert conn.fetchval("select 1") == 1
+
+
+async def test_fetch_fails_if_another_task_closes_its_cursor(url):
+    endless = "with recursive n(i) as (select 1 union all select i + 1 from n) select i from n"
+    async with dqlite.aio.connect(url) as conn:
+        cursor = await conn.execute(endless)
+        reader = asyncio.ensure_future(cursor.fetchall())
+        await asyncio.sleep(0)
+
+        await cursor.close()
+        with pytest.raises(dqlite.InterfaceError, match="dropped before it was read"):
+            await asyncio.wait_for(reader, 20)
+        assert await conn.fetchval("select 1") == 1
+
+
+ENDS = {
+    "commit": lambda conn: conn.commit(),
+    "rollback": lambda conn: conn.rollback(),
+    "sql": lambda conn: conn.execute("end"),
+    "script": lambda conn: conn.executescript("select 1; commit"),
+}
+
+
+@pytest.mark.parametrize("end", ENDS)
+@pytest.mark.parametrize("place", ["source", "progress", "between"])
+def test_half_of_an_atomic_load_cannot_be_ended(conn, place, end):
+    conn.execute("create table t(a)")
+    seen = []
+    try_to_end = outcome_of(lambda: ENDS[end](conn), seen)
+
+    def rows():
+        for _ in range(3000):
+            if place == "source" and conn.in_transaction:
+                try_to_end()
+            yield (bytes(1000),)
+        text = "bad row"
+        raise ValueError(text)
+
+    between = at_call_of("inserted", try_to_end) if place == "between" else contextlib.nullcontext()
+    with between, pytest.raises(ValueError, match="bad row"):
+        conn.bulk_load(
+            "t", rows(), atomic=True, progress=try_to_end if place == "progress" else None
+        )
+
+    assert seen
+    assert all(NESTED in str(error) for error in seen)
+    assert conn.fetchval("select count(*) from t") == 0
+
+
+def test_source_and_progress_of_a_load_use_its_connection(url):
+    with contextlib.closing(dqlite.dbapi.connect(url)) as conn:
+        conn.executescript("create table t(a, b); create table log(rows)")
+
+        def progress(rows):
+            conn.execute("insert into log values (?)", (rows,))
+            conn.commit()
+
+        rows = (row for row in conn.execute(LARGE))
+        assert conn.bulk_load("t", rows, progress=progress) == ROWS
+        assert not conn.in_transaction
+        assert conn.fetchval("select max(rows) from log") == ROWS
+
+
+@pytest.mark.parametrize("name", CALLS)
+def test_no_call_comes_between_the_statements_of_a_script(conn, name):
+    conn.execute("create table t(a)")
+    seen = []
+    with at_call_of("count_changes", outcome_of(lambda: CALLS[name](conn), seen)):
+        conn.executescript("begin; insert into t values (1); rollback")
+
+    assert NESTED in str(seen[0])
+    assert conn.fetchval("select count(*) from t") == 0
+
+
+def test_no_call_comes_between_the_steps_of_run_transaction(conn):
+    conn.execute("create table t(a)")
+    seen = []
+    with at_call_of("store_token", outcome_of(conn.commit, seen)):
+        conn.run_transaction(lambda conn: conn.execute("insert into t values (1)"))
+
+    assert NESTED in str(seen[0])
+    assert conn.fetchval("select count(*) from t") == 1
+
+
+@pytest.mark.parametrize(("name", "value"), [("autocommit", True), ("isolation_level", None)])
+def test_setting_stays_if_its_commit_is_refused(relay, database, during_next_request, name, value):
+    seen = []
+    with contextlib.closing(open_transaction(relay, database)) as conn:
+        before = getattr(conn, name)
+        during_next_request(outcome_of(lambda: setattr(conn, name, value), seen))
+        conn.execute("select 1")
+
+        assert NESTED in str(seen[0])
+        assert getattr(conn, name) == before

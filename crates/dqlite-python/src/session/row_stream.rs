@@ -44,6 +44,8 @@ struct StreamState {
     error: Option<PyErr>,
     /// True if no more messages are taken from the connection.
     done: bool,
+    /// True if the rest of the result was dropped. The end of the rows is an error then.
+    is_cut_short: bool,
     waiter: Option<Py<PyAny>>,
     bytes: usize,
     frames: usize,
@@ -83,6 +85,7 @@ impl Stream {
             tags,
             error: None,
             done: false,
+            is_cut_short: false,
             waiter: None,
             bytes: 0,
             frames: 1,
@@ -161,6 +164,17 @@ impl Stream {
         let decoded = collector.take(py, frame, &mut None);
         self.state().collector = Some(collector);
         decoded
+    }
+
+    /// Ends the stream before its last row, so that a reader that is left raises an error. Most
+    /// such streams have no reader, so the error is only created when rows are taken.
+    pub(crate) fn cut_short(&self, py: Python<'_>) {
+        let waiter = {
+            let mut state = self.state();
+            (state.done, state.is_cut_short) = (true, true);
+            state.waiter.take()
+        };
+        wake(py, waiter);
     }
 
     /// Drops the waiting rows and those that follow.
@@ -295,8 +309,10 @@ impl Stream {
             return Ok(rows);
         }
         let error = self.state().error.take();
+        let is_cut_short = self.state().is_cut_short;
         match failed.or(error) {
             Some(error) => Err(error),
+            None if is_cut_short => Err(cut_short_error(py)),
             None => Ok(rows),
         }
     }
@@ -351,8 +367,16 @@ impl Stream {
     fn take_arrow(&self, py: Python<'_>) -> PyResult<Option<ArrowTable>> {
         self.catch_up(py);
         let mut state = self.state();
+        if state.is_cut_short && !state.builder.as_ref().is_some_and(BatchBuilder::is_ready) {
+            drop(state);
+            return Err(cut_short_error(py));
+        }
+
         state.bytes = 0;
-        let (done, lost) = (state.is_complete(), state.error.is_some());
+        let (done, lost) = (
+            state.is_complete(),
+            state.error.is_some() || state.is_cut_short,
+        );
         let Some(mut builder) = state.builder.take() else {
             return Ok(None);
         };
@@ -400,6 +424,15 @@ fn overflow(py: Python<'_>, bytes: usize) -> PyErr {
         bytes >> 20
     );
     errors::ExceptionBuilder::new(py, "OperationalError", text).error()
+}
+
+/// The error for the reader of a result whose rest was dropped.
+fn cut_short_error(py: Python<'_>) -> PyErr {
+    errors::interface(
+        py,
+        "the rest of this result was dropped before it was read: its cursor was closed or has run \
+         another statement, or its connection went back to the pool; run the query again",
+    )
 }
 
 /// The error for a backlog that cannot be written or read.

@@ -60,6 +60,7 @@ pub(crate) fn leave(slf: PyConnection<'_, '_>, stream: &Bound<'_, Stream>) -> Py
         if matches!(state.link, SocketState::Borrowed(_)) {
             // The synchronous call that reads must still recognise these rows.
             drop(state);
+            stream.get().cut_short(py);
             stream.get().discard();
             return Ok(());
         }
@@ -70,7 +71,12 @@ pub(crate) fn leave(slf: PyConnection<'_, '_>, stream: &Bound<'_, Stream>) -> Py
         }
         left
     };
-    if left.is_none() || connection.affinity.event_loop(py).is_none() {
+    if left.is_none() {
+        return Ok(());
+    }
+
+    stream.get().cut_short(py);
+    if connection.affinity.event_loop(py).is_none() {
         return Ok(());
     }
     flush_or_report(slf);
