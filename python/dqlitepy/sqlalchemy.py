@@ -48,11 +48,11 @@ class JSON(TypeDecorator[Any]):
         deserialize = self.impl_instance.result_processor(dialect, None)
         return value if deserialize is None else deserialize(value)
 
-    def bind_processor(self, dialect: Dialect) -> Callable[[Any], Any]:
+    def bind_processor(self, dialect: Dialect) -> Callable[..., Any]:
         """Return `process_bind_param` alone."""
         return partial(self.process_bind_param, dialect=dialect)
 
-    def result_processor(self, dialect: Dialect, coltype: Any) -> Callable[[Any], Any]:
+    def result_processor(self, dialect: Dialect, coltype: Any) -> Callable[..., Any]:
         """Return `process_result_value` alone."""
         del coltype
 
