@@ -28,19 +28,16 @@ impl<'m> Lists<'m> {
                 continue;
             }
             let address = member.info.address.as_str();
-            match member.report().and_then(|it| it.revoked.as_ref()) {
-                Some(revoked) => {
-                    lists
-                        .by_digest
-                        .entry(&revoked.digest)
-                        .or_default()
-                        .push(address);
-                    lists.has_replicated |= revoked.replicated > 0;
-                }
-                None => {
-                    lists.too_old.push(address);
-                    lists.may_hide_names |= member.report().is_some_and(|it| it.tls.is_some());
-                }
+            if let Some(revoked) = member.report().and_then(|it| it.revoked.as_ref()) {
+                lists
+                    .by_digest
+                    .entry(&revoked.digest)
+                    .or_default()
+                    .push(address);
+                lists.has_replicated |= revoked.replicated > 0;
+            } else {
+                lists.too_old.push(address);
+                lists.may_hide_names |= member.report().is_some_and(|it| it.tls.is_some());
             }
         }
         lists

@@ -121,7 +121,7 @@ impl Adding<'_, '_> {
             match self.try_lines(&format!("BETWEEN {first} AND {until}"), first, until)? {
                 Tried::Stored => (after, lines) = (until, (lines * 2).min(APPENDED_LINES)),
                 Tried::Refused(Refusal { reason, .. }) if lines > 1 => {
-                    first_refusal.get_or_insert_with(|| (first, until, reason));
+                    first_refusal.get_or_insert((first, until, reason));
                     lines = (lines / 8).max(1);
                 }
                 Tried::Refused(refusal) => {
