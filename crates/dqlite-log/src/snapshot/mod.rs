@@ -172,10 +172,11 @@ pub fn remove_fallback(directory: &dyn Directory) -> io::Result<()> {
         return Ok(());
     };
 
-    // The segment with the last entry of the snapshot stays, for libdqlite's loader.
+    // A segment that ends with the snapshot goes too, because one large entry in it could take the
+    // room of the next snapshot. The log then begins behind the snapshot, as after an installation.
     let mut covered = names::segments(&names);
     covered
-        .retain(|name| matches!(name, SegmentName::Closed(_, last) if *last < newest.last.index));
+        .retain(|name| matches!(name, SegmentName::Closed(_, last) if *last <= newest.last.index));
     if older.is_empty() && covered.is_empty() {
         return Ok(());
     }
