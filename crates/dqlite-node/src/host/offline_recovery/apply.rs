@@ -160,7 +160,7 @@ fn copy_data(source: &Inspection, copy: &Path) -> io::Result<()> {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if !is_transient(&name) && entry.file_type()?.is_file() {
-            // An error that the inspection has not met would lose pages without the operator's consent.
+            // The operator has agreed to a loss of pages only if the inspection has shown one.
             let skips_bad_sectors = name == PAGES && source.is_damaged();
             copy_file(
                 &entry.path(),
