@@ -1,12 +1,13 @@
 //! Reads all stored pages in the background, so that damage is found while peers can mend it.
 //!
-//! A check of 1 TiB takes 58 hours. So the file `check-position` keeps its place over a restart.
+//! A check of 1 TiB takes 58 hours. So the file `check-position` keeps its place over a restart,
+//! and also where the check has met damage.
 //! The file is not synced: after a power failure, the check repeats some pages.
 
+use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use std::{fs, mem};
 
 use dqlite_store::{CheckPosition, Store};
 
@@ -21,14 +22,30 @@ const PAUSE: Duration = Duration::from_hours(24);
 const PAUSE_AFTER_DAMAGE: Duration = Duration::from_mins(10);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The file keeps at most so many places with damage.
+const MAX_DAMAGED_PLACES: usize = 64;
+
+/// A database, and the number of its pages before a step.
+type Place = (Vec<u8>, u32);
+
 pub(super) struct PageCheck {
     file: PathBuf,
     position: CheckPosition,
     /// True while this check continues that of an earlier process.
     is_continued: bool,
-    has_met_damage: bool,
+    /// The steps of this check that have met damage, one for each database in which they begin.
+    damaged_places: Vec<Place>,
+    /// Those of an earlier process. They come first, so that the status names the databases again.
+    former_places: Vec<Place>,
     next_check: Instant,
     saved: Instant,
+}
+
+fn position((database, checked_pages): Place) -> CheckPosition {
+    CheckPosition {
+        database,
+        checked_pages,
+    }
 }
 
 impl PageCheck {
@@ -36,22 +53,23 @@ impl PageCheck {
     pub(super) fn resume(directory: &Path) -> Self {
         let file = directory.join("check-position");
         let text = fs::read(&file).unwrap_or_default();
-        let (database, checked_pages) = serde_json::from_slice(&text).unwrap_or_default();
-        let position = CheckPosition {
-            database,
-            checked_pages,
-        };
+        let (place, former_places) = serde_json::from_slice(&text).unwrap_or_default();
+        let position = position(place);
 
         let is_continued = position != CheckPosition::default();
         if is_continued {
-            let name = String::from_utf8_lossy(&position.database);
-            tracing::info!("the check of pages continues behind page {checked_pages} of {name:?}");
+            let (name, pages) = (
+                String::from_utf8_lossy(&position.database),
+                position.checked_pages,
+            );
+            tracing::info!("the check of pages continues behind page {pages} of {name:?}");
         }
         Self {
             file,
             position,
             is_continued,
-            has_met_damage: false,
+            damaged_places: Vec::new(),
+            former_places,
             next_check: Instant::now(),
             saved: Instant::now(),
         }
@@ -59,6 +77,15 @@ impl PageCheck {
 
     /// Reads the next pages, if that is due. Each read notes its damage for the repair.
     pub(super) fn step(&mut self, store: &Store, damaged: &DamagedDatabases) {
+        if let Some(place) = self.former_places.pop() {
+            let position = position(place);
+            let (damage, _) = store.snapshot().check(&position, CHECKED_PAGES);
+            if !damage.is_empty() {
+                self.note_damage(position);
+            }
+            return;
+        }
+
         if self.position == CheckPosition::default() {
             if Instant::now() < self.next_check && !damaged.needs_check() {
                 return;
@@ -67,46 +94,67 @@ impl PageCheck {
         }
 
         let (damage, next) = store.snapshot().check(&self.position, CHECKED_PAGES);
-        self.has_met_damage |= !damage.is_empty();
+        if !damage.is_empty() {
+            // The step is repeated while the whole file is out of reach. Otherwise the check would
+            // skip pages, and note more damage than the store remembers.
+            if store.page_file().probe().is_err() {
+                return;
+            }
+            self.note_damage(self.position.clone());
+        }
+
         let Some(next) = next else {
             damaged.end_check();
             return self.finish();
         };
-
         self.position = next;
         if self.saved.elapsed() >= SAVE_INTERVAL {
-            self.saved = Instant::now();
             self.save();
+        }
+    }
+
+    fn note_damage(&mut self, step: CheckPosition) {
+        let is_known = |(database, _): &Place| *database == step.database;
+        let places = &mut self.damaged_places;
+        if places.len() < MAX_DAMAGED_PLACES && !places.iter().any(is_known) {
+            places.push((step.database, step.checked_pages));
         }
     }
 
     fn finish(&mut self) {
         self.position = CheckPosition::default();
-        if let Err(reason) = fs::remove_file(&self.file)
-            && reason.kind() != ErrorKind::NotFound
-        {
-            tracing::debug!("remove {}: {reason}", self.file.display());
-        }
+        self.save();
 
         // The pages before the saved position can have gone bad while the node was down.
         if self.is_continued {
             self.is_continued = false;
             return;
         }
+
         tracing::debug!("checked all pages");
-        let pause = if mem::take(&mut self.has_met_damage) {
-            PAUSE_AFTER_DAMAGE
-        } else {
+        let pause = if self.damaged_places.is_empty() {
             PAUSE
+        } else {
+            PAUSE_AFTER_DAMAGE
         };
+        self.damaged_places.clear();
         self.next_check = Instant::now() + pause;
     }
 
-    fn save(&self) {
-        let fields = (&self.position.database, self.position.checked_pages);
-        let text = serde_json::to_vec(&fields).expect("numbers are valid JSON");
-        if let Err(reason) = write_unsynced(&self.file, &text) {
-            tracing::debug!("write {}: {reason}", self.file.display());
+    fn save(&mut self) {
+        self.saved = Instant::now();
+
+        let saved = if self.position == CheckPosition::default() && self.damaged_places.is_empty() {
+            fs::remove_file(&self.file)
+        } else {
+            let place = (&self.position.database, self.position.checked_pages);
+            let text = serde_json::to_vec(&(place, &self.damaged_places));
+            write_unsynced(&self.file, &text.expect("numbers are valid JSON"))
+        };
+        if let Err(reason) = saved
+            && reason.kind() != ErrorKind::NotFound
+        {
+            tracing::debug!("save {}: {reason}", self.file.display());
         }
     }
 }

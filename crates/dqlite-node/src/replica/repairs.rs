@@ -19,6 +19,8 @@ use parking_lot::Mutex;
 const PASSING_ROUNDS: u32 = 3;
 /// After so many rounds without progress, the peers probably cannot help.
 const LASTING_ROUNDS: u32 = 5;
+/// From then on, a round asks the peers for so many single blocks.
+const TRIAL_BLOCKS: usize = 8;
 /// A round rewrites at most so many pages of each database.
 const MAX_ROUND_PAGES: usize = 4096;
 
@@ -180,8 +182,20 @@ fn repair_database(
     let mut is_pending = false;
     record.has_lost_pages = false;
 
-    for damage in all_damage {
-        let repair = store.repair(damage, |request| members.ask(&request).into_iter());
+    // Each block costs a request to each peer. If they have not helped for long, a few blocks tell
+    // whether that has changed.
+    let mut expects_help = record.failed_rounds < LASTING_ROUNDS;
+    for (nth, damage) in all_damage.iter().enumerate() {
+        let repair = store.repair(damage, |request| {
+            let asks = expects_help || nth < TRIAL_BLOCKS;
+            if asks {
+                members.ask(&request)
+            } else {
+                Vec::new()
+            }
+            .into_iter()
+        });
+        expects_help |= matches!(repair, Repair::Done);
         is_pending |= !matches!(repair, Repair::Needless | Repair::Done);
         let is_lost = match &repair {
             Repair::Lost(_) => true,

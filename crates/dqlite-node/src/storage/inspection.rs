@@ -1,5 +1,6 @@
 //! Reads a directory without locking or changing it, and explains what it finds.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, chown};
@@ -24,6 +25,7 @@ use crate::storage::{aside, damaged_data};
 const SEGMENTS_BYTES: u64 = 24 << 20;
 const MAX_FILE_BYTES: u64 = 1 << 20;
 const CHECKED_PAGES: u32 = 4096;
+/// So many damaged blocks are listed for each database.
 const MAX_LISTED_PAGES: usize = 20;
 
 /// A directory and everything that is known of it.
@@ -47,6 +49,8 @@ pub struct Inspection {
     pub unchecked: Vec<String>,
     /// The directories within this one that have damaged data of a former identity.
     pub kept_damaged: Vec<String>,
+    /// The number of damaged blocks of each database that has any.
+    pub damaged_blocks: BTreeMap<String, usize>,
 }
 
 /// How bad a finding is.
@@ -91,6 +95,7 @@ impl Inspection {
             findings: Vec::new(),
             unchecked: Vec::new(),
             kept_damaged: damaged_data::kept_inside(&path)?,
+            damaged_blocks: BTreeMap::new(),
             path,
         };
         found.read_identity()?;
@@ -173,7 +178,7 @@ impl Inspection {
         }
         if let Some(newest) = loaded.snapshot {
             for older in names::snapshots(&directory.list()?).range(..newest.name) {
-                self.check_older_snapshot(&directory, *older)?;
+                self.check_older_snapshot(&directory, *older);
             }
             self.unchecked
                 .extend((!newest.state.has_checksum).then(|| newest.name.data()));
@@ -192,18 +197,32 @@ impl Inspection {
     fn check_pages(&mut self, stored: &dqlite_store::Snapshot) {
         let advice = "check the disk; a running node repairs this from a second copy or another \
                       member; without one, restore or drop the database";
-        let (mut next, mut count) = (Some(CheckPosition::default()), 0);
-        while let Some(position) = next {
-            let damage;
-            (damage, next) = stored.check(&position, CHECKED_PAGES);
-            for reason in damage.iter().take(MAX_LISTED_PAGES.saturating_sub(count)) {
-                self.find(Severity::Damage, names::PAGES, reason.to_string(), advice);
+        for (name, state) in stored.databases() {
+            let mut count = 0;
+            for checked_pages in (0..state.page_count()).step_by(CHECKED_PAGES as usize) {
+                let database = name.to_owned();
+                let position = CheckPosition {
+                    database,
+                    checked_pages,
+                };
+                let pages = CHECKED_PAGES.min(state.page_count() - checked_pages);
+
+                let (damage, _) = stored.check(&position, pages);
+                for reason in damage.iter().take(MAX_LISTED_PAGES.saturating_sub(count)) {
+                    self.find(Severity::Damage, names::PAGES, reason.to_string(), advice);
+                }
+                count += damage.len();
             }
-            count += damage.len();
-        }
-        if count > MAX_LISTED_PAGES {
-            let problem = format!("{} more blocks are damaged", count - MAX_LISTED_PAGES);
-            self.find(Severity::Damage, names::PAGES, problem, advice);
+
+            let name = String::from_utf8_lossy(name).into_owned();
+            if count > MAX_LISTED_PAGES {
+                let more = count - MAX_LISTED_PAGES;
+                let problem = format!("the database {name:?}: {more} more blocks are damaged");
+                self.find(Severity::Damage, names::PAGES, problem, advice);
+            }
+            if count > 0 {
+                self.damaged_blocks.insert(name, count);
+            }
         }
 
         for name in stored.with_indirect_links() {
@@ -216,12 +235,16 @@ impl Inspection {
     }
 
     /// The start does not read an older snapshot, but a salvage may need it.
-    fn check_older_snapshot(
-        &mut self,
-        directory: &Arc<dyn Directory>,
-        name: names::SnapshotName,
-    ) -> io::Result<()> {
-        match snapshot::read(&**directory, name, &raft_log::snapshot_checker(directory))? {
+    fn check_older_snapshot(&mut self, directory: &Arc<dyn Directory>, name: names::SnapshotName) {
+        let read = snapshot::read(&**directory, name, &raft_log::snapshot_checker(directory));
+        let unreadable = |reason: io::Error| {
+            Err(Damage {
+                file: name.data(),
+                what: reason.to_string(),
+            })
+        };
+
+        match read.unwrap_or_else(unreadable) {
             Ok((_, it)) => self
                 .unchecked
                 .extend((!it.has_checksum).then(|| name.data())),
@@ -231,7 +254,6 @@ impl Inspection {
                 self.find(Severity::Damage, &file, what, advice);
             }
         }
-        Ok(())
     }
 
     /// Compares the identity with the members in the log.

@@ -244,7 +244,7 @@ impl PageFile {
     }
 
     /// Fails if the file cannot be read at all, as while its storage is disconnected.
-    pub(crate) fn probe(&self) -> io::Result<()> {
+    pub fn probe(&self) -> io::Result<()> {
         let Some(blocks) = self.blocks.get() else {
             return Ok(());
         };

@@ -424,13 +424,15 @@ fn more_damage_than_a_node_remembers_hides_no_damaged_database() {
     });
     cluster.start_node(0).unwrap();
 
-    for is_checking in [true, false] {
-        let exists = || node.data_dir().join("check-position").exists();
-        await_that("the check", || {
-            (exists() == is_checking).then_some(()).ok_or(())
-        })
-        .unwrap();
-    }
+    let mut was_in_large = false;
+    await_that("the end of the check", || {
+        let saved = fs::read(node.data_dir().join("check-position")).unwrap_or_default();
+        let saved: serde_json::Value = serde_json::from_slice(&saved).unwrap_or_default();
+        let is_in_large = saved[0][0] == serde_json::json!(b"large");
+        was_in_large |= is_in_large;
+        (was_in_large && !is_in_large).then_some(()).ok_or(saved)
+    })
+    .unwrap();
     await_damaged(node, &["app", "large"]);
 }
 

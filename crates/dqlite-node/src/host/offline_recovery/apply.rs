@@ -5,10 +5,7 @@ use std::io::{self, Read as _};
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::thread;
-use std::time::Duration;
 
-use dqlite_log::names::PAGES;
 use dqlite_proto::{NodeInfo, Role};
 use dqlite_store::PAGE_BYTES;
 use rustix::fs::{AtFlags, CWD, SeekFrom, StatxAttributes, StatxFlags, seek, statx};
@@ -25,10 +22,6 @@ use crate::time::unix_ms;
 
 /// Raft prepares segments of 24 MiB.
 const SPARE_BYTES: u64 = 32 << 20;
-/// A block is read again after this time, because an error may pass.
-const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// More unreadable blocks in one stretch of the page file are a failure of the disk.
-const MAX_LOST_BLOCKS: u32 = 64;
 
 /// A recovered node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,70 +149,80 @@ fn copy_data(source: &Inspection, copy: &Path) -> io::Result<()> {
         );
         return Err(io::Error::new(io::ErrorKind::StorageFull, text));
     }
+
+    let mut read_error = None;
     for entry in fs::read_dir(&source.path)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if !is_transient(&name) && entry.file_type()?.is_file() {
-            // The operator has agreed to a loss of pages only if the inspection has shown one.
-            let skips_bad_sectors = name == PAGES && source.is_damaged();
-            copy_file(
-                &entry.path(),
-                &copy.join(entry.file_name()),
-                skips_bad_sectors,
-            )
-            .map_err(|reason| {
-                let text = format!("copy {}: {reason}; check the disk", entry.path().display());
-                io::Error::new(reason.kind(), text)
-            })?;
+            let skipped = copy_file(&entry.path(), &copy.join(entry.file_name()))?;
+            read_error = read_error.or(skipped.map(|reason| (entry.path(), reason)));
         }
+    }
+
+    // A bad sector does no harm if nothing needs it, or if the operator has accepted its loss. Any
+    // other error may pass, and must not cost intact data.
+    if let Some((file, reason)) = read_error
+        && has_lost_more(&Inspection::read(copy)?, source)
+    {
+        let text = format!(
+            "read {}: {reason}; the copy would lack data that was readable before. Check the \
+             disk, and recover again",
+            file.display()
+        );
+        return Err(io::Error::new(reason.kind(), text));
     }
     Ok(())
 }
 
-fn copy_file(from: &Path, to: &Path, skips_bad_sectors: bool) -> io::Result<()> {
+fn has_lost_more(copy: &Inspection, source: &Inspection) -> bool {
+    let is_worse = |(name, count)| Some(count) > source.damaged_blocks.get(name);
+    (&copy.log.snapshot, copy.log.end) != (&source.log.snapshot, source.log.end)
+        || copy.damaged_blocks.iter().any(is_worse)
+}
+
+/// Leaves zeros in place of the blocks that cannot be read. Returns the error of such a block.
+fn copy_file(from: &Path, to: &Path) -> io::Result<Option<io::Error>> {
     let mut options = OpenOptions::new();
     let mut file = options.write(true).create_new(true).mode(0o600).open(to)?;
     let mut source = File::open(from)?;
     file.set_len(source.metadata()?.len())?;
+
     // The holes of the page file stay holes.
-    let mut end = 0;
+    let (mut end, mut read_error) = (0, None);
     loop {
         let start = match seek(&source, SeekFrom::Data(end)) {
-            Err(Errno::NXIO) => return file.sync_all(),
+            Err(Errno::NXIO) => return file.sync_all().map(|()| read_error),
             start => start?,
         };
         end = seek(&source, SeekFrom::Hole(start))?;
         seek(&source, SeekFrom::Start(start))?;
         seek(&file, SeekFrom::Start(start))?;
-        match io::copy(&mut (&mut source).take(end - start), &mut file) {
-            Err(_) if skips_bad_sectors => copy_readable_blocks(&source, &file, start..end)?,
-            copied => drop(copied?),
+
+        if io::copy(&mut (&mut source).take(end - start), &mut file).is_err() {
+            read_error = read_error.or(copy_readable_blocks(&source, &file, start..end)?);
         }
     }
 }
 
-/// Leaves zeros in place of each bad sector. The checksums then show the damaged databases, and the
-/// others are recovered. Fails if the disk itself fails, because the copy would lose intact pages.
-fn copy_readable_blocks(source: &File, copy: &File, bytes: Range<u64>) -> io::Result<()> {
-    let mut lost_blocks = 0;
+/// Returns the first error of a read. Only an error of a write is a failure.
+fn copy_readable_blocks(
+    source: &File,
+    copy: &File,
+    bytes: Range<u64>,
+) -> io::Result<Option<io::Error>> {
+    let mut read_error = None;
     for start in bytes.clone().step_by(PAGE_BYTES) {
         let mut block = [0; PAGE_BYTES];
         let length = usize::try_from(bytes.end - start).map_or(PAGE_BYTES, |it| it.min(PAGE_BYTES));
         let block = &mut block[..length];
 
-        let mut read = source.read_exact_at(block, start);
-        if read.is_err() {
-            thread::sleep(READ_RETRY_DELAY);
-            read = source.read_exact_at(block, start);
-        }
-
-        match read {
+        match source.read_exact_at(block, start) {
             Ok(()) => copy.write_all_at(block, start)?,
-            Err(reason) if lost_blocks == MAX_LOST_BLOCKS => return Err(reason),
-            Err(_) => lost_blocks += 1,
+            Err(reason) => read_error = read_error.or(Some(reason)),
         }
     }
-    Ok(())
+    Ok(read_error)
 }
 
 /// The identity, marks, locks and temporary files of the former node.
@@ -237,4 +240,27 @@ fn is_transient(name: &str) -> bool {
         LOST_TABLE,
     ];
     ours.contains(&name) || name.starts_with("tmp-") || name.starts_with("corrupt-")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_may_lack_only_the_blocks_that_were_known_as_damaged() {
+        let empty = tempfile::tempdir().unwrap();
+        let with = |damage: &[(&str, usize)]| Inspection {
+            damaged_blocks: damage
+                .iter()
+                .map(|(name, n)| ((*name).to_owned(), *n))
+                .collect(),
+            ..Inspection::read(empty.path()).unwrap()
+        };
+
+        let source = with(&[("idle", 70)]);
+        assert!(!has_lost_more(&with(&[]), &source));
+        assert!(!has_lost_more(&with(&[("idle", 70)]), &source));
+        assert!(has_lost_more(&with(&[("idle", 71)]), &source));
+        assert!(has_lost_more(&with(&[("orders", 1)]), &source));
+    }
 }

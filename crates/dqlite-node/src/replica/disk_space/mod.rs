@@ -14,7 +14,7 @@ mod room;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -37,6 +37,8 @@ const OUTDATED_BYTES: u64 = 16 << 20;
 const QUIET_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a refusal, the node has freed what it can. So for this time, the next ones come at once.
 const REFUSAL_MEMORY: Duration = Duration::from_secs(10);
+/// The pause after the fallback could not be removed. Each attempt reads the newest snapshot.
+const FALLBACK_RETRY_DELAY: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The space on the disk of this node.
@@ -49,11 +51,12 @@ pub(crate) struct DiskSpace {
 
     /// Held while snapshot files or the reserve file change. Raft's event loop never takes it.
     files: Mutex<()>,
-    /// These three and the flag change under that lock.
+    /// These four change under that lock.
     reserved_bytes: AtomicU64,
     newest_snapshot_bytes: AtomicU64,
     older_snapshot_bytes: AtomicU64,
-    may_have_fallback: AtomicBool,
+    /// From when on the fallback may be removed; `None` if there is none.
+    fallback_removable: Mutex<Option<Instant>>,
 
     /// The size of the data at the last look, in the newest snapshot, and the largest since then.
     data_bytes: AtomicU64,
@@ -219,7 +222,8 @@ impl DiskSpace {
     fn wait_for_room(&self, mut check: impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
         let began = Instant::now();
         let mut quiet_until = began;
-        if self.recent_refusal().is_none() {
+        let waits = self.recent_refusal().is_none();
+        if waits {
             quiet_until += QUIET_TIMEOUT;
         }
 
@@ -239,7 +243,13 @@ impl DiskSpace {
         self.waiters.fetch_sub(1, Relaxed);
 
         if let Err(Error::LacksDiskSpace { is_own, grows, .. }) = result {
-            *self.last_refusal.lock() = Some((Refusal { is_own, grows }, Instant::now()));
+            // Only a wait renews the time. Otherwise steady refusals would end all waits for ever.
+            let mut last_refusal = self.last_refusal.lock();
+            let time = match *last_refusal {
+                Some((_, time)) if !waits => time,
+                _ => Instant::now(),
+            };
+            *last_refusal = Some((Refusal { is_own, grows }, time));
         }
         result
     }
@@ -264,7 +274,7 @@ impl DiskSpace {
             reserved_bytes: AtomicU64::new(0),
             newest_snapshot_bytes: AtomicU64::new(0),
             older_snapshot_bytes: AtomicU64::new(0),
-            may_have_fallback: AtomicBool::new(true),
+            fallback_removable: Mutex::new(Some(Instant::now())),
             data_bytes: AtomicU64::new(0),
             snapshot_data_bytes: AtomicU64::new(0),
             peak_data_bytes: AtomicU64::new(0),
@@ -296,6 +306,8 @@ impl DiskSpace {
             self.remove_reserve();
         }
         if log_lacks_space || self.is_short() {
+            // The last measurement may have failed, and a full disk causes no other.
+            self.measure_files();
             self.remove_fallback();
         }
 
@@ -321,7 +333,7 @@ impl DiskSpace {
         // A node that takes a snapshot has the entries, and no longer catches up.
         store.forget_partial_copy();
         self.record_snapshot(data_bytes);
-        self.may_have_fallback.store(true, Relaxed);
+        *self.fallback_removable.lock() = Some(Instant::now());
         self.measure_files();
         Ok(())
     }
@@ -401,12 +413,15 @@ impl DiskSpace {
     }
 
     fn remove_fallback(&self) {
-        if !self.may_have_fallback.swap(false, Relaxed) {
+        let now = Instant::now();
+        let due = self.fallback_removable.lock().take_if(|time| *time <= now);
+        if due.is_none() {
             return;
         }
 
         if let Err(reason) = snapshot::remove_fallback(&*self.directory) {
             tracing::warn!("the older snapshot and its log stay on the full disk: {reason}");
+            *self.fallback_removable.lock() = Some(Instant::now() + FALLBACK_RETRY_DELAY);
         }
         self.measure_files();
     }
@@ -454,7 +469,7 @@ impl DiskSpace {
         allocated
     }
 
-    /// A file that cannot be measured counts as empty.
+    /// A file that cannot be measured counts as empty, until the next call.
     fn measure_files(&self) {
         let size = |name: &str| self.directory.open(name).and_then(|file| file.size());
         self.reserved_bytes
