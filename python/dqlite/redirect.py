@@ -29,7 +29,8 @@ def redirect_sqlite3(paths: Mapping[Any, Target], /, **options: Any) -> Redirect
     A path without a file gets a placeholder: now if its database has a schema, and otherwise at the
     first connection. It is empty until the database has a schema, and then a short text. So this
     call asks each cluster, and waits up to 3 seconds or `connect_timeout` for one that neither
-    answers nor refuses the connection. Other files are never changed.
+    answers nor refuses the connection. The placeholder is removed when the last redirect of the
+    path ends, or its process exits normally. Other files are never changed.
 
     ``sqlite3.Connection(path)``, and a ``connect`` that was imported before this call, are not
     redirected. They open a local database that is at the path, with a logged warning, and so does a

@@ -28,6 +28,15 @@ _INSERT: Final = re.compile(r'(INSERT INTO (?:"[^"]*"|[^" ])+ VALUES)(\(.*\));',
 _STATEMENT_CHARS: Final = 256 * 1024
 """Rows are joined to statements of about this length, because each takes a round trip."""
 
+_MAX_STATEMENT_CHARS: Final = 2 * _STATEMENT_CHARS
+"""A node takes 4 MiB of SQL text, and a character has up to 4 bytes. Parameters do not count."""
+
+_MAX_LITERAL_CHARS: Final = 256
+"""A row of 2,000 such literals still fits in a statement."""
+
+_QUOTED: Final = re.compile(r"""X'[^']*'|"[^"]*"|(?:'[^']*')+""")
+"""A name, a blob or a text in a dump."""
+
 
 def backup(copy_to: Callable[..., None], target: Any, options: dict[str, Any]) -> None:
     """Call the ``backup`` of a source, `copy_to`, with a target that may be redirected."""
@@ -44,6 +53,13 @@ def backup(copy_to: Callable[..., None], target: Any, options: dict[str, Any]) -
         try:
             served.replace_content(file)
         except exceptions.NotSupportedError as error:
+            if "no such module" in str(error):
+                text = (
+                    "cannot copy a virtual table of an extension; the target is unchanged. Save "
+                    f"the source as a file, and use `dqlite restore` ({error})"
+                )
+                raise exceptions.NotSupportedError(text) from error
+
             if "no query solution" not in str(error):
                 raise
             text = (
@@ -73,7 +89,28 @@ async def replace_content(core: Executor, file: Path) -> None:
         with closing(dump_of_shell(file)) as statements:
             for sql in _with_joined_rows(statements):
                 if _native.statement_kind(sql) not in {"begin", "commit", "rollback"}:
-                    await core.perform(RUN, sql, ())
+                    await core.perform(RUN, *_with_parameters(sql))
+
+
+def _with_parameters(sql: str) -> tuple[str, tuple[str | bytes, ...]]:
+    """Move the large values of a long INSERT from its text into parameters."""
+    if len(sql) <= _MAX_STATEMENT_CHARS or not sql.startswith("INSERT INTO "):
+        return sql, ()
+
+    values: list[str | bytes] = []
+
+    def bind(match: re.Match[str]) -> str:
+        quoted = match[0]
+        if len(quoted) <= _MAX_LITERAL_CHARS or quoted.startswith('"'):
+            return quoted
+
+        if quoted.startswith("X"):
+            values.append(bytes.fromhex(quoted[2:-1]))
+        else:
+            values.append(quoted[1:-1].replace("''", "'"))
+        return "?"
+
+    return _QUOTED.sub(bind, sql), tuple(values)
 
 
 def _with_joined_rows(statements: Iterable[str]) -> Iterator[str]:

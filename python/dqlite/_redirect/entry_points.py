@@ -42,12 +42,15 @@ class EntryPoints:
 
     def replace(self) -> None:
         """Let ``connect`` serve redirected paths, unless it does so already."""
-        if any(made.is_in_place() for made in self._replacements):
-            return
-
-        substitute = self._substitute(sqlite3.connect)
+        # Each module is checked alone: the end of a `mock.patch` puts back only one original.
+        substitutes: dict[int, Any] = {}
         for module in _MODULES:
-            self._replacements.append(_Replacement(module, module.connect, substitute))
+            if any(made.module is module and made.is_in_place() for made in self._replacements):
+                continue
+
+            original = module.connect
+            substitute = substitutes.setdefault(id(original), self._substitute(original))
+            self._replacements.append(_Replacement(module, original, substitute))
             module.connect = substitute
 
     def restore(self) -> None:

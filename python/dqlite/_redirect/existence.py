@@ -79,11 +79,12 @@ def update_while_connected(path: RedirectedPath) -> None:
         return
 
     file = resolved(path.absolute)
+    path.hold.take(file)
     if placeholder.is_empty(file) or (not file.exists() and placeholder.can_change(file)):
         # The program's own call has succeeded, and must not fail here. The next one asks again.
         with suppress(exceptions.Error, OSError):
             placeholder.create(file, has_schema=_has_schema(path))
-    path.hold.take(file)
+        path.hold.take(file)
 
 
 def _require_listener(hosts: frozenset[str]) -> None:

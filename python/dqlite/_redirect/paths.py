@@ -9,7 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from dqlite._connect_options import Target
-from dqlite._redirect.placeholder import MIN_DATABASE_BYTES, Hold
+from dqlite._redirect import placeholder
+from dqlite._redirect.hold import Hold
+from dqlite._redirect.placeholder import MIN_DATABASE_BYTES
 
 
 class RedirectedPath:
@@ -35,10 +37,14 @@ class RedirectedPath:
         A program may create a link after the redirect, or point ``current`` to another release.
         """
         current = resolved(self.absolute)
-        if current == file or _is_same(current, file):
+        if current == file:
             return True
 
-        # A file that does not exist yet, in a directory that is mounted twice.
+        # A hard link to any other file is a local file: a program may keep its old data in it.
+        if _is_same(current, file) and placeholder.is_at(file):
+            return True
+
+        # The same name in a directory that is mounted twice.
         return current.name == file.name and _is_same(current.parent, file.parent)
 
     def take_local_change(self) -> bool:

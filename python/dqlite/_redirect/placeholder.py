@@ -10,15 +10,13 @@ from __future__ import annotations
 import logging
 import os
 import stat
-import sys
-import threading
 import time
-from contextlib import suppress
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
-if sys.platform != "win32":
-    import fcntl
+from dqlite._redirect import locks
 
 # Later versions must recognize the placeholders of this one, so the first line never changes.
 _FIRST_LINE: Final = b"dqlite placeholder\n"
@@ -30,12 +28,6 @@ _CONTENT: Final = _FIRST_LINE + (
 _SECOND_NS: Final = 10**9
 _EMPTY_MARK_NS: Final = 314_159_200
 """The fraction of a second in the modification time that tells our empty file from a user's."""
-
-_HOLDS: Final = threading.Semaphore(64)
-"""Each hold takes a descriptor. A path for each of many tenants must not use them all up."""
-
-_HELD_OFFSET: Final = 271_828_183
-"""The position of a descriptor that holds a placeholder. Nothing is read or written there."""
 
 MIN_DATABASE_BYTES: Final = 512
 """SQLite's smallest page. A shorter file has no data."""
@@ -53,7 +45,8 @@ def is_at(file: Path) -> bool:
 
         if status.st_size == 0:
             return status.st_mtime_ns % _SECOND_NS == _EMPTY_MARK_NS
-        return file.read_bytes().startswith(_FIRST_LINE)
+        with _opened(file, os.O_RDONLY) as descriptor:
+            return os.read(descriptor, len(_FIRST_LINE)) == _FIRST_LINE
     except OSError:
         return False
 
@@ -75,8 +68,9 @@ def can_change(file: Path) -> bool:
 def create(file: Path, *, has_schema: bool) -> None:
     """Create a placeholder or fill an empty one, if the directory allows that."""
     if has_schema and is_empty(file):
-        with suppress(OSError), file.open("r+b") as output:  # in place, because of the holds
-            output.write(_CONTENT)
+        # In place, because the program may have locked this file.
+        with suppress(OSError), _opened(file, os.O_WRONLY) as descriptor:
+            os.write(descriptor, _CONTENT)
 
     if os.path.lexists(file) or not os.access(file.parent, os.W_OK):
         return
@@ -109,85 +103,15 @@ def remove(file: Path) -> None:
             file.unlink()
 
 
-class _Descriptor(NamedTuple):
-    number: int
-    status: os.stat_result
-
-    def is_ours(self) -> bool:
-        """Return whether the number still belongs to the descriptor that we have opened.
-
-        A daemon closes all descriptors, and the program's next file gets the same number.
-        """
-        try:
-            # The inode alone is no proof: a new file may get that of a removed placeholder.
-            is_same_file = os.path.samestat(os.fstat(self.number), self.status)
-            return is_same_file and os.lseek(self.number, 0, os.SEEK_CUR) == _HELD_OFFSET
-        except OSError:
-            return False
-
-
-class Hold:
-    """Keeps a placeholder in place when another redirect of its path ends, in any process.
-
-    It is a shared ``flock``. Windows needs none, because it removes no file that is open.
-    """
-
-    def __init__(self) -> None:
-        """Hold nothing yet."""
-        self._descriptors: list[_Descriptor] = []
-
-    def take(self, file: Path) -> None:
-        """Hold the placeholder that is at this place now, in place of an earlier one."""
+@contextmanager
+def _opened(file: Path, flags: int) -> Generator[int]:
+    """Open a file. It stays open if the program has a ``lockf`` lock, which a close would drop."""
+    descriptor = os.open(file, flags | getattr(os, "O_BINARY", 0))
+    try:
+        yield descriptor
+    finally:
+        is_locked = False
         with suppress(OSError):
-            status = file.lstat()
-            for held in self._descriptors:
-                if os.path.samestat(held.status, status) and held.is_ours():
-                    return
-
-        self._drop()
-        if not is_at(file) or not _HOLDS.acquire(blocking=False):
-            return
-
-        try:
-            descriptor = os.open(file, os.O_RDONLY)
-        except OSError:
-            _HOLDS.release()
-            return
-
-        try:
-            os.lseek(descriptor, _HELD_OFFSET, os.SEEK_SET)
-            self._descriptors.append(_Descriptor(descriptor, os.fstat(descriptor)))
-        except OSError:
+            is_locked = locks.owner(descriptor, 0, 0) == os.getpid()
+        if not is_locked:
             os.close(descriptor)
-            _HOLDS.release()
-            return
-
-        if sys.platform != "win32":
-            with suppress(OSError):
-                fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-
-    def end(self, file: Path) -> None:
-        """Remove the placeholder, unless another redirect holds it."""
-        # A forked process shares our lock, so a new descriptor must ask for the exclusive one.
-        self._drop()
-        if sys.platform == "win32" or not is_at(file):
-            remove(file)
-            return
-
-        with suppress(OSError), file.open("rb") as opened:
-            try:
-                fcntl.flock(opened, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                return
-            except OSError:  # a file system without locks
-                pass
-            remove(file)
-
-    def _drop(self) -> None:
-        # `pop` is atomic, so two threads never close the same descriptor.
-        with suppress(IndexError):
-            while True:
-                held = self._descriptors.pop()
-                if held.is_ours():
-                    os.close(held.number)
-                _HOLDS.release()

@@ -2,7 +2,7 @@
 
 | way to the path | result |
 |---|---|
-| ``sqlite3.connect``, with any factory | a connection to the cluster |
+| ``sqlite3.connect``, also with a factory that makes a subclass | a connection to the cluster |
 | any other call of ``Connection`` or a subclass, with a database there | that file, and a warning |
 | any other call of a subclass | a connection to the cluster |
 | any other call of ``Connection`` itself | an audit hook refuses it |
@@ -79,7 +79,7 @@ class Registry:
             for path in ended:
                 path.has_ended = True
                 file = resolved(path.absolute)
-                path.hold.end(file)
+                path.hold.end(file, is_exit=False)
                 if placeholder.is_at(file):
                     self._ended_files.add(file)
 
@@ -98,8 +98,17 @@ class Registry:
                 self._report_copy(args[0])
 
         sys.addaudithook(audit)
-        atexit.register(lambda: _warn_of_local_changes(self._paths))
+        atexit.register(self._end_at_exit)
         self._has_hooks = True
+
+    def _end_at_exit(self) -> None:
+        """Remove the placeholders. The paths stay redirected, for later handlers and finalizers."""
+        paths = self._paths
+        for path in paths:
+            path.has_ended = True
+            path.hold.end(resolved(path.absolute), is_exit=True)
+
+        _warn_of_local_changes(paths)
 
     def _serve_connect(
         self, database: Any, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_plain: bool

@@ -125,6 +125,16 @@ def test_key_with_a_custom_collation_is_explained(source, target):
         source.backup(target)
 
 
+def test_table_of_an_extension_is_explained(source, target):
+    source.executescript("""
+        PRAGMA writable_schema = ON;
+        INSERT INTO sqlite_master VALUES ('table', 'e', 'e', 0, 'CREATE VIRTUAL TABLE e USING x');
+    """)
+    with pytest.raises(sqlite3.NotSupportedError, match="dqlite restore"):
+        source.backup(target)
+    assert target.execute("SELECT count(*) FROM gone").fetchone() == (1,)
+
+
 def test_many_rows_take_few_statements(source, target, relay):
     source.executemany("INSERT INTO child VALUES (?)", ([n] for n in range(50_000)))
     source.commit()
@@ -133,6 +143,17 @@ def test_many_rows_take_few_statements(source, target, relay):
         source.backup(relayed)
         assert content(relayed) == content(source)
     assert relay.heard.count(b"INSERT INTO child") < 10
+
+
+@pytest.mark.parametrize(
+    "unit", [b"\xff\0", "é'\"X'?", "a\r\n", "a\0"], ids=["blob", "text", "lines", "nul"]
+)
+def test_value_above_the_limit_of_sql_text_is_copied(source, target, unit):
+    with source:
+        source.executemany("INSERT INTO child VALUES (?)", [["'"], [unit * 1_100_000], [b"'"]])
+    source.backup(target)
+    is_equal = content(target) == content(source)  # pytest would take long to show a difference
+    assert is_equal
 
 
 def test_failure_leaves_the_old_database(source, target, conn):

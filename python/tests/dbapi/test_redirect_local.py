@@ -77,15 +77,18 @@ sys.kept = list(sys.modules.values())
             assert local.execute("SELECT a FROM t").fetchall() == [(1,)]
 
 
+@pytest.mark.skipif(sys.platform == "darwin", reason="macOS has no holds")
 def test_daemon_keeps_the_file_that_has_the_number_of_a_hold(run):
     run("""
 redirection = redirect()
 sqlite3.connect("app.db").close()
+opened = "app.db" if sys.platform == "win32" else "."
 (held,) = (n for n in range(3, 256) if not error_of(os.fstat, n)
-           and os.path.samestat(os.fstat(n), os.stat("app.db")))
+           and os.path.samestat(os.fstat(n), os.stat(opened)))
 
-for name in ("local.log", "app.db"):
-    os.dup2(os.open(name, os.O_RDWR | os.O_CREAT), held)
+open("local.log", "w").close()
+for name in ("local.log", opened):
+    os.dup2(os.open(name, os.O_RDONLY), held)
     sqlite3.connect("app.db").close()
     assert os.path.samestat(os.fstat(held), os.stat(name))
 redirection.undo()

@@ -11,6 +11,7 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 from sqlite3 import connect as early_connect
+from unittest import mock
 
 import pytest
 
@@ -124,12 +125,29 @@ def test_link_that_is_made_after_the_redirect_is_followed(url, conn, name):
     assert tables(conn) == ["orders"]
 
 
-def test_hard_link_is_the_same_file(url, conn):
-    Path("app.db").touch()
-    os.link("app.db", "other.db")
+def test_hard_link_to_a_placeholder_is_the_same_file(url, conn):
     with redirect_sqlite3({"app.db": url}):
+        sqlite3.connect("app.db").close()
+        os.link("app.db", "other.db")
         write(sqlite3.connect("other.db"))
     assert tables(conn) == ["orders"]
+
+
+def test_hard_link_to_an_old_database_is_a_local_file(url):
+    write(sqlite3.connect("app.db"))
+    os.link("app.db", "kept.db")
+    with redirect_sqlite3({"app.db": url}), closing(sqlite3.connect("kept.db")) as kept:
+        assert kept.execute("SELECT name FROM sqlite_master").fetchall() == [("orders",)]
+
+
+@pytest.mark.parametrize("module", [sqlite3, sqlite3.dbapi2])
+def test_redirect_applies_after_a_patch_has_put_one_original_back(url, conn, module):
+    before = public_names()
+    with mock.patch.object(module, "connect", wraps=module.connect):
+        first = redirect_sqlite3({"first.db": url})
+    with first, redirect_sqlite3({"app.db": url}):
+        write(module.connect("app.db"))
+    assert (tables(conn), public_names()) == (["orders"], before)
 
 
 def test_relative_path_stays_in_its_directory_and_its_namesake_warns(url, conn, monkeypatch):

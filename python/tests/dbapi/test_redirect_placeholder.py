@@ -160,6 +160,44 @@ def test_last_redirect_removes_the_placeholder(url):
     assert not APP.exists()
 
 
+@pytest.mark.skipif(sys.platform == "darwin", reason="macOS has no holds")
+def test_exit_of_the_last_process_removes_the_placeholder(url):
+    program = f"""
+import atexit, sqlite3
+from dqlite.redirect import redirect_sqlite3
+atexit.register(lambda: print(sqlite3.connect("app.db").execute("SELECT n FROM starts").fetchall()))
+redirect_sqlite3({{"app.db": {url!r}}})
+"""
+    start(url)
+    with redirect_sqlite3({APP: url}):
+        subprocess.run([sys.executable, "-c", program], check=True)
+        assert APP.exists()
+
+    # The hold of another path in the directory keeps nothing, and a late handler creates nothing.
+    with redirect_sqlite3({"other.db": url}):
+        assert subprocess.check_output([sys.executable, "-c", program]).strip() == b"[(1,)]"
+        assert not APP.exists()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the locks of Linux")
+@pytest.mark.parametrize("call", ["flock", "lockf"])
+def test_program_gets_and_keeps_its_own_lock_on_the_path(url, call):
+    fcntl = pytest.importorskip("fcntl")
+    at_once = fcntl.LOCK_EX | fcntl.LOCK_NB
+    rival = f"import fcntl; fcntl.{call}(open('app.db', 'a'), {at_once})"
+
+    with (
+        redirect_sqlite3({APP: url}),
+        closing(sqlite3.connect(APP)) as connection,
+        APP.open("a") as locked,
+    ):
+        getattr(fcntl, call)(locked, at_once)
+        connection.execute("CREATE TABLE t (a)")
+        redirect_sqlite3({APP: url}).undo()
+        done = subprocess.run([sys.executable, "-c", rival], capture_output=True, check=False)
+    assert b"BlockingIOError" in done.stderr
+
+
 def test_refused_connection_is_not_tried_again(caplog):
     (down,) = free_addresses(1)
     redirect_sqlite3({APP: f"{down}/a"}, connect_timeout=8).undo()
