@@ -110,6 +110,11 @@ pub trait Interrupt: Send + Sync + 'static {
         false
     }
 
+    /// The time after which a statement is interrupted, if that is known.
+    fn time_limit(&self) -> Option<Duration> {
+        None
+    }
+
     /// The statement has waited for the write lock for this time.
     fn waited_for_lock(&self, _time: Duration) {}
 

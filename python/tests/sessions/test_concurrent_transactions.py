@@ -283,6 +283,71 @@ def test_second_run_compares_a_pragma_or_an_invalid_query(mine, other, sql, is_c
         assert rows(other, "SELECT v FROM t") == [(1,), (2,)]
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT twice(1)",
+        "PRAGMA function_list",
+        "PRAGMA database_list",
+        "EXPLAIN QUERY PLAN SELECT * FROM t WHERE v = 1",
+    ],
+)
+@pytest.mark.parametrize("has_bystander", [False, True])
+def test_change_of_the_session_is_no_conflict(mine, other, sql, has_bystander):
+    other.execute("CREATE INDEX by_v ON t (v)")
+    with mine.transaction("concurrent"):
+        with contextlib.suppress(dqlite.OperationalError):
+            mine.fetch(sql)
+        mine.create_function("twice", 1, lambda x: 2 * x)
+        mine.fetch("PRAGMA temp.table_info(t)")
+        if has_bystander:
+            other.execute("UPDATE counter SET n = 1")
+        mine.execute("INSERT INTO t (v) VALUES (twice(1))")
+    assert rows(other, "SELECT v FROM t") == [(2,)]
+
+
+def test_inspection_sees_the_newest_schema_without_the_lock(mine, other):
+    other.execute("CREATE INDEX by_v ON t (v)")
+    with mine.transaction("concurrent"):
+        assert "by_v" in mine.fetch("EXPLAIN QUERY PLAN DELETE FROM t WHERE v = 1")[0]["detail"]
+        assert not is_locked(other)
+
+
+def test_invalid_query_fixes_the_snapshot(mine, other):
+    mine.execute("BEGIN CONCURRENT")
+    with pytest.raises(dqlite.OperationalError, match="no such table"):
+        mine.fetch("SELECT * FROM none")
+    other.execute("CREATE TABLE none (v)")
+    mine.execute("UPDATE counter SET n = 1")
+    with pytest.raises(dqlite.BusyError):
+        mine.commit()
+
+
+def test_first_write_under_a_new_schema_sees_changes(mine, other):
+    mine.execute("CREATE TRIGGER x AFTER UPDATE ON t BEGIN INSERT INTO serial (v) VALUES (1); END")
+    mine.execute("INSERT INTO t (v) VALUES (0), (0), (0)")
+    other.execute("CREATE TABLE unrelated (v)")
+    mine.execute("UPDATE t SET v = changes()")
+    assert rows(mine, "SELECT v FROM t") == [(3,)] * 3
+
+
+def test_first_write_of_an_outdated_transaction_sees_changes(mine, other):
+    mine.execute("INSERT INTO t (v) VALUES (0), (0)")
+    with mine.transaction("deferred"):
+        count(mine)
+        other.execute("INSERT INTO serial (v) VALUES (1)")
+        mine.execute("UPDATE counter SET n = changes()")
+    assert count(mine) == 2
+
+
+def test_write_without_the_lock_resets_changes_beside_a_concurrent_transaction(url, mine, other):
+    mine.execute("INSERT INTO t (v) VALUES (0), (0)")
+    with dqlite.connect(url) as idle, idle.transaction("concurrent"), other.transaction():
+        with pytest.raises(dqlite.BusyError):
+            mine.execute("DELETE FROM t")
+        assert mine.fetchval("SELECT changes()") == 0
+
+
 def test_count_of_the_feed_has_the_own_changes(mine):
     mine.track_changes("t")
     counting = "SELECT count(*) FROM _dqlite_changes"
@@ -638,6 +703,28 @@ def test_writer_takes_a_learned_lock_from_a_silent_client(tmp_path, busy_timeout
 
         assert len(rows(other, "SELECT * FROM t")) == 1 + has_written
         assert learned_locks(node, "app") == {"SELECT n FROM counter": 1}
+
+
+@pytest.mark.parametrize("is_known_to_node", [True, False])
+def test_writer_with_a_short_timeout_takes_a_learned_lock(tmp_path, is_known_to_node):
+    (address,) = free_addresses(1)
+    limits = {"statement_timeout": 0.2} if is_known_to_node else {}
+    with (
+        dqlite.Node(address, tmp_path, **limits),
+        dqlite.connect(f"{address}/app") as mine,
+        dqlite.connect(f"{address}/app") as other,
+    ):
+        mine.executescript(SCHEMA)
+        learn(mine, other)
+        with mine.transaction("concurrent"):
+            count(mine)
+            failures = 0
+            for _ in range(5):
+                try:
+                    other.execute("DELETE FROM t", timeout=20 if is_known_to_node else 0.15)
+                except dqlite.OperationalError:
+                    failures += 1
+        assert failures < 5
 
 
 def test_locks_that_writers_take_back_end_the_locking(server, database, mine, other):

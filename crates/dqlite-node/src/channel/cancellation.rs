@@ -67,6 +67,10 @@ impl dqlite_store::Interrupt for Channel {
                 .is_some_and(|why| why != Cancellation::Interrupt)
     }
 
+    fn time_limit(&self) -> Option<Duration> {
+        self.statement_timeout()
+    }
+
     fn waited_for_lock(&self, time: Duration) {
         let nanos = time.as_nanos().try_into().unwrap_or(u64::MAX);
         self.lock_wait_ns.fetch_add(nanos, Ordering::Relaxed);

@@ -53,7 +53,19 @@ pub(super) struct Step {
     pub(super) is_query: bool,
     pub(super) inputs: Inputs,
     pub(super) rowids: Option<ReservedRowids>,
+    pub(super) basis: Option<Basis>,
     pub(super) reply: Reply,
+}
+
+/// All that an inspection or an invalid query has seen of the database. While that is the same,
+/// the step does not run again, because its reply also depends on the session. For example, a
+/// client finds that a function is missing, and then registers it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Basis {
+    /// The schema with this version.
+    Schema(i64),
+    /// The state with this number.
+    State(u64),
 }
 
 /// The first run of a statement.
@@ -64,6 +76,7 @@ pub(super) struct Run<'a> {
     pub(super) is_query: bool,
     pub(super) inputs: Inputs,
     pub(super) rowids: Option<ReservedRowids>,
+    pub(super) basis: Option<Basis>,
     pub(super) instructions: u32,
     pub(super) time: Duration,
 }
@@ -196,6 +209,7 @@ impl History {
             is_query: run.is_query,
             inputs: run.inputs,
             rowids: run.rowids,
+            basis: run.basis,
             reply,
         });
         true
@@ -209,7 +223,7 @@ impl History {
 
 impl<'a> Run<'a> {
     /// The run of a query that SQLite could not prepare.
-    pub(super) fn of_invalid(sql: &'a str) -> Self {
+    pub(super) fn of_invalid(sql: &'a str, basis: Basis) -> Self {
         Self {
             sql,
             write: Write::Nothing,
@@ -217,6 +231,7 @@ impl<'a> Run<'a> {
             is_query: true,
             inputs: Inputs::default(),
             rowids: None,
+            basis: Some(basis),
             instructions: 0,
             time: Duration::ZERO,
         }

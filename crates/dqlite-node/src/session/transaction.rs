@@ -11,7 +11,8 @@
 //! ```
 //!
 //! COMMIT and ROLLBACK lead back to `Idle`. A failure that rolls the transaction back leads to
-//! `Aborted`, unless the failed statement was the COMMIT or ROLLBACK itself.
+//! `Aborted`, unless the failed statement was the COMMIT or ROLLBACK itself. A COMMIT that does not
+//! get the lock in time, or violates a deferred foreign key, leaves the transaction open.
 
 use std::mem;
 

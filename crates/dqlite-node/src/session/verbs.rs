@@ -76,6 +76,25 @@ pub(super) fn is_inspection(text: &str) -> bool {
     is_reading_pragma(pragma.name, pragma.has_value) && !is_assigning_pragma(text)
 }
 
+/// Returns true if the reply to this inspection follows from the schema and the session alone.
+pub(super) fn inspects_only_schema(text: &str) -> bool {
+    const PRAGMAS: [&str; 10] = [
+        "collation_list",
+        "database_list",
+        "foreign_key_list",
+        "function_list",
+        "index_info",
+        "index_list",
+        "index_xinfo",
+        "table_info",
+        "table_list",
+        "table_xinfo",
+    ];
+    let pragma = sql::statements(text).next().and_then(|it| it.pragma);
+    kind(text) == StatementKind::Explain
+        || pragma.is_some_and(|it| PRAGMAS.iter().any(|name| it.is(name)))
+}
+
 /// Returns true for a PRAGMA that decides which triggers a statement runs.
 pub(super) fn changes_triggers(text: &str) -> bool {
     let pragma = sql::statements(text).next().and_then(|it| it.pragma);

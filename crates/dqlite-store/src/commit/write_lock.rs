@@ -130,7 +130,8 @@ impl WriteLock {
         interrupt: &dyn Interrupt,
     ) -> Option<WriteGuard> {
         // Most of the timeout must stay for the writers that are queued before this one.
-        let patience = REVOCABLE_TIMEOUT.min(timeout / 4);
+        let limit = timeout.min(interrupt.time_limit().unwrap_or(Duration::MAX));
+        let patience = REVOCABLE_TIMEOUT.min(limit / 4);
 
         let (mut last_holder, mut holder_seen) = (self.holder(), start);
         while !self.is_closed() {
@@ -166,6 +167,11 @@ impl WriteLock {
                 Kind::Firm => {}
             }
             if left.is_zero() || interrupt.is_requested() {
+                // The node does not know a client's own timeout. If that is shorter than the
+                // patience, each attempt of the client would fail behind one silent holder.
+                if guard.kind == Kind::Firm {
+                    self.overtake(guard.number, true);
+                }
                 break;
             }
 
@@ -174,7 +180,7 @@ impl WriteLock {
             let interval = INTERRUPT_INTERVAL_PER_WAITER
                 .saturating_mul(self.waiters())
                 .clamp(MIN_INTERRUPT_INTERVAL, MAX_INTERRUPT_INTERVAL);
-            thread::park_timeout(left.min(interval));
+            thread::park_timeout(left.min(interval).min(patience));
         }
         None
     }

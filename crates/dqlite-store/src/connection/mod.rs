@@ -407,6 +407,17 @@ impl Connection {
         lock(&self.view).schema_guard = SchemaGuard::Knows(version);
     }
 
+    /// Returns true if a write could begin under the present schema of the tip.
+    pub fn knows_schema_of_tip(&self) -> bool {
+        lock(&self.view).knows_schema_of_tip()
+    }
+
+    /// Checks the schema as the start of a write does. Call it after [`Self::lock_tip`]. If it
+    /// returns false, go on with [`Self::take_refused_schema`].
+    pub fn admit_schema(&self) -> bool {
+        lock(&self.view).admit_schema()
+    }
+
     /// Returns the version of the schema if that is why the statement has failed. The connection
     /// then holds the write lock, or writes privately: read the schema, expect it, and run the
     /// statement again.

@@ -30,6 +30,7 @@
 //! | --- | --- | --- |
 //! | all replies are the same | the result of its statement | locked, or committed |
 //! | the lock is not free in time | `SQLITE_BUSY` | as before, or in [`Phase::NeedsLock`] |
+//! | the same, after too many private pages | `SQLITE_BUSY` | rolled back |
 //! | a reply differs, or the second run takes too long | `SQLITE_BUSY_SNAPSHOT` | rolled back |
 //! | the second run fails, as on a full disk | that error | rolled back |
 
@@ -43,11 +44,12 @@ use dqlite_store::rusqlite::Statement;
 use super::step::Call;
 use super::{Attempt, Executor, Output};
 use crate::session::failures;
-use crate::session::history::{Observed, Run};
+use crate::session::history::{Basis, Observed, Run};
 use crate::session::plans::Choice;
 use crate::session::transaction::{Concurrent, Phase, SessionValues, Transaction};
 use crate::session::verbs::{
-    Write, is_about_token, is_assigning_pragma, is_inspection, is_lock_request, kind,
+    Write, inspects_only_schema, is_about_token, is_assigning_pragma, is_inspection,
+    is_lock_request, kind,
 };
 
 /// The private pages of all sessions may take the node's memory limit, divided by this number.
@@ -118,7 +120,9 @@ impl Executor<'_> {
         let route = if kind == StatementKind::Pragma && is_lock_request(call.sql) {
             Route::Lock
         } else {
-            route(concurrent.phase, kind, !statement.readonly())
+            // SQLite does not call the EXPLAIN of a write read-only.
+            let is_plan = kind == StatementKind::Explain && is_inspection(call.sql);
+            route(concurrent.phase, kind, !statement.readonly() && !is_plan)
         };
 
         // The statement will fail. A second run would fail as well, and end the transaction.
@@ -148,7 +152,11 @@ impl Executor<'_> {
 
     /// Takes the write lock revocably before the first statement, if transactions that begin with
     /// it often have conflicts.
-    fn take_learned_lock(&self, transaction: &mut Transaction, sql: &str) -> Result<(), Failure> {
+    pub(super) fn take_learned_lock(
+        &self,
+        transaction: &mut Transaction,
+        sql: &str,
+    ) -> Result<(), Failure> {
         let Some(totals) = self.learning.advises_lock(sql) else {
             return Ok(());
         };
@@ -297,7 +305,14 @@ impl Executor<'_> {
             }
         };
 
-        let (stepped, inputs) = Inputs::record(|| self.run_ordinary(transaction, statement, call));
+        let is_inspected = matches!(kind, StatementKind::Pragma | StatementKind::Explain);
+        let (stepped, inputs) = Inputs::record(|| {
+            if is_repeatable && is_inspected {
+                self.run_inspection(transaction, call)
+            } else {
+                self.run_ordinary(transaction, statement, call)
+            }
+        });
         // SQLite calls `PRAGMA optimize` read-only, although it can write.
         if self.has_written() {
             self.counters.count_early_lock();
@@ -308,6 +323,25 @@ impl Executor<'_> {
             transaction.forget_steps();
         }
         self.record(transaction, call, stepped, inputs.unwrap_or_default())
+    }
+
+    /// Runs an inspection on the state of the transaction, and notes its [`Basis`].
+    fn run_inspection(
+        &self,
+        transaction: &Transaction,
+        call: &mut Call<'_, '_>,
+    ) -> Result<Observed, Failure> {
+        let schema = self.read_schema_basis()?;
+        call.basis = if inspects_only_schema(call.sql) {
+            Some(schema)
+        } else {
+            self.connection.state_number().map(Basis::State)
+        };
+
+        // SQLite finds most of these replies when it prepares the statement. The client's statement
+        // may thus describe an older schema.
+        let mut statement = self.on_own_behalf(|| self.connection.sqlite().prepare(call.sql))?;
+        self.run_ordinary(transaction, &mut statement, call)
     }
 
     fn is_repeatable_read(

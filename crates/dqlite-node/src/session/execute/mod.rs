@@ -280,11 +280,18 @@ impl<'a> Executor<'a> {
             self.connection.expect_write();
         }
 
+        let counts = self.feed.counts();
         match self.run_with_feed(statement, call) {
             // Others have committed since the transaction has begun to read. One more attempt is
             // enough: the connection has the lock after the move, so the tip stays where it is.
             Err(failure) if failure.code == Code::BUSY_SNAPSHOT => {
                 self.move_to_tip(transaction, statement)?;
+
+                // The first attempt has reset `changes()`, which the statement may read.
+                if call.write.counts_rows() {
+                    let sqlite = self.connection.sqlite();
+                    self.connection.change_counts().set(sqlite, counts);
+                }
                 self.run_with_feed(statement, call)
             }
             stepped => stepped,

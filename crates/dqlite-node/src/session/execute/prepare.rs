@@ -78,7 +78,7 @@ impl<'a> Executor<'a> {
         &self,
         transaction: &mut Transaction,
         sql: &str,
-        failure: Failure,
+        mut failure: Failure,
     ) -> Preparation<'a> {
         if let Transaction::Concurrent(concurrent) = transaction
             && concurrent.phase == Phase::Reading
@@ -86,8 +86,20 @@ impl<'a> Executor<'a> {
             && failure.code == Code::ERROR
             && !self.functions.has_authorizer()
         {
+            // The step fixes the state of the transaction, so a learned lock must come first. And
+            // SQLite may have used an older schema than that of this state.
+            self.take_learned_lock(transaction, sql)?;
+            let run = Run::of_invalid(sql, self.read_schema_basis()?);
+            failure = match self.prepare_in_sqlite(sql) {
+                Ok(statement) => return Ok(statement),
+                Err(failure) => failure,
+            };
+
             let reply = Reply::Failure(failure.clone());
-            if concurrent.history.record_step(Run::of_invalid(sql), reply) {
+            if let Transaction::Concurrent(concurrent) = transaction
+                && failure.code == Code::ERROR
+                && concurrent.history.record_step(run, reply)
+            {
                 return Err(failure);
             }
         }

@@ -13,7 +13,7 @@
 
 use dqlite_proto::{Code, Failure, ParamsRef};
 use dqlite_store::rusqlite::{self, Statement};
-use dqlite_store::{ReservedRowids, RowidClaim, RowidSupply, Use};
+use dqlite_store::{Counts, Error, ReservedRowids, RowidClaim, RowidSupply, Use};
 
 use super::Executor;
 use super::step::Call;
@@ -45,6 +45,8 @@ impl<'a> Executor<'a> {
         else {
             return self.step(statement, call);
         };
+
+        self.refuse_unknown_schema(call.sql)?;
 
         // Without concurrent transactions, a write needs no plan. But one can begin while the write
         // waits or runs. The second look finds one that has begun before the pause.
@@ -118,6 +120,20 @@ impl<'a> Executor<'a> {
         stepped
     }
 
+    /// Has the store refuse a write under a new schema before SQLite runs it, so that the feed
+    /// repeats it. A refusal inside SQLite resets SQLite's own `changes()`, which the repetition
+    /// may need: see [`Plan::needs_real_changes`].
+    fn refuse_unknown_schema(&self, sql: &str) -> Result<(), Failure> {
+        let may_lose_count = self.rows_affected() > 0
+            && !self.has_written()
+            && self.connection.has_only_main()
+            && !self.connection.knows_schema_of_tip();
+        if may_lose_count && self.lock_tip_for_insert(sql)? && !self.connection.admit_schema() {
+            return Err(failures::of_store(Error::Busy, self.replica));
+        }
+        Ok(())
+    }
+
     /// Takes the write lock before the ids are chosen, because the tip and the reservations change
     /// during the wait. Returns false if the statement will not insert into the tip.
     fn lock_tip_for_insert(&self, sql: &str) -> Result<bool, Failure> {
@@ -138,6 +154,15 @@ impl<'a> Executor<'a> {
         }
 
         let locked = self.connection.lock_tip();
+        if locked.is_err() {
+            // The statement has failed without running. SQLite would have reset `changes()`.
+            let counts = Counts {
+                last: 0,
+                ..self.feed.counts()
+            };
+            let sqlite = self.connection.sqlite();
+            self.connection.change_counts().set(sqlite, counts);
+        }
         locked.map_err(|error| failures::of_store(error, self.replica))
     }
 

@@ -11,7 +11,7 @@ use super::{Executor, Output};
 use crate::channel::Cancellation;
 use crate::session::bind::bind;
 use crate::session::failures::{self, failure};
-use crate::session::history::{Digest, Observed, Reply, Run};
+use crate::session::history::{Basis, Digest, Observed, Reply, Run};
 use crate::session::rows::{RowFormat, encode_rows};
 use crate::session::vacuum;
 use crate::session::verbs::Write;
@@ -31,6 +31,8 @@ pub(super) struct Call<'c, 'o> {
     pub(super) needs_digest: bool,
     /// True once the statement has needed a function of the client.
     pub(super) has_called: bool,
+    /// Only an inspection of a concurrent transaction has one.
+    pub(super) basis: Option<Basis>,
     /// The time of the last attempt, also of a failed one.
     time: Duration,
     /// The part of that time in which rows were sent. A second run sends none.
@@ -53,6 +55,7 @@ impl<'c, 'o> Call<'c, 'o> {
             buffer,
             needs_digest: false,
             has_called: false,
+            basis: None,
             time: Duration::ZERO,
             send_time: Duration::ZERO,
         }
@@ -67,6 +70,7 @@ impl<'c, 'o> Call<'c, 'o> {
             is_query: self.is_query(),
             inputs,
             rowids: None,
+            basis: self.basis,
             instructions: stepped.as_ref().map_or(0, |it| it.instructions),
             time: self.time.saturating_sub(self.send_time),
         }

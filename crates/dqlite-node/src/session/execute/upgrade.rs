@@ -18,7 +18,7 @@ use dqlite_store::{Error, ReservedRowids, Restart};
 use super::step::Call;
 use super::{Executor, Output};
 use crate::session::failures;
-use crate::session::history::{History, Observed, Reads, Reply, Step};
+use crate::session::history::{Basis, History, Observed, Reads, Reply, Step};
 use crate::session::transaction::{Concurrent, Phase, Transaction};
 use crate::status::statement_conflicts::Ending;
 
@@ -52,7 +52,8 @@ impl Executor<'_> {
     }
 
     /// Ends the concurrent part of a transaction, which is an ordinary one from then on. If the
-    /// lock is not free in time, the transaction stays as it is. Any other failure rolls it back.
+    /// lock is not free in time, the transaction stays as it is, unless too many private pages have
+    /// rolled it back already. Any other failure rolls it back.
     pub(super) fn take_write_lock(&self, concurrent: &Concurrent) -> Result<(), Failure> {
         let first_state = self.connection.state_number();
         // Too many private pages cause a rollback, after which the store cannot read the setting.
@@ -192,6 +193,15 @@ impl Executor<'_> {
     /// Runs a step again, and returns true if its reply is the same. `own` has the reservations of
     /// all steps.
     fn repeat(&self, step: &Step, own: &[&ReservedRowids]) -> Result<bool, Failure> {
+        let has_same_basis = match step.basis {
+            Some(basis @ Basis::Schema(_)) => self.read_schema_basis().is_ok_and(|it| it == basis),
+            Some(Basis::State(number)) => self.connection.state_number() == Some(number),
+            None => false,
+        };
+        if has_same_basis {
+            return Ok(true);
+        }
+
         let output = if step.is_query {
             Output::Digest
         } else {
@@ -219,6 +229,17 @@ impl Executor<'_> {
         }
         let reply = self.comparable_reply(step.is_query, stepped);
         Ok(reply.as_ref() == Some(&step.reply))
+    }
+
+    /// Fixes the state of the open transaction, and makes SQLite load the schema of that state.
+    pub(super) fn read_schema_basis(&self) -> Result<Basis, Failure> {
+        let sqlite = self.connection.sqlite();
+        let read = || {
+            // Only a statement that uses a table notices that SQLite's schema is outdated.
+            sqlite.execute_batch("SELECT 1 FROM main.sqlite_master LIMIT 0")?;
+            sqlite.query_row("PRAGMA main.schema_version", [], |row| row.get(0))
+        };
+        self.on_own_behalf(read).map(Basis::Schema)
     }
 
     /// Returns true if the bound of the second run is the only reason for this failure.

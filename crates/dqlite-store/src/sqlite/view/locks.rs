@@ -130,6 +130,19 @@ impl View {
         Ok(!self.reads_older_state())
     }
 
+    /// See [`Connection::knows_schema_of_tip`](crate::Connection::knows_schema_of_tip).
+    pub(crate) fn knows_schema_of_tip(&self) -> bool {
+        let tip = self.database.tip();
+        let version = header::schema_version(tip.state.first_page());
+        self.schema_guard.knows(version)
+    }
+
+    /// See [`Connection::admit_schema`](crate::Connection::admit_schema).
+    pub(crate) fn admit_schema(&mut self) -> bool {
+        let tip = self.database.tip();
+        self.check_schema(&tip.state).is_ok()
+    }
+
     /// Takes the write lock, and forgets why the statement has failed without it.
     pub(crate) fn lock_for_upgrade(&mut self) -> Result<(), Refusal> {
         self.failure = None;

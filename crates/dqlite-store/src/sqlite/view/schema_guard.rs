@@ -14,15 +14,21 @@ pub(crate) enum SchemaGuard {
 
 impl SchemaGuard {
     /// Returns true if a write may begin on a state with this version.
-    pub(crate) fn admits(&mut self, version: u32) -> bool {
-        match *self {
+    pub(crate) fn knows(self, version: u32) -> bool {
+        match self {
             Self::Off => true,
-            Self::Knows(known) if known == Some(version) => true,
-            _ => {
-                *self = Self::Refused(version);
-                false
-            }
+            Self::Knows(known) => known == Some(version),
+            Self::Refused(_) => false,
         }
+    }
+
+    /// Like [`Self::knows`], but remembers a refusal.
+    pub(crate) fn admits(&mut self, version: u32) -> bool {
+        let is_known = self.knows(version);
+        if !is_known {
+            *self = Self::Refused(version);
+        }
+        is_known
     }
 
     /// The owner knows the schema that it has committed itself.
