@@ -16,6 +16,7 @@ from dqlite._sql.text import classify
 
 _WITHOUT_LASTING_EFFECT: Final = frozenset({"begin", "rollback", "pragma"})
 """PRAGMAs may repeat, and each new session runs those of ``init_command``."""
+_POSSIBLE_FOR_READERS: Final = _WITHOUT_LASTING_EFFECT | {"commit", "savepoint", "release"}
 
 
 @dataclass
@@ -29,6 +30,8 @@ class Attempt:
     """Whether another run replaces this one. Tasks that this run has started may still go on."""
     failure: exceptions.Error | None = None
     """The first conflict or failover, even if the program has caught it."""
+    writers: set[object] = field(default_factory=set[object])
+    """The connections that have tried to write in this run, or in an earlier one."""
     _readers: set[object] = field(default_factory=set[object])
     """The connections that have begun a block in this run, and have only read in it."""
 
@@ -46,6 +49,11 @@ class Attempt:
         has_only_read = source in self._readers
         if may_write:
             self._readers.discard(source)
+
+        # Only a writer has conflicts. They also reveal the writes of `executemany`.
+        has_conflict = getattr(query.exception, "code", None) == codes.SQLITE_BUSY_SNAPSHOT
+        if has_conflict or (may_write and verb not in _POSSIBLE_FOR_READERS):
+            self.writers.add(source)
 
         if query.exception is not None and query.exception.retryable:
             self.note_error(query.exception)

@@ -14,12 +14,12 @@ from types import FrameType
 from typing import Any, ClassVar, Final, cast
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import Error
+from django.db import Error, connections
 from django.db.backends.sqlite3 import base as sqlite
 from django.db.transaction import Atomic, TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
-from dqlite import dbapi
+from dqlite import codes, dbapi
 from dqlite._connect_options import options
 from dqlite._core.consistency import ReadLevel, connection_for
 from dqlite._core.session_state import confirming
@@ -101,6 +101,10 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     _needs_rollback = False
     _requested_rollback: int | None = None
     """The depth of the block that the program has marked by ``set_rollback(True)``, from 0."""
+    _is_commit_failed = False
+    """Whether a commit has failed, and neither a commit nor a rollback has succeeded since."""
+    _committed_hooks = 0
+    """How many of the first functions in `run_on_commit` belong to committed transactions."""
 
     @property
     def needs_rollback(self) -> bool:
@@ -179,12 +183,39 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """Call the functions of `on_commit`. They are an effect even if the block has only read."""
         if self.run_on_commit:
             forbid_retry()
+        self._committed_hooks = 0
         super().run_and_clear_commit_hooks()
 
     def commit(self) -> None:
         """Commit, unless `RetryMiddleware` has replaced the run that began the transaction."""
         refuse_if_abandoned()
         super().commit()
+
+    def _commit(self) -> None:
+        try:
+            super()._commit()
+        except BaseException:
+            self._is_commit_failed = True
+            # After a timeout of the lock, the transaction is still open, and may yet commit.
+            if not self.has_open_transaction():
+                del self.run_on_commit[self._committed_hooks :]
+            raise
+
+        self._is_commit_failed = False
+        self._committed_hooks = len(self.run_on_commit)
+
+    def rollback(self) -> None:
+        """Roll back. Django also drops all functions of `on_commit` that have not run yet."""
+        super().rollback()
+        self._is_commit_failed = False
+        self._committed_hooks = 0
+
+    def _discard_transaction(self) -> None:
+        """Roll back on the backend's own account. Earlier commits keep their functions."""
+        hooks = self.run_on_commit[: self._committed_hooks]
+        self.rollback()
+        self.run_on_commit = hooks
+        self._committed_hooks = len(hooks)
 
     def _check_commit(self, depth: int) -> None:
         if self._requested_rollback == depth:
@@ -286,6 +317,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if not self._reads_locally():  # else the first write searches the leader
             connection.open()
         self._process = os.getpid()
+        self._is_commit_failed = False
+        self._committed_hooks = 0
         return connection
 
     def _set_up_sessions(self, connection: dbapi.Connection, *more: str) -> None:
@@ -361,16 +394,19 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def _set_autocommit(self, autocommit: bool) -> None:
         # Switching autocommit on commits. The caller is mostly a `finally`: if autocommit stayed
         # off after a failure, nothing would ever commit the writes that follow.
-        if autocommit and self._driver._core._has_failed_commit:  # noqa: SLF001 - of this package
-            self.rollback()
+        # And a transaction whose commit has raised must not commit here without a word.
+        core = self._driver._core  # noqa: SLF001 - of this package
+        if autocommit and (self._is_commit_failed or core._has_failed_commit):  # noqa: SLF001 - too
+            self._discard_transaction()
 
         try:
             self._set_isolation_level(autocommit)
         except Error:
             if autocommit:
-                self.rollback()
+                self._discard_transaction()
                 self._set_isolation_level(autocommit)
                 self.autocommit = True
+                self.run_and_clear_commit_hooks()
             raise
 
     def _set_isolation_level(self, autocommit: bool) -> None:
@@ -390,7 +426,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         self._early_savepoints = {}
         self._requested_rollback = None
         if self._must_not_conflict():
-            self.cursor().execute("BEGIN IMMEDIATE")
+            self._begin_with_lock()
         elif self.transaction_mode == _FIRST_WRITE:
             self._driver.isolation_level = "IMMEDIATE"
             self._driver.autocommit = False
@@ -402,6 +438,16 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if (attempt := current_attempt.get()) is not None:
             attempt.note_block(self)
 
+    def _begin_with_lock(self) -> None:
+        """Begin with the write lock, which the program has not asked for, unless it is refused."""
+        try:
+            self.cursor().execute("BEGIN IMMEDIATE")
+        except Error as error:
+            # A connection that cannot write has no conflicts either.
+            if getattr(error.__cause__, "code", None) != codes.SQLITE_READONLY:
+                raise
+            self.cursor().execute("BEGIN")
+
     def _must_not_conflict(self) -> bool:
         """Return whether the outermost block takes the write lock at once, despite the mode."""
         return self._request_needs_lock() or (self.is_concurrent() and _is_block_of_django())
@@ -409,9 +455,20 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def _request_needs_lock(self) -> bool:
         """Return whether the request has had its conflict, or could not run again after one."""
         attempt = current_attempt.get()
-        return (
-            self._may_conflict() and attempt is not None and (attempt.is_retry or attempt.is_final)
-        )
+        if attempt is None or not self._may_conflict():
+            return False
+        if not (attempt.is_retry or attempt.is_final):
+            return False
+
+        # The block of an alias for reading may enclose a write by another alias of its database.
+        # That write would wait for the block's lock.
+        return self in attempt.writers or not self._shares_database()
+
+    def _shares_database(self) -> bool:
+        """Return whether another alias may lead to the same database."""
+        name = self.settings_dict["NAME"]
+        others = (connections.settings[alias] for alias in connections if alias != self.alias)
+        return any(other["NAME"] == name for other in others)
 
     def _may_conflict(self) -> bool:
         return self.transaction_mode in {_CONCURRENT, "DEFERRED"}

@@ -91,8 +91,9 @@ class RetryMiddleware:
             return self._run(request, _Run(attempts, Attempt(is_retry=False, is_final=True)))
 
         saved = SavedRequest(request)
+        writers: set[object] = set()
         while True:
-            run = _Run(attempts, Attempt(attempts.is_retry))
+            run = _Run(attempts, Attempt(attempts.is_retry, writers=writers))
             response = self._run(request, run)
 
             # The view or another middleware may have answered the exception with an error page.

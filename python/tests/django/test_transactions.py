@@ -121,3 +121,8 @@ def test_blocks_of_djangos_own_calls_are_not_concurrent(check: Check) -> None:
 def test_concurrent_mode_loses_no_update(check: Check) -> None:
     own = ("concurrent_inserts", "concurrent_retry", "savepoints", "foreign_keys")
     check(*RACES, *own, "autocommit_after_conflict", transaction_mode="CONCURRENT")
+
+
+@pytest.mark.parametrize("name", ["autocommit_after_timeout", "hooks_of_earlier_commits"])
+def test_failed_commit_affects_only_its_transaction(check: Check, name: str) -> None:
+    check(name, transaction_mode="CONCURRENT")

@@ -265,6 +265,26 @@ def aliases_of_the_request_are_watched() -> None:
         connections[f"like_{model}"].close()
 
 
+def alias_for_reading_takes_no_lock() -> None:
+    """One alias shares the database with the writer. The other cannot write."""
+
+    def work(_: Any) -> None:
+        with transaction.atomic():
+            write_beside_rival()
+        with transaction.atomic("same"), transaction.atomic("reading"):
+            run("SELECT n FROM counter", "same")
+            run("INSERT INTO log VALUES (2)")
+
+    same = {**connections.settings["default"], "ATOMIC_REQUESTS": False}
+    options = {"transaction_mode": MODE, "init_command": "PRAGMA query_only = ON"}
+    reading = {**same, "NAME": "reading", "OPTIONS": options}
+    with mock.patch.dict(connections.settings, same=same, reading=reading):
+        send(work, "/plain")
+        connections["same"].close()
+        connections["reading"].close()
+    assert (len(runs), logged()) == (2, 2)
+
+
 def commit_without_a_write_is_no_effect() -> None:
     """With ATOMIC_REQUESTS, the inner database commits before the outer one has its conflict."""
 
@@ -515,6 +535,7 @@ def main() -> None:
     request_with_effects_is_not_retried()
     any_use_of_another_backend_is_an_effect()
     aliases_of_the_request_are_watched()
+    alias_for_reading_takes_no_lock()
     commit_without_a_write_is_no_effect()
     any_exception_after_a_failure_is_retried()
     other_middleware_sees_the_failed_run()

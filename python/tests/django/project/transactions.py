@@ -475,6 +475,45 @@ def autocommit_after_conflict() -> None:
     assert [item.name for item in Item.objects.order_by("pk")] == ["first", "kept", "kept"]
 
 
+def autocommit_after_timeout() -> None:
+    """The transaction of a failed commit stays open. Only a commit of the program commits it."""
+    for is_repeated in (False, True):
+        transaction.set_autocommit(False)
+        Item.objects.create(name="second")
+        with (
+            dqlite.connect(f"{HOST}/{NAME}") as other,
+            other.transaction(),
+            pytest.raises(OperationalError, match="is locked"),
+        ):
+            transaction.commit()
+
+        if is_repeated:
+            transaction.commit()
+        transaction.set_autocommit(True)
+        assert Item.objects.count() == 1 + is_repeated
+
+
+def hooks_of_earlier_commits() -> None:
+    """A conflict drops only the functions of its own transaction."""
+    for commit in (transaction.commit, partial(transaction.set_autocommit, True)):
+        called: list[str] = []
+        transaction.set_autocommit(False)
+        for name in ("kept", "lost"):
+            transaction.commit()
+            Item.objects.create(name=name)
+            with transaction.atomic():
+                Item.objects.get(name="first")
+                transaction.on_commit(partial(called.append, name))
+
+        with dqlite.connect(f"{HOST}/{NAME}") as other:
+            other.execute("UPDATE shop_item SET n = n + 1")
+        with pytest.raises(OperationalError, match="is locked"):
+            commit()
+        if commit is transaction.commit:
+            transaction.set_autocommit(True)
+        assert called == ["kept"]
+
+
 def blocks_of_django() -> None:
     """The blocks of Django's own calls hold the lock, unless a block of the program is around."""
     locked = []
