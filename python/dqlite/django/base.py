@@ -467,7 +467,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def _shares_database(self) -> bool:
         """Return whether another alias may lead to the same database."""
         name = self.settings_dict["NAME"]
-        others = (connections.settings[alias] for alias in connections if alias != self.alias)
+        aliases: Any = connections.settings
+        others = (aliases[alias] for alias in aliases if alias != self.alias)
         return any(other["NAME"] == name for other in others)
 
     def _may_conflict(self) -> bool:
