@@ -599,6 +599,21 @@ def test_table_that_is_named_like_a_shadow_table_is_imported(gap, tmp_path, step
     assert execute(gap, "SELECT name FROM sqlite_schema WHERE type = 'trigger'") == ["added"]
 
 
+NOTES_OF_VIEW = """CREATE TABLE u (id INTEGER PRIMARY KEY, v); INSERT INTO u VALUES (1, 'tea');
+CREATE VIEW notes_content AS SELECT id, v FROM u;
+CREATE VIRTUAL TABLE notes USING fts5(v, content=notes_content, content_rowid=id);
+INSERT INTO notes (notes) VALUES ('rebuild');
+"""
+
+
+@pytest.mark.parametrize("options", [(), ("--restart",)], ids=["continue", "restart"])
+def test_view_that_is_named_like_a_shadow_table_is_imported(gap, tmp_path, options):
+    again = interrupt_file(gap, tmp_path, "app.sql", NOTES_OF_VIEW, b'INSERT INTO "notes" ')
+    for done in (again(*options), again("--force", command="restore")):
+        assert done.returncode == 0, done.stderr
+    assert execute(gap, "SELECT v FROM notes WHERE notes MATCH 'tea'") == ["tea"]
+
+
 @pytest.mark.parametrize(
     ("write", "statuses", "is_saved"),
     [

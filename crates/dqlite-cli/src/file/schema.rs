@@ -183,12 +183,11 @@ impl Schema {
         )))
     }
 
-    /// Returns true if SQLite takes another table of the schema for a shadow table of this one.
+    /// Returns true if SQLite takes another object of the schema for a shadow table of this one.
     pub(crate) fn is_shadowing(&self, table: &Table) -> bool {
         unused_suffixes(&table.sql).into_iter().any(|suffix| {
             let name = format!("{}_{suffix}", table.name);
-            let mut tables = self.tables.iter();
-            tables.any(|other| other.name.eq_ignore_ascii_case(&name))
+            self.names().any(|other| other.eq_ignore_ascii_case(&name))
         })
     }
 

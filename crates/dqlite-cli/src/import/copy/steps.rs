@@ -52,7 +52,8 @@ pub(super) fn steps<'s>(source: &'s Database, schema: &'s Schema) -> Vec<Step<'s
     };
 
     // Once the full-text table `notes` exists, a node takes the user's table `notes_content` for a
-    // shadow table, and allows it neither new rows nor triggers. So `notes` comes after both.
+    // shadow table, and allows it neither new rows nor triggers. It also refuses to create a
+    // view with that name. So `notes` comes after the rows, the views and the triggers.
     let numbered = schema.tables.iter().enumerate();
     let (late, early): (Vec<_>, Vec<_>) = numbered.partition(|(_, it)| schema.is_shadowing(it));
     let mut steps = table_steps(source, &early);

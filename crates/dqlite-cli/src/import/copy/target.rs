@@ -121,8 +121,8 @@ pub(super) fn drop_objects(
 
     let mut objects = objects(transaction)?;
     objects.retain(|(kind, name)| which(name) && (kind == "table" || kind == "view"));
-    // A virtual table may need its content table until it is gone itself.
-    objects.sort_by_key(|(kind, name)| (kind == "table", !is_virtual(name)));
+    // A virtual table may need its content table or view until it is gone itself.
+    objects.sort_by_key(|(kind, name)| (!is_virtual(name), kind == "table"));
 
     for (kind, name) in objects {
         let sql = format!("DROP {kind} {}", quoted(&name));
