@@ -19,9 +19,8 @@ TRIGGER = """CREATE TABLE t (v);
 CLAUSE = "CREATE TABLE t (v UNIQUE ON CONFLICT {}); INSERT INTO t VALUES ('bad')"
 VIEW = """CREATE TABLE u (v CHECK (v <> 'bad')); CREATE VIEW t AS SELECT v FROM u;
     CREATE TRIGGER g INSTEAD OF INSERT ON t BEGIN INSERT INTO u VALUES (new.v); END"""
-FILTER = """CREATE TABLE u (v UNIQUE); INSERT INTO u VALUES ('bad');
-    CREATE VIEW t AS SELECT v FROM u; CREATE TRIGGER g INSTEAD OF INSERT ON t {} END"""
-STORE = "INTO u VALUES (new.v);"
+FRONT = "CREATE TABLE u (v {}); CREATE VIEW t AS SELECT v FROM u; CREATE TRIGGER g INSTEAD OF {}"
+STORE = "INSERT ON t BEGIN INSERT INTO u VALUES (new.v); {} END"
 
 
 @pytest.fixture(scope="module")
@@ -50,10 +49,8 @@ def load(node, directory, schema, rows="v\nx\ny\nbad\nz\n", on_bad_row="skip"):
         (TRIGGER.format("IGNORE"), 0, "has ignored 1 row"),
         (CLAUSE.format("IGNORE"), 0, "has ignored 1 row"),
         (VIEW, 1, "t.csv:4: CHECK"),
-        (FILTER.format(f"WHEN new.v <> 'bad' BEGIN INSERT {STORE}"), 0, "has ignored 1 row"),
-        (FILTER.format(f"BEGIN INSERT OR IGNORE {STORE}"), 0, "has ignored 1 row"),
     ],
-    ids=["raise fail", "fail", "raise ignore", "ignore", "view", "view when", "view ignore"],
+    ids=["raise fail", "fail", "raise ignore", "ignore", "view"],
 )
 def test_each_row_is_stored_and_counted_once(node, tmp_path, schema, skipped, message):
     done, stored = load(node, tmp_path, schema)
@@ -71,31 +68,52 @@ def test_row_that_rolls_back_ends_the_import(node, tmp_path, schema):
     assert "cannot be skipped" in done.stderr
 
 
+def test_view_counts_the_rows_that_were_passed_to_its_triggers(node, tmp_path):
+    done, stored = load(node, tmp_path, FRONT.format("", STORE.format("SELECT RAISE(IGNORE);")))
+    assert (stored, json.loads(done.stdout)["rows"]) == (["x", "y", "z"], 4)
+    assert "passed to the triggers of the view t" in done.stderr
+
+
+def test_view_without_an_insert_trigger_is_refused(node, tmp_path):
+    (tmp_path / "t.csv").write_text("v\nx\n")
+    target = node.url(tmp_path.name)
+    with dqlite.connect(target) as conn:
+        conn.executescript(FRONT.format("", "UPDATE ON t BEGIN SELECT 1; END"))
+    words = [executable(), "import", tmp_path / "t.csv", target]
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    assert (done.returncode, "it is a view" in done.stderr) == (1, True), done.stderr
+
+
+@pytest.mark.parametrize(("declared", "value"), [("", 2024), ("BLOB", b"\x20\x24")])
+def test_view_takes_blobs_only_for_a_blob_column(node, tmp_path, declared, value):
+    done, stored = load(node, tmp_path, FRONT.format(declared, STORE.format("")), "v\n2024\n")
+    assert stored == [value], done.stderr
+
+
 TREE = "CREATE TABLE t (v PRIMARY KEY CHECK (v <> 'bad'), parent REFERENCES t {})"
 
 
-@pytest.mark.parametrize(
-    ("rows", "kept", "lines"),
-    [
-        ("x,y bad, y,z z,", "xyz", [3]),
-        ("x,y bad, y,x", "xy", [3]),
-        ("x,z w,bad bad, y,x z, u,w", "xyz", [3, 4, 7]),
-    ],
-    ids=["later parent", "cycle", "skipped parent"],
-)
-def test_row_is_kept_if_a_later_line_has_its_parent(node, tmp_path, rows, kept, lines):
-    done, stored = load(node, tmp_path, TREE.format(""), "\n".join(["v,parent", *rows.split()]))
-    assert sorted(stored) == list(kept), done.stderr
-    assert re.findall(r"left out: t.csv:(\d+)", done.stderr) == [str(line) for line in lines]
+def test_row_whose_parent_comes_later_never_replaces_a_later_line(node, tmp_path):
+    schema = """CREATE TABLE t (
+        id PRIMARY KEY ON CONFLICT REPLACE, parent REFERENCES t, v CHECK (v <> 'bad'))"""
+    done, stored = load(node, tmp_path, schema, "id,parent,v\n1,3,old\n2,,bad\n1,,new\n3,,top\n")
+    assert sorted(stored) == ["new", "top"], done.stderr
+    assert re.findall(r"left out: t.csv:(\d+)", done.stderr) == ["2", "3"]
+    assert "a parent row in a later line does not count" in done.stderr
     report = json.loads(done.stdout)
-    assert (report["rows"], report["skipped"]) == (len(kept), len(lines))
+    assert (report["rows"], report["skipped"]) == (2, 2)
+
+
+def test_row_may_refer_to_a_later_line_in_a_file_without_bad_rows(node, tmp_path):
+    done, stored = load(node, tmp_path, TREE.format(""), "v,parent\nx,y\ny,x\n")
+    assert sorted(stored) == ["x", "y"], done.stderr
 
 
 @pytest.mark.parametrize(
     ("key", "rows", "message"),
     [
-        ("", "x,y bad, y,", "line 3: CHECK"),
-        ("", "x,y w,none y,", "line 3: FOREIGN KEY"),
+        ("", "y, bad, x,y", "line 3: CHECK"),
+        ("", "y, w,none x,y", "line 3: FOREIGN KEY"),
         ("DEFERRABLE INITIALLY DEFERRED", "x, y,none", "cannot be skipped"),
     ],
     ids=["check", "key", "deferred"],

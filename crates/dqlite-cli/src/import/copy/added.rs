@@ -25,6 +25,7 @@ pub(super) const CHECK_BEFORE_NEXT_RUN: &str = ". The copy is complete. Run the 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Added {
     /// The rows that the table has stored. It may ignore others, as with `ON CONFLICT IGNORE`.
+    /// For a view, the rows that its triggers did not refuse.
     pub(crate) rows: u64,
     /// The rows of a wrong length, and those that the table has refused.
     pub(crate) skipped: u64,

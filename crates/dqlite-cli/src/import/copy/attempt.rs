@@ -20,6 +20,7 @@ use crate::file::schema::{STATE_TABLE, Table, quoted};
 use crate::import::batch::Batch;
 use crate::import::compare;
 use crate::import::text::loaded::Appended;
+use crate::import::text::target::is_view;
 
 /// The steps that are left, on one connection.
 pub(super) struct Attempt<'a> {
@@ -164,7 +165,9 @@ impl Attempt<'_> {
         self.compare(connection)?;
 
         let mut transaction = self.begin(connection, at, at.next_step())?;
-        let added = match append::add_rows(&mut transaction, to)? {
+        let is_view = is_view(&mut transaction, &to.table)?;
+        let staged = self.counts.iter().sum();
+        let added = match append::add_rows(&mut transaction, to, staged)? {
             Outcome::Added(added) => added,
             Outcome::Refused(text) => {
                 drop(transaction);
@@ -181,6 +184,13 @@ impl Attempt<'_> {
         added.store(&mut transaction, &to.table)?;
 
         let Err(failure) = self.commit(transaction) else {
+            if is_view {
+                self.progress.note(&format!(
+                    "the rows were passed to the triggers of the view {}, which decide what is \
+                     stored",
+                    to.table
+                ));
+            }
             self.added = Some(added);
             return Ok(());
         };
