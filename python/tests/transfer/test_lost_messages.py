@@ -620,16 +620,20 @@ def test_view_that_is_named_like_a_shadow_table_is_imported(gap, tmp_path, optio
         ("SELECT 1", [0], False),
         ("CREATE TABLE later (v)", [0], True),
         ("INSERT INTO u VALUES ('later')", [2, 0], True),
+        ("ALTER TABLE u ADD COLUMN later", [0], True),
+        ("DROP INDEX i", [2, 0], True),
     ],
-    ids=["nothing", "table", "row"],
+    ids=["nothing", "table", "row", "column", "index"],
 )
 def test_forced_restore_keeps_nothing_that_others_wrote(gap, tmp_path, write, statuses, is_saved):
     execute(gap, "DROP TABLE t")
-    again = interrupt_file(gap, tmp_path, "app.sql", "CREATE TABLE u AS SELECT 'new' AS v;")
+    dump = "CREATE TABLE u AS SELECT 'new' AS v; CREATE INDEX i ON u (v);"
+    again = interrupt_file(gap, tmp_path, "app.sql", dump, b"CREATE INDEX")
     execute(gap, write)
     for status in statuses:
         assert again("--force", "--no-compare", command="restore").returncode == status
-    assert execute(gap, "SELECT name FROM sqlite_schema") == ["u"]
+    assert execute(gap, "SELECT name FROM sqlite_schema") == ["u", "i"]
+    assert execute(gap, "SELECT name FROM pragma_table_info('u')") == ["v"]
     assert execute(gap, "SELECT v FROM u") == ["new"]
     assert any(tmp_path.glob("app-before-restore-*.db")) == is_saved
 

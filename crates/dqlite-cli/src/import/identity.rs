@@ -9,6 +9,8 @@
 //! The id has `table: None` without `--table`. Released versions look for exactly this form, so it
 //! must not change. The tables of a position are stored beside it, as its marks.
 
+use std::collections::BTreeSet;
+
 use super::text::options::TextOptions;
 
 const APPENDED: &str = " appended";
@@ -25,8 +27,8 @@ pub(crate) struct Identity {
     table: Option<String>,
     /// The tables that get the rows.
     tables: Vec<String>,
-    /// The names of all objects of a dump or an SQLite file.
-    objects: Vec<String>,
+    /// The name and statement of all objects of a dump or an SQLite file.
+    definitions: BTreeSet<(String, String)>,
     /// The id with or without `--table`, whichever `id` is not, if both mean the same table.
     alias: Option<StoredId>,
 }
@@ -68,7 +70,10 @@ impl Identity {
             id: StoredId(digest),
             table: None,
             tables: tables.map(|[_, name, _]| name.clone()).collect(),
-            objects: objects.iter().map(|[_, name, _]| name.clone()).collect(),
+            definitions: objects
+                .iter()
+                .map(|[_, name, sql]| (name.clone(), sql.clone()))
+                .collect(),
             alias: None,
         }
     }
@@ -86,7 +91,7 @@ impl Identity {
             id: StoredId(format!("{digest} {options:?}")),
             table: Some(table.to_owned()),
             tables: vec![table.to_owned()],
-            objects: Vec::new(),
+            definitions: BTreeSet::new(),
             alias: has_alias.then(|| StoredId(format!("{digest} {other:?}"))),
         }
     }
@@ -111,8 +116,8 @@ impl Identity {
         &self.tables
     }
 
-    pub(crate) fn has_object(&self, name: &str) -> bool {
-        self.objects.iter().any(|own| own == name)
+    pub(crate) const fn definitions(&self) -> &BTreeSet<(String, String)> {
+        &self.definitions
     }
 
     pub(crate) fn table(&self) -> Option<&str> {

@@ -3,13 +3,13 @@
 use std::time::Instant;
 
 use dqlite_client::blocking::{Connection, Transaction};
-use dqlite_client::{Error, FailureKind};
+use dqlite_client::{Behavior, Error, FailureKind};
 
 use super::added::{self, Added};
 use super::append::{self, Outcome};
 use super::marks::{self, Marks};
 use super::steps::{Position, Step};
-use super::target::{drop_table, remove_position, stored_position};
+use super::target::{definitions, drop_table, remove_position, stored_position};
 use super::{ClusterCopy, Existing, STATEMENT_TIMEOUT, Started};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Context as _, Failure, Result};
@@ -93,7 +93,7 @@ impl Attempt<'_> {
             at = at.next_step();
         }
         if self.copy.appended.is_none() {
-            self.check_rows(connection, at)?;
+            self.check_copy(connection, at)?;
         }
 
         // The refused lines are dropped with the position, and the last commit may get no answer.
@@ -106,11 +106,17 @@ impl Attempt<'_> {
     }
 
     /// Compares the created tables with the file.
-    fn check_rows(&mut self, connection: &mut Connection, at: Position) -> Result<()> {
-        let Err(failure) = self.compare(connection) else {
+    fn check_copy(&mut self, connection: &mut Connection, at: Position) -> Result<()> {
+        let is_forced = self.copy.options.existing == Existing::Replace;
+        let is_continued = self.started.as_ref().is_some_and(|it| it.is_continued);
+
+        let mut checked = self.compare(connection);
+        if checked.is_ok() && is_forced && is_continued {
+            checked = self.compare_schema(connection);
+        }
+        let Err(failure) = checked else {
             return Ok(());
         };
-        let is_forced = self.copy.options.existing == Existing::Replace;
         if !is_forced || failure.status != ExitStatus::Damaged {
             return Err(failure);
         }
@@ -122,6 +128,20 @@ impl Attempt<'_> {
             Err(cause) => format!("Since then: {cause}"),
         };
         Err(failure.followed_by(&advice))
+    }
+
+    /// Fails unless the database has exactly the objects of the file. Only this shows that somebody
+    /// has dropped an index, a view or a trigger between two runs.
+    fn compare_schema(&self, connection: &mut Connection) -> Result<()> {
+        let present = definitions(&mut connection.transaction_with(Behavior::Deferred)?)?;
+        let mut differing = present.symmetric_difference(self.copy.identity.definitions());
+        match differing.next() {
+            Some((name, _)) => Err(Failure::damaged(format!(
+                "the schema differs from the file: {name} was created, changed or dropped since \
+                 the restore began"
+            ))),
+            None => Ok(()),
+        }
     }
 
     fn compare(&mut self, connection: &mut Connection) -> Result<()> {

@@ -29,7 +29,7 @@ use super::added::Added;
 use super::marks::{Holder, Marks};
 use super::steps::STEPS_OF_APPEND;
 use super::tables::exists;
-use super::target::{Present, is_empty_table, objects};
+use super::target::{Present, definitions, is_empty_table};
 use super::{CopyOptions, Existing};
 use crate::cli::failure::{Failure, Result};
 use crate::cli::retry;
@@ -125,11 +125,10 @@ impl Earlier {
                 continue;
             }
             // After a forced restore, the database has the objects of the file and no others.
-            if options.existing == Existing::Replace {
-                let present = objects(transaction)?;
-                if !present.iter().all(|(_, name)| own.has_object(name)) {
-                    continue;
-                }
+            if options.existing == Existing::Replace
+                && !definitions(transaction)?.is_subset(own.definitions())
+            {
+                continue;
             }
             let Some(stage) = stage_if_concerned(transaction, own, &id, step)? else {
                 continue;

@@ -1,5 +1,6 @@
 //! What the database of the cluster has already: objects, and the position of an unfinished copy.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dqlite_client::blocking::{Connection, Transaction};
@@ -79,6 +80,16 @@ pub(crate) fn objects(transaction: &mut Transaction<'_>) -> Result<Vec<(String, 
     let mut objects: Vec<(String, String)> = transaction.query_as(&sql, ())?;
     objects.retain(|(_, name)| !is_own(name));
     Ok(objects)
+}
+
+/// The name and statement of all objects that users created.
+pub(super) fn definitions(transaction: &mut Transaction<'_>) -> Result<BTreeSet<(String, String)>> {
+    let virtual_tables: Vec<(String, String)> = transaction.query_as(VIRTUAL_TABLES, ())?;
+    let of_users = of_users(&virtual_tables);
+
+    let sql = format!("SELECT name, sql FROM sqlite_schema WHERE sql NOT NULL AND {of_users}");
+    let all: Vec<(String, String)> = transaction.query_as(&sql, ())?;
+    Ok(all.into_iter().filter(|(name, _)| !is_own(name)).collect())
 }
 
 /// Returns true for a table without rows. A view may hide its rows, so it never counts as empty.
