@@ -74,7 +74,7 @@ impl TargetColumn {
         for column in &mut columns {
             if column.affinity == Affinity::Blob
                 && is_view(transaction, table)?
-                && !is_blob_in_a_table(transaction, &column.name)?
+                && is_untyped_in_tables(transaction, &column.name)?
             {
                 column.affinity = Affinity::None;
             }
@@ -96,12 +96,15 @@ pub(crate) fn is_view(transaction: &mut Transaction<'_>, name: &str) -> Result<b
     Ok(transaction.query_scalar::<i64>(sql, (name,))? > 0)
 }
 
-/// Returns true if an ordinary table declares a column with this name for blobs.
-fn is_blob_in_a_table(transaction: &mut Transaction<'_>, column: &str) -> Result<bool> {
+/// Returns true if an ordinary table has an untyped column with this name, and none has one for
+/// blobs.
+fn is_untyped_in_tables(transaction: &mut Transaction<'_>, column: &str) -> Result<bool> {
     let sql = "SELECT c.type FROM sqlite_schema t, pragma_table_xinfo(t.name) c \
                WHERE t.type = 'table' AND t.rootpage <> 0 AND c.name = ? COLLATE NOCASE";
     let types: Vec<(String,)> = transaction.query_as(sql, (column,))?;
-    Ok(types.iter().any(|(it,)| Affinity::of(it) == Affinity::Blob))
+
+    let has = |affinity| types.iter().any(|(it,)| Affinity::of(it) == affinity);
+    Ok(has(Affinity::None) && !has(Affinity::Blob))
 }
 
 /// The column of the table for each name.
