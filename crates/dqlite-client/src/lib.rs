@@ -194,7 +194,7 @@ pub use discovery::search;
 #[doc(hidden)]
 pub use integrations::driver;
 #[doc(hidden)]
-pub use support::{backoff, circuit_breaker, secrets};
+pub use support::{backoff, circuit_breaker, name_patterns, secrets};
 #[doc(hidden)]
 pub use transport::security::answered_in_tls;
 

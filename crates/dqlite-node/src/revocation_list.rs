@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use dqlite_client::tls::{Facts, Revocations};
+use dqlite_client::tls::{Facts, Holder, Revocations};
 use serde::{Deserialize, Serialize};
 
 /// The number of changes of each name.
@@ -72,13 +72,14 @@ impl FromIterator<(String, u32)> for RevocationList {
 }
 
 impl Revocations for RevokedNames {
-    fn contains(&self, certificate: &Facts) -> bool {
+    fn contains(&self, holder: &Holder) -> bool {
+        let certificate = &holder.facts;
         // The nodes have this certificate, too. Only a rotation revokes a secret.
         if certificate.is_made_from_secret() {
             return false;
         }
 
-        let is_in = |names: &[String]| names.iter().any(|it| certificate.is_named(it));
+        let is_in = |names: &[String]| names.iter().any(|it| holder.is_named(it));
         is_in(&self.of_option)
             || is_in(&self.of_list) && !self.member_certificates.contains(certificate)
     }

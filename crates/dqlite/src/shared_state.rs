@@ -391,6 +391,22 @@ impl NodeSnapshot {
         self.wake();
     }
 
+    /// Keeps the `former` list instead of the `refused` one, unless a third has replaced that.
+    pub(crate) fn restore_revoked_names(
+        &mut self,
+        refused: &serde_json::Value,
+        former: Option<serde_json::Value>,
+    ) {
+        if self.kept_options.get(REVOKED_OPTION) != Some(refused) {
+            return;
+        }
+
+        self.kept_options.remove(REVOKED_OPTION);
+        if let Some(former) = former {
+            self.keep_option(REVOKED_OPTION, former);
+        }
+    }
+
     /// Wakes the supervisor, which then sends the requests.
     pub(crate) fn wake(&mut self) {
         if let Some(wake) = &mut self.wake {

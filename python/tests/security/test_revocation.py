@@ -308,24 +308,104 @@ def test_credential_with_the_name_of_a_members_host_is_revoked(node, issue):
     assert not reads(node, credential)
 
 
+def sign(certs, file, subject, host=None, days=100):
+    """Make a certificate as a team's own CA would."""
+    request = ["openssl", "req", "-x509", "-CA", "ca.pem", "-CAkey", "ca.key", "-subj", subject]
+    request += ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
+    request += ["-addext", "basicConstraints=CA:FALSE", "-days", str(days)]
+    request += ["-keyout", f"{file}.key", "-out", f"{file}.pem"]
+    if host:
+        request += ["-addext", f"subjectAltName=critical,DNS:{host}"]
+    subprocess.run(request, cwd=certs, capture_output=True, check=True)
+
+
 @pytest.mark.needs("openssl")
 @pytest.mark.parametrize(
     ("subject", "name", "shown"),
-    [("/", "shop.example", "shop.example"), ("/CN=Doe, Jane", "Doe, Jane", "CN=Doe, Jane")],
+    [
+        ("/", "shop.example", "shop.example"),
+        ("/O=Acme/UID=shop", "shop.example", "shop.example"),
+        ("/CN=Doe, Jane", "Doe, Jane", "CN=Doe, Jane"),
+        ("/CN=Acme, Inc.", "Acme", "CN=Acme, Inc."),
+        ("/CN=Users/CN=jane", "CN=Users, CN=jane", "CN=Users, CN=jane"),
+    ],
 )
 def test_certificate_of_another_tool_is_shown_and_revoked(certified, subject, name, shown):
     url_of, certs, _ = certified
-    request = ["openssl", "req", "-x509", "-CA", "ca.pem", "-CAkey", "ca.key", "-subj", subject]
-    request += ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
-    request += ["-addext", "subjectAltName=critical,DNS:shop.example"]
-    request += ["-addext", "basicConstraints=CA:FALSE", "-keyout", "own.key", "-out", "own.pem"]
-    subprocess.run(request, cwd=certs, capture_output=True, check=True)
+    sign(certs, "own", subject, "shop.example")
     with dqlite.connect(url_of("own")), dqlite.Client(url_of("ops")) as admin:
         assert shown in {session.credential for session in admin.sessions()}
 
     assert f"matches {shown}" in command("secret", "revoke", name, url_of("ops")).stdout
     with pytest.raises(dqlite.Error, match="revoked"):
         dqlite.connect(url_of("own"))
+
+
+@pytest.mark.needs("openssl")
+def test_given_name_revokes_no_certificate_that_only_looks_like_a_credential(certified):
+    url_of, certs, _ = certified
+    sign(certs, "dated", "/CN=app-20261230")
+    dqlite.connect(url_of("dated")).close()
+
+    assert "matches no credential" in command("secret", "revoke", "app", url_of("ops")).stderr
+    with dqlite.connect(url_of("dated")) as conn:
+        assert conn.fetchval("SELECT 1") == 1
+
+
+@pytest.mark.needs("openssl")
+def test_each_certificate_with_a_shared_subject_is_a_match(certified):
+    url_of, certs, _ = certified
+    for name in "jane", "joe":
+        sign(certs, name, "/CN=staff", f"{name}.example")
+        dqlite.connect(url_of(name)).close()
+
+    _, *matches = command("secret", "revoke", "staff", url_of("ops")).stdout.splitlines()
+    assert [line.partition("; expires 2")[0] for line in matches] == [
+        "  matches CN=staff (jane.example",
+        "  matches CN=staff (joe.example",
+    ]
+
+
+@pytest.mark.needs("openssl")
+def test_expiry_metric_has_the_shown_name(certified):
+    url_of, certs, admin = certified
+    sign(certs, "own", "/", "shop.example")
+    dqlite.connect(url_of("own")).close()
+
+    context = ssl.create_default_context(cafile=certs / "ca.pem")
+    context.load_cert_chain(certs / "ops.pem", certs / "ops.key")
+    with closing(http.client.HTTPSConnection(admin, context=context, timeout=60)) as browser:
+        browser.request("GET", "/metrics")
+        metrics = browser.getresponse().read().decode()
+    assert 'dqlite_credential_expiry_timestamp_seconds{credential="shop.example"}' in metrics
+
+
+@pytest.mark.needs("openssl")
+def test_more_credentials_than_the_status_lists_warn_once(addresses, tmp_path, until):
+    (address,), certs, events = addresses(1), tmp_path / "certs", []
+    assert command("tls", "init", certs, "--node", address).returncode == 0
+    files = {"tls_cert": certs / "127.0.0.1.pem", "tls_key": certs / "127.0.0.1.key"}
+    options = {"tls_ca": certs / "ca.pem", "on_event": events.append, **files}
+
+    def warnings():
+        return [it["text"].split()[2] for it in events if it.get("code") == "credential_expiring"]
+
+    def connect(name):
+        sign(certs, name, f"/CN={name}", days=3)
+        own = f"cert={certs / name}.pem&key={certs / name}.key"
+        return dqlite.connect(f"dqlites://{address}/app?ca={certs / 'ca.pem'}&{own}")
+
+    with dqlite.Node(address, tmp_path / "n", **options) as node, ExitStack() as stack:
+        for number in range(260):
+            stack.enter_context(connect(f"client{number}"))
+
+        # Each of these warnings shows that the node has checked all connections again.
+        for name in "later", "last":
+            stack.enter_context(connect(name))
+            until(lambda name=name: name in warnings())
+
+        assert len(warnings()) == len(set(warnings())) == 262
+        assert len(node.status()["credentials"]) == 256
 
 
 def test_option_takes_the_names_that_the_status_lists(node):

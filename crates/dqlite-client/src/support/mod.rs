@@ -5,4 +5,5 @@ pub mod circuit_breaker;
 pub(crate) mod clock;
 pub mod duration;
 pub(crate) mod environment;
+pub mod name_patterns;
 pub mod secrets;

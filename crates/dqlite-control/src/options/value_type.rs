@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use dqlite_client::name_patterns::canonical_name;
 use dqlite_client::secrets::redacted;
-use dqlite_client::tls::canonical_name;
 use serde_json::Value;
 
 use crate::address;
@@ -214,6 +214,20 @@ pub(super) fn check_revoked_names(value: &Value) -> Result<(), String> {
         canonical_name(name).map_err(|rule| format!("{expected}: {rule}"))?;
     }
     Ok(())
+}
+
+/// Writes `CN=shop` as `shop` in a value of `tls_revoked`, because an older node accepts only that
+/// form. Returns `None` if the value is not a list.
+#[doc(hidden)]
+pub fn portable_revoked_names(value: &Value) -> Option<Value> {
+    let portable = |name: &Value| match name.as_str() {
+        Some(text) if !is_name_pattern(text) => match canonical_name(text) {
+            Ok(canonical) if is_name_pattern(&canonical) => canonical.into(),
+            _ => name.clone(),
+        },
+        _ => name.clone(),
+    };
+    Some(value.as_array()?.iter().map(portable).collect())
 }
 
 fn is_name_pattern_value(value: &Value) -> bool {

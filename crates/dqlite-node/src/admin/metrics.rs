@@ -298,13 +298,13 @@ fn add_blocked(text: &mut Text, document: &Value) {
 }
 
 fn add_credentials(text: &mut Text, document: &Value) {
-    // A renewed certificate keeps its subject, and Prometheus takes each series once.
+    // A renewed certificate keeps its name, and Prometheus takes each series once.
     let mut earliest = BTreeMap::<String, f64>::new();
     for credential in list(&document["credentials"]) {
         if credential["in_use"] == true
             && let Some(expiry) = number(&credential["not_after"])
         {
-            let name = labels(&[("credential", word(&credential["subject"]))]);
+            let name = labels(&[("credential", word(&credential["name"]))]);
             let known = earliest.entry(name).or_insert(expiry);
             *known = known.min(expiry);
         }

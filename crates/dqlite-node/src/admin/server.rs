@@ -150,7 +150,7 @@ impl Server {
     fn transport_of(&self, peer: Option<&Peer>) -> Transport {
         let revoked = self.state.revocations.refused();
         match peer {
-            Some(peer) if self.access.is_admin(peer) && !revoked.contains(&peer.facts()) => {
+            Some(peer) if self.access.is_admin(peer) && !revoked.contains(&peer.holder()) => {
                 Transport::MutualTls
             }
             _ => Transport::Tls,

@@ -1,6 +1,7 @@
 //! The names of the certificates that may administer the cluster.
 
-use dqlite_client::tls::{Peer, name_matches};
+use dqlite_client::name_patterns::name_matches;
+use dqlite_client::tls::Peer;
 
 /// The option `tls_admin`.
 #[derive(Clone, Debug, Default)]

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::net::Shutdown;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
-use dqlite_client::tls::{Facts, Identity, Peer, Revocations as _};
+use dqlite_client::tls::{Holder, Identity, Peer, Revocations as _};
 use parking_lot::Mutex;
 
 use crate::revocation_list::RevokedNames;
@@ -22,7 +22,7 @@ pub(super) struct Listed<'a>(&'a CertifiedConnections, u64);
 #[derive(Debug)]
 struct Entry {
     peer: Peer,
-    facts: Facts,
+    holder: Holder,
     orders: Arc<Orders>,
     socket: Arc<socket2::Socket>,
     state: State,
@@ -46,7 +46,7 @@ impl CertifiedConnections {
     ) -> Listed<'_> {
         let entry = Entry {
             peer: peer.clone(),
-            facts: peer.facts(),
+            holder: peer.holder(),
             orders,
             socket,
             state: State::New,
@@ -63,10 +63,11 @@ impl CertifiedConnections {
         revoked: &Arc<RevokedNames>,
         seen: &Credentials,
     ) {
-        let now = SystemTime::now();
+        let (now, began) = (SystemTime::now(), Instant::now());
         for entry in self.0.lock().values_mut() {
-            seen.note(&entry.facts);
-            let is_current = entry.facts.left(now).is_some() && !revoked.contains(&entry.facts);
+            seen.note(&entry.holder);
+            let is_current =
+                entry.holder.facts.left(now).is_some() && !revoked.contains(&entry.holder);
             match &entry.state {
                 State::Verified(by) if Arc::ptr_eq(by, identity) && is_current => {}
                 State::New | State::Verified(_) => entry.verify(identity, revoked),
@@ -74,6 +75,8 @@ impl CertifiedConnections {
                 State::Ending => entry.shut_down(Shutdown::Both),
             }
         }
+
+        seen.forget_surplus(began);
     }
 }
 
@@ -85,7 +88,7 @@ impl Entry {
         };
         tracing::warn!(
             "a connection of {:?} is closed, because a new one would be refused: {reason}",
-            self.facts.shown_name()
+            self.holder.facts.shown_name()
         );
         self.orders
             .kill("its secret or certificate is no longer valid");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dqlite_client::tls::Facts;
+use dqlite_client::tls::Holder;
 use dqlite_proto::activity::SessionInfo;
 use dqlite_proto::framing::{HANDSHAKE_LEGACY, Limits};
 use dqlite_proto::message::RequestError;
@@ -37,7 +37,7 @@ pub(super) struct Client<'a> {
     pub(super) shared: &'a Shared,
     pub(super) channel: Arc<Channel>,
     pub(super) permission: Permission,
-    pub(super) certificate: Option<Facts>,
+    pub(super) certificate: Option<Holder>,
     /// The version of the protocol.
     pub(super) version: u64,
     /// Only an archiver has one.
@@ -90,7 +90,7 @@ impl<'a> Client<'a> {
         info.credential = self
             .certificate
             .as_ref()
-            .map(|it| it.shown_name().to_owned());
+            .map(|it| it.facts.shown_name().to_owned());
 
         let handles = Handles {
             orders,
@@ -173,7 +173,7 @@ impl<'a> Client<'a> {
                 capture::pages(&mut self.page_source(replica), name, numbers)
             }
             (AnyRequest::Revoke { name, undo }, Some(replica)) => {
-                let caller = self.certificate.as_ref();
+                let caller = self.certificate.as_ref().map(|it| &it.facts);
                 match revoke::run(self.shared, &replica, caller, name, undo == 0) {
                     Ok(()) => Response::Empty,
                     Err(why) => Response::Failure(why),

@@ -63,22 +63,23 @@ fn serve(
     };
     let channel = Channel::new(socket, Arc::clone(settings), place.number).ok()?;
     let _listed = certificate.map(|it| shared.certified.add(place.number, it, channel.controls()));
-    let (rights, facts) = (
+    let (rights, holder) = (
         certificate.and_then(Peer::rights),
-        certificate.map(Peer::facts),
+        certificate.map(Peer::holder),
     );
-    if let Some(facts) = &facts
-        && shared.state.credentials.note(facts)
+    if let Some(holder) = &holder
+        && shared.state.credentials.note(holder)
     {
         let peer = peer_of(&channel.controls().1);
-        tracing::info!("first connection of {:?}, from {peer}", facts.shown_name());
+        let name = holder.facts.shown_name();
+        tracing::info!("first connection of {name:?}, from {peer}");
     }
     let client = Client {
         shared,
         channel: Arc::new(channel),
         permission: Permission { level, rights },
         version,
-        certificate: facts,
+        certificate: holder,
         page_source: RefCell::default(),
         copying: RefCell::default(),
     };
@@ -215,7 +216,7 @@ impl Client<'_> {
         let Some(certificate) = &self.certificate else {
             return Ok(());
         };
-        if certificate.is_made_from_secret() {
+        if certificate.facts.is_made_from_secret() {
             return Ok(());
         }
 
@@ -225,7 +226,8 @@ impl Client<'_> {
             return Ok(());
         }
 
-        let text = format!("not authorized: {:?} is revoked", certificate.shown_name());
+        let name = certificate.facts.shown_name();
+        let text = format!("not authorized: {name:?} is revoked");
         let why = failure(Code::AUTH, text);
         self.channel.refuse(RefusalReason::Denied, why);
         Err(Closed)

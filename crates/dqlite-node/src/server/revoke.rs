@@ -1,6 +1,7 @@
 //! Answers REVOKE.
 
-use dqlite_client::tls::{Facts, Tls, canonical_name, name_matches};
+use dqlite_client::name_patterns::{canonical_name, name_matches};
+use dqlite_client::tls::{Facts, Tls};
 use dqlite_proto::{Code, Failure};
 
 use super::Shared;
@@ -93,7 +94,7 @@ fn check_nobody_is_locked_out(
             // The member does not answer, but it may have connected to this node before.
             let has_host = |facts: &&Facts| facts.names.iter().any(|it| name_matches(&host, it));
             let own = own.filter(|_| member.id == replica.own.id);
-            let mut candidates = seen.iter().filter(has_host).chain(own);
+            let mut candidates = seen.iter().map(|it| &it.facts).filter(has_host).chain(own);
             // A certificate usually names its host. One that is made from a secret does not.
             candidates.any(|it| it.is_named(name)) || !has_secret && name_matches(&host, name)
         };

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
-use dqlite_client::tls::{Facts, Revocations as _};
+use dqlite_client::tls::{Holder, Revocations as _};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::revocation_list::RevokedNames;
 
-/// Beyond this number, the credential that was unused for the longest time is forgotten.
+/// The status lists at most so many. Beyond this number, those without a connection are forgotten.
 const MAX_CREDENTIALS: usize = 256;
 /// A credential counts as in use for this time after its last connection. So a job that runs for a
 /// second raises the alert, and the alert ends after the job has got a new credential.
@@ -28,14 +28,15 @@ type Key = (String, Vec<String>, i64);
 
 #[derive(Debug)]
 struct Seen {
-    facts: Facts,
+    holder: Holder,
     used: Instant,
     warned: Option<Instant>,
 }
 
 impl Credentials {
     /// Records that a connection has this credential now. Returns true if it was not known.
-    pub(crate) fn note(&self, facts: &Facts) -> bool {
+    pub(crate) fn note(&self, holder: &Holder) -> bool {
+        let facts = &holder.facts;
         // All who know the secret have the same name, and their certificates do not expire.
         if facts.is_made_from_secret() {
             return false;
@@ -48,14 +49,8 @@ impl Credentials {
             return false;
         }
 
-        if all.len() >= MAX_CREDENTIALS {
-            let oldest = all.iter().min_by_key(|(_, seen)| seen.used);
-            if let Some(oldest) = oldest.map(|(key, _)| key.clone()) {
-                all.remove(&oldest);
-            }
-        }
         let seen = Seen {
-            facts: facts.clone(),
+            holder: holder.clone(),
             used: Instant::now(),
             warned: None,
         };
@@ -63,9 +58,24 @@ impl Credentials {
         true
     }
 
+    /// Forgets the credentials that were unused for the longest time, but none that was noted at
+    /// `keep_since` or later. A credential with an open connection would come back at the next
+    /// check, and its warning with it.
+    pub(crate) fn forget_surplus(&self, keep_since: Instant) {
+        let mut all = self.0.lock();
+        if all.len() <= MAX_CREDENTIALS {
+            return;
+        }
+
+        let mut uses: Vec<Instant> = all.values().map(|seen| seen.used).collect();
+        uses.sort_unstable();
+        let oldest_kept = uses[uses.len() - MAX_CREDENTIALS].min(keep_since);
+        all.retain(|_, seen| seen.used >= oldest_kept);
+    }
+
     /// Also those that are no longer in use.
-    pub(crate) fn all(&self) -> Vec<Facts> {
-        self.0.lock().values().map(|it| it.facts.clone()).collect()
+    pub(crate) fn all(&self) -> Vec<Holder> {
+        self.0.lock().values().map(|it| it.holder.clone()).collect()
     }
 
     /// The warnings of expiry that were not returned within the last day.
@@ -86,25 +96,34 @@ impl Credentials {
 
     pub(crate) fn to_json(&self, revoked: &RevokedNames) -> Value {
         let describe = |seen: &Seen| {
+            let facts = &seen.holder.facts;
             json!({
-                "subject": seen.facts.subject,
-                "names": seen.facts.names,
-                "not_after": seen.facts.not_after,
+                "name": facts.shown_name(),
+                "subject": facts.subject,
+                "names": facts.names,
+                "limited": seen.holder.is_credential,
+                "not_after": facts.not_after,
                 "in_use": seen.is_in_use(revoked),
                 "warning": seen.warning(revoked),
             })
         };
-        self.0.lock().values().map(describe).collect()
+
+        // If there are too many, the alert needs those in use that expire first.
+        let all = self.0.lock();
+        let mut listed: Vec<&Seen> = all.values().collect();
+        listed.sort_by_cached_key(|it| (!it.is_in_use(revoked), it.holder.facts.not_after));
+        listed.truncate(MAX_CREDENTIALS);
+        listed.into_iter().map(describe).collect()
     }
 }
 
 impl Seen {
     fn is_in_use(&self, revoked: &RevokedNames) -> bool {
-        self.used.elapsed() < IN_USE && !revoked.contains(&self.facts)
+        self.used.elapsed() < IN_USE && !revoked.contains(&self.holder)
     }
 
     fn warning(&self, revoked: &RevokedNames) -> Option<String> {
-        let warning = self.facts.expiry_warning(SystemTime::now())?;
+        let warning = self.holder.facts.expiry_warning(SystemTime::now())?;
         self.is_in_use(revoked).then_some(warning)
     }
 }

@@ -5,10 +5,12 @@ use std::io::{self, Write as _};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlite_archive::Time;
 use dqlite_client::Config;
 use dqlite_client::admin::blocking::NodeConnection;
 use dqlite_client::blocking::Admin;
-use dqlite_client::tls::{Facts, canonical_name};
+use dqlite_client::name_patterns::canonical_name;
+use dqlite_client::tls::{Facts, Holder};
 use dqlite_health::SilenceKind;
 use serde::Deserialize;
 
@@ -56,10 +58,28 @@ struct Revoked {
     names: Vec<String>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord)]
 struct SeenCredential {
     subject: String,
     names: Vec<String>,
+    not_after: i64,
+    #[serde(default)]
+    limited: bool,
+}
+
+impl SeenCredential {
+    fn holder(&self) -> Holder {
+        let facts = Facts {
+            subject: self.subject.clone(),
+            names: self.names.clone(),
+            not_after: self.not_after,
+            ..Facts::default()
+        };
+        Holder {
+            facts,
+            is_credential: self.limited,
+        }
+    }
 }
 
 /// A member's address, and its answer.
@@ -133,27 +153,30 @@ impl Revoke {
     }
 
     /// The credentials with this name that a member has seen since its start.
-    fn matches(&self, answers: &[Answer]) -> Vec<Facts> {
-        let seen = statuses(answers).flat_map(|status| &status.credentials);
-        let facts = seen.map(|seen| Facts {
-            subject: seen.subject.clone(),
-            names: seen.names.clone(),
-            ..Facts::default()
-        });
-        facts.filter(|it| it.is_named(&self.name)).collect()
+    fn matches(&self, answers: &[Answer]) -> Vec<Holder> {
+        // Several members may have seen one certificate.
+        let seen: BTreeSet<_> = statuses(answers).flat_map(|it| &it.credentials).collect();
+        let holders = seen.into_iter().map(SeenCredential::holder);
+        holders.filter(|it| it.is_named(&self.name)).collect()
     }
 
-    /// A misspelt name must not look like a success.
+    /// A misspelt name must not look like a success, and a shared name not like that of one client.
     fn report_matches(&self, answers: &[Answer]) -> Result<()> {
         let matched = self.matches(answers);
-        let subjects: BTreeSet<&str> = matched.iter().map(Facts::shown_name).collect();
-        for subject in &subjects {
-            writeln!(io::stdout(), "  matches {}", escaped_line(subject))?;
+        for Holder { facts, .. } in &matched {
+            let name = facts.shown_name();
+            let namesakes = matched.iter().filter(|it| it.facts.shown_name() == name);
+            let line = if namesakes.count() > 1 {
+                format!("{name} ({})", details(facts))
+            } else {
+                name.to_owned()
+            };
+            writeln!(io::stdout(), "  matches {}", escaped_line(&line))?;
         }
 
         // An older member does not tell what it has seen.
         let is_known = statuses(answers).any(|status| status.revoked.is_some());
-        if subjects.is_empty() && is_known && !self.undo {
+        if matched.is_empty() && is_known && !self.undo {
             warn(&format!(
                 "{} matches no credential that a checked member has seen since its start; check \
                  the name with `dqlite sessions` or `dqlite secret show`",
@@ -169,14 +192,14 @@ impl Revoke {
         // credential, and for the certificate of a host.
         let common_name = self.name.strip_prefix("cn=").unwrap_or(&self.name);
         let mut concerned = self.matches(answers);
-        for names in [Vec::new(), vec![self.name.clone()]] {
-            let subject = format!("CN={common_name}");
-            concerned.push(Facts {
-                subject,
-                names,
+        concerned.push(Holder {
+            facts: Facts {
+                subject: format!("CN={common_name}"),
+                names: vec![self.name.clone()],
                 ..Facts::default()
-            });
-        }
+            },
+            is_credential: true,
+        });
 
         let lists = statuses(answers).filter_map(|status| status.revoked.as_ref());
         let remaining: BTreeSet<&String> = lists.flat_map(|list| &list.names).collect();
@@ -230,6 +253,17 @@ impl Revoke {
                  then add the credential's whole name to its option tls_revoked",
             ),
         }
+    }
+}
+
+/// What tells apart certificates that are shown under one name.
+fn details(facts: &Facts) -> String {
+    let seconds = u64::try_from(facts.not_after).unwrap_or(0);
+    let expiry = Time(seconds.saturating_mul(1000));
+    if facts.names.is_empty() {
+        format!("expires {expiry}")
+    } else {
+        format!("{}; expires {expiry}", facts.names_text())
     }
 }
 

@@ -1,20 +1,13 @@
 //! Reads certificate fields for messages: subject, issuer, names, dates.
 
+use std::fmt;
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use std::{fmt, iter};
 
 use x509_parser::prelude::{GeneralName, X509Name, parse_x509_certificate};
 
-/// X.520 attributes by the last number of their object identifier, 2.5.4.x.
-const ATTRIBUTES: [(u8, &str); 6] = [
-    (3, "CN"),
-    (6, "C"),
-    (7, "L"),
-    (8, "ST"),
-    (10, "O"),
-    (11, "OU"),
-];
+use crate::support::name_patterns::{ATTRIBUTES, attributes};
+
 const MAX_SHOWN_NAMES: usize = 8;
 
 /// The fields of a certificate.
@@ -54,11 +47,12 @@ impl Facts {
         attributes(&self.subject).find_map(|attribute| attribute.strip_prefix("CN="))
     }
 
-    /// The subject, or the first alternative name if the subject is empty.
+    /// The subject, or the first alternative name if the subject has no common name. A subject such
+    /// as `O=Example` is that of a whole team.
     #[doc(hidden)]
     pub fn shown_name(&self) -> &str {
         match self.names.first() {
-            Some(first) if self.subject.is_empty() => first,
+            Some(first) if self.common_name().is_none() => first,
             _ => &self.subject,
         }
     }
@@ -97,32 +91,6 @@ impl Facts {
             .ok()
             .map(Duration::from_secs)
     }
-}
-
-/// Splits a subject in front of each label. A value may have a comma too, as in `CN=Doe, Jane`.
-pub(super) fn attributes(subject: &str) -> impl Iterator<Item = &str> {
-    let mut rest = Some(subject);
-    iter::from_fn(move || {
-        let text = rest.take()?;
-        for (at, separator) in text.match_indices(", ") {
-            let following = &text[at + separator.len()..];
-            if starts_with_label(following) {
-                rest = Some(following);
-                return Some(&text[..at]);
-            }
-        }
-        Some(text)
-    })
-}
-
-/// Ignores case, because a revoked name is stored in lower case.
-fn starts_with_label(text: &str) -> bool {
-    let Some((label, _)) = text.split_once('=') else {
-        return false;
-    };
-    ATTRIBUTES
-        .iter()
-        .any(|(_, known)| known.eq_ignore_ascii_case(label))
 }
 
 /// A time span, displayed in its largest whole unit.

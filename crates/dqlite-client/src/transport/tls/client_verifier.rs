@@ -11,14 +11,14 @@ use rustls::{
     SignatureScheme,
 };
 
-use super::Facts;
 use super::credential::{Rights, USAGE_DER};
 use super::verifier::RecordingVerifier;
+use super::{Facts, Holder};
 
 /// The certificates that a node refuses although they are valid.
 #[doc(hidden)]
 pub trait Revocations: fmt::Debug + Send + Sync {
-    fn contains(&self, certificate: &Facts) -> bool;
+    fn contains(&self, holder: &Holder) -> bool;
 }
 
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl ClientCertVerifier for RecordingVerifier<ClientVerifier> {
     ) -> Result<ClientCertVerified, Error> {
         let ClientVerifier { ordinary, port } = &self.verifier;
         let verified = match port {
-            Some(port) if port.revoked.contains(&Facts::read(end_entity)) => {
+            Some(port) if port.revoked.contains(&holder(end_entity)) => {
                 Err(CertificateError::Revoked.into())
             }
             Some(port) if Rights::of(end_entity).is_some() => {
@@ -115,5 +115,12 @@ impl ClientCertVerifier for RecordingVerifier<ClientVerifier> {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.verifier.ordinary.supported_verify_schemes()
+    }
+}
+
+fn holder(der: &[u8]) -> Holder {
+    Holder {
+        facts: Facts::read(der),
+        is_credential: Rights::of(der).is_some(),
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::certificate::{Facts, Span};
+use crate::support::name_patterns::without_label;
 
 /// How long before its expiry a certificate causes a warning.
 const AHEAD: Duration = Duration::from_hours(14 * 24);
@@ -24,7 +25,8 @@ impl Facts {
             None => self.dates_text(now)?,
         };
 
-        let name = self.common_name().unwrap_or_else(|| self.shown_name());
+        // The first common name of `CN=Users, CN=jane` does not tell whose certificate it is.
+        let name = without_label(self.shown_name());
         Some(format!("the credential {name} {end}; issue a new one"))
     }
 }
@@ -61,5 +63,15 @@ mod tests {
         assert_eq!(on(16), None);
         assert!(on(17).unwrap().contains("shop expires in 13 days"));
         assert!(on(31).unwrap().contains("shop expired 1 day ago"));
+    }
+
+    #[test]
+    fn warning_has_both_common_names() {
+        let facts = Facts {
+            subject: "CN=Users, CN=jane".to_owned(),
+            ..Facts::default()
+        };
+        let warning = facts.expiry_warning(UNIX_EPOCH).unwrap();
+        assert!(warning.contains("CN=Users, CN=jane expires"), "{warning}");
     }
 }

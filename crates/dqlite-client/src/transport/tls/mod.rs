@@ -48,7 +48,7 @@ pub use error::TlsError;
 pub use files::{Files, MinVersion, Source};
 pub use identity::Identity;
 #[doc(hidden)]
-pub use names::{canonical_name, name_matches};
+pub use names::Holder;
 pub(crate) use nonblocking::Channel;
 pub use peer_certificate::Peer;
 pub use secret::{Secret, SecretSource};

@@ -1,108 +1,193 @@
 //! The names by which operators refer to certificates. PURE.
 
-use super::certificate::{Facts, attributes};
+use super::certificate::Facts;
+use crate::support::name_patterns::{name_matches, without_label};
 
 /// `dqlite secret issue` appends a dash and so many hexadecimal digits to the given name.
 const SUFFIX_DIGITS: usize = 8;
-const MAX_NAME_BYTES: usize = 512;
 
-impl Facts {
-    /// Returns true if the pattern is the subject, the common name or an alternative name of the
-    /// certificate, or the name that was given to `dqlite secret issue`.
-    #[doc(hidden)]
+/// The certificate of a client, which may be a limited credential.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Holder {
+    pub facts: Facts,
+    /// The name does not tell: any CA may sign `CN=app-20261230`.
+    pub is_credential: bool,
+}
+
+impl Holder {
+    /// Returns true if the pattern names the certificate, or is the name that was given to
+    /// `dqlite secret issue`.
     pub fn is_named(&self, pattern: &str) -> bool {
-        if self.subject.eq_ignore_ascii_case(pattern) {
-            return true;
-        }
-
-        let names = self.names.iter().map(String::as_str);
-        let mut names = names.chain(self.common_name()).chain(self.given_name());
-        names.any(|name| name_matches(name, pattern))
+        let is_given = |given: &str| given.eq_ignore_ascii_case(without_label(pattern));
+        self.facts.is_named(pattern) || self.given_name().is_some_and(is_given)
     }
 
     fn given_name(&self) -> Option<&str> {
-        // A credential has no host names. The host `db-20260301` is not called `db`.
-        if !self.names.is_empty() {
+        if !self.is_credential {
             return None;
         }
 
-        let (given, suffix) = self.common_name()?.rsplit_once('-')?;
+        let (given, suffix) = self.facts.common_name()?.rsplit_once('-')?;
         let is_suffix =
             suffix.len() == SUFFIX_DIGITS && suffix.bytes().all(|it| it.is_ascii_hexdigit());
         is_suffix.then_some(given)
     }
 }
 
-/// Compares a name with a pattern, in which `*.` at the start stands for one label.
-#[doc(hidden)]
-pub fn name_matches(name: &str, pattern: &str) -> bool {
-    let pattern = without_label(pattern);
-    match pattern.strip_prefix("*.") {
-        Some(domain) => name
-            .split_once('.')
-            .is_some_and(|(label, rest)| !label.is_empty() && rest.eq_ignore_ascii_case(domain)),
-        None => name.eq_ignore_ascii_case(pattern),
-    }
-}
+impl Facts {
+    /// Returns true if the pattern is the subject, the first common name or an alternative name of
+    /// the certificate. For the certificate of a client, use [`Holder::is_named`].
+    #[doc(hidden)]
+    pub fn is_named(&self, pattern: &str) -> bool {
+        let is_common_name = |name: &str| name.eq_ignore_ascii_case(without_label(pattern));
+        if self.subject.eq_ignore_ascii_case(pattern)
+            || self.common_name().is_some_and(is_common_name)
+        {
+            return true;
+        }
 
-/// The one form in which a revoked name is stored, so that `CN=Shop` and `shop` are one entry.
-#[doc(hidden)]
-pub fn canonical_name(pattern: &str) -> Result<String, &'static str> {
-    let mut name = pattern.trim();
-    // The form of a stored name must stay as it is, also that of `CN=CN=shop`.
-    while name != without_label(name).trim() {
-        name = without_label(name).trim();
+        let names = self.names.iter().map(String::as_str);
+        let mut names = names.chain(self.common_name_before_comma());
+        names.any(|name| name_matches(name, pattern))
     }
 
-    if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains(char::is_control) {
-        return Err("a name has 1 to 512 bytes, and no control character");
-    }
-    Ok(name.to_ascii_lowercase())
-}
-
-/// Removes `CN=` from a subject that has no other attribute.
-fn without_label(pattern: &str) -> &str {
-    let is_single = || attributes(pattern).nth(1).is_none();
-    match pattern.split_at_checked("CN=".len()) {
-        Some((label, name)) if label.eq_ignore_ascii_case("CN=") && is_single() => name,
-        _ => pattern,
+    /// In earlier releases, only `Acme` revokes `CN=Acme, Inc.`. An upgrade must not undo that.
+    fn common_name_before_comma(&self) -> Option<&str> {
+        let mut parts = self.subject.split(", ");
+        parts.find_map(|part| part.strip_prefix("CN="))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::support::name_patterns::canonical_name;
 
-    fn certificate(subject: &str, names: &[&str]) -> Facts {
-        Facts {
+    fn certificate(subject: &str, names: &[&str]) -> Holder {
+        let facts = Facts {
             subject: subject.to_owned(),
             names: names.iter().map(|&name| name.to_owned()).collect(),
             ..Facts::default()
+        };
+        Holder {
+            facts,
+            is_credential: false,
+        }
+    }
+
+    fn credential(subject: &str) -> Holder {
+        Holder {
+            is_credential: true,
+            ..certificate(subject, &[])
+        }
+    }
+
+    /// The rule of `tls_revoked` in commit a7e9b047. It must not share code with today's rule.
+    fn release_refuses(facts: &Facts, pattern: &str) -> bool {
+        let mut parts = facts.subject.split(", ");
+        let common_name = parts.find_map(|part| part.strip_prefix("CN="));
+        let mut names = facts.names.iter().map(String::as_str).chain(common_name);
+        names.any(
+            |name| match (pattern.strip_prefix("*."), name.split_once('.')) {
+                (Some(domain), Some((label, rest))) => {
+                    !label.is_empty() && rest.eq_ignore_ascii_case(domain)
+                }
+                (Some(_), None) => false,
+                (None, _) => name.eq_ignore_ascii_case(pattern),
+            },
+        )
+    }
+
+    /// That commit accepts only host names, IP addresses and `*.DOMAIN`.
+    const RELEASED_PATTERNS: [&str; 10] = [
+        "a",
+        "A",
+        "b",
+        "Inc.",
+        "a.x",
+        "b.x",
+        "*.x",
+        "*.X",
+        "a-20261230",
+        "fd00::1",
+    ];
+
+    #[test]
+    fn released_values_refuse_the_same_certificates() {
+        let values = [
+            "",
+            "a",
+            "B",
+            " a",
+            "a.x",
+            "*.x",
+            "a, Inc.",
+            "a, b.x",
+            "a.x, b",
+            "a,b",
+            "CN=a",
+            "b, cn=a",
+            "b, CN=a",
+            "a-20261230",
+            "a.x-20261230",
+        ];
+        let attributes = ["CN", "O"].map(|label| values.map(|value| format!("{label}={value}")));
+        let attributes = attributes.concat();
+        let mut subjects = vec![String::new()];
+        for first in &attributes {
+            subjects.push(first.clone());
+            subjects.extend(attributes.iter().map(|second| format!("{first}, {second}")));
+        }
+
+        let alternatives: [&[&str]; 3] = [&[], &["b.x"], &["a", "fd00::1"]];
+        for pattern in RELEASED_PATTERNS {
+            let stored = canonical_name(pattern).unwrap();
+            for subject in &subjects {
+                for names in alternatives {
+                    let holder = certificate(subject, names);
+                    let expected = release_refuses(&holder.facts, pattern);
+                    assert_eq!(holder.is_named(&stored), expected, "{pattern}: {holder:?}");
+                }
+            }
         }
     }
 
     #[test]
-    fn wildcard_matches_one_label() {
-        let is_matched = |name| name_matches(name, "*.Ops.example");
-        assert!(is_matched("a.ops.example") && is_matched("A.OPS.EXAMPLE"));
-        for other in [
-            "ops.example",
-            "a.b.ops.example",
-            ".ops.example",
-            "xops.example",
-        ] {
-            assert!(!is_matched(other), "{other}");
+    fn released_values_add_only_the_credentials_with_that_given_name() {
+        for pattern in RELEASED_PATTERNS {
+            let stored = canonical_name(pattern).unwrap();
+            for given in ["a", "a.x", "a-20261230", "c"] {
+                let holder = credential(&format!("CN={given}-20261230"));
+                let expected =
+                    release_refuses(&holder.facts, pattern) || given.eq_ignore_ascii_case(pattern);
+                assert_eq!(holder.is_named(&stored), expected, "{pattern}: {holder:?}");
+            }
         }
-        assert!(name_matches("10.0.0.1", "10.0.0.1") && !name_matches("10.0.0.11", "10.0.0.1"));
+    }
+
+    #[test]
+    fn shown_name_matches_its_holder_and_not_a_colleague() {
+        for subjects in [
+            ["", ""],
+            ["O=Acme", "O=Acme"],
+            ["CN=Users, CN=jane", "CN=Users, CN=joe"],
+            ["CN=Doe, Jane", "CN=Doe, Joe"],
+        ] {
+            let jane = certificate(subjects[0], &["jane.example"]);
+            let joe = certificate(subjects[1], &["joe.example"]);
+            let stored = canonical_name(jane.facts.shown_name()).unwrap();
+            assert!(jane.is_named(&stored) && !joe.is_named(&stored), "{stored}");
+        }
     }
 
     #[test]
     fn each_printed_name_matches_also_in_its_stored_form() {
-        let credential = certificate("CN=shop-eu-0a1b2c3d", &[]);
+        let credential = credential("CN=shop-eu-0a1b2c3d");
         let person = certificate("CN=Jane Doe, O=Example", &[]);
         let comma = certificate("CN=Doe, Jane, O=Example, Inc.", &[]);
         let host = certificate("CN=db-20260301", &["db-20260301"]);
-        for (facts, pattern, is_named) in [
+        for (holder, pattern, is_named) in [
             (&credential, "CN=shop-eu-0a1b2c3d", true),
             (&credential, "shop-eu-0a1b2c3d", true),
             (&credential, "shop-eu", true),
@@ -115,20 +200,14 @@ mod tests {
             (&comma, "Doe, Jane", true),
             (&comma, "CN=Doe, Jane", true),
             (&comma, "CN=Doe, Jane, O=Example, Inc.", true),
-            (&comma, "Doe", false),
+            (&comma, "Doe", true),
+            (&comma, "Jane", false),
             (&host, "db", false),
         ] {
             let stored = canonical_name(pattern).unwrap();
-            assert_eq!(facts.is_named(pattern), is_named, "{pattern}");
-            assert_eq!(facts.is_named(&stored), is_named, "{stored}");
+            assert_eq!(holder.is_named(pattern), is_named, "{pattern}");
+            assert_eq!(holder.is_named(&stored), is_named, "{stored}");
             assert_eq!(canonical_name(&stored), Ok(stored));
-        }
-    }
-
-    #[test]
-    fn empty_names_and_control_characters_are_refused() {
-        for wrong in ["", " ", "CN=", "CN= CN=", "a\0b", "a\nb", &"x".repeat(513)] {
-            assert!(canonical_name(wrong).is_err(), "{wrong:?}");
         }
     }
 }

@@ -8,6 +8,7 @@ use rustls::server::ParsedCertificate;
 
 use crate::transport::tls::certificate::Facts;
 use crate::transport::tls::credential::Rights;
+use crate::transport::tls::names::Holder;
 
 /// The verified certificate of the peer.
 #[derive(Clone, PartialEq, Eq)]
@@ -33,6 +34,15 @@ impl Peer {
     #[doc(hidden)]
     pub fn rights(&self) -> Option<Rights> {
         Rights::of(self.chain.first()?)
+    }
+
+    /// What a revoked name is compared with.
+    #[doc(hidden)]
+    pub fn holder(&self) -> Holder {
+        Holder {
+            facts: self.facts(),
+            is_credential: self.rights().is_some(),
+        }
     }
 
     /// The fields of the certificate.
