@@ -1,6 +1,6 @@
 //! Names of scheduled backups, and which of them are kept. No I/O.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::str::FromStr;
 
 use time::OffsetDateTime;
@@ -79,6 +79,16 @@ pub(crate) enum Series<'a> {
     All,
 }
 
+/// The databases in the manifest of a directory with all databases.
+#[derive(Debug)]
+pub(crate) struct SetContents {
+    pub(crate) saved: Vec<String>,
+    pub(crate) damaged: Vec<String>,
+}
+
+/// The time and the name of a backup.
+type Dated<'a> = (OffsetDateTime, &'a String);
+
 impl Series<'_> {
     /// The name of a backup that is made now.
     pub(crate) fn name(self, now: OffsetDateTime, is_compressed: bool) -> String {
@@ -91,6 +101,16 @@ impl Series<'_> {
     pub(crate) fn newest(self, names: &[String]) -> Option<&String> {
         let backups = names.iter().filter(|name| self.time_of(name).is_some());
         backups.max_by_key(|name| self.time_of(name))
+    }
+
+    /// The backups among the names.
+    pub(crate) fn newest_first(self, names: &[String]) -> Vec<Dated<'_>> {
+        let mut backups: Vec<Dated<'_>> = names
+            .iter()
+            .filter_map(|name| Some((self.time_of(name)?, name)))
+            .collect();
+        backups.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
+        backups
     }
 
     fn start(self) -> String {
@@ -126,25 +146,82 @@ pub(crate) fn name_part(database: &str) -> String {
 
 impl Retention {
     /// The names of the backups that no rule keeps. The newest one and all other files stay.
-    pub(crate) fn expired(&self, names: &[String], series: Series<'_>) -> Vec<String> {
-        let mut backups: Vec<(OffsetDateTime, &String)> = names
-            .iter()
-            .filter_map(|name| Some((series.time_of(name)?, name)))
-            .collect();
-        backups.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
+    /// `sets` has the contents of the directories among them.
+    pub(crate) fn expired(
+        &self,
+        names: &[String],
+        series: Series<'_>,
+        sets: &HashMap<String, SetContents>,
+    ) -> Vec<String> {
+        let backups = series.newest_first(names);
+        let mut kept = self.counted(&backups);
+
+        // Incomplete sets must not use up the counts of the complete ones.
+        let mut complete = backups.clone();
+        complete.retain(|(_, name)| !name.ends_with(INCOMPLETE));
+        kept.extend(self.counted(&complete));
+        kept.extend(self.last_copies(&backups, sets));
+
+        let expired = backups.iter().filter(|(_, name)| !kept.contains(name));
+        expired.map(|(_, name)| (*name).clone()).collect()
+    }
+
+    /// The backups that the counts keep. The newest comes first in `backups`.
+    fn counted<'a>(&self, backups: &[Dated<'a>]) -> HashSet<&'a String> {
         let mut kept: HashSet<&String> =
             backups.first().map(|(_, name)| *name).into_iter().collect();
         for (period, count) in &self.0 {
             let mut periods = HashSet::new();
-            for (time, name) in &backups {
+            for (time, name) in backups {
                 // The newest backup of each period stands for it.
                 if periods.len() < *count && periods.insert(period.number(*time)) {
-                    kept.insert(name);
+                    kept.insert(*name);
                 }
             }
         }
-        let expired = backups.iter().filter(|(_, name)| !kept.contains(name));
-        expired.map(|(_, name)| (*name).clone()).collect()
+        kept
+    }
+
+    /// The last set that has a database before its damage, and the last set that names the damage.
+    /// The second one is the only record of why the first one stays, and since when.
+    ///
+    /// Both stay even if a later set has the name again: after a drop, a client may have created an
+    /// empty database.
+    fn last_copies<'a>(
+        &self,
+        backups: &[Dated<'a>],
+        sets: &HashMap<String, SetContents>,
+    ) -> Vec<&'a String> {
+        let damaged_in = |name: &String| sets.get(name).map_or(&[][..], |set| &set.damaged[..]);
+
+        let mut kept = Vec::new();
+        for (at, &(_, name)) in backups.iter().enumerate() {
+            let (later, earlier) = (&backups[..at], &backups[at + 1..]);
+            for database in damaged_in(name) {
+                let lasts = later
+                    .last()
+                    .is_some_and(|it| damaged_in(it.1).contains(database));
+                if lasts || self.is_exceeded_by(later) {
+                    continue;
+                }
+
+                let has_it = |set: &SetContents| set.saved.contains(database);
+                if let Some(&(_, copy)) =
+                    earlier.iter().find(|it| sets.get(it.1).is_some_and(has_it))
+                {
+                    kept.extend([name, copy]);
+                }
+            }
+        }
+        kept
+    }
+
+    /// Returns true if these backups are of more periods than each rule keeps.
+    fn is_exceeded_by(&self, backups: &[Dated<'_>]) -> bool {
+        self.0.iter().all(|(period, count)| {
+            let periods: HashSet<i64> = backups.iter().map(|it| period.number(it.0)).collect();
+            periods.len() > *count
+        })
     }
 }
 
@@ -164,7 +241,7 @@ mod tests {
         assert_eq!(names[0], "a_b-20240301T001000Z.db.lz4");
         names.extend(["a_b-20240301T001000Z.db.sha256", "other.db"].map(str::to_owned));
         let rules: Retention = "hourly=2,daily=2".parse().unwrap();
-        let expired = rules.expired(&names, series);
+        let expired = rules.expired(&names, series, &HashMap::new());
         let kept: Vec<&String> = names
             .iter()
             .filter(|name| !expired.contains(name))
@@ -179,5 +256,50 @@ mod tests {
         assert_eq!(kept.len(), 5, "other files stay");
         assert!("hourly=0".parse::<Retention>().is_err());
         assert!("sometimes=1".parse::<Retention>().is_err());
+    }
+
+    /// Makes a backup each hour. Each is given as the letters of its saved and its damaged
+    /// databases. Returns the hours of those that remain.
+    fn remaining(rules: &str, backups: &[(&str, &str)]) -> Vec<u8> {
+        let rules: Retention = rules.parse().unwrap();
+        let letters = |text: &str| text.chars().map(String::from).collect();
+        let mut sets = HashMap::new();
+        for (hour, &(saved, damaged)) in (0..).zip(backups) {
+            let time = datetime!(2024-03-01 00:00 UTC) + Duration::hours(hour);
+            let end = if damaged.is_empty() { "" } else { INCOMPLETE };
+            let (saved, damaged) = (letters(saved), letters(damaged));
+            sets.insert(
+                Series::All.name(time, false) + end,
+                SetContents { saved, damaged },
+            );
+
+            let names: Vec<String> = sets.keys().cloned().collect();
+            for name in rules.expired(&names, Series::All, &sets) {
+                sets.remove(&name);
+            }
+        }
+
+        let hour_of = |name: &String| Series::All.time_of(name).unwrap().hour();
+        let mut hours: Vec<u8> = sets.keys().map(hour_of).collect();
+        hours.sort_unstable();
+        hours
+    }
+
+    #[test]
+    fn incomplete_sets_do_not_count_against_complete_ones() {
+        let backups = [[("ab", ""); 3], [("a", "b"); 3]].concat();
+        assert_eq!(remaining("last=2", &backups), [1, 2, 4, 5]);
+    }
+
+    #[test]
+    fn last_copy_stays_for_the_whole_retention_after_a_drop() {
+        // The last copy of c is in an incomplete set. Then b and c are dropped, and c is recreated.
+        let mut backups = vec![("abc", ""), ("ac", "b"), ("a", "bc"), ("a", "bc")];
+        backups.extend([("ac", ""); 2]);
+        assert_eq!(remaining("last=2", &backups), [0, 1, 3, 4, 5]);
+        assert_eq!(remaining("daily=7", &backups), [0, 1, 3, 5]);
+
+        backups.push(("ac", ""));
+        assert_eq!(remaining("last=2", &backups), [5, 6]);
     }
 }

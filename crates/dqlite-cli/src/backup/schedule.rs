@@ -1,5 +1,6 @@
 //! Backups into a file or a directory, once or at an interval, and the removal of old ones.
 
+use std::collections::HashMap;
 use std::io;
 use std::path::Path;
 use std::thread;
@@ -161,7 +162,18 @@ fn remove_expired(
     progress: &mut Progress,
 ) -> Result<()> {
     let is_damaged = |name: &str| damaged.iter().any(|(other, _)| other == name);
-    for name in rules.expired(&partial::names_in(directory)?, series) {
+    let names = partial::names_in(directory)?;
+
+    let mut sets = HashMap::new();
+    if matches!(series, Series::All) {
+        for (_, name) in series.newest_first(&names) {
+            if let Ok(set) = BackupSet::open(&directory.join(name)) {
+                sets.insert(name.clone(), set.contents());
+            }
+        }
+    }
+
+    for name in rules.expired(&names, series, &sets) {
         let path = directory.join(name);
         match series {
             _ if path == new => {}

@@ -11,7 +11,7 @@ use dqlite_client::blocking::Admin;
 use dqlite_client::{Config, Error, FailureKind};
 use serde::{Deserialize, Serialize};
 
-use super::retention::{INCOMPLETE, Series, name_part};
+use super::retention::{INCOMPLETE, Series, SetContents, name_part};
 use crate::backup::{self, Backup, BackupOptions, From};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Context as _, Failure, Result};
@@ -138,7 +138,7 @@ pub(crate) fn not_saved(damaged: &[(String, Failure)]) -> Failure {
 }
 
 /// Returns true if a node cannot read a database, or if the copy has failed its check.
-fn is_damage(failure: &Failure) -> bool {
+pub(crate) fn is_damage(failure: &Failure) -> bool {
     let kind = failure.client_error.as_ref().and_then(Error::failure_kind);
     failure.status == ExitStatus::Damaged
         || matches!(kind, Some(FailureKind::Corrupt | FailureKind::Storage))
@@ -207,7 +207,10 @@ impl BackupSet {
         let mut entries = self.manifest.databases.iter();
         let Some(entry) = entries.find(|entry| entry.name == name) else {
             let text = format!("this backup lacks {name}, because that database was damaged");
-            return Err(Failure::damaged(text));
+            return Err(Failure::damaged(match self.newest_file_beside(name) {
+                Some(file) => format!("{text}; its newest backup is {}", file.display()),
+                None => text,
+            }));
         };
 
         progress.begin("reading", Unit::Bytes, 0);
@@ -217,6 +220,28 @@ impl BackupSet {
             return Err(Failure::damaged(text).context(path.display()));
         }
         Ok(path)
+    }
+
+    /// The file of a database in the newest set of the same directory that has one.
+    fn newest_file_beside(&self, database: &str) -> Option<PathBuf> {
+        let parent = self.directory.parent()?;
+        let names = partial::names_in(&Path::new(".").join(parent)).ok()?;
+        for (_, name) in Series::All.newest_first(&names) {
+            let Ok(set) = Self::open(&parent.join(name)) else {
+                continue;
+            };
+            if let Some(entry) = set.manifest.databases.iter().find(|it| it.name == database) {
+                return Some(set.directory.join(&entry.file));
+            }
+        }
+        None
+    }
+
+    pub(crate) fn contents(&self) -> SetContents {
+        SetContents {
+            saved: self.names().into_iter().map(str::to_owned).collect(),
+            damaged: self.manifest.damaged.clone(),
+        }
     }
 
     /// Removes the files of the set, and its directory unless that has others.
