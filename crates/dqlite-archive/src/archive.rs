@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use crate::envelope::{Keys, corrupt};
 use crate::error::{Error, Result};
 use crate::layout::{Listing, PACKS, PAGES, RECENT, SNAPSHOTS, expected_bytes, recent_name};
+use crate::notes::SnapshotNotes;
 use crate::place::{self, Deletion, Place};
 use crate::record::Contents;
-use crate::time::Time;
 
 /// Requests that are sent at the same time.
 const MAX_REQUESTS: usize = 8;
@@ -33,8 +33,8 @@ pub struct Archive {
     pub(crate) place: Arc<dyn Place>,
     pub(crate) keys: Arc<Mutex<Arc<Keys>>>,
     pub(crate) key_file: Option<PathBuf>,
-    /// The steady times of snapshots by name, so that compaction reads each snapshot only once.
-    pub(crate) steady_times: Arc<Mutex<BTreeMap<String, Time>>>,
+    /// The notes of snapshots by name, so that compaction reads each snapshot only once.
+    pub(crate) known_snapshots: Arc<Mutex<BTreeMap<String, SnapshotNotes>>>,
     /// The recent files up to this number are packed, and the place forbids their deletion.
     /// Listings skip them, because their number only grows.
     pub(crate) kept_recent: Arc<AtomicU64>,
@@ -47,7 +47,7 @@ impl Archive {
             place: place::open(place)?,
             keys: Arc::default(),
             key_file: key_file.map(Path::to_owned),
-            steady_times: Arc::default(),
+            known_snapshots: Arc::default(),
             kept_recent: Arc::default(),
         };
         archive.read_keys().map(|()| archive)

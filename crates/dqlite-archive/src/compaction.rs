@@ -12,7 +12,7 @@ use crate::clock::Reading;
 use crate::error::{Error, Result};
 use crate::index::{Detail, Index};
 use crate::layout::{Listing, PAGES, Summary, pages_number, recent_name};
-use crate::notes::Notes;
+use crate::notes::{Notes, SnapshotNotes};
 use crate::pages::{Group, PageWriter};
 use crate::place::Deletion;
 use crate::record::{Contents, Extent, Record};
@@ -174,8 +174,11 @@ impl Archive {
         Ok((list_pages(index, &order), extents))
     }
 
-    /// The snapshots up to the last one that has reached the age `keep`. Its age must show in the
-    /// steady time, in the leader's time and in that of this machine.
+    /// The snapshots up to the last one that has reached the age `keep` and lacks no database. Its
+    /// age must show in the steady time, in the leader's time and in that of this machine.
+    ///
+    /// If a database is behind in a snapshot, the points before it may have the only copy of that
+    /// database. The first snapshot after a repair or a drop releases them, a whole `keep` later.
     fn expired<'a>(
         &self,
         snapshots: &'a [Summary],
@@ -184,26 +187,33 @@ impl Archive {
     ) -> Result<&'a [Summary]> {
         let now = newest.time.min(Time::now());
         for (at, &snapshot) in snapshots.iter().enumerate().rev() {
-            if snapshot.time <= now.minus(keep)
-                && self.steady_time(snapshot)? <= newest.steady.minus(keep)
-            {
+            if snapshot.time > now.minus(keep) {
+                continue;
+            }
+            let notes = self.snapshot_notes(snapshot)?;
+            if notes.steady <= newest.steady.minus(keep) && !notes.is_behind {
                 return Ok(&snapshots[..=at]);
             }
         }
         Ok(&[])
     }
 
-    fn steady_time(&self, snapshot: Summary) -> Result<Time> {
+    fn snapshot_notes(&self, snapshot: Summary) -> Result<SnapshotNotes> {
         let name = snapshot.snapshot_name();
-        if let Some(&known) = self.steady_times.lock().get(&name) {
+        if let Some(&known) = self.known_snapshots.lock().get(&name) {
             return Ok(known);
         }
-        let steady = self.read_snapshot(snapshot)?.reading().steady;
-        self.steady_times.lock().insert(name, steady);
-        Ok(steady)
+
+        let record = self.read_snapshot(snapshot)?;
+        let notes = SnapshotNotes {
+            steady: record.reading().steady,
+            is_behind: !record.notes.behind.is_empty(),
+        };
+        self.known_snapshots.lock().insert(name, notes);
+        Ok(notes)
     }
 
-    /// Makes the newest snapshot of the age `keep` the origin of the archive.
+    /// Makes the newest expired snapshot the origin of the archive.
     fn expire(&self, listing: &Listing, newest: Reading, keep: Duration) -> Result<Deletion> {
         // The newest point may be intact, so damage is no reason to upload everything again.
         let postponed = |error| Error::Place(format!("nothing expires for now: {error}"));
@@ -227,7 +237,7 @@ impl Archive {
             if self.place.delete(&name)? == Deletion::Forbidden {
                 return Ok(Deletion::Forbidden);
             }
-            self.steady_times.lock().remove(&name);
+            self.known_snapshots.lock().remove(&name);
         }
         let Some(origin) = self.listing()?.origin() else {
             return Ok(Deletion::Done);

@@ -60,9 +60,15 @@ impl Archive {
     fn has_all_pages(&self, point: Point) -> Result<bool> {
         let read = self.with_index(Until::Number(point.number), |index, _| {
             let databases: Vec<_> = index.databases.values().collect();
-            self.read_pages(index, &databases, |_, _| Ok(())).map(drop)
+            self.read_pages(index, &databases, |_, _| Ok(()))?;
+
+            // A point that lacks its only database has no damaged page, but is of no use.
+            Ok(!databases.is_empty() || index.behind.is_empty())
         });
-        Ok(!is_damaged(read)?)
+        match read {
+            Err(Error::Damaged(_)) => Ok(false),
+            read => read,
+        }
     }
 
     /// The files with the pages of the records up to `last`, in order. Each has the number of the

@@ -105,9 +105,10 @@ impl Archive {
         self.walk(first, |step| reader.step(step).map(ControlFlow::Continue))?;
         reader.pass_snapshots(u64::MAX)?;
 
-        if let Ok(newest) = &reader.replay.index {
-            for (name, last) in &newest.behind {
-                reader.found.damage.push(lacks_state(name, *last));
+        if let (Ok(newest), Some(point)) = (&reader.replay.index, reader.replay.point) {
+            for name in newest.behind.keys() {
+                let last = self.last_state(name, newest, point)?.map(|it| it.time);
+                reader.found.damage.push(lacks_state(name, last));
             }
         }
         Ok(reader.found)

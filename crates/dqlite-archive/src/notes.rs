@@ -32,6 +32,14 @@ pub(crate) struct Notes {
     pub(crate) behind: Behind,
 }
 
+/// What retention needs to know of a snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SnapshotNotes {
+    pub(crate) steady: Time,
+    /// The snapshot lacks commits of a database.
+    pub(crate) is_behind: bool,
+}
+
 impl Notes {
     pub(crate) fn encode(&self) -> Vec<String> {
         let mut notes = Vec::new();

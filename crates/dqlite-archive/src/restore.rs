@@ -32,27 +32,58 @@ pub enum Target {
     Point(u64),
 }
 
+/// What a restore does if its point lacks commits of the database, because the leader could not
+/// read them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IfBehind {
+    /// It fails with [`Error::Unreadable`].
+    Fail,
+    /// It takes the last state before the point.
+    LastState,
+}
+
+/// The state that a restore has written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restored {
+    /// It has the commits until this time.
+    pub time: Time,
+    /// Says why the state is older than the point, if it is.
+    pub lack: Option<String>,
+}
+
 impl Archive {
-    /// Writes a database to `file` as it was at the target. Returns the time of that state.
-    /// `on_progress` gets the bytes that are written, and those of the database.
+    /// Writes a database to `file` as it was at the target. `on_progress` gets the bytes that are
+    /// written, and those of the database.
     ///
     /// Every page is checked against its hash, and their sum against the leader's checksum.
     pub fn restore(
         &self,
         database: &str,
         target: Target,
+        if_behind: IfBehind,
         file: &File,
         on_progress: &mut dyn FnMut(u64, u64),
-    ) -> Result<Time> {
-        self.with_index(self.until(target)?, |index, Point { time, .. }| {
-            let time = match index.behind.get(database) {
-                None => time,
-                // This is the newest state of the database that the archive has.
-                Some(&Some(last)) if target == Target::Newest => last,
-                Some(&last) => return Err(Error::NotCovered(lacks_state(database, last))),
+    ) -> Result<Restored> {
+        let mut write_from = |index: &Index, time: Time| {
+            write(self, index, find(index, database, time)?, file, on_progress)
+        };
+
+        self.with_index(self.until(target)?, |index, point| {
+            if !index.behind.contains_key(database) {
+                let time = point.time;
+                write_from(index, time)?;
+                return Ok(Restored { time, lack: None });
+            }
+
+            let last = self.last_state(database, index, point)?;
+            let lack = lacks_state(database, last.map(|state| state.time));
+            let Some(state) = last.filter(|_| if_behind == IfBehind::LastState) else {
+                return Err(Error::Unreadable(lack));
             };
-            let database = find(index, database, time)?;
-            write(self, index, database, file, on_progress).map(|()| time)
+            let time = state.time;
+            self.with_index(Until::Number(state.point), |it, _| write_from(it, time))?;
+            let lack = Some(lack);
+            Ok(Restored { time, lack })
         })
     }
 
@@ -229,7 +260,8 @@ fn find<'a>(index: &'a Index, name: &str, time: Time) -> Result<&'a Database> {
         names.extend(index.databases.is_empty().then_some("none"));
         let names = names.join(", ");
         Error::NotCovered(format!(
-            "the cluster had no database {name} at {time}; it had: {names}"
+            "the cluster had no database {name} at {time}; it had: {names}. `dqlite archive \
+             list` shows the last time of a dropped database, which works as --at"
         ))
     })
 }

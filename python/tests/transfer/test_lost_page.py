@@ -52,6 +52,8 @@ def intact(tmp_path_factory):
                 conn.execute("INSERT INTO filler VALUES (randomblob(20000))")
                 if blocks_with(folder / "data/pages", LOST):
                     break
+        with archiving(node, folder / "earlier") as log:
+            assert any("up to date" in line for line in log)
         made = json.loads(run("backup", address, "--all", "-o", folder / "sets", "--json").stdout)
     Path(made["directory"]).rename(folder / "sets/databases-20200101T000000Z")
     return address, folder
@@ -97,11 +99,29 @@ def test_backup_of_all_saves_the_other_databases(node):
     restored = run("restore", "sets", "--all", "--into=new", "--address", node.address, status=2)
     assert "with 1 database" in restored.stdout
     assert "idle: this backup lacks idle" in restored.stderr
+    assert "its newest backup is sets/databases-20200101T000000Z/" in restored.stderr
+
+    # A scheduled backup runs between the drop and the restore.
+    run("drop", node.address, "idle", "--force")
+    run("backup", node.address, "--all", "-o", "sets", "--keep=last=1")
+    run("restore", "sets/databases-20200101T000000Z", node.address, "--all")
+
+
+def test_restore_of_all_passes_over_a_damaged_target(node):
+    run("drop", node.address, "orders", "--force")
+    done = run("restore", "sets", node.address, "--all", status=1)
+    assert "1 database not restored:\n  idle: " in done.stderr
+    assert "dqlite drop" in done.stderr
+    with node.connect("orders") as conn:
+        assert conn.fetchval("SELECT v FROM t") == "first"
+
+    run("drop", node.address, "idle", "--force")
+    run("restore", "sets", node.address, "--all")
 
 
 @contextmanager
-def archiving(node):
-    command = [executable(), "archive", node.address, "-o", "archive"]
+def archiving(node, place="archive"):
+    command = [executable(), "archive", node.address, "-o", place]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
         try:
             yield process.stderr
@@ -121,9 +141,32 @@ def test_archiver_goes_on_with_the_other_databases(node, until):
             conn.execute("INSERT INTO t VALUES ('second')")
         until(lambda: archived_orders() == ["first", "second"])
 
-        assert "no state of it" in run("restore", "archive", "idle", "-o", "x.db", status=1).stderr
+        assert "no state of it" in run("restore", "archive", "idle", "-o", "x.db", status=2).stderr
         assert "database idle" in run("archive", "verify", "archive", status=2).stderr
 
         run("drop", node.address, "idle", "--force")
         assert any("up to date" in line for line in log)
         run("archive", "verify", "archive")
+
+
+def test_last_state_is_restored_after_the_archive_was_uploaded_again(node):
+    newest = max(Path("earlier/recent").iterdir())
+    torn = newest.with_name(f"{int(newest.name) + 1:012}")
+    torn.write_text("torn")
+    with archiving(node, "earlier") as log:
+        assert any("new points lack it" in line for line in log)
+
+    done = run("restore", "earlier", "idle", "-o", "idle.db", "--json")
+    last = json.loads(done.stdout)["time"]
+    assert f"only until {last}" in done.stderr
+
+    done = run("restore", "earlier", "--all", "--into=new", "--address", node.address, status=2)
+    assert "with 2 databases" in done.stdout
+    assert "1 database restored to an older state:\n  idle: " in done.stderr
+
+    run("drop", node.address, "idle", "--force")
+    with archiving(node, "earlier") as log:
+        assert any("up to date" in line for line in log)
+    run("restore", "earlier", f"{node.address}/idle", "--at", last)
+    with node.connect("idle") as conn:
+        assert conn.fetchval("SELECT v FROM old") == LOST.decode()

@@ -59,6 +59,15 @@ pub(super) fn lack(behind: &Behind) -> Option<Error> {
     if behind.is_empty() {
         return None;
     }
-    let lacks = behind.iter().map(|(name, last)| lacks_state(name, *last));
-    Some(Error::Unreadable(lacks.collect::<Vec<_>>().join("; ")))
+
+    let mut parts = Vec::new();
+    for (name, last) in behind {
+        parts.push(match last {
+            Some(_) => lacks_state(name, *last),
+            // The points before a full record may still have the database.
+            None => format!("the leader could not read the database {name}, so new points lack it"),
+        });
+    }
+    parts.push("no new point expires until a repair or a drop".to_owned());
+    Some(Error::Unreadable(parts.join("; ")))
 }

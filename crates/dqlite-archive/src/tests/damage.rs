@@ -70,11 +70,12 @@ fn an_unreadable_database_stays_behind_also_in_a_snapshot() {
         assert!(error.to_string().contains(&last.to_string()), "{error}");
         archive.compact(Duration::ZERO).unwrap();
     }
-    assert!(archive.listing().unwrap().origin().is_some());
+    assert!(!archive.listing().unwrap().snapshots.is_empty());
+    assert!(restore(&archive, NAME, last).unwrap() == [1; PAGE_BYTES]);
     model.check(&archive, model.now);
     assert!(matches!(
         restore(&archive, NAME, model.now),
-        Err(Error::NotCovered(_))
+        Err(Error::Unreadable(_))
     ));
     assert!(restore_to(&archive, NAME, Target::Newest).unwrap() == [1; PAGE_BYTES]);
     assert_eq!(archive.inventory(Depth::Pages).unwrap().damage.len(), 1);
@@ -83,4 +84,47 @@ fn an_unreadable_database_stays_behind_also_in_a_snapshot() {
     model.archive(&archive, 1).unwrap();
     assert!(restore(&archive, NAME, model.now).unwrap() == [2; PAGE_BYTES]);
     sound(&archive);
+}
+
+#[test]
+fn the_last_state_outlives_full_records_and_a_whole_retention_time_after_the_drop() {
+    const KEEP: Duration = Duration::from_secs(10);
+    let (mut model, memory) = (Model::new(), Memory::with(BTreeMap::new()));
+    let archive = memory.archive();
+    let pass = |model: &mut Model, seconds| {
+        for _ in 0..seconds / 2 {
+            let result = model.archive(&archive, 1);
+            assert_eq!(result.is_err(), model.unreadable.is_some(), "{result:?}");
+            archive.compact(KEEP).unwrap();
+        }
+    };
+
+    // In the second round, the database is damaged again after a repair.
+    let mut last = model.now;
+    for content in [1, 2] {
+        let pages = vec![[content; PAGE_BYTES]];
+        model.databases.insert("idle".into(), pages);
+        model.unreadable = None;
+        pass(&mut model, 30);
+        last = model.now;
+
+        // A torn file makes the next archiver begin with a full record, which lacks the database.
+        model.unreadable = Some("idle");
+        let torn =
+            crate::layout::recent_name(archive.newest_record().unwrap().unwrap().point.number + 1);
+        memory.files.lock().insert(torn, Bytes::from("torn"));
+        pass(&mut model, 40);
+
+        assert!(restore_to(&archive, "idle", Target::Newest).unwrap() == [content; PAGE_BYTES]);
+        let refusal = restore(&archive, "idle", model.now).unwrap_err();
+        assert!(refusal.to_string().contains(&last.to_string()), "{refusal}");
+    }
+
+    model.databases.remove("idle");
+    model.unreadable = None;
+    pass(&mut model, 10);
+    assert!(restore(&archive, "idle", last).unwrap() == [2; PAGE_BYTES]);
+
+    pass(&mut model, 30);
+    assert!(sound(&archive).ranges[0].from > last);
 }

@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use crate::envelope::Keys;
 use crate::place::{Deletion, Place};
 use crate::{
-    Archive, Archiver, Capture, Change, Depth, Error, Event, Inventory, Lineage, Mark, PAGE_BYTES,
-    Result, Source, Span, Target, Time, Uptime, page_hash,
+    Archive, Archiver, Capture, Change, Depth, Error, Event, IfBehind, Inventory, Lineage, Mark,
+    PAGE_BYTES, Result, Source, Span, Target, Time, Uptime, page_hash,
 };
 
 type Databases = BTreeMap<String, Vec<[u8; PAGE_BYTES]>>;
@@ -54,7 +54,7 @@ impl Memory {
             place,
             keys,
             key_file: None,
-            steady_times: Arc::default(),
+            known_snapshots: Arc::default(),
             kept_recent: Arc::default(),
         }
     }
@@ -278,7 +278,11 @@ fn restore(archive: &Archive, name: &str, time: Time) -> Result<Vec<u8>> {
 
 fn restore_to(archive: &Archive, name: &str, target: Target) -> Result<Vec<u8>> {
     let (mut file, mut bytes) = (tempfile::tempfile().unwrap(), Vec::new());
-    archive.restore(name, target, &file, &mut |_, _| {})?;
+    let if_behind = match target {
+        Target::Newest => IfBehind::LastState,
+        _ => IfBehind::Fail,
+    };
+    archive.restore(name, target, if_behind, &file, &mut |_, _| {})?;
     file.read_to_end(&mut bytes).unwrap();
     Ok(bytes)
 }

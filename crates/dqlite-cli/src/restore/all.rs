@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::collection::Collection;
 use super::revocations::Revocations;
+use crate::backup::set::is_damage;
 use crate::backup::{self, BackupOptions};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
@@ -20,7 +21,7 @@ use crate::import::pages::is_copy_of;
 /// The result of a command that may have restored only some databases.
 pub(crate) struct Outcome {
     pub(crate) report: Report,
-    /// Lists the databases that are not restored.
+    /// Lists the databases that are not restored, or only to an older state.
     pub(crate) failure: Option<Failure>,
 }
 
@@ -148,6 +149,11 @@ fn inspect(
     Ok(match compared {
         Ok(true) => Target::Equal,
         Ok(false) => Target::Different(refusal),
+        // Damage is no sign of a wrong cluster, so it does not stop the other databases.
+        Err(why) if is_damage(&why) => Target::Unknown(Failure::failed(format!(
+            "its content in the cluster is damaged, and was not changed: {why}\nIf no member can \
+             repair it, remove it with `dqlite drop` first; --force does not replace it"
+        ))),
         Err(why) => {
             let doubt = format!("It could not be compared with its source: {why}");
             Target::Different(refusal.followed_by(&doubt))
@@ -172,6 +178,27 @@ impl Outcome {
 
         let failure = combined(failures).map(|failure| failure.followed_by(advice));
         Self { report, failure }
+    }
+
+    /// Adds the databases that are restored to an older state, each with the reason.
+    #[cfg(target_os = "linux")]
+    pub(super) fn with_behind(mut self, behind: &[(&str, String)]) -> Self {
+        if behind.is_empty() {
+            return self;
+        }
+
+        let count = counted(behind.len() as u64, "database");
+        let mut lines = vec![format!("{count} restored to an older state:")];
+        let mut listed = Vec::new();
+        for (name, lack) in behind {
+            lines.push(format!("  {name}: {lack}"));
+            listed.push(json!({ "database": name, "error": lack }));
+        }
+        self.report.json["behind"] = listed.into();
+
+        lines.extend(self.failure.map(|failure| failure.message));
+        self.failure = Some(Failure::damaged(lines.join("\n")));
+        self
     }
 }
 

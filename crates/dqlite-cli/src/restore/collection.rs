@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use dqlite_archive::{Archive, Error, Target, Time};
+use dqlite_archive::{Archive, Error, IfBehind, Target, Time};
 use serde_json::{Value, json};
 
 use super::point::Point;
@@ -58,8 +58,21 @@ impl Collection {
 
     /// One of the databases as a file, which has matched its checksums.
     pub(super) fn open(&self, database: &str, progress: &mut Progress) -> Result<Input> {
+        Ok(self.open_with(database, IfBehind::Fail, progress)?.0)
+    }
+
+    /// Also says which commits the file lacks, if it is older than the point of an archive.
+    pub(super) fn open_with(
+        &self,
+        database: &str,
+        if_behind: IfBehind,
+        progress: &mut Progress,
+    ) -> Result<(Input, Option<String>)> {
         match self {
-            Self::Set(set) => Input::open(&set.checked_file(database, progress)?, progress),
+            Self::Set(set) => {
+                let file = set.checked_file(database, progress)?;
+                Ok((Input::open(&file, progress)?, None))
+            }
             Self::Point {
                 archive, target, ..
             } => {
@@ -68,7 +81,9 @@ impl Collection {
                     database,
                     target: *target,
                 };
-                Ok(point.rebuild(PartialDirectory::temporary()?, progress)?.0)
+                let directory = PartialDirectory::temporary()?;
+                let (input, restored) = point.rebuild_with(if_behind, directory, progress)?;
+                Ok((input, restored.lack))
             }
         }
     }

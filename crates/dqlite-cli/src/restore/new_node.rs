@@ -5,6 +5,7 @@ use std::io::{self, BufReader, BufWriter, IntoInnerError, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use dqlite_archive::IfBehind;
 use dqlite_node::HostError;
 use dqlite_node::host::offline_restore::{NewDirectory, database_head, snapshot_head};
 use lz4_flex::frame::{BlockMode, FrameDecoder, FrameEncoder, FrameInfo};
@@ -82,11 +83,13 @@ impl NewNode<'_> {
         let path = partial.path().join("databases");
         let mut collected = create(&path, None).context(self.directory.display())?;
         let (mut reports, mut failures, mut total) = (Vec::new(), Vec::new(), 0);
+        let mut behind = Vec::new();
         for name in collection.names() {
+            // A new node has nothing to lose, so an older state is better than none.
             let opened = collection
-                .open(name, progress)
-                .and_then(|input| Ok((sound_source(&input, progress)?, input)));
-            let (source, _input) = match opened {
+                .open_with(name, IfBehind::LastState, progress)
+                .and_then(|(input, lack)| Ok((sound_source(&input, progress)?, input, lack)));
+            let (source, _input, lack) = match opened {
                 Ok(opened) => opened,
                 Err(failure) => {
                     failures.push((name, failure));
@@ -109,6 +112,7 @@ impl NewNode<'_> {
             written.context(self.directory.display())?;
             total += head.len() as u64 + image.bytes();
             reports.push(json!({ "database": name, "bytes": image.bytes() }));
+            behind.extend(lack.map(|lack| (name, lack)));
         }
         finish(collected).context(self.directory.display())?;
 
@@ -133,7 +137,7 @@ impl NewNode<'_> {
         };
         let advice = "The new node has all other databases. Start it, and restore these into the \
                       running cluster, for example from an earlier point or another backup";
-        Ok(Outcome::new(report, collection, &failures, advice))
+        Ok(Outcome::new(report, collection, &failures, advice).with_behind(&behind))
     }
 
     fn next_step(&self) -> String {

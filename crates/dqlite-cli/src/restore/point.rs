@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::path::Path;
 
-use dqlite_archive::{Archive, Target, Time};
+use dqlite_archive::{Archive, IfBehind, Restored, Target, Time};
 use serde_json::json;
 
 use crate::cli::failure::{Failure, Result};
@@ -22,27 +22,49 @@ pub(crate) struct Point<'a> {
 }
 
 impl Point<'_> {
-    /// Returns the database as a file in `directory`, and the time of the point.
+    /// Returns the database as a file in `directory`. Only a user who has named no point gets an
+    /// older state of a database that is behind.
     pub(crate) fn rebuild(
         &self,
         directory: PartialDirectory,
         progress: &mut Progress,
     ) -> Result<(Input, Time)> {
+        let (input, restored) = self.rebuild_with(self.if_behind(), directory, progress)?;
+        if let Some(lack) = restored.lack {
+            progress.note(&format!("warning: {lack}; that state is restored"));
+        }
+        Ok((input, restored.time))
+    }
+
+    const fn if_behind(&self) -> IfBehind {
+        match self.target {
+            Target::Newest => IfBehind::LastState,
+            Target::Time(_) | Target::Point(_) => IfBehind::Fail,
+        }
+    }
+
+    pub(super) fn rebuild_with(
+        &self,
+        if_behind: IfBehind,
+        directory: PartialDirectory,
+        progress: &mut Progress,
+    ) -> Result<(Input, Restored)> {
         let path = directory.path().join("restored.db");
         progress.begin("reading the archive", Unit::Bytes, 0);
         let on_progress = &mut |done, total| progress.set(done, total);
         let file = File::create(&path)?;
-        let time = self
-            .archive
-            .restore(self.database, self.target, &file, on_progress)?;
-        let name = format!("{} at {time}", self.database);
-        Ok((Input::of(name.as_ref(), path, Some(directory))?, time))
+        let restored =
+            self.archive
+                .restore(self.database, self.target, if_behind, &file, on_progress)?;
+        let name = format!("{} at {}", self.database, restored.time);
+        Ok((Input::of(name.as_ref(), path, Some(directory))?, restored))
     }
 
     /// Rebuilds and checks the database, and keeps no file.
     pub(crate) fn check(&self) -> Result<()> {
         let progress = &mut Progress::new(ProgressMode::None);
-        let (rebuilt, _) = self.rebuild(PartialDirectory::temporary()?, progress)?;
+        let directory = PartialDirectory::temporary()?;
+        let (rebuilt, _) = self.rebuild_with(self.if_behind(), directory, progress)?;
         check_copy(&rebuilt.path, None, progress)
     }
 
