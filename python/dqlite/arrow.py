@@ -41,6 +41,7 @@ from dqlite import _native, exceptions
 from dqlite._core.cursor import leave as leave  # noqa: PLC0414 - a public name
 from dqlite._core.cursor import pairs as pairs  # noqa: PLC0414 - a public name
 from dqlite._core.cursor import whole as whole  # noqa: PLC0414 - a public name
+from dqlite._core.unread_rows import UnreadRows
 
 ArrowTable = _native.ArrowTable
 ArrowSchema = _native.ArrowSchema
@@ -90,11 +91,12 @@ class ArrowStream:
         read_on: Callable[[], None],
     ) -> ArrowStream:
         """Return a stream of rows that are still arriving; `read_on` waits for more."""
+        unread = UnreadRows()
 
         def pull() -> ArrowTable | None:
             while True:
                 done = stream.done
-                table = stream.take_arrow()
+                table = unread.next_batch(stream)
                 if table is not None or done:
                     return table
                 read_on()

@@ -26,6 +26,7 @@ from dqlite._connect_options import Timeout
 from dqlite._core.cursor import Shape
 from dqlite._core.waiting import Allowed
 from dqlite._sql.parameters import Params
+from dqlite.cursor import Cursor
 
 TRANSACTION_BYTES: Final = 4 << 20
 """Bytes of values per transaction. A commit is one raft entry; far larger ones take longer than an
@@ -91,6 +92,10 @@ class Plan:
 
         `before` is the number of rows that were loaded before `source`.
         """
+        # A large result of a pool has its rows, but cannot give them as Arrow data.
+        if isinstance(source, Cursor) and (taken := source.rows_for_load()) is not None:
+            source, columns = taken[0], taken[1] if columns is None else columns
+
         self.loader = _native.Loader(source, strict)
         names = self.loader.columns if columns is None else list(columns)
         self.width = self.loader.width
@@ -201,6 +206,10 @@ async def bulk_load_awaited(
         if atomic:
             await block.enter_async_context(connection.transaction(timeout=timeout))
         async for lot in await block.enter_async_context(aclosing(_lots(source))):
+            if atomic and not connection.is_in_transaction():
+                text = "the source has ended the transaction of this atomic load, which was stopped"
+                raise exceptions.OperationalError(text, outcome="unknown", retry="no")
+
             made = plan(lot, done)
             if atomic or connection.is_in_transaction():
                 made.committed = 0

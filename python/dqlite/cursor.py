@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 from dqlite import _native, arrow
 from dqlite._connect_options import Timeout
-from dqlite._core.cursor import StreamedCursor, UnreadRows
+from dqlite._core.cursor import StreamedCursor
+from dqlite._core.unread_rows import RowMaker, UnreadRows
 from dqlite._sql.parameters import Params, arguments
 from dqlite._sql.text import classify
 from dqlite.rows import RowFactory, Shape, shape_of, tuple_row, usable
@@ -73,9 +74,8 @@ class Cursor(StreamedCursor):
             self._take(answer)
         elif session is not None:
             self._take_stream(answer, session)
-            self._rows = _reading(self._connection, answer, session, self._unread)
         if shape is None:
-            self._rows = self._made(self._rows)
+            self._unread.make = self._maker()
         result = self._result
         has_rows = result is not None and result.columns is not None and result.lastrowid is None
         self._returning = (sql, self._connection.statements) if has_rows else None
@@ -87,7 +87,7 @@ class Cursor(StreamedCursor):
         shape = self._shape()
         self._take(self._connection.run_each(sql, sets, shape or "tuple", timeout))
         if shape is None:
-            self._rows = self._made(self._rows)
+            self._unread.make = self._maker()
         return self
 
     def executescript(self, script: str, /, *, timeout: Timeout = ...) -> Cursor:
@@ -120,12 +120,14 @@ class Cursor(StreamedCursor):
         `dqlite.arrow`; `types` sets some of them, as in ``{"total": "float64"}``. A statement
         without a result gives a table without columns.
         """
+        unread = self._unread
         made = self._to_arrow(batch_rows, types, is_whole=True)
         if isinstance(made, arrow.ArrowTable):
             return made
         stream, session = made
         while (table := stream.take_arrow()) is None:
             self._connection.read_on(session, stream)
+        unread.error = None
         return table
 
     def fetch_arrow_stream(
@@ -143,13 +145,17 @@ class Cursor(StreamedCursor):
         if isinstance(made, arrow.ArrowTable):
             return arrow.ArrowStream.of(made)
         stream, session = made
-        self._source = None
+        self._source = self._unread.error = None
         read_on = self._connection.reader(session, stream)
         return arrow.ArrowStream.reading(stream, session, read_on)
 
     def __arrow_c_stream__(self, requested_schema: Any = None) -> Any:
         """Return `fetch_arrow_stream` as a PyCapsule: ``polars.DataFrame(cursor)``."""
         return self.fetch_arrow_stream().__arrow_c_stream__(requested_schema)
+
+    def rows_for_load(self) -> tuple[list[Any], list[str]] | None:
+        """Return None, so that `bulk_load` reads this cursor as Arrow data. Private."""
+        return None
 
     def close(self) -> None:
         """Drop the result, including rows that have not arrived yet. Idempotent."""
@@ -167,7 +173,13 @@ class Cursor(StreamedCursor):
     def __next__(self) -> Any:
         """Return the next row."""
         self._check()
-        return next(self._rows)
+        unread = self._unread
+        if unread.is_awaited or not unread.rows:
+            self._fill(unread, 1)
+            if not unread.rows:
+                raise StopIteration
+
+        return unread.rows.popleft() if unread.make is None else unread.pop(self)
 
     def __enter__(self) -> Cursor:
         """Return the cursor itself."""
@@ -183,13 +195,21 @@ class Cursor(StreamedCursor):
         self.close()
 
     def _shape(self) -> Shape | None:
-        """Return the row type that the decoder creates; None if `_made` calls the row factory."""
+        """Return the row type that the decoder creates; None if `_maker` makes the rows."""
         return shape_of(self.row_factory)
 
-    def _made(self, rows: Iterator[Any]) -> Iterator[Any]:
-        """Call the row factory for each row that is fetched."""
-        factory = self._row_maker()
-        return (factory(self, row) for row in rows)
+    def _fill(self, unread: UnreadRows, wanted: int) -> None:
+        unread.check_not_awaited()
+        try:
+            unread.is_awaited = True
+            while (source := unread.lacking(wanted)) is not None:
+                self._connection.read_on(source[1], source[0])
+        finally:
+            unread.is_awaited = False
+
+    def _maker(self) -> RowMaker:
+        """Return the function that is called for each row that is fetched."""
+        return self._row_maker()
 
     def _row_maker(self) -> RowFactory:
         return usable(self.row_factory) or tuple_row
@@ -205,22 +225,3 @@ class Cursor(StreamedCursor):
     def __del__(self) -> None:
         """Drop rows that have not arrived yet."""
         self._leave()
-
-
-def _reading(
-    connection: Connection, stream: _native.Stream, session: _native.Connection, place: UnreadRows
-) -> Iterator[Any]:
-    """Yield rows while they arrive."""
-    while True:
-        # A signal handler or another thread may end the stream right after `take`. Only the next
-        # `take` then tells whether rows are missing.
-        was_done = stream.done
-        rows = stream.take()
-        place.rows = iter(rows)
-        yield from place.rows
-
-        if not rows:
-            if was_done:
-                return
-            if not stream.done:
-                connection.read_on(session, stream)

@@ -14,9 +14,11 @@ from dqlite import _native, exceptions
 from dqlite._blocking.executor import BlockingExecutor, finish
 from dqlite._blocking.session_pool import SessionMember, SessionPool
 from dqlite._connect_options import Options, Timeout, deadline_after
+from dqlite._core.cursor import ALL_ROWS
 from dqlite._core.pool_state import PoolLimits
 from dqlite._core.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl
+from dqlite._core.unread_rows import UnreadRows
 from dqlite.connection import Connection
 from dqlite.cursor import Cursor
 from dqlite.rows import RowFactory
@@ -242,11 +244,30 @@ class _ReleasedExecutor(BlockingExecutor):
 class _CompleteCursor(Cursor):
     """A cursor that stays readable after its connection was returned."""
 
+    _decoded: list[Any]
+    """The rows of a large result before the row factory."""
+
     def run(self, sql: str, params: tuple[Any, ...], timeout: Timeout) -> Cursor:
         """Run a statement and read all rows."""
         self.execute(sql, *params, timeout=timeout)
-        self._rows = iter(self.fetchall())
+        self._fill(self._unread, ALL_ROWS)
+
+        # The row factory runs now, because it may use the connection.
+        decoded = list(self._unread.rows)
+        self._unread = UnreadRows(self.fetchall())
+        if self._source is not None:  # a stream keeps only its last messages
+            self._has_messages, self._decoded = False, decoded
         return self
+
+    def rows_for_load(self) -> tuple[list[Any], list[str]] | None:
+        """Take the unread rows and the names of their columns, unless Arrow data can have them."""
+        left, description = len(self._unread.rows), self.description
+        if self._has_messages or not left or description is None:
+            return None
+
+        self._unread.rows.clear()
+        rows = self._decoded[-left:]
+        return rows, [column[0] for column in description]
 
 
 def _wait_readable(dial: _native.Dial) -> None:

@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from itertools import islice
-from operator import length_hint
-from typing import Any, Literal, TypeAlias
+import sys
+from collections.abc import Mapping
+from typing import Any, Final, Literal, TypeAlias
 
 from dqlite import _native, exceptions
+from dqlite._core.unread_rows import Source, UnreadRows
 
 Description: TypeAlias = tuple[tuple[str, int | None, None, None, None, None, None], ...]
 
 Shape: TypeAlias = Literal["record", "tuple", "list", "dict"]
 """The row types that the decoder creates."""
 
-Source: TypeAlias = tuple[_native.Stream, _native.Connection]
-"""An unfinished result, and the session on which it arrives."""
+ALL_ROWS: Final = sys.maxsize
+"""The number of rows that `fetchall` wants."""
 
 
 class BatchResult:
@@ -44,20 +44,6 @@ class BatchResult:
         self.rowcount += max(result.rowcount, 0)
 
 
-class UnreadRows:
-    """The unread rows that have arrived."""
-
-    __slots__ = ("rows",)
-
-    def __init__(self, rows: Iterable[Any] = ()) -> None:
-        """Start before the first row."""
-        self.rows = iter(rows)
-
-    def left(self) -> int:
-        """Return the number of unread rows."""
-        return length_hint(self.rows)
-
-
 class CursorBase:
     """The result of a statement, and the position of the reader."""
 
@@ -69,7 +55,6 @@ class CursorBase:
         self._closed = False
         self._result: _native.Result | BatchResult | None = None
         self._unread = UnreadRows()
-        self._rows: Iterator[Any] = self._unread.rows
         self._lastrowid: int | None = None
         self._changed = -1
 
@@ -110,7 +95,8 @@ class CursorBase:
         if self._result is None or self._result.columns is None:
             changed = "" if self.rowcount < 0 else f", {self.rowcount} rows changed"
             return f"<{kind} without result{changed}>"
-        return f"<{kind} of {', '.join(self._result.columns)}: {self._unread.left()} rows to read>"
+        columns = ", ".join(self._result.columns)
+        return f"<{kind} of {columns}: {len(self._unread.rows)} rows to read>"
 
     def setinputsizes(self, sizes: Any, /) -> None:
         """Do nothing; PEP 249 requires this method."""
@@ -137,7 +123,6 @@ class CursorBase:
         self._result = result
         self._changed = -1
         self._unread = UnreadRows(() if result is None else result.rows)
-        self._rows = self._unread.rows
         if result is not None and result.lastrowid is not None:
             self._lastrowid = result.lastrowid
 
@@ -146,9 +131,15 @@ class CursorBase:
             text = "cursor is closed"
             raise exceptions.ClosedError(text)
 
+    def _fill(self, unread: UnreadRows, wanted: int) -> None:
+        """Block until `wanted` rows or all rows have arrived; a complete result has them."""
+
     def _one(self) -> Any:
         self._check()
-        return next(self._rows, None)
+        unread = self._unread
+        if unread.is_awaited or not unread.rows:
+            self._fill(unread, 1)
+        return unread.pop(self) if unread.rows else None
 
     def _many(self, size: int | None) -> list[Any]:
         self._check()
@@ -156,11 +147,13 @@ class CursorBase:
         if wanted < 0:
             text = f"fetchmany() takes a number of rows, got {wanted}"
             raise exceptions.ProgrammingError(text)
-        return list(islice(self._rows, wanted))
+
+        unread = self._unread
+        self._fill(unread, wanted)
+        return unread.pop_many(self, wanted)
 
     def _all(self) -> list[Any]:
-        self._check()
-        return list(self._rows)
+        return self._many(ALL_ROWS)
 
     def _close(self) -> None:
         self._closed = True
@@ -173,23 +166,41 @@ class StreamedCursor(CursorBase):
     """A cursor that may have only the beginning of its result."""
 
     _source: Source | None = None
+    _has_messages = True
+    """Whether the messages behind the rows are kept. Arrow data is decoded from them."""
 
     def _take_stream(self, stream: _native.Stream, session: _native.Connection | None) -> None:
         self._take(BatchResult.of_stream(stream))
         self._source = None if session is None else (stream, session)
+        self._unread.source = self._source
 
     def _to_arrow(
         self, batch_rows: int, types: Mapping[str, str] | None, *, is_whole: bool
     ) -> _native.ArrowTable | Source:
-        """Return the remaining rows as a table, or the source from which they will come."""
+        """Return the remaining rows as a table, or the source from which they will come.
+
+        For a source, fetches of rows fail until the caller resets the error of `_unread`.
+        """
         self._check()
-        left, made = self._unread.left(), self._source
-        if made is None:
-            made = whole(self._result, left, batch_rows, types)
-        else:
-            made[0].to_arrow(left, batch_rows, pairs(types), is_whole)
-        self._unread.rows = self._rows = iter(())
-        return made
+        unread, source = self._unread, self._source
+        left = unread.left_for_arrow()
+        if left and not self._has_messages:
+            text = (
+                "this result of pool.execute() cannot be fetched as Arrow data; use fetchall(), or "
+                "run the query on a connection from pool.acquire()"
+            )
+            raise exceptions.NotSupportedError(text)
+
+        if source is None:
+            table = whole(self._result, left, batch_rows, types)
+            unread.rows.clear()
+            return table
+
+        source[0].to_arrow(left, batch_rows, pairs(types), is_whole)
+        text = "an unfinished Arrow fetch has taken the rest of this result; run the query again"
+        unread.error, unread.source = exceptions.InterfaceError(text), None
+        unread.rows.clear()
+        return source
 
     def _leave(self) -> None:
         """Drop the rows that have not arrived yet."""

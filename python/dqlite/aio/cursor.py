@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, arrow, exceptions
 from dqlite._connect_options import Timeout
-from dqlite._core.cursor import StreamedCursor
+from dqlite._core.cursor import ALL_ROWS, StreamedCursor
+from dqlite._core.unread_rows import UnreadRows, is_sql_error
 from dqlite.aio import _event_loop
 from dqlite.aio._pending import PendingResult
 from dqlite.rows import RowFactory, shape_of
@@ -96,19 +97,14 @@ class Cursor(StreamedCursor):
 
     async def fetchmany(self, size: int | None = None) -> list[Any]:
         """Return up to `size` rows (default `arraysize`); an empty list at the end."""
-        rows: list[Any] = []
-        wanted = self.arraysize if size is None else size
-        while len(rows) < wanted and (row := await self._next()) is not _END:
-            rows.append(row)
-        return rows
+        wanted = max(self.arraysize if size is None else size, 0)
+        unread = await self._arrived(wanted)
+        return unread.pop_many(self, wanted)
 
     async def fetchall(self) -> list[Any]:
         """Return the remaining rows."""
-        await self._start()
-        rows = self._all()
-        while await self._more():
-            rows += self._rows
-        return rows
+        unread = await self._arrived(ALL_ROWS)
+        return unread.pop_many(self, ALL_ROWS)
 
     async def fetch_arrow(
         self, *, batch_rows: int = arrow.BATCH_ROWS, types: arrow.ColumnTypes | None = None
@@ -120,6 +116,7 @@ class Cursor(StreamedCursor):
         """
         self._check()
         await self._start()
+        unread = self._unread
         source = self._to_arrow(batch_rows, types, is_whole=True)
         if isinstance(source, arrow.ArrowTable):
             return source
@@ -127,6 +124,7 @@ class Cursor(StreamedCursor):
         if table is None:
             text = "the rest of this result was already read as Arrow data"
             raise exceptions.InterfaceError(text)
+        unread.error = None
         return table
 
     async def fetch_arrow_stream(
@@ -141,12 +139,14 @@ class Cursor(StreamedCursor):
         """
         self._check()
         await self._start()
+        unread = self._unread
         source = self._to_arrow(batch_rows, types, is_whole=False)
         if isinstance(source, arrow.ArrowTable):
             yield source
             return
         while (table := await _batch(*source)) is not None:
             yield table
+        unread.error = None
 
     async def close(self) -> None:
         """Drop the result, including rows that have not arrived yet. Idempotent."""
@@ -163,7 +163,7 @@ class Cursor(StreamedCursor):
             self._take_stream(answer, session)
         else:
             self._take(answer)
-            self._rows = self._through(self._rows)
+        self._unread.make = self._factory
 
     def defer(self, sql: str, args: tuple[Any, ...], prefetch: int | None) -> Cursor:
         """Run a statement when its first row is fetched. For `Connection.cursor`."""
@@ -177,41 +177,56 @@ class Cursor(StreamedCursor):
         return self._connection
 
     async def _start(self) -> None:
-        if self._pending is not None:
-            sql, args = self._pending
+        """Run a deferred statement. Until that succeeds, its result must not look empty."""
+        if self._pending is None:
+            return
+
+        (sql, args), unread = self._pending, self._unread
+        text = "the statement of this cursor has failed, was cancelled, or is still running"
+        unread.error = exceptions.InterfaceError(text)
+        try:
             await self.execute(sql, *args)
+        except exceptions.Error as error:
+            if is_sql_error(error):
+                unread.error = None
+            raise
 
     async def _next(self) -> Any:
         self._check()
+        unread = self._unread
+        if unread.is_awaited or not unread.rows:
+            unread = await self._arrived(1)
+        return unread.pop(self) if unread.rows else _END
+
+    async def _arrived(self, wanted: int) -> UnreadRows:
+        """Wait until `wanted` rows or all rows have arrived."""
         await self._start()
-        for row in self._rows:
-            return row
-        return next(self._rows) if await self._more() else _END
+        self._check()
+        unread = self._unread
+        unread.check_not_awaited()
 
-    async def _more(self) -> bool:
-        """Wait for further rows; return False at the end."""
-        if self._source is None:
-            return False
-        stream, session = self._source
-        while True:
-            rows = stream.take()
-            if rows:
-                self._unread.rows = iter(rows)
-                self._rows = self._through(self._unread.rows)
-                return True
-            if stream.done:
-                return False
-            waiting = session.more(stream)
-            if waiting is not None:
-                await waiting
+        try:
+            unread.is_awaited = True
+            while (source := unread.lacking(wanted)) is not None:
+                waiting = source[1].more(source[0])
+                if waiting is not None:
+                    await waiting
+        finally:
+            unread.is_awaited = False
+        return unread
 
-    def _through(self, rows: Iterator[Any]) -> Iterator[Any]:
-        factory = self._factory
-        return rows if factory is None else (factory(self, row) for row in rows)
+    def _next_without_wait(self) -> Any:
+        self._check()
+        unread = self._unread
+        unread.check_not_awaited()
+        if self._pending is not None or unread.lacking(1) is not None:
+            text = "the rest of this result has not arrived yet; use 'async for' or fetchall()"
+            raise exceptions.InterfaceError(text)
+        return unread.pop(self) if unread.rows else _END
 
     def __iter__(self) -> Iterator[Any]:
-        """Iterate over the rows that have arrived."""
-        return self._rows
+        """Iterate over the rows that have arrived; InterfaceError if more are to come."""
+        return _ArrivedRows(self._next_without_wait)
 
     def __aiter__(self) -> Cursor:
         """Iterate over the remaining rows."""
@@ -250,10 +265,27 @@ class Cursor(StreamedCursor):
             loop.call_soon_threadsafe(session.leave, stream)
 
 
+class _ArrivedRows:
+    """An iterator that survives exceptions, and does not compare rows as ``iter(f, end)`` does."""
+
+    def __init__(self, next_row: Callable[[], Any]) -> None:
+        self._next_row = next_row
+
+    def __iter__(self) -> _ArrivedRows:
+        return self
+
+    def __next__(self) -> Any:
+        row = self._next_row()
+        if row is _END:
+            raise StopIteration
+        return row
+
+
 def gathered(answer: _native.Result | None, factory: RowFactory | None) -> Cursor:
     """Return a cursor over a complete result."""
     cursor = Cursor(None, factory)
     cursor.receive(answer, None)
+    cursor._has_messages = False  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
     return cursor
 
 

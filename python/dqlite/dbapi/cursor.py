@@ -10,9 +10,10 @@ from typing import Any, Final
 from dqlite import _native, cursor, exceptions
 from dqlite._connect_options import Timeout
 from dqlite._core.cursor import BatchResult, Description
+from dqlite._core.unread_rows import RowMaker
 from dqlite._sql.parameters import Params, one_set
 from dqlite.dbapi._adapters import CONVERTERS, PARSE_COLNAMES, PARSE_DECLTYPES, Converters, adapted
-from dqlite.rows import Shape
+from dqlite.rows import Shape, tuple_row
 
 _DECLARED_TYPES: Final = "SELECT declared_types(?), (SELECT 1 FROM sqlite_master)"
 """The second column makes the node notice a changed schema."""
@@ -86,13 +87,12 @@ class Cursor(cursor.Cursor):
         plain = self._text is str and not converts
         return super()._shape() if plain else None
 
-    def _made(self, rows: Iterator[Any]) -> Iterator[Any]:
+    def _maker(self) -> RowMaker:
         result, text = self._result, self._text
         if result is None or (text is str and not self._parses):
-            return super()._made(rows)
-        factory = self._row_maker()
+            return super()._maker()
         to = _converters(result, self._parses, self._converters, self._declared)
-        return (factory(self, row) for row in _all_converted(rows, to, text))
+        return _converting(self._row_maker(), to, text)
 
 
 def plain_names(described: Description | None) -> Description | None:
@@ -111,7 +111,17 @@ def converted_rows(
     text: Callable[[bytes], Any],
 ) -> Iterator[tuple[Any, ...]]:
     """Yield rows with the converters of `detect_types` and the `text_factory` applied."""
-    return _all_converted(rows, _converters(result, parses, CONVERTERS, ()), text)
+    return map(partial(converting_maker(result, tuple_row, parses, text), None), rows)
+
+
+def converting_maker(
+    result: _native.Result | BatchResult,
+    factory: RowMaker,
+    parses: int,
+    text: Callable[[bytes], Any],
+) -> RowMaker:
+    """Return `factory` behind the converters of `detect_types` and the `text_factory`."""
+    return _converting(factory, _converters(result, parses, CONVERTERS, ()), text)
 
 
 def check_cursor(made: Any) -> Cursor:
@@ -161,11 +171,11 @@ def _converter(
     return None
 
 
-def _all_converted(
-    rows: Iterable[Any], to: list[Callable[[bytes], Any] | None], text: Callable[[bytes], Any]
-) -> Iterator[tuple[Any, ...]]:
+def _converting(
+    factory: RowMaker, to: list[Callable[[bytes], Any] | None], text: Callable[[bytes], Any]
+) -> RowMaker:
     texts = [text] * len(to)
-    return (tuple(map(_converted, row, to, texts)) for row in rows)
+    return lambda cursor, row: factory(cursor, tuple(map(_converted, row, to, texts)))
 
 
 def _converted(

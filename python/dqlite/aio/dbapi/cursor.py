@@ -11,8 +11,8 @@ from dqlite._core.cursor import BatchResult, CursorBase, Description
 from dqlite._sql.parameters import Params
 from dqlite.aio._pending import PendingResult
 from dqlite.dbapi import PARSE_COLNAMES
-from dqlite.dbapi.cursor import converted_rows, plain_names
-from dqlite.rows import RowFactory, usable
+from dqlite.dbapi.cursor import converting_maker, plain_names
+from dqlite.rows import RowFactory, tuple_row, usable
 
 if TYPE_CHECKING:
     from dqlite.aio.dbapi.connection import Connection
@@ -43,11 +43,10 @@ class Cursor(CursorBase):
     def _take(self, result: _native.Result | BatchResult | None) -> None:
         super()._take(result)
         parses, text = self._connection.detect_types, self._connection.text_factory
+        factory = usable(self.row_factory)
         if result is not None and (parses or text is not str):
-            self._rows = converted_rows(result, self._rows, parses, text)
-        factory, rows = usable(self.row_factory), self._rows
-        if factory is not None:
-            self._rows = (factory(self, row) for row in rows)
+            factory = converting_maker(result, factory or tuple_row, parses, text)
+        self._unread.make = factory
 
     def execute(
         self, sql: str, params: Params | None = (), *, parameters: Params | None = None
@@ -119,8 +118,8 @@ class Cursor(CursorBase):
     async def __anext__(self) -> Any:
         """Return the next row."""
         self._check()
-        for row in self._rows:
-            return row
+        if self._unread.rows:
+            return self._unread.pop(self)
         raise StopAsyncIteration
 
     async def __aenter__(self) -> Cursor:
