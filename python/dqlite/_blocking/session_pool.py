@@ -199,6 +199,16 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
         lock: Any = self.lock
         return bool(lock._is_owned())  # noqa: SLF001 - `threading.Condition` relies on it, too
 
+    def _timeout_advice(self) -> str:
+        """Name the likely cause. It is no proof, so the caller has waited nevertheless."""
+        if not any(map(_seems_held_by_caller, self._lent())):
+            return ""
+        return (
+            ": this thread seems to have borrowed a connection itself, which it cannot return "
+            "while it waits, as in a signal handler or a nested acquire(); use that connection, "
+            "return it first, or raise max_size"
+        )
+
     def _lent(self) -> list[SessionMember]:
         """Return a copy, because a finalizer may return a connection during a loop."""
         return list(self.borrowed.values())
@@ -231,7 +241,7 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
             if self.closed or not waiter.served:
                 self._withdraw(waiter)
                 self.check_open()
-                raise self.timed_out(timeout)
+                raise self.timed_out(timeout, self._timeout_advice())
             return waiter.member or self.borrow(self._new_member())
 
     def _withdraw(self, waiter: _Waiter) -> None:

@@ -165,12 +165,12 @@ class PoolState(Generic[C, W]):
             self.waiters.remove(waiter)
             self._act(self._places.cancel(waiter.ticket))
 
-    def timed_out(self, timeout: float | None) -> exceptions.PoolTimeoutError:
+    def timed_out(self, timeout: float | None, advice: str = "") -> exceptions.PoolTimeoutError:
         """Count a caller that waited for too long, and return its error."""
         self.counters.timeouts += 1
         text = (
             f"no connection of the pool became free within {timeout} s "
-            f"(max_size={self.limits.max_size}, in use={len(self.borrowed)})"
+            f"(max_size={self.limits.max_size}, in use={len(self.borrowed)}){advice}"
         )
         return exceptions.PoolTimeoutError(text)
 
