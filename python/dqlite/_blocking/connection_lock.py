@@ -174,6 +174,17 @@ class ConnectionLock:
         """Lock for a call of several statements, which may contain a transaction block."""
         return _Hold(self, partial(self._enter_call, timeout))
 
+    def pause_call(self) -> Callable[[], None]:
+        """Let this thread's statements into its call; return the function that ends the pause."""
+        block, had_call = self.block, self.has_call
+
+        def resume() -> None:
+            if self.block is block:  # else an exception has unlocked meanwhile
+                self.has_call = had_call
+
+        self.has_call = False
+        return resume
+
     def enter_block(self, timeout: float | None) -> object | None:
         """Lock for a transaction block; returns None if this thread is inside one already."""
         if self.is_inside():

@@ -10,6 +10,7 @@ from time import monotonic
 from typing import Any, Final, TypeVar
 
 from dqlite import _native, exceptions
+from dqlite._blocking.callback_savepoints import CallbackSavepoints
 from dqlite._blocking.connection_lock import ConnectionLock, refuse_nested_call
 from dqlite._connect_options import Options, Timeout, seconds_left
 from dqlite._core.executor import Executor
@@ -72,6 +73,8 @@ class Call:
         self.deadline: float | None = None
         """The latest end of all statements of the call."""
         self.allowed: Allowed = "everything"
+        self.savepoints: CallbackSavepoints | None = None
+        """Those of the running callback, if it must leave the transaction alone."""
 
 
 class BlockingExecutor(Executor):
@@ -103,6 +106,8 @@ class BlockingExecutor(Executor):
         # The steps of a call use `perform`, so this statement would come between them.
         if self.lock.has_call or self._calls:
             self.check_outside_call(sql)
+            if self._savepoints() is not None:
+                return finish(self.perform(projection, sql, args, timeout, control))
 
         is_watched = self.readonly or self.loggers or self.trace is not None or self.on_success
         if is_watched or (control and control.manual) or self.options.consistency == "linearizable":
@@ -208,12 +213,50 @@ class BlockingExecutor(Executor):
         The lock cannot do that: a script lets other threads in between its statements.
         """
         with self.limited() as call:
-            outer = call.allowed
+            outer, outer_savepoints = call.allowed, call.savepoints
+            fate = self.fate if allowed == "statements" and self.in_transaction else None
             try:
                 call.allowed = allowed
+                if fate is not None:
+                    call.savepoints = CallbackSavepoints()
                 yield outer
             finally:
-                call.allowed = outer
+                call.allowed, call.savepoints = outer, outer_savepoints
+
+        # A permitted statement can end the transaction, too: INSERT OR ROLLBACK does.
+        if fate is not None and not self.closed and not (self.in_transaction and self.fate is fate):
+            text = (
+                "the transaction of this call has ended while a callback or a signal handler ran, "
+                "so the call was stopped; check which rows are stored before you repeat it"
+            )
+            raise exceptions.OperationalError(text, outcome="unknown", retry="no")
+
+    @contextmanager
+    def observing(self) -> Generator[None]:
+        """Let a logger or the trace callback run statements in a block, also during a call."""
+        lock = self.lock
+        if not (lock.is_inside() and self.is_in_call()):
+            yield
+            return
+
+        with self.allowing("statements"):
+            resume = lock.pause_call()
+            try:
+                yield
+            finally:
+                resume()
+
+    def check_keeps_transaction(self, sql: str) -> None:
+        """Raise if a callback's statement would commit or undo a part of the interrupted call."""
+        savepoints = self._savepoints()
+        if savepoints is not None and not savepoints.permits(sql):
+            refuse_nested_call()
+
+    def follow_savepoints(self, sql: str) -> None:
+        """Take note of a statement that has succeeded, for `check_keeps_transaction`."""
+        savepoints = self._savepoints()
+        if savepoints is not None:
+            savepoints.follow(sql)
 
     def exclusive(self, timeout: Timeout) -> AbstractContextManager[object]:
         """Return a block between whose statements no other thread uses the connection."""
@@ -368,6 +411,10 @@ class BlockingExecutor(Executor):
     def _allowed(self) -> Allowed:
         call = self._calls.get(threading.get_ident()) if self._calls else None
         return "everything" if call is None else call.allowed
+
+    def _savepoints(self) -> CallbackSavepoints | None:
+        call = self._calls.get(threading.get_ident()) if self._calls else None
+        return None if call is None else call.savepoints
 
     def _count_write(self, sql: str) -> None:
         if self.writes is not None and _native.statement_kind(sql) != "read":

@@ -88,6 +88,7 @@ class Executor(Attempts):
                 if only_if is not None and not only_if():
                     return None
 
+                self.check_keeps_transaction(sql)
                 self.start_statement()
                 if self.readonly:
                     check_readonly(sql)
@@ -96,11 +97,13 @@ class Executor(Attempts):
                     if begin is not None:
                         await self._run_implied(begin, deadline)
                 if self.trace is not None:
-                    self.trace(shown_text(sql, args))
+                    with self.observing():
+                        self.trace(shown_text(sql, args))
                 timer = QueryTimer(sql, args, begun) if begun else None
                 running = self._attempt(projection, sql, args, deadline)
                 answer = await (running if timer is None else self._logged(timer, running))
                 self._follow_transaction(sql)
+                self.follow_savepoints(sql)
                 if self.on_success is not None:
                     await self.on_success(sql, self, deadline)
             except exceptions.OperationalError as error:
@@ -124,7 +127,8 @@ class Executor(Attempts):
             try:
                 self.start_statement()
                 if self.trace is not None:
-                    self.trace(sql)
+                    with self.observing():
+                        self.trace(sql)
                 session = await self.ready(deadline)
                 return await self._send_sets(session, projection, sql, sets, deadline)
             except exceptions.Error as error:
@@ -253,16 +257,19 @@ class Executor(Attempts):
 
     async def _run_implied(self, sql: str, deadline: float | None) -> None:
         if self.trace is not None:
-            self.trace(sql)
+            with self.observing():
+                self.trace(sql)
         await self._attempt(RUN, sql, (), deadline)
 
     async def _logged(self, timer: QueryTimer, running: Awaitable[Any]) -> Any:
         try:
             answer = await running
         except exceptions.Error as error:
-            timer.over(self.loggers, self.address, error=error)
+            with self.observing():
+                timer.over(self.loggers, self.address, error=error)
             raise
-        timer.over(self.loggers, self.address, answer)
+        with self.observing():
+            timer.over(self.loggers, self.address, answer)
         return answer
 
     def _follow_transaction(self, succeeded: str | None = None) -> None:

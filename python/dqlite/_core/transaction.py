@@ -109,7 +109,7 @@ class Block:
         """Send COMMIT, or RELEASE for a savepoint; roll back and raise if that fails."""
         self._check()
         try:
-            await self._send(f"RELEASE {self._savepoint}" if self._savepoint else "COMMIT")
+            await self._send(self._end())
         except exceptions.Error:
             if self._savepoint is None and self._in_transaction():
                 with self._core.shielded():
@@ -195,6 +195,11 @@ class Block:
         """Refuse a signal handler before anything changes: the block goes on after it."""
         if not self._is_part_of_call:
             self._core.check_outside_call()
+            if self._open:
+                self._core.check_keeps_transaction(self._end())
+
+    def _end(self) -> str:
+        return f"RELEASE {self._savepoint}" if self._savepoint else "COMMIT"
 
     def _check_last_chance(self) -> None:
         """Refuse an end that nobody will repeat, such as that of a generator that is collected."""

@@ -22,7 +22,7 @@ _NO_GUARD: Final = nullcontext()
 Allowed: TypeAlias = Literal["nothing", "statements", "everything"]
 """What other code of the thread may do with the connection during a call of several steps.
 
-``"statements"`` excludes the end of the transaction.
+``"statements"`` excludes the end of the transaction, and of savepoints from before that part.
 """
 
 
@@ -117,6 +117,16 @@ class Waiting(SessionState, ABC):
 
         `sql` is the statement that the caller wants to run, if it may end a transaction.
         """
+
+    def check_keeps_transaction(self, sql: str) -> None:
+        """Raise if a callback's statement would commit or undo a part of the interrupted call."""
+
+    def follow_savepoints(self, sql: str) -> None:
+        """Take note of a statement that has succeeded, for `check_keeps_transaction`."""
+
+    def observing(self) -> AbstractContextManager[object]:
+        """Return the block in which query loggers and the trace callback run."""
+        return _NO_GUARD
 
     def allowing(self, allowed: Allowed) -> AbstractContextManager[Allowed]:
         """Return a part of a call that limits handlers and callbacks; it gives the outer limit."""

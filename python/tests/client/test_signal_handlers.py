@@ -582,3 +582,84 @@ def test_setting_stays_if_its_commit_is_refused(relay, database, during_next_req
 
         assert NESTED in str(seen[0])
         assert getattr(conn, name) == before
+
+
+@pytest.mark.parametrize("end", ["commit", "rollback", "release s", 'rollback to "S"; -- x'])
+def test_callback_of_a_load_ends_only_its_own_savepoints(conn, end):
+    conn.execute("create table t(a)")
+    seen = []
+
+    def progress(_rows):
+        conn.executescript("savepoint s; delete from t; rollback to [S]; release savepoint 's'")
+        with conn.transaction(force_rollback=True):
+            conn.execute("delete from t")
+        outcome_of(getattr(block, end, lambda: conn.execute(end)), seen)()
+
+    with conn.transaction() as block:
+        conn.execute("savepoint s")
+        conn.bulk_load("t", [(bytes(1000),)] * 3000, atomic=True, progress=progress)
+
+    assert seen
+    assert all(NESTED in str(error) for error in seen)
+    assert conn.fetchval("select count(*) from t") == 3000
+
+
+def test_atomic_load_stops_if_a_conflict_of_its_callback_rolls_back(url):
+    with contextlib.closing(dqlite.dbapi.connect(url)) as conn:
+        conn.executescript("create table t(a); create table u(a not null)")
+        progress = outcome_of(lambda: conn.execute("insert or rollback into u values (null)"), [])
+
+        with pytest.raises(dqlite.OperationalError, match="has ended while a callback"):
+            conn.bulk_load("t", [(bytes(1000),)] * 3000, atomic=True, progress=progress)
+        conn.commit()
+        assert conn.fetchval("select count(*) from t") == 0
+
+
+async def test_atomic_load_stops_if_its_asynchronous_source_rolls_back(url):
+    async with dqlite.aio.connect(url) as conn:
+        await conn.execute("create table t(a)")
+
+        async def rows():
+            await conn.execute("rollback")
+            yield (1,)
+
+        with pytest.raises(dqlite.OperationalError, match="source has ended"):
+            await conn.bulk_load("t", rows(), atomic=True)
+        assert await conn.fetchval("select count(*) from t") == 0
+
+
+WRITE = "insert into t values (1)"
+WRITES = {
+    "batch": lambda conn: conn.execute_batch([WRITE]),
+    "script": lambda conn: conn.executescript(WRITE),
+    "many": lambda conn: conn.executemany(WRITE, [()]),
+    "load": lambda conn: conn.bulk_load("t", [(1,)]),
+    "function": lambda conn: conn.run_transaction(lambda conn: conn.execute(WRITE)),
+}
+
+
+@pytest.mark.parametrize("install", ["add_query_logger", "set_trace_callback"])
+@pytest.mark.parametrize("name", WRITES)
+def test_logger_runs_statements_during_a_call_in_a_block(conn, name, install):
+    conn.execute("create table t(a)")
+    seen = []
+
+    def log(query):
+        if getattr(query, "sql", query) != "select 7":
+            seen.append(conn.fetchval("select 7"))
+
+    with conn.transaction():
+        getattr(conn, install)(log)
+        WRITES[name](conn)
+
+    assert set(seen) == {7}
+    conn.remove_query_logger(log)
+    conn.set_trace_callback(None)
+    assert conn.fetchval("select count(*) from t") == 1
+
+
+def test_timeout_of_a_pool_names_the_connection_of_its_own_thread(url):
+    with dqlite.ConnectionPool(url, max_size=1, acquire_timeout=0.01) as pool:
+        named = pytest.raises(dqlite.PoolTimeoutError, match="borrowed a connection itself")
+        with pool.acquire(HOUR), named:
+            pool.execute("select 1")
