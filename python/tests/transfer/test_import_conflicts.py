@@ -84,8 +84,8 @@ def test_view_without_an_insert_trigger_is_refused(node, tmp_path):
     assert (done.returncode, "it is a view" in done.stderr) == (1, True), done.stderr
 
 
-@pytest.mark.parametrize(("declared", "value"), [("", 2024), ("BLOB", b"\x20\x24")])
-def test_view_takes_blobs_only_for_a_blob_column(node, tmp_path, declared, value):
+@pytest.mark.parametrize(("declared", "value"), [("INTEGER", 2024), ("BLOB", b"\x20\x24")])
+def test_view_takes_the_type_of_the_column_behind_it(node, tmp_path, declared, value):
     done, stored = load(node, tmp_path, FRONT.format(declared, STORE.format("")), "v\n2024\n")
     assert stored == [value], done.stderr
 

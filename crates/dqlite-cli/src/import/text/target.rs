@@ -67,19 +67,7 @@ impl TargetColumn {
             is_required: required != 0,
             is_generated: hidden != 0,
         };
-        let mut columns: Vec<Self> = columns.into_iter().map(column).collect();
-
-        // SQLite reports BLOB for a view's column over an untyped one, where 2024 is no blob. It
-        // does not tell the column behind that of the view, so the name has to decide.
-        for column in &mut columns {
-            if column.affinity == Affinity::Blob
-                && is_view(transaction, table)?
-                && is_untyped_in_tables(transaction, &column.name)?
-            {
-                column.affinity = Affinity::None;
-            }
-        }
-        Ok(columns)
+        Ok(columns.into_iter().map(column).collect())
     }
 
     /// The column with a name of a header, which has no blanks at its ends.
@@ -94,17 +82,6 @@ impl TargetColumn {
 pub(crate) fn is_view(transaction: &mut Transaction<'_>, name: &str) -> Result<bool> {
     let sql = "SELECT count(*) FROM sqlite_schema WHERE type = 'view' AND name = ? COLLATE NOCASE";
     Ok(transaction.query_scalar::<i64>(sql, (name,))? > 0)
-}
-
-/// Returns true if an ordinary table has an untyped column with this name, and none has one for
-/// blobs.
-fn is_untyped_in_tables(transaction: &mut Transaction<'_>, column: &str) -> Result<bool> {
-    let sql = "SELECT c.type FROM sqlite_schema t, pragma_table_xinfo(t.name) c \
-               WHERE t.type = 'table' AND t.rootpage <> 0 AND c.name = ? COLLATE NOCASE";
-    let types: Vec<(String,)> = transaction.query_as(sql, (column,))?;
-
-    let has = |affinity| types.iter().any(|(it,)| Affinity::of(it) == affinity);
-    Ok(has(Affinity::None) && !has(Affinity::Blob))
 }
 
 /// The column of the table for each name.
