@@ -107,6 +107,17 @@ def test_backup_of_all_saves_the_other_databases(node):
     run("restore", "sets/databases-20200101T000000Z", node.address, "--all")
 
 
+def test_last_backup_of_the_only_database_outlasts_its_drop(node):
+    run("drop", node.address, "orders", "--force")
+    run("backup", node.address, "--all", "-o", "sets", "--keep=last=1", status=2)
+
+    run("drop", node.address, "idle", "--force")
+    with node.connect("idle") as conn:
+        conn.execute("CREATE TABLE t (v)")
+    run("backup", node.address, "--all", "-o", "sets", "--keep=last=1")
+    assert Path("sets/databases-20200101T000000Z").exists()
+
+
 def test_restore_of_all_passes_over_a_damaged_target(node):
     run("drop", node.address, "orders", "--force")
     done = run("restore", "sets", node.address, "--all", status=1)

@@ -97,10 +97,8 @@ pub(crate) fn write(
         });
         backups.push((name, backup));
     }
-    if backups.is_empty() && !damaged.is_empty() {
-        return Err(not_saved(&damaged));
-    }
 
+    // A set without any file is written too. Its manifest tells retention to keep the last copies.
     let mut directory = directory.to_owned();
     if !damaged.is_empty() {
         directory.as_mut_os_string().push(INCOMPLETE);
