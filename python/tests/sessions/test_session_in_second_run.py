@@ -86,6 +86,14 @@ def test_inspection_sees_the_newest_schema_without_the_lock(mine, other):
         assert not is_locked(other)
 
 
+def test_plan_of_a_write_resets_the_changes_in_both_runs(mine, other):
+    mine.execute("INSERT INTO t (v) VALUES (1), (2), (3)")
+    with mine.transaction("concurrent"):
+        mine.fetch("EXPLAIN QUERY PLAN DELETE FROM t")
+        mine.execute("INSERT INTO t (v) VALUES (100 + changes())")
+    assert other.fetchval("SELECT max(v) FROM t") == 100
+
+
 def test_invalid_query_fixes_the_snapshot(mine, other):
     mine.execute("BEGIN CONCURRENT")
     with pytest.raises(dqlite.OperationalError, match="no such table"):

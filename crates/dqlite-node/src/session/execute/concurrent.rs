@@ -341,6 +341,11 @@ impl Executor<'_> {
         // SQLite finds most of these replies when it prepares the statement. The client's statement
         // may thus describe an older schema.
         let mut statement = self.on_own_behalf(|| self.connection.sqlite().prepare(call.sql))?;
+
+        // The plan of a write sets `changes()` to 0, so a second run must not skip it.
+        if !statement.readonly() {
+            call.basis = None;
+        }
         self.run_ordinary(transaction, &mut statement, call)
     }
 
