@@ -101,8 +101,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     _needs_rollback = False
     _requested_rollback: int | None = None
     """The depth of the block that the program has marked by ``set_rollback(True)``, from 0."""
-    _is_commit_failed = False
-    """Whether a commit has failed, and neither a commit nor a rollback has succeeded since."""
     _committed_hooks = 0
     """How many of the first functions in `run_on_commit` belong to committed transactions."""
 
@@ -195,19 +193,16 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         try:
             super()._commit()
         except BaseException:
-            self._is_commit_failed = True
             # After a timeout of the lock, the transaction is still open, and may yet commit.
             if not self.has_open_transaction():
                 del self.run_on_commit[self._committed_hooks :]
             raise
 
-        self._is_commit_failed = False
         self._committed_hooks = len(self.run_on_commit)
 
     def rollback(self) -> None:
         """Roll back. Django also drops all functions of `on_commit` that have not run yet."""
         super().rollback()
-        self._is_commit_failed = False
         self._committed_hooks = 0
 
     def _discard_transaction(self) -> None:
@@ -317,7 +312,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if not self._reads_locally():  # else the first write searches the leader
             connection.open()
         self._process = os.getpid()
-        self._is_commit_failed = False
         self._committed_hooks = 0
         return connection
 
@@ -393,16 +387,16 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def _set_autocommit(self, autocommit: bool) -> None:
         # Switching autocommit on commits. The caller is mostly a `finally`: if autocommit stayed
-        # off after a failure, nothing would ever commit the writes that follow.
-        # And a transaction whose commit has raised must not commit here without a word.
+        # off after a conflict, nothing would ever commit the writes that follow. A transaction
+        # that is still open is never discarded, because the program may try to commit it again.
         core = self._driver._core  # noqa: SLF001 - of this package
-        if autocommit and (self._is_commit_failed or core._has_failed_commit):  # noqa: SLF001 - too
+        if autocommit and core._has_failed_commit:  # noqa: SLF001 - too
             self._discard_transaction()
 
         try:
             self._set_isolation_level(autocommit)
         except Error:
-            if autocommit:
+            if autocommit and not self.has_open_transaction():
                 self._discard_transaction()
                 self._set_isolation_level(autocommit)
                 self.autocommit = True

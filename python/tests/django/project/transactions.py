@@ -476,8 +476,9 @@ def autocommit_after_conflict() -> None:
 
 
 def autocommit_after_timeout() -> None:
-    """The transaction of a failed commit stays open. Only a commit of the program commits it."""
-    for is_repeated in (False, True):
+    """The transaction of a failed commit stays open, so the program can try again."""
+    commits = (transaction.commit, partial(transaction.set_autocommit, True))
+    for count, commit in enumerate(commits, start=2):
         transaction.set_autocommit(False)
         Item.objects.create(name="second")
         with (
@@ -485,12 +486,11 @@ def autocommit_after_timeout() -> None:
             other.transaction(),
             pytest.raises(OperationalError, match="is locked"),
         ):
-            transaction.commit()
+            commit()
 
-        if is_repeated:
-            transaction.commit()
+        Item.objects.filter(name="second").update(n=7)
         transaction.set_autocommit(True)
-        assert Item.objects.count() == 1 + is_repeated
+        assert (Item.objects.count(), Item.objects.filter(n=7).count()) == (count, count - 1)
 
 
 def hooks_of_earlier_commits() -> None:
