@@ -63,13 +63,15 @@ class EntryPoints:
     def _substitute(self, original: Callable[..., Any]) -> Any:
         # A finalizer may call this when the globals are None; see `members`.
         plain, ours, public = CONNECTION, Connection, sqlite3.Connection
+        is_instance, is_subclass, class_type = isinstance, issubclass, type
         place = slice(_FACTORY_INDEX, _FACTORY_INDEX + 1)
         has_subclasses = obstacle() is None
 
         @wraps(original)
         def connect(database: Any, *args: Any, **kwargs: Any) -> Any:
             (factory,) = args[place] or (kwargs.get("factory", plain),)
-            is_plain = factory is plain or factory is ours or factory is public
+            is_ours = is_instance(factory, class_type) and is_subclass(factory, ours)
+            is_plain = is_ours or factory is plain or factory is public
 
             # Any other factory connects when it calls the `__init__` of its base class.
             if has_subclasses and not is_plain:
@@ -88,7 +90,14 @@ class EntryPoints:
 def with_factory(
     factory: Any, args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """Set the factory among the arguments of ``sqlite3.connect`` that follow the name."""
+    """Set the factory among the arguments of ``sqlite3.connect`` that follow the name.
+
+    A subclass of that factory stays.
+    """
+    given = args[_FACTORY_INDEX] if len(args) > _FACTORY_INDEX else kwargs.get("factory")
+    if isinstance(given, type) and issubclass(given, factory):
+        return args, kwargs
+
     if len(args) > _FACTORY_INDEX:
         return (*args[:_FACTORY_INDEX], factory, *args[_FACTORY_INDEX + 1 :]), kwargs
     return args, {**kwargs, "factory": factory}

@@ -234,3 +234,11 @@ def test_dropped_subclass_releases_the_write_lock_without_a_collection(conn):
         conn.execute("CREATE TABLE t (a)")
     finally:
         gc.enable()
+
+
+def test_factory_may_derive_from_the_class_of_a_redirected_connection():
+    with closing(sqlite3.connect("app.db")) as connection:
+        kind = type("Derived", (type(connection),), {})
+
+    with closing(sqlite3.connect("app.db", factory=kind)) as connection:
+        assert (type(connection), connection.execute("SELECT 1").fetchone()) == (kind, (1,))
