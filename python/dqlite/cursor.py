@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, arrow
 from dqlite._connect_options import Timeout
@@ -16,6 +16,8 @@ from dqlite.rows import RowFactory, Shape, shape_of, tuple_row, usable
 
 if TYPE_CHECKING:
     from dqlite.connection import Connection
+
+_END: Final = object()
 
 
 class Cursor(StreamedCursor):
@@ -176,10 +178,18 @@ class Cursor(StreamedCursor):
         unread = self._unread
         if unread.is_awaited or not unread.rows:
             self._fill(unread, 1)
-            if not unread.rows:
-                raise StopIteration
 
-        return unread.rows.popleft() if unread.make is None else unread.pop(self)
+        # The call of `pop` would slow down plain rows.
+        if unread.make is None:
+            try:
+                return unread.rows.popleft()
+            except IndexError:
+                pass
+
+        row = unread.pop(self, _END)
+        if row is _END:
+            raise StopIteration
+        return row
 
     def __enter__(self) -> Cursor:
         """Return the cursor itself."""
@@ -199,6 +209,9 @@ class Cursor(StreamedCursor):
         return shape_of(self.row_factory)
 
     def _fill(self, unread: UnreadRows, wanted: int) -> None:
+        if unread.is_complete():
+            return
+
         unread.check_not_awaited()
         try:
             unread.is_awaited = True

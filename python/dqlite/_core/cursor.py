@@ -139,7 +139,7 @@ class CursorBase:
         unread = self._unread
         if unread.is_awaited or not unread.rows:
             self._fill(unread, 1)
-        return unread.pop(self) if unread.rows else None
+        return unread.pop(self)
 
     def _many(self, size: int | None) -> list[Any]:
         self._check()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from copy import copy
 from itertools import repeat, starmap
 from typing import Any, Final, TypeAlias
@@ -78,9 +79,20 @@ class UnreadRows:
                 return self.source
         return None
 
-    def pop(self, cursor: object) -> Any:
-        """Return the first row. As in ``sqlite3``, an error of the row factory skips that row."""
-        row, make = self.rows.popleft(), self.make
+    def is_complete(self) -> bool:
+        """Return whether all rows have arrived. Several threads can then share them."""
+        return self.source is None and self.error is None
+
+    def pop(self, cursor: object, end: object = None) -> Any:
+        """Return the first row, or `end`. An error of the row factory skips that row."""
+        try:
+            row, make = self.rows.popleft(), self.make
+        except IndexError:
+            if self.is_complete():
+                return end
+            text = "another thread has fetched the next row of an unfinished result; fetch again"
+            raise exceptions.InterfaceError(text, outcome="not_sent") from None
+
         if make is None:
             return row
 
@@ -100,7 +112,8 @@ class UnreadRows:
         taken: list[Any] = []
         try:
             # No Python code runs between `popleft` and `taken`, so no signal handler does.
-            taken.extend(starmap(rows.popleft, repeat((), min(wanted, len(rows)))))
+            with suppress(IndexError):  # another thread has taken the last rows
+                taken.extend(starmap(rows.popleft, repeat((), min(wanted, len(rows)))))
             return taken if make is None else [make(cursor, row) for row in taken]
         except BaseException:
             rows.extendleft(reversed(taken))

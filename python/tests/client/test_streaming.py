@@ -115,3 +115,14 @@ def test_timeout_ends_a_result_that_arrives_faster_than_it_is_read(url):
             done.set()
             rival.join()
         assert conn.fetchval("select 1") == 1
+
+
+def test_threads_can_share_a_complete_result(conn):
+    cursor = conn.execute(ROWS.format(2, "i"))
+    unread = cursor._unread
+    cursor.fetchone()
+
+    # These are the states in which another thread can leave the cursor.
+    unread.is_awaited = True
+    assert cursor.fetchmany(5) == [(2,)]
+    assert unread.pop(cursor) is None
