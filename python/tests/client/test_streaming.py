@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -117,12 +119,19 @@ def test_timeout_ends_a_result_that_arrives_faster_than_it_is_read(url):
         assert conn.fetchval("select 1") == 1
 
 
-def test_threads_can_share_a_complete_result(conn):
-    cursor = conn.execute(ROWS.format(2, "i"))
-    unread = cursor._unread
-    cursor.fetchone()
+@pytest.mark.parametrize("size", [1, 3])
+def test_threads_can_share_a_complete_result(url, size):
+    def read(cursor):
+        fetch = cursor.fetchone if size == 1 else lambda: cursor.fetchmany(size) or None
+        found = list(iter(fetch, None))
+        return found if size == 1 else [row for rows in found for row in rows]
 
-    # These are the states in which another thread can leave the cursor.
-    unread.is_awaited = True
-    assert cursor.fetchmany(5) == [(2,)]
-    assert unread.pop(cursor) is None
+    interval = sys.getswitchinterval()
+    sys.setswitchinterval(1e-6)
+    try:
+        with dqlite.ConnectionPool(url) as pool, ThreadPoolExecutor(4) as threads:
+            for _ in range(10):
+                parts = threads.map(read, [pool.execute(NUMBERS)] * 4)
+                assert sorted(row[0] for part in parts for row in part) == list(range(1, 20_001))
+    finally:
+        sys.setswitchinterval(interval)
