@@ -22,6 +22,8 @@ const PAUSE: Duration = Duration::from_hours(24);
 const PAUSE_AFTER_DAMAGE: Duration = Duration::from_mins(10);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A step waits about a minute for the page file. One bad sector can make the probe fail for ever.
+const MAX_REPEATS: u32 = 300;
 /// The file keeps at most so many places with damage.
 const MAX_DAMAGED_PLACES: usize = 64;
 
@@ -37,6 +39,8 @@ pub(super) struct PageCheck {
     damaged_places: Vec<Place>,
     /// Those of an earlier process. They come first, so that the status names the databases again.
     former_places: Vec<Place>,
+    /// How often the present step has found the whole file out of reach.
+    repeats: u32,
     next_check: Instant,
     saved: Instant,
 }
@@ -70,6 +74,7 @@ impl PageCheck {
             is_continued,
             damaged_places: Vec::new(),
             former_places,
+            repeats: 0,
             next_check: Instant::now(),
             saved: Instant::now(),
         }
@@ -97,11 +102,13 @@ impl PageCheck {
         if !damage.is_empty() {
             // The step is repeated while the whole file is out of reach. Otherwise the check would
             // skip pages, and note more damage than the store remembers.
-            if store.page_file().probe().is_err() {
+            if self.repeats < MAX_REPEATS && store.page_file().probe().is_err() {
+                self.repeats += 1;
                 return;
             }
             self.note_damage(self.position.clone());
         }
+        self.repeats = 0;
 
         let Some(next) = next else {
             damaged.end_check();

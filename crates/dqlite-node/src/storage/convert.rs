@@ -68,7 +68,8 @@ fn with_advice(reason: &io::Error) -> io::Error {
     let advice = if is_lack_of_space(reason) {
         "free space for a compressed copy of the data, or start the node and drop a database"
     } else if reason.kind() == io::ErrorKind::InvalidData {
-        "start the node, so that another member repairs that database, or restore or drop it"
+        "start the node, so that another member repairs that database, or restore or drop it. \
+         Stop the node after its next snapshot, a few seconds later"
     } else {
         "check the disk"
     };

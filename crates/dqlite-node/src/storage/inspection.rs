@@ -1,6 +1,6 @@
 //! Reads a directory without locking or changing it, and explains what it finds.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, chown};
@@ -49,8 +49,8 @@ pub struct Inspection {
     pub unchecked: Vec<String>,
     /// The directories within this one that have damaged data of a former identity.
     pub kept_damaged: Vec<String>,
-    /// The number of damaged blocks of each database that has any.
-    pub damaged_blocks: BTreeMap<String, usize>,
+    /// The slots of the page file that the newest root needs, and that are damaged.
+    pub damaged_slots: BTreeSet<u32>,
 }
 
 /// How bad a finding is.
@@ -95,7 +95,7 @@ impl Inspection {
             findings: Vec::new(),
             unchecked: Vec::new(),
             kept_damaged: damaged_data::kept_inside(&path)?,
-            damaged_blocks: BTreeMap::new(),
+            damaged_slots: BTreeSet::new(),
             path,
         };
         found.read_identity()?;
@@ -214,16 +214,14 @@ impl Inspection {
                 count += damage.len();
             }
 
-            let name = String::from_utf8_lossy(name).into_owned();
             if count > MAX_LISTED_PAGES {
+                let name = String::from_utf8_lossy(name);
                 let more = count - MAX_LISTED_PAGES;
                 let problem = format!("the database {name:?}: {more} more blocks are damaged");
                 self.find(Severity::Damage, names::PAGES, problem, advice);
             }
-            if count > 0 {
-                self.damaged_blocks.insert(name, count);
-            }
         }
+        self.damaged_slots.extend(stored.failed_slots());
 
         for name in stored.with_indirect_links() {
             let name = String::from_utf8_lossy(name);

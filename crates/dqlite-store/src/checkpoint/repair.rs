@@ -102,6 +102,12 @@ impl Snapshot {
         (damage, None)
     }
 
+    /// The slots of the page file in which a check or another read has met damage.
+    pub fn failed_slots(&self) -> Vec<u32> {
+        let tree = self.databases().find_map(|(_, state)| state.base());
+        tree.map_or_else(Vec::new, |tree| tree.failed_slots())
+    }
+
     /// The databases that have lost their first page or an inner node. This reads all inner nodes.
     pub fn with_lost_blocks(&self) -> BTreeSet<Vec<u8>> {
         let mut names = BTreeSet::new();

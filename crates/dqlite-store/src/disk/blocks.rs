@@ -35,8 +35,8 @@ pub(super) struct Blocks {
     pub(super) uncached: Box<dyn File>,
     pub(super) cache: Cache,
     pub(super) damaged: Mutex<DamageList>,
-    /// The slots for which the system has reported a read error.
-    pub(super) unreadable_slots: Mutex<Slots>,
+    /// The slots whose read has failed, or has given wrong bytes.
+    pub(super) failed_slots: Mutex<Slots>,
     /// True if a tree was dropped since the last sweep began, or if that sweep was incomplete.
     pub(super) has_garbage: AtomicBool,
 }
@@ -180,7 +180,7 @@ impl Blocks {
     /// Takes the slots out of `garbage` that still cannot be read. A bad sector would lose the
     /// next block too, which may belong to an intact database.
     pub(super) fn keep_bad_sectors(&self, garbage: &mut Slots) {
-        let suspects = lock(&self.unreadable_slots).clone();
+        let suspects = lock(&self.failed_slots).clone();
 
         for slot in suspects.iter() {
             if !garbage.contains(slot) {
@@ -189,7 +189,7 @@ impl Blocks {
 
             match self.uncached.read_at(&mut [0; PAGE_BYTES], offset(slot)) {
                 Err(reason) if reason.kind() != ErrorKind::UnexpectedEof => garbage.remove(slot),
-                _ => lock(&self.unreadable_slots).remove(slot),
+                _ => lock(&self.failed_slots).remove(slot),
             };
         }
     }
@@ -208,6 +208,7 @@ impl Blocks {
         let (kind, text) = match read {
             Ok(bytes) if position.checksum(bytes) == block.link.checksum => return Ok(()),
             Ok(_) => {
+                lock(&self.failed_slots).insert(slot);
                 let place = format!("{PAGES} at byte {}", offset(slot));
                 let text = format!("{position} is damaged: wrong checksum in {place}");
                 (ErrorKind::InvalidData, text)
@@ -218,7 +219,7 @@ impl Blocks {
                     (ErrorKind::InvalidData, text)
                 }
                 kind => {
-                    lock(&self.unreadable_slots).insert(slot);
+                    lock(&self.failed_slots).insert(slot);
                     (kind, format!("{position} cannot be read: {reason}"))
                 }
             },

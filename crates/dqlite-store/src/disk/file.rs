@@ -342,7 +342,7 @@ impl PageFile {
             uncached: self.directory.open_uncached(PAGES)?,
             cache: Cache::new(self.cache_bytes),
             damaged: Mutex::default(),
-            unreadable_slots: Mutex::default(),
+            failed_slots: Mutex::default(),
             has_garbage: true.into(),
         };
         Ok(self.blocks.get_or_init(|| Arc::new(blocks)))

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use super::blocks::Blocks;
 use super::link::{Block, Link, TreePosition};
 use crate::page::pool::Page;
+use crate::sync::lock;
 
 pub(crate) struct Tree {
     blocks: Arc<Blocks>,
@@ -192,6 +193,11 @@ impl Tree {
                 self.collect_blocks(child, pages, found);
             }
         }
+    }
+
+    /// The slots of the whole page file in which a read has met damage.
+    pub(crate) fn failed_slots(&self) -> Vec<u32> {
+        lock(&self.blocks.failed_slots).iter().collect()
     }
 
     /// Returns true if the link to this block, or a readable one below it, is indirect.

@@ -175,10 +175,10 @@ fn copy_data(source: &Inspection, copy: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// A count of the damaged blocks would not do, because a lost inner node hides all damage below it.
 fn has_lost_more(copy: &Inspection, source: &Inspection) -> bool {
-    let is_worse = |(name, count)| Some(count) > source.damaged_blocks.get(name);
     (&copy.log.snapshot, copy.log.end) != (&source.log.snapshot, source.log.end)
-        || copy.damaged_blocks.iter().any(is_worse)
+        || !copy.damaged_slots.is_subset(&source.damaged_slots)
 }
 
 /// Leaves zeros in place of the blocks that cannot be read. Returns the error of such a block.
@@ -249,18 +249,14 @@ mod tests {
     #[test]
     fn copy_may_lack_only_the_blocks_that_were_known_as_damaged() {
         let empty = tempfile::tempdir().unwrap();
-        let with = |damage: &[(&str, usize)]| Inspection {
-            damaged_blocks: damage
-                .iter()
-                .map(|(name, n)| ((*name).to_owned(), *n))
-                .collect(),
+        let with = |slots: &[u32]| Inspection {
+            damaged_slots: slots.iter().copied().collect(),
             ..Inspection::read(empty.path()).unwrap()
         };
 
-        let source = with(&[("idle", 70)]);
+        let source = with(&[7, 8, 9]);
         assert!(!has_lost_more(&with(&[]), &source));
-        assert!(!has_lost_more(&with(&[("idle", 70)]), &source));
-        assert!(has_lost_more(&with(&[("idle", 71)]), &source));
-        assert!(has_lost_more(&with(&[("orders", 1)]), &source));
+        assert!(!has_lost_more(&with(&[7, 8, 9]), &source));
+        assert!(has_lost_more(&with(&[7, 70]), &source));
     }
 }

@@ -195,7 +195,7 @@ mod tests {
             findings: Vec::new(),
             unchecked: Vec::new(),
             kept_damaged: Vec::new(),
-            damaged_blocks: [].into(),
+            damaged_slots: [].into(),
         }
     }
 
