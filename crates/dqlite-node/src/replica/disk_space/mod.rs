@@ -35,6 +35,8 @@ const MEASURE_BYTES: u64 = 1 << 20;
 const OUTDATED_BYTES: u64 = 16 << 20;
 /// A transaction waits so long for more room to appear. An idle node needs a second for a snapshot.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(2);
+/// The snapshot that is running, and the next one, which has all earlier entries.
+const AWAITED_SNAPSHOTS: u32 = 2;
 /// After a refusal, the node has freed what it can. So for this time, the next ones come at once.
 const REFUSAL_MEMORY: Duration = Duration::from_secs(10);
 /// The pause after the fallback could not be removed. Each attempt reads the newest snapshot.
@@ -227,13 +229,23 @@ impl DiskSpace {
             quiet_until += QUIET_TIMEOUT;
         }
 
+        // The transaction holds its write lock meanwhile, and other databases can cause snapshots
+        // without end. So it waits only for those that free the space of earlier transactions.
+        let mut awaited_snapshots = if waits { AWAITED_SNAPSHOTS } else { 0 };
+        let mut was_pending = false;
+
         self.waiters.fetch_add(1, Relaxed);
         let result = loop {
             self.measure();
             let (result, now) = (check(), Instant::now());
-            if self.raft.status().has_pending_snapshot {
+            let is_pending = self.raft.status().has_pending_snapshot;
+            if was_pending && !is_pending {
+                awaited_snapshots = awaited_snapshots.saturating_sub(1);
+            }
+            if is_pending && awaited_snapshots > 0 {
                 quiet_until = now + QUIET_TIMEOUT;
             }
+            was_pending = is_pending;
 
             if result.is_ok() || now >= quiet_until.min(began + self.sizes.snapshot_timeout) {
                 break result;
