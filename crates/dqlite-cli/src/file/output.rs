@@ -10,6 +10,15 @@ use crate::cli::failure::{Context as _, Failure, Result};
 
 /// Fails if a new file would replace one that the user may still need.
 pub(crate) fn check(path: &Path, overwrites: bool) -> Result<()> {
+    // The new file is renamed over the path. That would destroy a device or a pipe.
+    if fs::metadata(path).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
+        let text = format!(
+            "{} is a device, a pipe or a socket; name a regular file",
+            path.display()
+        );
+        return Err(Failure::usage(text));
+    }
+
     if overwrites || !path.exists() {
         return Ok(());
     }

@@ -81,12 +81,14 @@ impl<'d> Misfits<'d> {
     }
 }
 
-/// Refuses a file that exists.
+/// Refuses a file that exists or cannot be created, before any row is stored.
 pub(crate) fn check(path: &Path) -> Result<()> {
     if path.exists() {
         let text = format!("{} exists already: name another --rejects", path.display());
         return Err(Failure::unsafe_without_force(text));
     }
+
+    PartialDirectory::beside(path)?;
     Ok(())
 }
 
