@@ -86,11 +86,12 @@ def test_inspection_sees_the_newest_schema_without_the_lock(mine, other):
         assert not is_locked(other)
 
 
-def test_plan_of_a_write_resets_the_changes_in_both_runs(mine, other):
+def test_plan_of_a_write_resets_the_changes(mine, other):
     mine.execute("INSERT INTO t (v) VALUES (1), (2), (3)")
     with mine.transaction("concurrent"):
         mine.fetch("EXPLAIN QUERY PLAN DELETE FROM t")
         mine.execute("INSERT INTO t (v) VALUES (100 + changes())")
+        mine.execute("UPDATE t SET v = 0 WHERE v = 99")
     assert other.fetchval("SELECT max(v) FROM t") == 100
 
 

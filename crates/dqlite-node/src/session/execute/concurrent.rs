@@ -318,8 +318,11 @@ impl Executor<'_> {
             self.counters.count_early_lock();
         }
 
+        // The plan of a write sets `changes()` to 0, which a second run would not repeat.
+        let has_effect = kind == StatementKind::Explain && !statement.readonly();
+
         // A query need not take the lock: the transaction may never write.
-        if !is_repeatable || inputs.is_none() {
+        if !is_repeatable || has_effect || inputs.is_none() {
             transaction.forget_steps();
         }
         self.record(transaction, call, stepped, inputs.unwrap_or_default())
@@ -341,11 +344,6 @@ impl Executor<'_> {
         // SQLite finds most of these replies when it prepares the statement. The client's statement
         // may thus describe an older schema.
         let mut statement = self.on_own_behalf(|| self.connection.sqlite().prepare(call.sql))?;
-
-        // The plan of a write sets `changes()` to 0, so a second run must not skip it.
-        if !statement.readonly() {
-            call.basis = None;
-        }
         self.run_ordinary(transaction, &mut statement, call)
     }
 
