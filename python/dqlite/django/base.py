@@ -396,11 +396,14 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         try:
             self._set_isolation_level(autocommit)
         except Error:
-            if autocommit and not self.has_open_transaction():
+            if autocommit and (self._is_broken() or not self.has_open_transaction()):
                 self._discard_transaction()
                 self._set_isolation_level(autocommit)
                 self.autocommit = True
                 self.run_and_clear_commit_hooks()
+            elif autocommit:
+                # Django's autocommit stays off, but the driver has switched before its commit.
+                self._set_isolation_level(autocommit=False)
             raise
 
     def _set_isolation_level(self, autocommit: bool) -> None:

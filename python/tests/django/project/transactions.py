@@ -493,6 +493,29 @@ def autocommit_after_timeout() -> None:
         assert (Item.objects.count(), Item.objects.filter(n=7).count()) == (count, count - 1)
 
 
+def autocommit_after_failed_switch() -> None:
+    """Django and the driver agree on autocommit, whether the transaction is open or broken."""
+    transaction.set_autocommit(False)
+    Item.objects.create(name="second")
+    with dqlite.connect(f"{HOST}/{NAME}") as other:
+        with other.transaction(), pytest.raises(OperationalError, match="is locked"):
+            transaction.set_autocommit(True)
+
+        transaction.rollback()
+        Item.objects.create(name="undone")
+        transaction.rollback()
+
+        Item.objects.create(name="lost")
+        Item.objects.get(name="first")
+        other.execute("UPDATE shop_item SET n = n + 1")
+
+    with pytest.raises(OperationalError, match="is locked"):
+        list(Item.objects.select_for_update())
+    with pytest.raises(Exception, match="rolled back"):
+        transaction.set_autocommit(True)
+    assert (transaction.get_autocommit(), Item.objects.count()) == (True, 1)
+
+
 def hooks_of_earlier_commits() -> None:
     """A conflict drops only the functions of its own transaction."""
     for commit in (transaction.commit, partial(transaction.set_autocommit, True)):
