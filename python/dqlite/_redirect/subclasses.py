@@ -72,7 +72,7 @@ class Wrappers:
         """Change nothing in ``sqlite3`` yet."""
         self._lock = threading.RLock()
         self._step = _Step.NONE
-        self._connections: weakref.WeakSet[Any] = weakref.WeakSet()
+        self._connections: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
 
         # Each member is made once and never dropped, because Python's caches borrow it.
         self._serve = serve
@@ -88,7 +88,7 @@ class Wrappers:
     def keep_for(self, connection: Any) -> None:
         """Keep the members while a redirected connection exists, also after its redirect."""
         with self._lock:
-            self._connections.add(connection)
+            self._connections[id(connection)] = connection  # a subclass may be unhashable
             self._advance(_Step.OPENING)  # another thread may have ended the redirect
 
     def stop(self) -> None:

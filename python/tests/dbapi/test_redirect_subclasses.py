@@ -238,7 +238,7 @@ def test_dropped_subclass_releases_the_write_lock_without_a_collection(conn):
 
 def test_factory_may_derive_from_the_class_of_a_redirected_connection():
     with closing(sqlite3.connect("app.db")) as connection:
-        kind = type("Derived", (type(connection),), {})
+        kind = type("Derived", (type(connection),), {"__hash__": None})
 
     with closing(sqlite3.connect("app.db", factory=kind)) as connection:
         assert (type(connection), connection.execute("SELECT 1").fetchone()) == (kind, (1,))
