@@ -29,6 +29,11 @@ def is_sql_error(error: BaseException) -> bool:
     return (getattr(error, "sqlite_errorname", None) or "").startswith(_SQL_ERRORS)
 
 
+def _taken_by_another_thread() -> exceptions.InterfaceError:
+    text = "another thread has fetched the next rows of an unfinished result; fetch again"
+    return exceptions.InterfaceError(text, outcome="not_sent")
+
+
 class UnreadRows:
     """The rows of one result that no fetch has returned yet.
 
@@ -85,13 +90,14 @@ class UnreadRows:
 
     def pop(self, cursor: object, end: object = None) -> Any:
         """Return the first row, or `end`. An error of the row factory skips that row."""
+        # The end is read first, because another thread may add the last rows at any moment.
+        was_complete = self.is_complete()
         try:
             row, make = self.rows.popleft(), self.make
         except IndexError:
-            if self.is_complete():
+            if was_complete:
                 return end
-            text = "another thread has fetched the next row of an unfinished result; fetch again"
-            raise exceptions.InterfaceError(text, outcome="not_sent") from None
+            raise _taken_by_another_thread() from None
 
         if make is None:
             return row
@@ -108,12 +114,14 @@ class UnreadRows:
 
     def pop_many(self, cursor: object, wanted: int) -> list[Any]:
         """Return up to `wanted` rows. After an exception, all of them are still unread."""
-        rows, make = self.rows, self.make
+        rows, make, was_complete = self.rows, self.make, self.is_complete()
         taken: list[Any] = []
         try:
             # No Python code runs between `popleft` and `taken`, so no signal handler does.
             with suppress(IndexError):  # another thread has taken the last rows
                 taken.extend(starmap(rows.popleft, repeat((), min(wanted, len(rows)))))
+            if len(taken) < wanted and not was_complete:
+                raise _taken_by_another_thread()  # noqa: TRY301 - the rows must go back
             return taken if make is None else [make(cursor, row) for row in taken]
         except BaseException:
             rows.extendleft(reversed(taken))
