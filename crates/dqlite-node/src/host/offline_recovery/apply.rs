@@ -5,6 +5,8 @@ use std::io::{self, Read as _};
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
 
 use dqlite_proto::{NodeInfo, Role};
 use dqlite_store::PAGE_BYTES;
@@ -22,6 +24,8 @@ use crate::time::unix_ms;
 
 /// Raft prepares segments of 24 MiB.
 const SPARE_BYTES: u64 = 32 << 20;
+/// A read error counts as damage after this time, about as in a running node.
+const PASSING_ERROR_TIME: Duration = Duration::from_secs(5);
 
 /// A recovered node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,10 +193,10 @@ fn copy_file(from: &Path, to: &Path) -> io::Result<Option<io::Error>> {
     file.set_len(source.metadata()?.len())?;
 
     // The holes of the page file stay holes.
-    let (mut end, mut read_error) = (0, None);
+    let (mut end, mut unread) = (0, Vec::new());
     loop {
         let start = match seek(&source, SeekFrom::Data(end)) {
-            Err(Errno::NXIO) => return file.sync_all().map(|()| read_error),
+            Err(Errno::NXIO) => break,
             start => start?,
         };
         end = seek(&source, SeekFrom::Hole(start))?;
@@ -200,29 +204,43 @@ fn copy_file(from: &Path, to: &Path) -> io::Result<Option<io::Error>> {
         seek(&file, SeekFrom::Start(start))?;
 
         if io::copy(&mut (&mut source).take(end - start), &mut file).is_err() {
-            read_error = read_error.or(copy_readable_blocks(&source, &file, start..end)?);
+            let failed = copy_readable_blocks(&source, &file, start..end)?;
+            unread.extend(failed.into_iter().map(|(block, _)| block));
         }
     }
+
+    // One short outage could cover both the inspection and the copy, and would pass for damage.
+    if !unread.is_empty() {
+        thread::sleep(PASSING_ERROR_TIME);
+    }
+    let mut read_error = None;
+    for block in unread {
+        let failed = copy_readable_blocks(&source, &file, block)?.pop();
+        read_error = read_error.or(failed.map(|(_, reason)| reason));
+    }
+
+    file.sync_all()?;
+    Ok(read_error)
 }
 
-/// Returns the first error of a read. Only an error of a write is a failure.
+/// Returns the blocks that could not be read. Only an error of a write is a failure.
 fn copy_readable_blocks(
     source: &File,
     copy: &File,
     bytes: Range<u64>,
-) -> io::Result<Option<io::Error>> {
-    let mut read_error = None;
+) -> io::Result<Vec<(Range<u64>, io::Error)>> {
+    let mut failed = Vec::new();
     for start in bytes.clone().step_by(PAGE_BYTES) {
+        let end = bytes.end.min(start + PAGE_BYTES as u64);
         let mut block = [0; PAGE_BYTES];
-        let length = usize::try_from(bytes.end - start).map_or(PAGE_BYTES, |it| it.min(PAGE_BYTES));
-        let block = &mut block[..length];
+        let block = &mut block[..usize::try_from(end - start).expect("it is at most a page")];
 
         match source.read_exact_at(block, start) {
             Ok(()) => copy.write_all_at(block, start)?,
-            Err(reason) => read_error = read_error.or(Some(reason)),
+            Err(reason) => failed.push((start..end, reason)),
         }
     }
-    Ok(read_error)
+    Ok(failed)
 }
 
 /// The identity, marks, locks and temporary files of the former node.
