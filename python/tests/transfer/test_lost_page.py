@@ -110,6 +110,8 @@ def test_backup_of_all_saves_the_other_databases(node):
 def test_last_backup_of_the_only_database_outlasts_its_drop(node):
     run("drop", node.address, "orders", "--force")
     run("backup", node.address, "--all", "-o", "sets", "--keep=last=1", status=2)
+    restored = run("restore", "sets", "--all", "--into=new", "--address", node.address)
+    assert "with 2 databases" in restored.stdout
 
     run("drop", node.address, "idle", "--force")
     with node.connect("idle") as conn:

@@ -22,6 +22,8 @@ use crate::file::partial;
 
 /// After a failed backup, the next attempt follows at the latest after this time.
 const MAX_RETRY_PAUSE: Duration = Duration::from_mins(1);
+/// Each set that lacks a damaged database multiplies that pause by this, up to the interval.
+const DAMAGE_PAUSE_FACTOR: u32 = 4;
 
 /// What is copied, how often, and where to.
 pub(crate) struct Schedule<'a> {
@@ -61,6 +63,7 @@ impl Schedule<'_> {
             return Err(set::not_saved(&damaged));
         };
 
+        let mut damage_pause = MAX_RETRY_PAUSE;
         loop {
             let begun = Instant::now();
             let pause = match self.once(config, progress) {
@@ -70,7 +73,17 @@ impl Schedule<'_> {
                     }
                     progress.clear();
                     on_backup(&report)?;
-                    interval
+
+                    // A read error may pass, and a peer may mend a page. Each attempt copies the
+                    // other databases again, so the pause grows while the damage lasts.
+                    if damaged.is_empty() {
+                        damage_pause = MAX_RETRY_PAUSE;
+                        interval
+                    } else {
+                        let pause = damage_pause.min(interval);
+                        damage_pause = pause.saturating_mul(DAMAGE_PAUSE_FACTOR);
+                        pause
+                    }
                 }
                 Err(error) if error.status == ExitStatus::Usage => return Err(error),
                 Err(error) => {

@@ -160,13 +160,22 @@ fn names(config: &Config, options: &BackupOptions) -> Result<Vec<String>> {
 }
 
 impl BackupSet {
-    /// Opens the set in this directory, or else the newest of the sets in it.
+    /// Opens the set in this directory, or else the newest of the sets in it that has a file.
     pub(crate) fn find(directory: &Path) -> Result<Self> {
         if directory.join(MANIFEST).exists() {
             return Self::open(directory);
         }
         let names = partial::names_in(directory);
         let names = names.context(directory.display())?;
+
+        for (_, name) in Series::All.newest_first(&names) {
+            let set = Self::open(&directory.join(name))?;
+            if !set.manifest.databases.is_empty() {
+                return Ok(set);
+            }
+        }
+
+        // The errors of an empty set name its damaged databases.
         match Series::All.newest(&names) {
             Some(name) => Self::open(&directory.join(name)),
             None => Err(Failure::failed(format!(
