@@ -109,7 +109,10 @@ impl Series<'_> {
             .iter()
             .filter_map(|name| Some((self.time_of(name)?, name)))
             .collect();
-        backups.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
+
+        // Within one second, the complete set counts as the later one. Otherwise a set with a new,
+        // empty database could pass for the last copy before the damage.
+        backups.sort_by_key(|(time, name)| (std::cmp::Reverse(*time), name.ends_with(INCOMPLETE)));
         backups
     }
 
