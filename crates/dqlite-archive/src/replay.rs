@@ -46,6 +46,8 @@ pub(crate) struct Replay {
     pub(crate) setbacks: Vec<Setback>,
     /// The last revoked names that a record has listed.
     pub(crate) revoked: Option<Vec<String>>,
+    /// True if damage follows the last readable record.
+    pub(crate) ends_with_damage: bool,
     /// The last point that had an index.
     pub(crate) intact_until: Option<Point>,
     detail: Detail,
@@ -74,6 +76,7 @@ impl Replay {
             keep: None,
             setbacks: Vec::new(),
             revoked: None,
+            ends_with_damage: false,
             intact_until: None,
             detail,
         }
@@ -86,6 +89,7 @@ impl Replay {
         if let Some(timeline) = &record.notes.timeline {
             self.timeline.clone_from(timeline);
         }
+        self.ends_with_damage = false;
         if record.notes.revoked.is_some() {
             self.revoked.clone_from(&record.notes.revoked);
         }
@@ -122,6 +126,7 @@ impl Replay {
 
     pub(crate) fn break_off(&mut self, damage: &Error) {
         self.index = Err(self.with_last_point(damage));
+        self.ends_with_damage = true;
     }
 
     /// Adds the point to which a restore can go instead.

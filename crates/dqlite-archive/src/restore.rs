@@ -96,9 +96,11 @@ impl Archive {
         })
     }
 
-    /// The names of the credentials that were revoked at the newest point.
-    pub fn revoked(&self) -> Result<Vec<String>> {
-        Ok(self.replay_all(Detail::Hashes)?.revoked.unwrap_or_default())
+    /// The names of the credentials that were revoked at the newest readable point. The flag is
+    /// true if damage follows that point, and so may hide more names.
+    pub fn revoked(&self) -> Result<(Vec<String>, bool)> {
+        let replay = self.replay_all(Detail::Hashes)?;
+        Ok((replay.revoked.unwrap_or_default(), replay.ends_with_damage))
     }
 
     pub(crate) fn until(&self, target: Target) -> Result<Until> {

@@ -112,6 +112,7 @@ def test_last_backup_of_the_only_database_outlasts_its_drop(node):
     run("backup", node.address, "--all", "-o", "sets", "--keep=last=1", status=2)
     restored = run("restore", "sets", "--all", "--into=new", "--address", node.address)
     assert "with 2 databases" in restored.stdout
+    assert "later backups of idle have failed" in restored.stderr
 
     run("drop", node.address, "idle", "--force")
     with node.connect("idle") as conn:

@@ -161,18 +161,33 @@ fn names(config: &Config, options: &BackupOptions) -> Result<Vec<String>> {
 
 impl BackupSet {
     /// Opens the set in this directory, or else the newest of the sets in it that has a file.
-    pub(crate) fn find(directory: &Path) -> Result<Self> {
+    pub(crate) fn find(directory: &Path, progress: &mut Progress) -> Result<Self> {
         if directory.join(MANIFEST).exists() {
             return Self::open(directory);
         }
         let names = partial::names_in(directory);
         let names = names.context(directory.display())?;
 
+        let mut damaged_later = BTreeSet::new();
         for (_, name) in Series::All.newest_first(&names) {
-            let set = Self::open(&directory.join(name))?;
-            if !set.manifest.databases.is_empty() {
-                return Ok(set);
+            let mut set = Self::open(&directory.join(name))?;
+            if set.manifest.databases.is_empty() {
+                damaged_later.extend(set.manifest.damaged);
+                continue;
             }
+
+            // The restore must not look complete, or current, for the databases of those sets.
+            for database in damaged_later {
+                if set.names().contains(&database.as_str()) {
+                    progress.note(&format!(
+                        "later backups of {database} have failed, because it was damaged; this \
+                         restores the older {name}"
+                    ));
+                } else if !set.manifest.damaged.contains(&database) {
+                    set.manifest.damaged.push(database);
+                }
+            }
+            return Ok(set);
         }
 
         // The errors of an empty set name its damaged databases.

@@ -92,7 +92,7 @@ impl Restore {
     }
 
     fn restore_all(&self, config: &Config, progress: &mut Progress) -> Result<Report> {
-        let (collection, revocations) = self.collection().map_err(|failure| {
+        let (collection, revocations) = self.collection(progress).map_err(|failure| {
             failure.followed_by(match self.into {
                 Some(_) => "No node was created",
                 None => "Nothing was changed",
@@ -112,15 +112,15 @@ impl Restore {
         Err(failure)
     }
 
-    fn collection(&self) -> Result<(Collection, Revocations)> {
+    fn collection(&self, progress: &mut Progress) -> Result<(Collection, Revocations)> {
         if !self.point.apply_to(&self.file) {
-            let set = BackupSet::find(&self.file)?;
+            let set = BackupSet::find(&self.file, progress)?;
             return Ok((Collection::Set(set), Revocations::new(Vec::new())));
         }
 
         let archive = self.point.open(&self.file)?;
         let collection = Collection::of_point(archive.clone(), self.point.target())?;
-        Ok((collection, Revocations::new(archive.revoked()?)))
+        Ok((collection, revocations_of(&archive, progress)?))
     }
 
     fn restore_point(&self, config: &Config, progress: &mut Progress) -> Result<Report> {
@@ -137,7 +137,7 @@ impl Restore {
             return point.write(output, self.force, progress);
         }
         let (input, time) = point.rebuild(PartialDirectory::temporary()?, progress)?;
-        let revocations = Revocations::new(archive.revoked()?);
+        let revocations = revocations_of(&archive, progress)?;
         let mut report = self.restore_file(config, &input, &revocations, progress)?;
         report.json["file"] = archive.to_string().into();
         report.json["time"] = time.to_string().into();
@@ -177,4 +177,19 @@ impl Restore {
             patience: self.common.patience,
         }
     }
+}
+
+/// The revocations of an archive, with a warning if the newest ones may be lost.
+fn revocations_of(
+    archive: &dqlite_archive::Archive,
+    progress: &mut Progress,
+) -> Result<Revocations> {
+    let (names, may_lack_names) = archive.revoked()?;
+    if may_lack_names {
+        progress.note(
+            "the newest part of the archive is damaged, and may have revoked a credential; check \
+             `revoked` in the status, and revoke the missing names again",
+        );
+    }
+    Ok(Revocations::new(names))
 }
