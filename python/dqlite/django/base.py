@@ -401,9 +401,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
                 self._set_isolation_level(autocommit)
                 self.autocommit = True
                 self.run_and_clear_commit_hooks()
-            elif autocommit:
-                # Django's autocommit stays off, but the driver has switched before its commit.
-                self._set_isolation_level(autocommit=False)
             raise
 
     def _set_isolation_level(self, autocommit: bool) -> None:

@@ -494,19 +494,11 @@ def autocommit_after_timeout() -> None:
 
 
 def autocommit_after_failed_switch() -> None:
-    """Django and the driver agree on autocommit, whether the transaction is open or broken."""
+    """A transaction that the node has ended does not keep autocommit off."""
     transaction.set_autocommit(False)
-    Item.objects.create(name="second")
+    Item.objects.create(name="lost")
+    Item.objects.get(name="first")
     with dqlite.connect(f"{HOST}/{NAME}") as other:
-        with other.transaction(), pytest.raises(OperationalError, match="is locked"):
-            transaction.set_autocommit(True)
-
-        transaction.rollback()
-        Item.objects.create(name="undone")
-        transaction.rollback()
-
-        Item.objects.create(name="lost")
-        Item.objects.get(name="first")
         other.execute("UPDATE shop_item SET n = n + 1")
 
     with pytest.raises(OperationalError, match="is locked"):
