@@ -86,3 +86,23 @@ def test_refused_restore_revokes_nothing(addresses, tmp_path, monkeypatch, until
         command("secret", "revoke", "shop", other, "--undo")
         command("restore", "archive", other, "--all")
         assert node.status()["revoked"]["names"] == ["shop"]
+
+
+def test_restore_warns_if_damage_may_hide_a_revocation(addresses, tmp_path, monkeypatch, until):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DQLITE_SECRET", SECRET)
+    lost, seeded = addresses(2)
+    with dqlite.Node(lost, "lost") as node, node.connect("app") as conn:
+        conn.execute("CREATE TABLE t AS SELECT 7")
+    with dqlite.Node(lost, "lost", archive=tmp_path / "archive") as node:
+        until(lambda: node.status()["archived_s"])
+        command("secret", "revoke", "shop", lost)
+
+    newest = max((tmp_path / "archive" / "recent").iterdir())
+    newest.unlink()
+    newest.write_bytes(b"damaged")
+
+    words = ["restore", "archive", "app", "--point", "1", "--into", "new", "--address", seeded]
+    words = [sys.executable, "-m", "dqlite", *words]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=120, check=True)
+    assert "may have revoked a credential" in done.stderr
