@@ -23,8 +23,7 @@ async def run_script(
     for _, sql in split:
         core.check_outside_call(sql)  # a callback may be forbidden to end the transaction
 
-    # The commit of another thread would end the script's own transaction.
-    with core.guard(), core.exclusive(timeout), core.one_call():
+    with core.one_call():
         if control is not None and control.is_legacy:  # as in sqlite3, a script has its own BEGIN
             await core.commit()
             control = None

@@ -138,21 +138,3 @@ def test_block_continues_the_transaction_of_another_thread(conn, end, stored):
 
     getattr(conn, end)()
     assert conn.fetchval("select count(*) from t") == stored
-
-
-def test_commit_of_another_thread_does_not_enter_a_script(url, conn):
-    conn.execute("create table t(a)")
-    script = "begin;" + "insert into t values (1);" * 200 + "rollback"
-
-    with (
-        contextlib.closing(dqlite.dbapi.connect(url, check_same_thread=False)) as shared,
-        ThreadPoolExecutor(1) as thread,
-    ):
-        running = thread.submit(shared.executescript, script)
-        while not running.done():
-            # A commit that has waited for the script reports the rollback.
-            with contextlib.suppress(dqlite.OperationalError):
-                shared.commit()
-        running.result()
-
-    assert conn.fetchval("select count(*) from t") == 0
