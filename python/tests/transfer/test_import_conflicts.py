@@ -122,13 +122,3 @@ def test_refused_import_names_the_true_cause(node, tmp_path, key, rows, message)
     text = "\n".join(["v,parent", *rows.split()])
     done, stored = load(node, tmp_path, TREE.format(key), text, "skip" if key else "stop")
     assert (done.returncode, stored, message in done.stderr) == (1, [], True), done.stderr
-
-
-def test_rejects_in_a_missing_folder_are_refused_before_any_row(node, tmp_path):
-    target = node.url(tmp_path.name)
-    (tmp_path / "t.csv").write_text("v\nx\nbad\n")
-    with dqlite.connect(target) as conn:
-        conn.execute("CREATE TABLE t (v CHECK (v <> 'bad'))")
-        words = [executable(), "import", "t.csv", target, "--on-bad-row=skip", "--rejects=no/r.csv"]
-        done = subprocess.run(words, capture_output=True, check=False, cwd=tmp_path)
-        assert (done.returncode, conn.fetchval("SELECT count(*) FROM t")) == (1, 0)

@@ -22,3 +22,14 @@ def test_force_replaces_no_pipe_or_device(url, conn, tmp_path, command):
     done = subprocess.run(words, capture_output=True, text=True, check=False)
     assert "name a regular file" in done.stderr
     assert pipe.is_fifo()
+
+
+@pytest.mark.parametrize("name", ["", "missing/"])
+def test_export_to_a_directory_does_not_run_its_query(url, conn, tmp_path, name):
+    conn.execute("CREATE TABLE t AS SELECT 1 AS v")
+    words = [executable(), "export", url, "--query", "DELETE FROM t RETURNING v", "--format=csv"]
+    words += ["--force", "--output", f"{tmp_path}/{name}"]
+
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    assert "name a file in it" in done.stderr
+    assert conn.fetchval("SELECT count(*) FROM t") == 1

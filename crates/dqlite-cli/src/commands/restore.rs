@@ -187,8 +187,8 @@ fn revocations_of(
     let (names, may_lack_names) = archive.revoked()?;
     if may_lack_names {
         progress.note(
-            "the newest part of the archive is damaged, and may have revoked a credential; check \
-             `revoked` in the status, and revoke the missing names again",
+            "warning: the newest part of the archive is damaged, and may have revoked a \
+             credential; repeat each recent `dqlite secret revoke`",
         );
     }
     Ok(Revocations::new(names))

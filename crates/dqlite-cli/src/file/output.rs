@@ -10,8 +10,14 @@ use crate::cli::failure::{Context as _, Failure, Result};
 
 /// Fails if a new file would replace one that the user may still need.
 pub(crate) fn check(path: &Path, overwrites: bool) -> Result<()> {
+    // The rename at the end would fail, when the query of an export may have deleted its rows.
+    if path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/") {
+        let text = format!("{} is a directory; name a file in it", path.display());
+        return Err(Failure::usage(text));
+    }
+
     // The new file is renamed over the path. That would destroy a device or a pipe.
-    if fs::metadata(path).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
+    if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
         let text = format!(
             "{} is a device, a pipe or a socket; name a regular file",
             path.display()
@@ -31,10 +37,6 @@ pub(crate) fn check(path: &Path, overwrites: bool) -> Result<()> {
 /// SQLite would apply a WAL or a journal beside the path to the new file. Such a file is never
 /// removed, because it may hold commits of a database that is still open.
 pub(crate) fn check_database(path: &Path, overwrites: bool) -> Result<()> {
-    if path.is_dir() {
-        let text = format!("{} is a directory; name a file in it", path.display());
-        return Err(Failure::usage(text));
-    }
     for suffix in ["-wal", "-journal"] {
         let mut journal = path.as_os_str().to_owned();
         journal.push(suffix);

@@ -81,14 +81,12 @@ impl<'d> Misfits<'d> {
     }
 }
 
-/// Refuses a file that exists or cannot be created, before any row is stored.
+/// Refuses a file that exists.
 pub(crate) fn check(path: &Path) -> Result<()> {
     if path.exists() {
         let text = format!("{} exists already: name another --rejects", path.display());
         return Err(Failure::unsafe_without_force(text));
     }
-
-    PartialDirectory::beside(path)?;
     Ok(())
 }
 
