@@ -11,9 +11,15 @@ use crate::cli::failure::{Context as _, Failure, Result};
 /// Fails if a new file would replace one that the user may still need.
 pub(crate) fn check(path: &Path, overwrites: bool) -> Result<()> {
     // The rename at the end would fail, when the query of an export may have deleted its rows.
-    if path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/") {
+    let name = path.as_os_str().as_encoded_bytes();
+    if path.is_dir() || name.ends_with(b"/") || name.ends_with(b"/.") {
         let text = format!("{} is a directory; name a file in it", path.display());
         return Err(Failure::usage(text));
+    }
+    if let Err(error) = fs::symlink_metadata(path)
+        && error.kind() != ErrorKind::NotFound
+    {
+        return Err(Failure::unwritten(path, &error));
     }
 
     // The new file is renamed over the path. That would destroy a device or a pipe.
