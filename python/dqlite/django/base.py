@@ -101,8 +101,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     _needs_rollback = False
     _requested_rollback: int | None = None
     """The depth of the block that the program has marked by ``set_rollback(True)``, from 0."""
-    _committed_hooks = 0
-    """How many of the first functions in `run_on_commit` belong to committed transactions."""
 
     @property
     def needs_rollback(self) -> bool:
@@ -181,36 +179,12 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """Call the functions of `on_commit`. They are an effect even if the block has only read."""
         if self.run_on_commit:
             forbid_retry()
-        self._committed_hooks = 0
         super().run_and_clear_commit_hooks()
 
     def commit(self) -> None:
         """Commit, unless `RetryMiddleware` has replaced the run that began the transaction."""
         refuse_if_abandoned()
         super().commit()
-
-    def _commit(self) -> None:
-        try:
-            super()._commit()
-        except BaseException:
-            # After a timeout of the lock, the transaction is still open, and may yet commit.
-            if not self.has_open_transaction():
-                del self.run_on_commit[self._committed_hooks :]
-            raise
-
-        self._committed_hooks = len(self.run_on_commit)
-
-    def rollback(self) -> None:
-        """Roll back. Django also drops all functions of `on_commit` that have not run yet."""
-        super().rollback()
-        self._committed_hooks = 0
-
-    def _discard_transaction(self) -> None:
-        """Roll back on the backend's own account. Earlier commits keep their functions."""
-        hooks = self.run_on_commit[: self._committed_hooks]
-        self.rollback()
-        self.run_on_commit = hooks
-        self._committed_hooks = len(hooks)
 
     def _check_commit(self, depth: int) -> None:
         if self._requested_rollback == depth:
@@ -312,7 +286,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if not self._reads_locally():  # else the first write searches the leader
             connection.open()
         self._process = os.getpid()
-        self._committed_hooks = 0
         return connection
 
     def _set_up_sessions(self, connection: dbapi.Connection, *more: str) -> None:
@@ -386,24 +359,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         return False
 
     def _set_autocommit(self, autocommit: bool) -> None:
-        # Switching autocommit on commits. The caller is mostly a `finally`: if autocommit stayed
-        # off after a conflict, nothing would ever commit the writes that follow. A transaction
-        # that is still open is never discarded, because the program may try to commit it again.
-        core = self._driver._core  # noqa: SLF001 - of this package
-        if autocommit and core._has_failed_commit:  # noqa: SLF001 - too
-            self._discard_transaction()
-
-        try:
-            self._set_isolation_level(autocommit)
-        except Error:
-            if autocommit and (self._is_broken() or not self.has_open_transaction()):
-                self._discard_transaction()
-                self._set_isolation_level(autocommit)
-                self.autocommit = True
-                self.run_and_clear_commit_hooks()
-            raise
-
-    def _set_isolation_level(self, autocommit: bool) -> None:
         wrapped: Any = self.wrap_database_errors
         with wrapped:
             self._driver.autocommit = LEGACY_TRANSACTION_CONTROL

@@ -123,9 +123,5 @@ def test_concurrent_mode_loses_no_update(check: Check) -> None:
     check(*RACES, *own, "autocommit_after_conflict", transaction_mode="CONCURRENT")
 
 
-@pytest.mark.parametrize(
-    "name",
-    ["autocommit_after_timeout", "autocommit_after_failed_switch", "hooks_of_earlier_commits"],
-)
-def test_failed_commit_affects_only_its_transaction(check: Check, name: str) -> None:
-    check(name, transaction_mode="CONCURRENT")
+def test_commit_can_be_repeated_after_a_timeout_of_the_lock(check: Check) -> None:
+    check("autocommit_after_timeout", transaction_mode="CONCURRENT")

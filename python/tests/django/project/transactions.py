@@ -452,7 +452,7 @@ def concurrent_retry() -> None:
 
 
 def autocommit_after_conflict() -> None:
-    """A failed commit leaves neither autocommit off nor its functions of `on_commit` behind."""
+    """A repeated commit never reports success for a lost transaction. A rollback ends that."""
     for commit in (transaction.commit, partial(transaction.set_autocommit, True)):
         transaction.set_autocommit(False)
         Item.objects.create(name="lost")
@@ -464,10 +464,11 @@ def autocommit_after_conflict() -> None:
             other.execute("UPDATE shop_item SET n = n + 1")
         with pytest.raises(OperationalError, match="is locked"):
             commit()
-        if commit is transaction.commit:
+        with pytest.raises(Exception, match="cannot be repeated"):
             transaction.set_autocommit(True)
 
-        assert transaction.get_autocommit()
+        transaction.rollback()
+        transaction.set_autocommit(True)
         with transaction.atomic():
             Item.objects.create(name="kept")
 
@@ -491,42 +492,6 @@ def autocommit_after_timeout() -> None:
         Item.objects.filter(name="second").update(n=7)
         transaction.set_autocommit(True)
         assert (Item.objects.count(), Item.objects.filter(n=7).count()) == (count, count - 1)
-
-
-def autocommit_after_failed_switch() -> None:
-    """A transaction that the node has ended does not keep autocommit off."""
-    transaction.set_autocommit(False)
-    Item.objects.create(name="lost")
-    Item.objects.get(name="first")
-    with dqlite.connect(f"{HOST}/{NAME}") as other:
-        other.execute("UPDATE shop_item SET n = n + 1")
-
-    with pytest.raises(OperationalError, match="is locked"):
-        list(Item.objects.select_for_update())
-    with pytest.raises(Exception, match="rolled back"):
-        transaction.set_autocommit(True)
-    assert (transaction.get_autocommit(), Item.objects.count()) == (True, 1)
-
-
-def hooks_of_earlier_commits() -> None:
-    """A conflict drops only the functions of its own transaction."""
-    for commit in (transaction.commit, partial(transaction.set_autocommit, True)):
-        called: list[str] = []
-        transaction.set_autocommit(False)
-        for name in ("kept", "lost"):
-            transaction.commit()
-            Item.objects.create(name=name)
-            with transaction.atomic():
-                Item.objects.get(name="first")
-                transaction.on_commit(partial(called.append, name))
-
-        with dqlite.connect(f"{HOST}/{NAME}") as other:
-            other.execute("UPDATE shop_item SET n = n + 1")
-        with pytest.raises(OperationalError, match="is locked"):
-            commit()
-        if commit is transaction.commit:
-            transaction.set_autocommit(True)
-        assert called == ["kept"]
 
 
 def blocks_of_django() -> None:
