@@ -41,6 +41,7 @@ class FunctionTable:
         """Start without functions."""
         self.definitions = _native.Definitions()
         self.by_id: dict[int, tuple[FunctionKind, Callable[..., Any]]] = {}
+        self._signatures: dict[int, tuple[str, int]] = {}
 
     def set(
         self, kind: FunctionKind, name: str, count: int, function: Callable[..., Any] | None
@@ -62,6 +63,16 @@ class FunctionTable:
             self.by_id.pop(number, None)
         else:
             self.by_id[number] = kind, function
+            self._signatures[number] = name, count
+
+    def without_authorizer(self) -> FunctionTable:
+        """Return a table with the same functions and collations."""
+        table = FunctionTable()
+        for number, (kind, function) in list(self.by_id.items()):
+            if kind != "authorizer":
+                name, count = self._signatures[number]
+                table.set(kind, name, count, function)
+        return table
 
 
 class Callee:

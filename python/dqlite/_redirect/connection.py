@@ -110,6 +110,9 @@ class Connection(_standard.Connection, Served):
 
         # In this session, a temporary table would take the rows of its namesake in the file.
         other = self._core.another(self._core.options)
+
+        # SQLite's backup asks no authorizer. One that hides a column would corrupt its index.
+        other.callee.table = other.callee.table.without_authorizer()
         try:
             finish(replace_content(other, file))
         finally:

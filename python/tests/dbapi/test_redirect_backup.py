@@ -76,6 +76,13 @@ def test_target_gets_exactly_the_content_of_the_source(source, target, conn):
     assert target.execute("PRAGMA foreign_keys").fetchone() == (1,)
 
 
+def test_authorizer_of_the_target_does_not_change_the_copy(source, target):
+    target.set_authorizer(lambda *_: sqlite3.SQLITE_IGNORE)
+    source.backup(target)
+    target.set_authorizer(None)
+    assert content(target) == content(source)
+
+
 def test_subclasses_and_redirected_connections_are_sources_and_targets(source, target, url):
     class Own(sqlite3.Connection):
         pass
