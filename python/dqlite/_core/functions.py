@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 from dqlite import _native, exceptions
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Container
 
 FunctionKind: TypeAlias = Literal[
     "scalar", "deterministic", "aggregate", "window", "collation", "authorizer"
@@ -62,15 +62,19 @@ class FunctionTable:
         if function is None:
             self.by_id.pop(number, None)
         else:
-            self.by_id[number] = kind, function
             self._signatures[number] = name, count
+            self.by_id[number] = kind, function
 
-    def without_authorizer(self) -> FunctionTable:
-        """Return a table with the same functions and collations."""
+    def names(self) -> list[str]:
+        """Return the names of the functions and collations, in lower case."""
+        return [self._signatures[number][0].lower() for number in list(self.by_id)]
+
+    def without(self, names: Container[str]) -> FunctionTable:
+        """Return a table without an authorizer, and without these names in lower case."""
         table = FunctionTable()
         for number, (kind, function) in list(self.by_id.items()):
-            if kind != "authorizer":
-                name, count = self._signatures[number]
+            name, count = self._signatures[number]
+            if kind != "authorizer" and name.lower() not in names:
                 table.set(kind, name, count, function)
         return table
 

@@ -13,6 +13,7 @@ from dqlite import _native, exceptions
 from dqlite._backup.dump import dump_of_shell
 from dqlite._connect_options import NO_FOREIGN_KEYS
 from dqlite._core.executor import RUN, Executor
+from dqlite._core.functions import FunctionTable
 from dqlite._core.transaction import Block
 from dqlite._redirect.native_classes import CONNECTION
 from dqlite._redirect.served import served_by
@@ -20,6 +21,12 @@ from dqlite._redirect.served import served_by
 # Virtual tables come before the others, because each drops its own shadow tables.
 _OLD_OBJECTS: Final = """SELECT type, name, rootpage FROM sqlite_master
     WHERE type IN ('view', 'table') AND name NOT GLOB 'sqlite_*' ORDER BY rootpage <> 0"""
+
+_BUILT_IN_NAMES: Final = """SELECT lower(name) FROM pragma_function_list
+    UNION VALUES ('binary'), ('nocase'), ('rtrim')"""
+
+_STORED_DEFINITIONS: Final = """SELECT sql FROM sqlite_master
+    WHERE type IN ('table', 'index') AND sql IS NOT NULL"""
 
 _RELOAD_SCHEMA: Final = ("SAVEPOINT reload", "ROLLBACK TO reload", "RELEASE reload")
 """Until a reload, SQLite protects a table that is named like a shadow table of a dropped one."""
@@ -67,6 +74,27 @@ def backup(copy_to: Callable[..., None], target: Any, options: dict[str, Any]) -
                 f"target is unchanged. Copy the rows of that table with INSERT ({error})"
             )
             raise exceptions.NotSupportedError(text) from error
+
+
+def functions_for_copy(table: FunctionTable, file: Path) -> FunctionTable:
+    """Return those functions of the target with which the rows of a file can be inserted.
+
+    SQLite's backup copies pages, and calls nothing. An authorizer that hides a column would corrupt
+    the index of that column, and another ``replace`` would change the texts of the dump.
+    """
+    with closing(CONNECTION(file)) as copy:
+        built_in = {name for (name,) in copy.execute(_BUILT_IN_NAMES)}
+        schema = " ".join(sql for (sql,) in copy.execute(_STORED_DEFINITIONS))
+
+    # Nothing tells whether the source has computed its index with SQLite's function or its own.
+    replaced = built_in.intersection(table.names())
+    if used := replaced.intersection(re.findall(r"\w+", schema.lower())):
+        text = (
+            f"cannot copy a schema that uses {min(used)}, which the target connection has "
+            "replaced; the target is unchanged. Save the source as a file, and use `dqlite restore`"
+        )
+        raise exceptions.NotSupportedError(text, outcome="not_sent")
+    return table.without(replaced)
 
 
 async def replace_content(core: Executor, file: Path) -> None:

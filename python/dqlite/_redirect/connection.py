@@ -10,7 +10,7 @@ from typing import Any, Final, cast
 from dqlite import _native, exceptions
 from dqlite._blocking.executor import finish
 from dqlite._connect_options import Timeout
-from dqlite._redirect.backup import backup, replace_content
+from dqlite._redirect.backup import backup, functions_for_copy, replace_content
 from dqlite._redirect.served import Served, served_by
 from dqlite._redirect.subclasses import describe, new_cursor
 from dqlite.dbapi import _standard
@@ -110,10 +110,8 @@ class Connection(_standard.Connection, Served):
 
         # In this session, a temporary table would take the rows of its namesake in the file.
         other = self._core.another(self._core.options)
-
-        # SQLite's backup asks no authorizer. One that hides a column would corrupt its index.
-        other.callee.table = other.callee.table.without_authorizer()
         try:
+            other.callee.table = functions_for_copy(other.callee.table, file)
             finish(replace_content(other, file))
         finally:
             other.close()

@@ -63,7 +63,9 @@ class SessionSettings:
                 state.temporary_objects, self._is_list_outdated = [row[0] for row in rows], False
         elif verb == "pragma" and (found := pragma(sql)) and found.value is not None:
             is_ignored = found.name == "foreign_keys" and state.in_transaction  # by SQLite
-            if found.name in _SETTINGS and not is_ignored:
+            # A new session has no attached database, and would fail at its setting each time.
+            is_restorable = (found.schema or "main").lower() in {"main", "temp"}
+            if found.name in _SETTINGS and is_restorable and not is_ignored:
                 self._pragmas.pop((found.schema, found.name), None)
                 self._pragmas[found.schema, found.name] = sql
 

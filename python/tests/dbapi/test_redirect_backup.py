@@ -83,6 +83,23 @@ def test_authorizer_of_the_target_does_not_change_the_copy(source, target):
     assert content(target) == content(source)
 
 
+def test_replaced_built_in_function_does_not_change_the_copy(source, target):
+    source.executescript("INSERT INTO t (a) VALUES ('one' || char(13, 10) || 'two')")
+    target.create_function("replace", 3, lambda *_: "changed")
+    source.backup(target)
+    assert content(target) == content(source)
+
+    source.execute("CREATE INDEX replaced ON t (replace(a, 'x', 'y'))")
+    with pytest.raises(sqlite3.NotSupportedError, match="uses replace"):
+        source.backup(target)
+
+
+def test_setting_of_a_detached_database_does_not_reach_a_new_session(source, target):
+    target.executescript("ATTACH ':memory:' AS aux; PRAGMA aux.cache_size = 100; DETACH aux")
+    source.backup(target)
+    assert content(target) == content(source)
+
+
 def test_subclasses_and_redirected_connections_are_sources_and_targets(source, target, url):
     class Own(sqlite3.Connection):
         pass
