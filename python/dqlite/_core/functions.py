@@ -15,6 +15,9 @@ FunctionKind: TypeAlias = Literal[
     "scalar", "deterministic", "aggregate", "window", "collation", "authorizer"
 ]
 
+FunctionKey: TypeAlias = tuple[str, str]
+"""The word ``function`` or ``collation``, and a name in lower case."""
+
 _METHODS: Final = ("__call__", "step", "inverse", "value", "finalize")
 """The names of the methods that a node asks for, by their numbers."""
 
@@ -29,6 +32,10 @@ _FAILURES: Final = {
 _ERROR: Final = 1
 _TOO_BIG: Final = 18
 _TOO_BIG_TEXT: Final = "string or blob too big"
+
+
+def _key(kind: FunctionKind, name: str) -> FunctionKey:
+    return "collation" if kind == "collation" else "function", name.lower()
 
 
 class FunctionTable:
@@ -65,16 +72,17 @@ class FunctionTable:
             self._signatures[number] = name, count
             self.by_id[number] = kind, function
 
-    def names(self) -> list[str]:
-        """Return the names of the functions and collations, in lower case."""
-        return [self._signatures[number][0].lower() for number in list(self.by_id)]
+    def keys(self) -> list[FunctionKey]:
+        """Return the keys of the functions and collations."""
+        found = list(self.by_id.items())
+        return [_key(kind, self._signatures[number][0]) for number, (kind, _) in found]
 
-    def without(self, names: Container[str]) -> FunctionTable:
-        """Return a table without an authorizer, and without these names in lower case."""
+    def without(self, keys: Container[FunctionKey]) -> FunctionTable:
+        """Return a table without an authorizer, and without these functions and collations."""
         table = FunctionTable()
         for number, (kind, function) in list(self.by_id.items()):
             name, count = self._signatures[number]
-            if kind != "authorizer" and name.lower() not in names:
+            if kind != "authorizer" and _key(kind, name) not in keys:
                 table.set(kind, name, count, function)
         return table
 

@@ -6,6 +6,7 @@ import re
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final
 
@@ -13,17 +14,18 @@ from dqlite import _native, exceptions
 from dqlite._backup.dump import dump_of_shell
 from dqlite._connect_options import NO_FOREIGN_KEYS
 from dqlite._core.executor import RUN, Executor
-from dqlite._core.functions import FunctionTable
+from dqlite._core.functions import FunctionKey, FunctionTable
 from dqlite._core.transaction import Block
 from dqlite._redirect.native_classes import CONNECTION
 from dqlite._redirect.served import served_by
+from dqlite._sql.text import unquoted, words
 
 # Virtual tables come before the others, because each drops its own shadow tables.
 _OLD_OBJECTS: Final = """SELECT type, name, rootpage FROM sqlite_master
     WHERE type IN ('view', 'table') AND name NOT GLOB 'sqlite_*' ORDER BY rootpage <> 0"""
 
-_BUILT_IN_NAMES: Final = """SELECT lower(name) FROM pragma_function_list
-    UNION VALUES ('binary'), ('nocase'), ('rtrim')"""
+_BUILT_IN_NAMES: Final = """SELECT 'function', lower(name) FROM pragma_function_list
+    UNION VALUES ('collation', 'binary'), ('collation', 'nocase'), ('collation', 'rtrim')"""
 
 _STORED_DEFINITIONS: Final = """SELECT sql FROM sqlite_master
     WHERE type IN ('table', 'index') AND sql IS NOT NULL"""
@@ -83,18 +85,29 @@ def functions_for_copy(table: FunctionTable, file: Path) -> FunctionTable:
     the index of that column, and another ``replace`` would change the texts of the dump.
     """
     with closing(CONNECTION(file)) as copy:
-        built_in = {name for (name,) in copy.execute(_BUILT_IN_NAMES)}
-        schema = " ".join(sql for (sql,) in copy.execute(_STORED_DEFINITIONS))
+        built_in = set(copy.execute(_BUILT_IN_NAMES))
+        schema = "\n".join(sql for (sql,) in copy.execute(_STORED_DEFINITIONS))
 
     # Nothing tells whether the source has computed its index with SQLite's function or its own.
-    replaced = built_in.intersection(table.names())
-    if used := replaced.intersection(re.findall(r"\w+", schema.lower())):
+    replaced = built_in.intersection(table.keys())
+    if used := replaced.intersection(_used_in(schema)):
         text = (
-            f"cannot copy a schema that uses {min(used)}, which the target connection has "
-            "replaced; the target is unchanged. Save the source as a file, and use `dqlite restore`"
+            f"cannot copy a schema that uses {min(used)[1]}, which the target connection has "
+            "replaced; the target is unchanged. If the source has not replaced it, use a target "
+            "connection that has not either. Otherwise run the statements of `iterdump` on it"
         )
         raise exceptions.NotSupportedError(text, outcome="not_sent")
     return table.without(replaced)
+
+
+def _used_in(schema: str) -> Iterator[FunctionKey]:
+    """Yield what may be a call of a function, an operator or a collation in these statements."""
+    found = [unquoted(word) for word in words(schema)]
+    for word, following in pairwise(found):
+        if word == "collate":
+            yield "collation", following
+        elif following == "(" or word in {"like", "glob", "->", "->>"}:
+            yield "function", word
 
 
 async def replace_content(core: Executor, file: Path) -> None:

@@ -16,6 +16,7 @@ from dqlite._sql.text import pragma, shortened, unquoted, words
 
 _HEAD_TOKENS: Final = 8
 """The length of ``CREATE UNIQUE INDEX IF NOT EXISTS temp.``"""
+_SETTINGS_OF_ONE_SCHEMA: Final = {"cache_size", "max_page_count", "mmap_size", "secure_delete"}
 _SETTINGS: Final = frozenset(
     """
     analysis_limit automatic_index cache_size cache_spill cell_size_check count_changes foreign_keys
@@ -63,9 +64,11 @@ class SessionSettings:
                 state.temporary_objects, self._is_list_outdated = [row[0] for row in rows], False
         elif verb == "pragma" and (found := pragma(sql)) and found.value is not None:
             is_ignored = found.name == "foreign_keys" and state.in_transaction  # by SQLite
-            # A new session has no attached database, and would fail at its setting each time.
-            is_restorable = (found.schema or "main").lower() in {"main", "temp"}
-            if found.name in _SETTINGS and is_restorable and not is_ignored:
+            # A new session has no attached database, and would fail at its setting each time. Any
+            # other setting applies to the whole connection, and must not vanish without an error.
+            is_attached = (found.schema or "main").lower() not in {"main", "temp"}
+            is_lost = is_attached and found.name in _SETTINGS_OF_ONE_SCHEMA
+            if found.name in _SETTINGS and not is_lost and not is_ignored:
                 self._pragmas.pop((found.schema, found.name), None)
                 self._pragmas[found.schema, found.name] = sql
 

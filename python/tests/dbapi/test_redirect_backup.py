@@ -85,6 +85,7 @@ def test_authorizer_of_the_target_does_not_change_the_copy(source, target):
 
 def test_replaced_built_in_function_does_not_change_the_copy(source, target):
     source.executescript("INSERT INTO t (a) VALUES ('one' || char(13, 10) || 'two')")
+    source.execute("CREATE TABLE named (replace /* replace(a) */)")
     target.create_function("replace", 3, lambda *_: "changed")
     source.backup(target)
     assert content(target) == content(source)
