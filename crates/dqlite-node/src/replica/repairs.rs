@@ -188,12 +188,7 @@ fn repair_database(
     for (nth, damage) in all_damage.iter().enumerate() {
         let repair = store.repair(damage, |request| {
             let asks = expects_help || nth < TRIAL_BLOCKS;
-            if asks {
-                members.ask(&request)
-            } else {
-                Vec::new()
-            }
-            .into_iter()
+            asks.then(|| members.ask(&request)).into_iter().flatten()
         });
         expects_help |= matches!(repair, Repair::Done);
         is_pending |= !matches!(repair, Repair::Needless | Repair::Done);
