@@ -101,17 +101,6 @@ impl Collection {
         Ok(())
     }
 
-    /// What to try if damage has hit all databases. A set has no earlier state.
-    pub(super) fn advice_for_total_damage(&self) -> Option<String> {
-        let Self::Point {
-            archive, target, ..
-        } = self
-        else {
-            return None;
-        };
-        Some(advice_for_damage(&archive.last_complete(*target)))
-    }
-
     /// Names the source in a report.
     pub(super) fn describe(&self, report: &mut Value) {
         match self {
@@ -124,7 +113,7 @@ impl Collection {
     }
 }
 
-fn advice_for_damage(last_point: &Result<Option<Target>, Error>) -> String {
+pub(super) fn advice_for_damage(last_point: &Result<Option<Target>, Error>) -> String {
     let option = match last_point {
         Ok(Some(Target::Time(time))) => format!("--at {time}"),
         Ok(Some(Target::Point(number))) => format!("--point {number}"),

@@ -12,7 +12,7 @@ use lz4_flex::frame::{BlockMode, FrameDecoder, FrameEncoder, FrameInfo};
 use serde_json::json;
 
 use super::all::{Outcome, combined};
-use super::collection::Collection;
+use super::collection::{Collection, advice_for_damage};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, Unit, counted, size};
@@ -195,9 +195,14 @@ impl NewNode<'_> {
 fn nothing_restored(collection: &Collection, failures: &[(&str, Failure)]) -> Failure {
     let empty = || Failure::failed(format!("{collection} has no database"));
     let mut failure = combined(failures).unwrap_or_else(empty);
+
+    // A backup set has no earlier state to advise.
     if failure.status == ExitStatus::Damaged
-        && let Some(advice) = collection.advice_for_total_damage()
+        && let Collection::Point {
+            archive, target, ..
+        } = collection
     {
+        let advice = advice_for_damage(&archive.last_complete(*target));
         failure = failure.followed_by(&advice);
     }
     failure.followed_by("No node was created")
