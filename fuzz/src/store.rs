@@ -134,6 +134,8 @@ fn store_on(directory: SimulatedDirectory) -> Store {
     let settings = Settings {
         group_commit: true,
         page_file_threshold_bytes: u64::MAX,
+        spill_bytes: u64::MAX,
+        draft_window_bytes: 0,
     };
     let page_file = Arc::new(PageFile::new(Arc::new(directory), 0));
     Store::new(settings, Arc::new(Follower), page_file)

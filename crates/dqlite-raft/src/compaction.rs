@@ -89,6 +89,18 @@ impl AppliedLog {
         self.bytes_since_snapshot % UNWANTED_ENTRY_BYTES
     }
 
+    /// Returns true if the entries behind this index have more than so many bytes.
+    pub(crate) fn exceeds_after(&self, index: u64, limit: u64) -> bool {
+        let mut bytes = 0;
+        for &(entry, size) in self.entries.iter().rev() {
+            if entry <= index || bytes > limit {
+                break;
+            }
+            bytes += size % UNWANTED_ENTRY_BYTES;
+        }
+        bytes > limit
+    }
+
     /// What stays behind a snapshot of the last applied entry, which is `index`.
     pub(crate) fn trailing(&self, index: u64, limits: Compaction) -> Trailing {
         let at_most = |entries: u64| {

@@ -244,6 +244,13 @@ impl Follower {
         self.features.is_some() && self.answered.is_some_and(|at| now - at < time)
     }
 
+    /// The last entry that the follower has stored, if it can store more and has answered within
+    /// this time.
+    pub(crate) fn progress(&self, time: Duration, now: Instant) -> Option<u64> {
+        let takes_entries = !self.is_unwritable() && !self.has_full_log();
+        (takes_entries && self.has_answered_within(time, now)).then_some(self.stored)
+    }
+
     /// `None` while the follower has not answered.
     pub(crate) fn disk_room(&self) -> Option<DiskRoom> {
         self.features.map(DiskRoom::decode)

@@ -52,4 +52,4 @@ pub use handle::Raft;
 pub use interface::{Change, Config, Content, Done, Host, Snapshot, SnapshotTicket, StateMachine};
 pub use process::{exit_now, release_free_memory, release_large_blocks};
 pub use simulation::{Packet, Simulation};
-pub use status::{Member, Peer, Role, State, Status, View};
+pub use status::{Congestion, Member, Peer, Role, State, Status, View};

@@ -47,6 +47,15 @@ pub enum State {
     Leader,
 }
 
+/// Why a leader should delay entries that can wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Congestion {
+    /// The entries behind the running snapshot have used half of their room.
+    Snapshot,
+    /// A member that takes entries will soon need some that the log no longer has.
+    Member,
+}
+
 /// The progress of raft on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
@@ -68,6 +77,8 @@ pub struct Status {
     pub backlog_bytes: u64,
     /// While this node leads: the room on the disks of the followers that a majority needs.
     pub followers_room: DiskRoom,
+    /// Only a leader has one.
+    pub congestion: Option<Congestion>,
     /// No other leader is elected before this [`boot_time`](crate::boot_time).
     pub lease_end: Option<Duration>,
     /// From this time on, [`Raft::use_lease`](crate::Raft::use_lease) asks for a renewal.

@@ -30,6 +30,33 @@ pub enum Error {
         /// The largest such transaction that would fit.
         room_bytes: u64,
     },
+    /// The disks cannot take the draft of a large transaction.
+    #[error("a disk lacks the space for the large transaction, which was rolled back")]
+    LacksRoomForDraft {
+        /// True if the disk is that of this node, and not that of a follower.
+        is_own: bool,
+        /// The size of the pages that the transaction has written so far.
+        needed_bytes: u64,
+        /// The largest draft that would fit.
+        room_bytes: u64,
+    },
+    /// A temporary file of the transaction has failed: its spill, or its journal.
+    #[error("a temporary file of the transaction has failed, and it was rolled back: {0}")]
+    Spill(io::Error),
+    /// The reason of [`Host::check_members`](crate::Host::check_members).
+    #[error("a large transaction needs all members, and {0}")]
+    Members(String),
+    /// The transaction has reached a limit that only the members keep it from leaving.
+    #[error("{limit}; a larger transaction needs all members, and {members}")]
+    CannotSpill {
+        /// [`Self::TransactionTooLarge`] or [`Self::LacksMemory`].
+        limit: Box<Self>,
+        /// As in [`Self::Members`].
+        members: String,
+    },
+    /// A large commit was cancelled before it had any effect.
+    #[error("the commit was interrupted, and the transaction was rolled back")]
+    Interrupted,
     /// The database was deleted after the connection was opened.
     #[error("the database was dropped")]
     Dropped,

@@ -1,9 +1,10 @@
 //! What the store asks of the program around it.
 
-use std::mem;
+use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use std::{io, mem};
 
 use crate::error::Error;
 
@@ -57,6 +58,31 @@ pub trait Host: Send + Sync + 'static {
     fn lacks_disk_space(&self) -> bool {
         false
     }
+
+    /// Fails unless each member can apply a reference. The reason begins with the member. The call
+    /// may wait for the network.
+    fn check_members(&self) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// An empty file without a name, for the pages of a large transaction.
+    fn create_spill_file(&self) -> io::Result<File> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Fails if the disk of this node cannot take a draft with so many new pages, beside the spill.
+    fn check_own_room_for_draft(&self, _bytes: u64, _grows: bool) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// The same for this node and a majority of the voters.
+    fn check_room_for_draft(&self, _bytes: u64, _grows: bool) -> Result<(), Error> {
+        Ok(())
+    }
+
+    /// Waits while the next piece of a draft would take the room of small commits, or would leave a
+    /// follower behind. The wait has a deadline, and ends with the interrupt.
+    fn pace_draft(&self, _interrupt: &dyn Interrupt) {}
 }
 
 /// The size of a transaction that has not reached the log yet. It counts in a sum until it is

@@ -32,8 +32,8 @@
 //! | `commit` | the write lock, the tip, and the batches on their way to raft |
 //! | `store` | all databases, as raft's state machine |
 //! | `checkpoint` | writing, loading, fetching and repairing checkpoints |
+//! | `whole` | drop, copy, restore and large commits, which replace a whole database |
 //! | `sqlite` | all that SQLite calls: the file system, limits and functions |
-//! | `whole` | drop, copy and restore of a whole database, and rewriting its lost pages |
 //! | `connection` | what a session calls |
 //!
 //! # Locks
@@ -71,7 +71,6 @@ pub use crate::checkpoint::catch_up::{BlockRequest, FetchBlocks, MAX_REQUESTED_B
 pub use crate::checkpoint::inspect_snapshot;
 pub use crate::checkpoint::repair::{CheckPosition, Damage, Repair};
 pub use crate::commit::database::Watch;
-pub use crate::commit::pending::PendingCommit;
 pub use crate::commit::transaction::MAX_TRANSACTION_BYTES;
 pub use crate::commit::write_lock::LockProbe;
 pub use crate::concurrent::inputs::Inputs;
@@ -92,7 +91,7 @@ pub use crate::page::pool::{
 pub use crate::sqlite::authorizer::{Action, ClientAuthorizer, is_reading_pragma};
 pub use crate::sqlite::functions::{add_functions, built_in_function, is_own_function};
 #[cfg(target_os = "linux")]
-pub use crate::sqlite::limits::temporary_file::set_data_directory;
+pub use crate::sqlite::limits::temporary_file::{create_temporary_file, set_data_directory};
 pub use crate::sqlite::limits::{THREAD_STACK_BYTES, Violation, has_violation};
 pub use crate::sqlite::uses::Use;
 pub use crate::sqlite::vfs::change_counts::{ChangeCounts, Counts};
@@ -101,6 +100,7 @@ pub use crate::sqlite::vfs::crash::report_crashes;
 pub use crate::sqlite::vfs::extensions::{extension_names, load_extensions};
 #[cfg(target_os = "linux")]
 pub use crate::sqlite::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};
+pub use crate::sqlite::view::pending::PendingCommit;
 pub use crate::sqlite::view::revocable_lock::LockOutcome;
 pub use crate::state::State;
 pub use crate::store::{Access, INTERNAL_DATABASE, Settings, Statistics, Store};

@@ -5,9 +5,9 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use crate::commit::changes::Changes;
 use crate::commit::database::Database;
 use crate::commit::delay::CommitDelay;
-use crate::commit::transaction::Changes;
 use crate::commit::versions::Presence;
 use crate::commit::write_lock::WriteLock;
 use crate::disk::{PageFile, forbid_access};
@@ -22,9 +22,9 @@ use crate::page::pool::Page;
 use crate::state::State;
 use crate::sync::lock;
 
-/// The database in which a large restore collects its pages. The name is not UTF-8, so no client
-/// can open it.
-pub(crate) const STAGING: &[u8] = b"\xffdqlite-restore";
+/// The name of a [draft](crate::whole::draft). Drafts that exist at the same time add a number. The
+/// name is not UTF-8, so no client can open it.
+pub(crate) const FIRST_DRAFT: &[u8] = b"\xffdqlite-restore";
 
 /// The database in which nodes replicate facts about their cluster, such as its id. Clients cannot
 /// open it, and no list shows it.
@@ -49,6 +49,10 @@ pub struct Settings {
     pub group_commit: bool,
     /// More data goes to the page file.
     pub page_file_threshold_bytes: u64,
+    /// A larger transaction keeps its pages in a temporary file, and is committed through a draft.
+    pub spill_bytes: u64,
+    /// So many bytes of a draft may be on their way to raft.
+    pub draft_window_bytes: u64,
 }
 
 /// Counts of this node's committed entries with more than one transaction.
@@ -83,6 +87,7 @@ pub struct Store {
 pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) host: Arc<dyn Host>,
+    pub(crate) page_file: Arc<PageFile>,
     /// Locked before the lock of any database.
     catalog: Mutex<Catalog>,
     outbox: Mutex<Outbox>,
@@ -120,6 +125,7 @@ impl Store {
         let shared = Shared {
             settings,
             host,
+            page_file: Arc::clone(&page_file),
             catalog: Mutex::new(catalog),
             outbox: Mutex::default(),
             statistics: Mutex::default(),
@@ -143,10 +149,9 @@ impl Store {
         self.sizes_of(Presence::Stored)
     }
 
-    /// The bytes of all committed pages, also those of an unfinished restore.
+    /// The bytes of all committed pages, also those of drafts.
     pub fn bytes(&self) -> u64 {
-        let states = self.states(Presence::Stored);
-        states.map(|(_, state)| state.bytes()).sum()
+        self.shared.bytes()
     }
 
     /// The committed state of a database. As on upstream, one that was only opened has one page.
@@ -177,21 +182,23 @@ impl Store {
             "the end of a leadership discards the tip",
         );
 
-        // A restore does not outlive its leader. The deletion of its pages is queued before any
+        // A draft does not outlive its leader. The deletion of its pages is queued before any
         // session can open a database, so it needs no place in the write lock's queue.
-        let staging = catalog.databases.get(STAGING).cloned();
-        let unfinished = staging.filter(|staging| staging.state(Presence::Stored).is_some());
-        if let Some(staging) = &unfinished {
-            let write_lock = staging.open_for_writing(Presence::Absent);
-            let published = staging.publish_alone(Changes::deletion(), None, &write_lock);
-            invariant(published.is_ok(), "a new write lock is open");
+        let mut unfinished = Vec::new();
+        for database in catalog.databases.values() {
+            if is_draft(&database.name) && database.state(Presence::Stored).is_some() {
+                let write_lock = database.open_for_writing(Presence::Absent);
+                let published = database.publish_alone(Changes::deletion(), None, &write_lock);
+                invariant(published.is_ok(), "a new write lock is open");
+                unfinished.push(Arc::clone(database));
+            }
         }
         catalog.is_leader = true;
 
         // The host is never called under a shared lock.
         drop(catalog);
-        if let Some(staging) = &unfinished {
-            self.shared.announce(staging);
+        for draft in &unfinished {
+            self.shared.announce(draft);
         }
     }
 
@@ -202,7 +209,7 @@ impl Store {
         // and get a new write lock that nobody closes.
         lock(&self.shared.catalog).is_leader = false;
 
-        for database in self.databases() {
+        for database in self.shared.databases() {
             database.abandon();
         }
         *lock(&self.shared.outbox) = Outbox::default();
@@ -257,9 +264,10 @@ impl Store {
             }
         }
 
-        // A restore moves its pages. The staging database is emptied first, because the second step
-        // wakes the author of the restore, who deletes what it still finds there.
-        if source.name == STAGING {
+        // This draft gives its pages away. It is emptied first, because the second step wakes its
+        // author, who deletes what it still finds there. Other drafts need that deletion, because
+        // earlier versions do not know their names, and all members must do the same.
+        if source.name == FIRST_DRAFT {
             source.forget();
         }
         database.apply_reference(state);
@@ -328,7 +336,7 @@ impl Store {
         drop(catalog);
 
         // A database that the snapshot lacks is deleted.
-        for database in self.databases() {
+        for database in self.shared.databases() {
             forbid_access(|| database.restore(snapshot.state(&database.name)));
         }
         drop(held);
@@ -350,16 +358,10 @@ impl Store {
         }
     }
 
-    /// A copy of the list, so that the caller does not work under the lock of the catalog.
-    fn databases(&self) -> Vec<Arc<Database>> {
-        let catalog = lock(&self.shared.catalog);
-        catalog.databases.values().cloned().collect()
-    }
-
     fn sizes_of(&self, presence: Presence) -> Vec<(String, u64)> {
         let mut sizes = Vec::new();
         for (name, state) in self.states(presence) {
-            if name != STAGING {
+            if !is_draft(&name) {
                 sizes.push((String::from_utf8_lossy(&name).into_owned(), state.bytes()));
             }
         }
@@ -367,10 +369,13 @@ impl Store {
     }
 
     fn states(&self, presence: Presence) -> impl Iterator<Item = (Vec<u8>, State)> {
-        self.databases().into_iter().filter_map(move |database| {
-            let state = database.state(presence)?;
-            Some((database.name.clone(), state))
-        })
+        self.shared
+            .databases()
+            .into_iter()
+            .filter_map(move |database| {
+                let state = database.state(presence)?;
+                Some((database.name.clone(), state))
+            })
     }
 }
 
@@ -382,6 +387,29 @@ impl Drop for Store {
 }
 
 impl Shared {
+    /// See [`Store::bytes`].
+    pub(crate) fn bytes(&self) -> u64 {
+        let databases = self.databases().into_iter();
+        let states = databases.filter_map(|database| database.state(Presence::Stored));
+        states.map(|state| state.bytes()).sum()
+    }
+
+    /// See [`Store::is_paged`].
+    pub(crate) fn is_paged(&self, bytes: u64) -> bool {
+        self.page_file.is_used()
+            || (self.exceeds_threshold(bytes) && self.host.may_begin_page_file(bytes))
+    }
+
+    pub(crate) const fn exceeds_threshold(&self, bytes: u64) -> bool {
+        bytes > self.settings.page_file_threshold_bytes
+    }
+
+    /// A copy of the list, so that the caller does not work under the lock of the catalog.
+    fn databases(&self) -> Vec<Arc<Database>> {
+        let catalog = lock(&self.catalog);
+        catalog.databases.values().cloned().collect()
+    }
+
     /// Returns a database, and its write lock if the access ends with the leadership.
     pub(crate) fn open(
         &self,
@@ -426,7 +454,12 @@ impl Shared {
         // A new user needs the lock of the catalog, so the count cannot rise from there.
         let mut catalog = lock(&self.catalog);
         let is_last_user = Arc::strong_count(database) == LAST_OWNERS;
-        if is_last_user && database.state(Presence::Opened).is_none() {
+        if !is_last_user || database.state(Presence::Opened).is_some() {
+            return;
+        }
+
+        // The author of a draft does not wait for its entries, which still need the database.
+        if database.tip().commit.is_none() {
             catalog.databases.remove(&database.name);
         }
     }
@@ -461,6 +494,11 @@ impl Shared {
             self.host.entry_ready();
         }
     }
+}
+
+/// Returns true for the name of a draft.
+pub(crate) fn is_draft(name: &[u8]) -> bool {
+    name.starts_with(FIRST_DRAFT)
 }
 
 impl Catalog {

@@ -22,7 +22,8 @@ use crate::failure_detector;
 use crate::membership::disk_handover;
 use crate::membership::handover::{self, HandoverResult};
 use crate::membership::{
-    MembershipLoop, cluster_record, leader_watch, leave, peer_check, revocation_sync,
+    MembershipLoop, cluster_record, leader_watch, leave, member_versions, peer_check,
+    revocation_sync,
 };
 use crate::node_context::NodeContext;
 use crate::replica::page_maintenance::Maintenance;
@@ -69,6 +70,7 @@ impl<'a> RunningNode<'a> {
         tasks.spawn(failure_detector::run(Arc::clone(&node), seen.clone()));
         tasks.spawn(peer_check::run(Arc::clone(&node), seen.clone()));
         tasks.spawn(cluster_record::run(Arc::clone(&node)));
+        tasks.spawn(member_versions::run(Arc::clone(&node)));
         tasks.spawn(revocation_sync::run(Arc::clone(&node), known.clone()));
         tasks.spawn(freshness_probe::run(Arc::clone(&node)));
         let (disk, state) = (Arc::clone(&node.replica.disk), Arc::clone(&node.state));

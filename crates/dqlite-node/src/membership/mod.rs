@@ -13,6 +13,7 @@ pub(crate) mod leader_watch;
 pub mod leave;
 pub(crate) mod member_certificates;
 pub(crate) mod member_health;
+pub(crate) mod member_versions;
 pub(crate) mod peer_check;
 pub(crate) mod replace_self;
 pub(crate) mod revocation_sync;

@@ -20,6 +20,7 @@ use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
 use super::clock::RaftTimes;
+use super::known_members::{Ask, knows_references};
 use crate::config::{NodeConfig, address};
 use crate::peer::affiliation::{Affiliation, Standing};
 use crate::peer::introduction::Introduction;
@@ -44,6 +45,16 @@ pub(crate) struct Network {
     pub(crate) security: Security,
     pub(crate) state: Arc<NodeState>,
     pub(crate) runtime: Handle,
+}
+
+impl Network {
+    /// Lets a session's thread ask a member for its version.
+    pub(super) fn asker(&self) -> Ask {
+        let (security, runtime) = (self.security.clone(), self.runtime.clone());
+        Box::new(move |address, timeout| {
+            runtime.block_on(knows_references(&security, address, timeout))
+        })
+    }
 }
 
 #[derive(Debug)]

@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Instant;
@@ -10,10 +11,12 @@ use dqlite_log::{Directory, is_lack_of_space, snapshot};
 use dqlite_raft::{
     Compaction, Content, DiskRoom, Raft, Snapshot, SnapshotTicket, StateMachine, memory_advice,
 };
-use dqlite_store::{DiskClaim, Error, FetchBlocks, PageFile, Settings, Store};
+use dqlite_store::{DiskClaim, Error, FetchBlocks, Interrupt, PageFile, Settings, Store};
 use parking_lot::Mutex;
 
-use super::disk_space::DiskSpace;
+use super::disk_space::{DiskSpace, Disks};
+use super::draft_pace::DraftPace;
+use super::known_members::KnownMembers;
 use super::repairs::DamagedDatabases;
 use super::sizes::Sizes;
 use crate::config::NodeConfig;
@@ -41,6 +44,8 @@ pub(crate) struct StoreHost {
     pub(super) disk: Arc<DiskHealth>,
     pub(crate) space: DiskSpace,
     pub(crate) damage: DamagedDatabases,
+    pub(crate) members: KnownMembers,
+    pace: DraftPace,
     sizes: Sizes,
 }
 
@@ -64,6 +69,8 @@ impl Machine {
             sizes,
         );
         let host = Arc::new(StoreHost {
+            members: KnownMembers::new(raft.clone()),
+            pace: DraftPace::new(raft.clone(), sizes.snapshot_timeout),
             raft,
             memory,
             disk,
@@ -74,6 +81,8 @@ impl Machine {
         let settings = Settings {
             group_commit: config.group_commit,
             page_file_threshold_bytes: sizes.threshold_bytes,
+            spill_bytes: sizes.spill_bytes,
+            draft_window_bytes: sizes.draft_window_bytes,
         };
         Self {
             store: Arc::new(Store::new(settings, host.clone(), page_file)),
@@ -278,6 +287,26 @@ impl dqlite_store::Host for StoreHost {
 
     fn lacks_disk_space(&self) -> bool {
         self.space.is_short()
+    }
+
+    fn check_members(&self) -> Result<(), String> {
+        self.members.check()
+    }
+
+    fn create_spill_file(&self) -> io::Result<File> {
+        dqlite_store::create_temporary_file()
+    }
+
+    fn check_own_room_for_draft(&self, bytes: u64, grows: bool) -> Result<(), Error> {
+        self.space.admit_draft(bytes, grows, Disks::Own)
+    }
+
+    fn check_room_for_draft(&self, bytes: u64, grows: bool) -> Result<(), Error> {
+        self.space.admit_draft(bytes, grows, Disks::Majority)
+    }
+
+    fn pace_draft(&self, interrupt: &dyn Interrupt) {
+        self.pace.wait(interrupt);
     }
 }
 

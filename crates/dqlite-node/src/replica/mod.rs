@@ -10,9 +10,11 @@ pub(crate) mod cluster_id_file;
 mod dialer;
 pub(crate) mod disk_space;
 mod download_progress;
+mod draft_pace;
 mod environment;
 pub(crate) mod freshness;
 pub(crate) mod internal_database;
+pub(crate) mod known_members;
 mod last_backups;
 pub(crate) mod machine;
 mod page_check;
@@ -33,7 +35,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use dqlite_log::SystemDirectory;
-use dqlite_proto::{NodeInfo, RequestKind, Role};
+use dqlite_proto::{NodeInfo, Role};
 use dqlite_raft::{Change, Error, Peer, Raft, State, boot_time};
 use dqlite_store::Store;
 use parking_lot::Mutex;
@@ -48,7 +50,6 @@ use self::traffic::RaftTraffic;
 use crate::config::{ExtraConfig, NodeConfig};
 use crate::peer::ClusterView;
 use crate::peer::affiliation::{Affiliation, Standing};
-use crate::peer::client::PeerClient;
 use crate::peer::comparison::is_lone_voter;
 use crate::peer::first_stream::FirstStream;
 use crate::peer::link_protocol::Activity;
@@ -67,9 +68,6 @@ const LEASE_GRACE: Duration = Duration::from_secs(3);
 const BARRIER_TIMEOUT: Duration = Duration::from_mins(2);
 /// Raft ends a promotion by itself if the member goes away or makes no progress.
 const CHANGE_TIMEOUT: Duration = Duration::from_hours(1);
-
-/// The time for a member to say what it supports.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a replica is made from.
 #[derive(Debug)]
@@ -150,6 +148,9 @@ impl Replica {
         let sizes = Sizes::new(&config, &extra, memory.limit());
         let files = Arc::new(SystemDirectory::at(&directory)?);
         let machine = Machine::new(&config, sizes, raft.clone(), Arc::clone(&memory), files);
+        if let Some(network) = &network {
+            machine.host.members.ask_with(own.id, network.asker());
+        }
         let dialer =
             |network| dialer::Dialer::new(network, &config, own.clone(), Arc::clone(&affiliation));
         let dialer = network.map(dialer);
@@ -282,20 +283,6 @@ impl Replica {
             .ok()
             .and_then(Result::ok)
             .unwrap_or(Err(Error::LeadershipLost))
-    }
-
-    /// Asks another node whether it knows a request.
-    pub(crate) fn peer_supports(&self, address: &str, kind: RequestKind) -> Result<bool, String> {
-        let network = &self
-            .dialer
-            .as_ref()
-            .ok_or("this node has no network")?
-            .network;
-        let asked = network.runtime.block_on(async {
-            let peer = PeerClient::connect(&network.security, address, MEMBER_TIMEOUT);
-            peer.await?.supports(kind).await
-        });
-        asked.map_err(|reason| reason.to_string())
     }
 
     /// Why this other node may get no messages from raft at the moment.

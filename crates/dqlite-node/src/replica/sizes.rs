@@ -22,6 +22,10 @@ const LOG_PARTS: u64 = 16;
 const MAX_PAUSE_BYTES: u64 = 64 * MIB;
 /// The disk keeps so much for the log, in addition to the room for two checkpoints.
 const LOG_RESERVE_BYTES: u64 = 64 * MIB;
+/// A transaction spills at this part of the memory limit. Its entry would take four times as much.
+const SPILL_PARTS: u64 = 8;
+const MAX_SPILL_BYTES: u64 = 16 * MIB;
+const MAX_DRAFT_WINDOW_BYTES: u64 = 8 * MIB;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +38,9 @@ pub(crate) struct Sizes {
     pub(crate) disk_reserve_bytes: u64,
     /// A transaction that lacks memory or disk space waits at most so long for a snapshot.
     pub(crate) snapshot_timeout: Duration,
+    /// See [`dqlite_store::Settings`] for these two.
+    pub(crate) spill_bytes: u64,
+    pub(crate) draft_window_bytes: u64,
     log: Compaction,
     strategy: TrailingStrategy,
 }
@@ -44,7 +51,11 @@ impl Sizes {
         let default_threshold = data_bytes.unwrap_or(u64::MAX).min(DEFAULT_THRESHOLD_BYTES);
         let log_bytes = (memory_limit.unwrap_or(u64::MAX) / LOG_PARTS).max(MIB);
         let pause_bytes = (log_bytes / 2).min(MAX_PAUSE_BYTES);
+        let spill_bytes = memory_limit.unwrap_or(u64::MAX) / SPILL_PARTS;
         Self {
+            spill_bytes: spill_bytes.clamp(MIB, MAX_SPILL_BYTES),
+            // A draft waits at half of the pause. What it has sent by then must leave some room.
+            draft_window_bytes: (pause_bytes / 4).clamp(MIB, MAX_DRAFT_WINDOW_BYTES),
             segment_bytes: dqlite_log::SEGMENT_BYTES,
             disk_reserve_bytes: LOG_RESERVE_BYTES + 4 * pause_bytes,
             snapshot_timeout: SNAPSHOT_TIMEOUT,

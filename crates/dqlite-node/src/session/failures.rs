@@ -1,6 +1,9 @@
 //! The failures that clients get, with an upstream server's codes and texts where it has any.
 
-use dqlite_proto::{Code, DecodeError, Failure, RequestKind, Role, outcome};
+use std::io;
+
+use dqlite_log::is_lack_of_space;
+use dqlite_proto::{Code, DecodeError, Failure, outcome};
 use dqlite_store::{Error, MAX_TRANSACTION_BYTES, Violation, rusqlite};
 
 use super::statement_log::shown;
@@ -86,24 +89,11 @@ fn check_own_disk(replica: &Replica, refuses: fn(&Problem) -> bool) -> Result<()
 
 /// Fails unless each member that gets the log can apply a reference to another database.
 pub(crate) fn check_members(replica: &Replica) -> Result<(), Failure> {
-    for member in replica.members() {
-        // A spare gets no entries.
-        if member.role == Role::Spare || member.id == replica.own.id {
-            continue;
-        }
-
-        let address = &member.address;
-        let why = match replica.peer_supports(address, RequestKind::COPY_DATABASE) {
-            Ok(true) => continue,
-            Ok(false) => "is an upstream or earlier node; upgrade it".to_owned(),
-            Err(reason) => format!("does not answer ({reason}); start or remove it"),
-        };
-        let message = format!(
-            "refused: all members must take part in a change of this size, and {address} {why}"
-        );
-        return Err(failure(Code::NOTFOUND, message));
-    }
-    Ok(())
+    replica.resources.members.check().map_err(|reason| {
+        let message =
+            format!("refused: all members must take part in a change of this size, and {reason}");
+        failure(Code::NOTFOUND, message)
+    })
 }
 
 pub(super) fn dropped() -> Failure {
@@ -229,16 +219,48 @@ fn lacks_disk_space(disk: &str, grows: bool, room_bytes: u64) -> Failure {
     failure(Code::FULL, message)
 }
 
-pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
-    let memory_full = |consequence: &str| {
-        let mebibytes = replica.memory.limit().unwrap_or(0) >> 20;
-        let message = format!(
-            "refused: the node may use {mebibytes} MiB of memory (memory_limit_bytes), \
-             {consequence}, or give all nodes more memory"
-        );
-        failure(Code::FULL, message)
-    };
+fn lacks_room_for_draft(disk: &str, needed_bytes: u64, room_bytes: u64) -> Failure {
+    let message = format!(
+        "refused: the transaction needs at least {} MiB for its new pages, and {disk} has room for \
+         {} MiB; it was rolled back; free some space, or change fewer rows at a time",
+        needed_bytes.div_ceil(1 << 20),
+        room_bytes >> 20
+    );
+    failure(Code::FULL, message)
+}
 
+fn of_spill(reason: &io::Error, replica: &Replica) -> Failure {
+    let code = if is_lack_of_space(reason) || reason.kind() == io::ErrorKind::OutOfMemory {
+        Code::FULL
+    } else {
+        Code::IOERR
+    };
+    let message = format!(
+        "refused: a temporary file of the transaction has failed on {}: {reason}; nothing was \
+         committed; check the data directory, or SQLITE_TMPDIR and TMPDIR if they are set",
+        replica.own.address
+    );
+    failure(code, message)
+}
+
+fn disk_name(is_own: bool, replica: &Replica) -> String {
+    if is_own {
+        format!("the disk of {}", replica.own.address)
+    } else {
+        "the disk of a follower that the majority needs (see `dqlite cluster status`)".to_owned()
+    }
+}
+
+fn memory_full(consequence: &str, replica: &Replica) -> Failure {
+    let mebibytes = replica.memory.limit().unwrap_or(0) >> 20;
+    let message = format!(
+        "refused: the node may use {mebibytes} MiB of memory (memory_limit_bytes), {consequence}, \
+         or give all nodes more memory"
+    );
+    failure(Code::FULL, message)
+}
+
+pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
     match error {
         Error::NotLeader => not_leader(),
         Error::LeadershipLost => failure(Code::LEADERSHIP_LOST, "leadership lost"),
@@ -252,23 +274,30 @@ pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
         ),
         Error::LacksMemory => memory_full(
             "and has too little left to commit this transaction; use smaller transactions",
+            replica,
         ),
         Error::LacksDiskSpace {
             is_own,
             grows,
             room_bytes,
-        } => {
-            let disk = if is_own {
-                format!("the disk of {}", replica.own.address)
-            } else {
-                "the disk of a follower that the majority needs (see `dqlite cluster status`)"
-                    .to_owned()
-            };
-            lacks_disk_space(&disk, grows, room_bytes)
+        } => lacks_disk_space(&disk_name(is_own, replica), grows, room_bytes),
+        Error::LacksRoomForDraft {
+            is_own,
+            needed_bytes,
+            room_bytes,
+        } => lacks_room_for_draft(&disk_name(is_own, replica), needed_bytes, room_bytes),
+        Error::Spill(reason) => of_spill(&reason, replica),
+        Error::Members(_) => failure(Code::FULL, format!("refused: {error}")),
+        Error::CannotSpill { limit, members } => {
+            let limit = of_store(*limit, replica).message;
+            let message = format!("{limit}; a larger transaction needs all members, and {members}");
+            failure(Code::FULL, message)
         }
-        Error::GrowthForbidden => {
-            memory_full("and has none left, so databases cannot grow; delete data")
-        }
+        Error::Interrupted => cancelled(Cancellation::Interrupt),
+        Error::GrowthForbidden => memory_full(
+            "and has none left, so databases cannot grow; delete data",
+            replica,
+        ),
         Error::Damaged(reason) => failure(
             Code::CORRUPT,
             format!(

@@ -1,43 +1,7 @@
-//! VACUUM of large databases, and `PRAGMA auto_vacuum` on new ones.
+//! `PRAGMA auto_vacuum` on new databases.
 
-use dqlite_proto::{Failure, sql};
+use dqlite_proto::sql;
 use dqlite_store::rusqlite::{Connection, Result};
-use dqlite_store::{Access, Transfer};
-
-use super::failures;
-use crate::replica::Replica;
-
-/// Runs the statement and returns true if it is a VACUUM that is too large for a transaction.
-pub(super) fn run_if_large(
-    replica: &Replica,
-    connection: &dqlite_store::Connection,
-    sql: &str,
-) -> Result<bool, Failure> {
-    let is_candidate = is_vacuum_of_main(sql)
-        && connection.access() == Access::ReadWrite
-        && connection.sqlite().is_autocommit()
-        && replica.store.page_file().is_used();
-    if !is_candidate {
-        return Ok(false);
-    }
-
-    let transfer = Transfer::choose(connection.bytes(), || failures::check_members(replica))?;
-    if transfer == Transfer::Entry {
-        return Ok(false);
-    }
-
-    match connection.vacuum_by_restore(&replica.store) {
-        Ok(()) => Ok(true),
-        Err(error) => Err(failures::of_store(error, replica)),
-    }
-}
-
-fn is_vacuum_of_main(sql: &str) -> bool {
-    let mut tokens =
-        sql::Tokens::new(sql.as_bytes()).filter(|it| it.kind != sql::TokenKind::Comment);
-    tokens.next().is_some_and(|it| it.is("vacuum"))
-        && tokens.all(|it| it.is("main") || it.kind == sql::TokenKind::Semicolon)
-}
 
 /// Lets `PRAGMA auto_vacuum` take effect on a new database. Call this after a statement has
 /// succeeded, and before its end in the store.

@@ -47,6 +47,20 @@ pub(super) struct Sessions {
     waiting: Vec<(Request, Connection, Wait)>,
     /// A local reader of the large database, and the generation of the table that it knows.
     pub(super) bulk_reader: Option<(Connection, u32)>,
+    /// The commits whose clients have given up.
+    pub(super) orphans: Vec<PendingCommit>,
+}
+
+impl Sessions {
+    /// Lets the large commits publish their next entries.
+    pub(super) fn continue_commits(&mut self) {
+        for (_, _, wait) in &mut self.waiting {
+            if let Wait::Commit(ending, _) = wait {
+                ending.poll();
+            }
+        }
+        self.orphans.retain_mut(|ending| !ending.poll());
+    }
 }
 
 enum Wait {
@@ -162,9 +176,13 @@ impl World {
 
     /// Ends the requests for which raft has decided.
     pub(super) fn answer_clients(&mut self, server: usize) {
-        for (request, connection, wait) in std::mem::take(&mut self.sessions[server].waiting) {
+        for (request, connection, mut wait) in std::mem::take(&mut self.sessions[server].waiting) {
+            let is_decided = match &mut wait {
+                Wait::Commit(ending, _) => ending.poll(),
+                Wait::Barrier(_) => false,
+            };
             match wait {
-                Wait::Commit(ending, number) if ending.is_decided() => {
+                Wait::Commit(ending, number) if is_decided => {
                     let result = connection.wait(ending).map(|()| written_row(number));
                     self.record_write(server, request, &result);
                     self.release(server, request, connection, None);
@@ -278,6 +296,16 @@ impl World {
             .push((request.key(), connection, row));
     }
 
+    /// Returns true if a replica has a database that no client sees.
+    pub(super) fn has_draft(&self) -> bool {
+        let holders = self.servers.iter().filter(|it| self.holds_data(it));
+        holders.flat_map(|it| &it.process).any(|process| {
+            let store = &process.machine.store;
+            let visible_bytes: u64 = store.stored_sizes().iter().map(|(_, bytes)| bytes).sum();
+            store.bytes() != visible_bytes
+        })
+    }
+
     /// Checks the rows of each replica.
     pub(super) fn check_replicas(&self) {
         let holders = self.servers.iter().filter(|it| self.holds_data(it));
@@ -318,7 +346,10 @@ pub(super) fn open(store: &Store, (name, access): (&str, Access)) -> Option<Conn
 
 /// Returns true if a full disk or damage has ended the statement before its commit.
 pub(super) const fn is_refusal(error: &Error) -> bool {
-    matches!(error, Error::LacksDiskSpace { .. } | Error::Damaged(_))
+    matches!(
+        error,
+        Error::LacksDiskSpace { .. } | Error::LacksRoomForDraft { .. } | Error::Damaged(_)
+    )
 }
 
 fn write(connection: &Connection, sql: &str, values: impl rusqlite::Params) -> Wait {
@@ -343,8 +374,8 @@ pub(super) fn query<T>(
 ) -> Result<T, Error> {
     let attempt = || {
         let result = read(connection.sqlite());
-        let ending = connection.end_statement(result.is_ok());
-        assert!(ending.is_decided(), "a read has seen uncommitted pages");
+        let mut ending = connection.end_statement(result.is_ok());
+        assert!(ending.poll(), "a read has seen uncommitted pages");
         connection.wait(ending).map(|()| result)
     };
 

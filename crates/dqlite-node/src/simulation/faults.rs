@@ -113,6 +113,8 @@ impl World {
         let server = &mut self.servers[number];
         if let Some(process) = server.process.take() {
             server.disk.stored = process.raft.status().stored;
+            // The commits of its sessions are dropped below, and must not publish anything.
+            process.machine.store.follow();
             process.simulation.crash(&server.disk.directory);
         }
         (server.is_on, server.stalls) = (false, Stalls::default());

@@ -127,7 +127,11 @@ impl History {
             let read = first_page
                 .and_then(|_| state.visit_pages_not_in(&dqlite_store::State::default(), add));
 
-            if let Err(reason) = &read {
+            // A draft shares the damage of its database.
+            let is_draft = str::from_utf8(name).is_err();
+            if let Err(reason) = &read
+                && (!is_draft || self.damaged.is_empty())
+            {
                 self.expect_damage(&String::from_utf8_lossy(name), reason);
             }
             checksums.insert(name.to_owned(), read.ok().map(|()| checksum.finalize()));
@@ -147,7 +151,9 @@ impl History {
     /// Checks that a full disk or damage explains why a statement has failed.
     pub(super) fn expect_refusal(&mut self, database: &str, error: &Error) {
         match error {
-            Error::LacksDiskSpace { .. } => self.counts.refusals += 1,
+            Error::LacksDiskSpace { .. } | Error::LacksRoomForDraft { .. } => {
+                self.counts.refusals += 1
+            }
             Error::Damaged(reason) => self.expect_damage(database, reason),
             _ => panic!("a statement in {database} has failed: {error}"),
         }

@@ -15,7 +15,8 @@
 //! A run forms a cluster, injects [`faults`] while [`clients`] work, and repairs everything.
 //! [`history`] checks each result, and panics at the first wrong one. Runs with an odd seed also
 //! have [`applications`], which check their own results. Each fourth run has a fault of its
-//! [`storage`] that lasts, and checks what must work meanwhile.
+//! [`storage`] that lasts, and checks what must work meanwhile. In half of the runs without
+//! applications, most transactions spill, so faults strike between any two entries of a draft.
 
 mod applications;
 mod clients;
@@ -145,6 +146,9 @@ fn run(seed: u64, is_traced: bool) -> History {
     world.phase = Phase::Quiet;
     world.run_until("an application has not ended", |world| world.programs == 0);
     world.run_until("the replicas have not caught up", World::is_caught_up);
+    world.run_until("a draft outlives its author", |world| {
+        world.is_caught_up() && !world.has_draft()
+    });
     world.check_replicas();
     world.history.record_end(world.planned);
     world.history
@@ -153,7 +157,12 @@ fn run(seed: u64, is_traced: bool) -> History {
 impl World {
     fn new(seed: u64, is_traced: bool) -> Self {
         let (mut random, origin) = (Rng::with_seed(seed), Instant::now());
-        let scenario = Scenario::draw(&mut random, seed % 2 == 1);
+        let mut scenario = Scenario::draw(&mut random, seed % 2 == 1);
+        scenario.spill_pages = match seed % 8 {
+            4 => Some(1),
+            6 => Some(6),
+            _ => None,
+        };
         let server = |number| {
             Server::new(
                 number,

@@ -103,6 +103,10 @@ impl Process {
             Arc::default(),
             directory,
         ));
+        machine
+            .host
+            .members
+            .ask_with(own.id, Box::new(|_, _| Ok(true)));
         check_roots(disk);
         let state = Mutex::new(HostState {
             now,

@@ -97,6 +97,7 @@ impl World {
             return;
         }
         self.servers[server].set_time(self.now);
+        self.sessions[server].continue_commits();
         let Some(mut process) = self.servers[server].process.take() else {
             return;
         };

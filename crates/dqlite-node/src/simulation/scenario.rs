@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dqlite_control::Options;
+use dqlite_store::PAGE_BYTES;
 use fastrand::Rng;
 use serde_json::json;
 
@@ -98,6 +99,8 @@ pub(super) struct Scenario {
     pub(super) pause_bytes: u64,
     /// A checkpoint is due after so much log, unless the run has the default.
     pub(super) log_bytes: Option<u64>,
+    /// A transaction spills with so many pages, unless the run has the default.
+    pub(super) spill_pages: Option<u64>,
     pub(super) has_applications: bool,
     /// Each message has one entry, so a member catches up only while the clients pause.
     pub(super) splits_messages: bool,
@@ -129,6 +132,7 @@ impl Scenario {
             thresholds: pick(random, &THRESHOLDS),
             pause_bytes: pick(random, &[20 << 10, 1 << 30]),
             log_bytes: None,
+            spill_pages: None,
             has_applications,
             splits_messages: !has_applications && random.bool(),
             drift: pick(random, &[0.0, TOLERATED_DRIFT, TOLERATED_DRIFT, 0.5]),
@@ -143,6 +147,10 @@ impl Scenario {
         let mut sizes = Sizes::new(&self.config, &extra, None).pausing_after(self.pause_bytes);
         if let Some(bytes) = self.log_bytes {
             sizes = sizes.with_log_of(bytes);
+        }
+        if let Some(pages) = self.spill_pages {
+            sizes.spill_bytes = pages * PAGE_BYTES as u64;
+            sizes.draft_window_bytes = 2 * sizes.spill_bytes;
         }
         sizes.segment_bytes = self.segment_bytes;
         sizes.disk_reserve_bytes = 6 * self.segment_bytes;
@@ -168,6 +176,7 @@ impl std::fmt::Debug for Scenario {
             .field("thresholds", &self.thresholds)
             .field("pause_bytes", &self.pause_bytes)
             .field("log_bytes", &self.log_bytes)
+            .field("spill_pages", &self.spill_pages)
             .field("ids", &self.ids)
             .field("faults", &self.faults)
             .field("drift", &self.drift)

@@ -63,6 +63,7 @@ impl Driver {
             has_pending_snapshot: self.has_pending_snapshot(),
             backlog_bytes: self.snapshots.backlog_bytes(),
             followers_room: self.followers_room(),
+            congestion: self.congestion(),
             lease_end: self.lease_end(),
             lease_renewal: self.lease_renewal(),
         };

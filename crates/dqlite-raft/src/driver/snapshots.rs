@@ -29,6 +29,7 @@ use crate::compaction::{AppliedLog, Compaction, UNWANTED_ENTRY_BYTES};
 use crate::error::Error;
 use crate::interface::Snapshot;
 use crate::libdqlite::{SnapshotWrite, WriteResult};
+use crate::status::{Congestion, Role};
 
 /// How often the state machine is asked for the limits of the log.
 const LIMITS_INTERVAL: Duration = Duration::from_millis(500);
@@ -82,6 +83,12 @@ impl Snapshots {
 
     pub(super) fn backlog_bytes(&self) -> u64 {
         self.log.borrow().backlog_bytes()
+    }
+
+    /// The size of the entries that have followed the snapshot that is being written.
+    fn bytes_behind_pending(&self) -> Option<u64> {
+        let replaced_bytes = self.pending.borrow().as_ref()?.replaced_bytes;
+        Some(self.backlog_bytes().saturating_sub(replaced_bytes))
     }
 
     /// When the pending snapshot is tried again, if its last attempt has failed.
@@ -182,10 +189,42 @@ impl Driver {
     /// Returns true while new entries must wait for the snapshot that is being written. Writers
     /// that are faster than the disk would otherwise fill the memory with log.
     pub(super) fn is_paused(&self) -> bool {
-        let Some(pending) = &*self.snapshots.pending.borrow() else {
-            return false;
-        };
-        self.snapshots.backlog_bytes() - pending.replaced_bytes >= self.pause_bytes()
+        let bytes = self.snapshots.bytes_behind_pending();
+        bytes.is_some_and(|bytes| bytes >= self.pause_bytes())
+    }
+
+    /// Tells a large writer to wait before it causes a pause, or outruns a member.
+    pub(super) fn congestion(&self) -> Option<Congestion> {
+        if !self.leadership.is_established() {
+            return None;
+        }
+
+        let bytes = self.snapshots.bytes_behind_pending();
+        if bytes.is_some_and(|bytes| bytes >= self.pause_bytes() / 2) {
+            return Some(Congestion::Snapshot);
+        }
+
+        let max_lag_bytes = self.snapshots.limits.get().keep_bytes / 2;
+        let log = self.snapshots.log.borrow();
+        let lags = log.exceeds_after(self.slowest_progress()?, max_lag_bytes);
+        lags.then_some(Congestion::Member)
+    }
+
+    /// The last entry that all members have that follow the log. Those with an offer do not.
+    fn slowest_progress(&self) -> Option<u64> {
+        let (members, followers) = (self.published.members(), self.followers.borrow());
+        let (offers, now) = (self.shared.offers.lock(), self.host.instant());
+
+        let following = members
+            .iter()
+            .filter(|it| it.role != Role::Spare && !offers.contains_key(&it.id));
+        following
+            .filter_map(|it| {
+                followers
+                    .get(&it.id)?
+                    .progress(self.config.election_timeout, now)
+            })
+            .min()
     }
 
     pub(super) const fn pause_bytes(&self) -> u64 {

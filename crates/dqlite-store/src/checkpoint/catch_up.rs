@@ -24,7 +24,7 @@ use crate::format::snapshot::Snapshot;
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page, new_page};
 use crate::state::State;
-use crate::store::{STAGING, Store};
+use crate::store::{FIRST_DRAFT, Store};
 use crate::sync::lock;
 
 /// The most blocks in one request.
@@ -184,7 +184,7 @@ impl CatchUp<'_, '_> {
     /// under another name.
     fn closest_state(&self, database: &RootEntry) -> Option<&State> {
         let has_same_size = |state: &&State| state.page_count() == database.page_count;
-        let staged = self.snapshot.state(STAGING).filter(has_same_size);
+        let staged = self.snapshot.state(FIRST_DRAFT).filter(has_same_size);
         let original = || {
             let mut states = self.snapshot.databases().map(|(_, state)| state);
             states.find(has_same_size)

@@ -70,12 +70,7 @@ impl Store {
 
     /// Returns true if the checkpoint of so much data goes to the page file.
     pub fn is_paged(&self, bytes: u64) -> bool {
-        self.page_file.is_used()
-            || (self.exceeds_threshold(bytes) && self.shared.host.may_begin_page_file(bytes))
-    }
-
-    fn exceeds_threshold(&self, bytes: u64) -> bool {
-        bytes > self.shared.settings.page_file_threshold_bytes
+        self.shared.is_paged(bytes)
     }
 
     /// Returns true while a snapshot file is no root yet, keeps much data that was deleted or
@@ -198,7 +193,7 @@ impl Store {
     /// Moves the pages of a snapshot that is being read to the page file, if the data is large.
     fn spill(&self, snapshot: &mut Snapshot) -> io::Result<()> {
         let (host, is_migration) = (&self.shared.host, !self.page_file.is_used());
-        if is_migration && !self.exceeds_threshold(snapshot.bytes()) {
+        if is_migration && !self.shared.exceeds_threshold(snapshot.bytes()) {
             return Ok(());
         }
 

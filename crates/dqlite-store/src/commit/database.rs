@@ -16,8 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
+use super::changes::Changes;
 use super::outcome::{Commit, Outcome};
-use super::transaction::Changes;
 use super::versions::{Presence, Version, Versions, Wakers};
 use super::watchers::Watchers;
 use super::write_lock::WriteLock;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Instant;
 
+use super::changes::Changes;
 use super::outcome::{Commit, Outcome};
-use super::transaction::Changes;
 use super::watchers::Watchers;
 use super::write_lock::WriteLock;
 use crate::error::Error;

@@ -20,7 +20,6 @@ use rusqlite::limits::Limit;
 use self::rowid_supply::{ConcurrentRegistration, RowidSupply};
 use self::upgrade::Restart;
 use crate::commit::database::Watch;
-use crate::commit::pending::PendingCommit;
 use crate::commit::write_lock::LockProbe;
 use crate::error::Error;
 use crate::host::Interrupt;
@@ -31,6 +30,7 @@ use crate::sqlite::vfs;
 use crate::sqlite::vfs::change_counts::ChangeCounts;
 #[cfg(target_os = "linux")]
 use crate::sqlite::vfs::preupdate::{self, PreupdateHook};
+use crate::sqlite::view::pending::PendingCommit;
 use crate::sqlite::view::revocable_lock::LockOutcome;
 use crate::sqlite::view::schema_guard::SchemaGuard;
 use crate::sqlite::view::{View, Writes};
@@ -41,8 +41,9 @@ use crate::sync::lock;
 const INTERRUPT_INTERVAL_INSTRUCTIONS: i32 = 100;
 /// The page cache is small, because a miss mostly copies a page from the store's memory. Queries do
 /// not use it: any `mmap_size` lets them read all pages in place. Debian's default of
-/// `secure_delete` would rewrite and replicate each page of a dropped table.
-const SETTINGS: &str = "PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; \
+/// `secure_delete` would rewrite and replicate each page of a dropped table. The journal relies on
+/// `synchronous = OFF`.
+const SETTINGS: &str = "PRAGMA synchronous = OFF; \
     PRAGMA wal_autocheckpoint = 0; PRAGMA cache_size = -512; PRAGMA main.mmap_size = 1; \
     PRAGMA secure_delete = FAST";
 
@@ -189,34 +190,6 @@ impl Connection {
         }
     }
 
-    /// Runs VACUUM on the main database as a restore, within [`Self::limit`] and outside a
-    /// transaction. All members must be able to apply a [`Transfer::Reference`](crate::Transfer).
-    #[cfg(target_os = "linux")]
-    pub fn vacuum_by_restore(&self, store: &Store) -> Result<(), Error> {
-        use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-
-        assert_eq!(self.access, Access::ReadWrite, "a restore writes");
-
-        let (name, busy_timeout) = {
-            let view = lock(&self.view);
-            (view.name(), view.busy_timeout)
-        };
-        let target = crate::TargetDatabase {
-            store,
-            name: &name,
-            busy_timeout,
-            interrupt: &*self.client.interrupt,
-        };
-
-        vfs::authorize(&self.sqlite, None)?;
-        // The session can outlive a panic, and must not do so without its authorizer.
-        let vacuumed = catch_unwind(AssertUnwindSafe(|| {
-            crate::whole::vacuum::run(&self.sqlite, target)
-        }));
-        self.authorize()?;
-        vacuumed.unwrap_or_else(|panic| resume_unwind(panic))
-    }
-
     /// Shows the connection's place in the queue of the write lock; `None` if it only reads. Call
     /// this on the thread that runs its statements.
     pub fn lock_probe(&self) -> Option<LockProbe> {
@@ -226,11 +199,6 @@ impl Connection {
     /// What the connection may do.
     pub const fn access(&self) -> Access {
         self.access
-    }
-
-    /// The size of the database.
-    pub fn bytes(&self) -> u64 {
-        u64::from(lock(&self.view).page_count()) * crate::PAGE_BYTES as u64
     }
 
     /// Makes these built-in functions fail in statements that write.

@@ -7,9 +7,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::commit::changes::Changes;
 use crate::commit::database::Database;
 use crate::commit::outcome::Commit;
-use crate::commit::transaction::{Changes, SMALL_PAGES, fits_entry};
+use crate::commit::transaction::{SMALL_PAGES, fits_entry};
 use crate::commit::versions::Presence;
 use crate::commit::write_lock::{WriteGuard, WriteLock};
 use crate::error::{Error, in_database};
@@ -19,6 +20,7 @@ use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page};
 use crate::state::State;
 use crate::store::{Shared, Store};
+use crate::sync::lock;
 
 /// A larger entry would delay the commits of other databases.
 const PREFERRED_MAX_ENTRY_BYTES: u64 = 64 << 20;
@@ -104,9 +106,8 @@ impl TargetDatabase<'_> {
                 }
 
                 // The copy shares only stored pages. A snapshot of format 1 has all pages twice.
-                let unstored = state.update().map_or(1, |update| update.pages.len());
                 let (host, mut claim) = (&self.store.shared.host, DiskClaim::default());
-                host.claim_disk_space(&mut claim, (unstored * PAGE_BYTES) as u64, true)?;
+                host.claim_disk_space(&mut claim, unstored_bytes(&state), true)?;
                 exclusive.refer_to(source.as_bytes())
             }
         }
@@ -140,22 +141,7 @@ impl TargetDatabase<'_> {
 
     /// Takes the write lock of any database. Its tip may not be committed yet.
     pub(crate) fn lock_tip(self, name: &[u8]) -> Result<Exclusive, Error> {
-        let (database, write_lock) = self.store.shared.open_whole(name)?;
-
-        // The value exists before the checks, because its `drop` closes the database.
-        let exclusive = Exclusive {
-            store: Arc::clone(&self.store.shared),
-            guard: write_lock.acquire(self.busy_timeout, self.interrupt),
-            database,
-            write_lock,
-        };
-        if exclusive.write_lock.is_closed() {
-            return Err(Error::NotLeader);
-        }
-        if exclusive.guard.is_none() {
-            return Err(Error::Busy);
-        }
-        Ok(exclusive)
+        Exclusive::lock(&self.store.shared, name, self.busy_timeout, self.interrupt)
     }
 }
 
@@ -186,6 +172,67 @@ pub(crate) struct Exclusive {
 }
 
 impl Exclusive {
+    /// Takes the write lock of any database. Its tip may not be committed yet.
+    pub(crate) fn lock(
+        store: &Arc<Shared>,
+        name: &[u8],
+        timeout: Duration,
+        interrupt: &dyn Interrupt,
+    ) -> Result<Self, Error> {
+        let (database, write_lock) = store.open_whole(name)?;
+        let guard = write_lock.acquire(timeout, interrupt);
+        Self::with_guard(store, database, write_lock, guard)
+    }
+
+    /// Takes over a guard of the write lock. Fails without one, or if the lock is closed.
+    pub(crate) fn with_guard(
+        store: &Arc<Shared>,
+        database: Arc<Database>,
+        write_lock: Arc<WriteLock>,
+        guard: Option<WriteGuard>,
+    ) -> Result<Self, Error> {
+        // The value exists before the checks, because its `drop` closes the database.
+        let exclusive = Self {
+            store: Arc::clone(store),
+            database,
+            write_lock,
+            guard,
+        };
+        if exclusive.write_lock.is_closed() {
+            return Err(Error::NotLeader);
+        }
+        if exclusive.guard.is_none() {
+            return Err(Error::Busy);
+        }
+        Ok(exclusive)
+    }
+
+    pub(crate) fn name(&self) -> &[u8] {
+        &self.database.name
+    }
+
+    /// The size of the tip.
+    pub(crate) fn page_count(&self) -> u32 {
+        self.database.tip().state.page_count()
+    }
+
+    /// The size of the pages that the tip has only in memory.
+    pub(crate) fn unstored_bytes(&self) -> u64 {
+        unstored_bytes(&self.database.tip().state)
+    }
+
+    /// The commit of the tip, unless the tip is committed.
+    pub(crate) fn last_commit(&self) -> Option<Commit> {
+        self.database.tip().commit
+    }
+
+    /// Tells concurrent transactions that the inserts of this writer are committed. Releasing the
+    /// lock would forget them.
+    pub(crate) fn publish_rowids(&self) {
+        let number = self.database.committed_number();
+        lock(&self.write_lock.rowids).publish(number, number);
+    }
+
     /// Commits all pages of a state in one entry.
     pub(crate) fn write(&self, source: &[u8], state: &State) -> Result<(), Error> {
         if !fits_entry(state.page_count().into()) {
@@ -207,20 +254,27 @@ impl Exclusive {
 
     /// Commits an entry that takes the pages of another database.
     pub(crate) fn refer_to(&self, source: &[u8]) -> Result<(), Error> {
+        self.state_to_replace()?;
+        self.publish_reference(source)?.wait()
+    }
+
+    /// Publishes such an entry. The tip is committed, and the caller keeps the lock until the
+    /// outcome.
+    pub(crate) fn publish_reference(&self, source: &[u8]) -> Result<Commit, Error> {
         // The new state is made when the entry is applied, from what the source has then.
         let unchanged = Changes {
-            state: self.state_to_replace()?,
+            state: self.database.committed().state,
             numbers: [].into(),
             claim: DiskClaim::default(),
         };
-        self.commit(unchanged, Some(source.to_owned()))
+        self.publish(unchanged, Some(source.to_owned()))
     }
 
     /// The committed state, which a copy or a restore replaces.
     ///
     /// The new content needs a schema version that no connection knows, and only the first page
     /// tells the old one. So a database whose first page is lost is dropped first.
-    fn state_to_replace(&self) -> Result<State, Error> {
+    pub(crate) fn state_to_replace(&self) -> Result<State, Error> {
         if self.database.committed().state.has_lost_first_page() {
             self.commit(Changes::deletion(), None)?;
         }
@@ -233,32 +287,32 @@ impl Exclusive {
         Some(self.database.tip().state)
     }
 
-    /// Moves the tip by these pages. The call waits only while too many pages are uncommitted.
-    pub(crate) fn append(&self, pages: Vec<(u32, Page)>, page_count: u32) -> Result<Commit, Error> {
-        let tip = self.database.tip().state;
-        let grows = page_count > tip.page_count();
-        let changes = Changes {
-            claim: check_room(&*self.store.host, pages.len(), grows)?,
-            numbers: pages.iter().map(|(number, _)| *number).collect(),
-            state: tip.with(pages.into_iter(), page_count),
-        };
-        drop(tip);
+    /// Moves the tip by these pages, and does not wait for raft. With `grows`, the pages may not
+    /// use the reserves of memory and disk.
+    pub(crate) fn append(
+        &self,
+        pages: Vec<(u32, Page)>,
+        page_count: u32,
+        grows: bool,
+    ) -> Result<Commit, Error> {
+        let claim = check_room(&*self.store.host, pages.len(), grows)?;
 
-        let published = self.database.publish(changes, &self.write_lock)?;
-        if published.became_ready {
-            self.store.announce(&self.database);
-        }
-
-        // The client sends faster than raft commits, so its pages would fill the memory.
-        if published.has_backlog {
-            self.wait_for_tip()?;
-        }
-        Ok(published.commit)
+        let numbers = pages.iter().map(|(number, _)| *number).collect();
+        let state = self
+            .database
+            .tip()
+            .state
+            .with(pages.into_iter(), page_count);
+        self.publish_grouped(Changes {
+            state,
+            numbers,
+            claim,
+        })
     }
 
     /// Waits until the tip is committed. If that fails, the caller's own change has not begun.
     pub(crate) fn wait_for_tip(&self) -> Result<(), Error> {
-        let Some(commit) = self.database.tip().commit else {
+        let Some(commit) = self.last_commit() else {
             return Ok(());
         };
 
@@ -266,13 +320,22 @@ impl Exclusive {
         commit.wait().map_err(|_| Error::NotLeader)
     }
 
-    /// Deletes what [`Self::append`] has written.
-    pub(crate) fn discard(&self) -> Result<(), Error> {
-        self.wait_for_tip()?;
-        match self.database.state(Presence::Stored) {
-            Some(_) => self.commit(Changes::deletion(), None),
-            None => Ok(()),
+    /// Deletes what a draft has, or is about to get, and does not wait for raft. The next holder of
+    /// the lock must wait for the tip: pages that joined the entry of the deletion would undo it.
+    pub(crate) fn discard(&self) {
+        // In the other order, the first entry could be committed between the two looks.
+        if self.last_commit().is_some() || self.database.state(Presence::Stored).is_some() {
+            // This fails only if leadership has ended, and then the next leader deletes the draft.
+            let _ = self.publish_grouped(Changes::deletion());
         }
+    }
+
+    fn publish_grouped(&self, changes: Changes) -> Result<Commit, Error> {
+        let published = self.database.publish(changes, &self.write_lock)?;
+        if published.became_ready {
+            self.store.announce(&self.database);
+        }
+        Ok(published.commit)
     }
 
     fn begin_drop(self) -> Result<PendingDrop, Error> {
@@ -308,6 +371,12 @@ impl Drop for Exclusive {
     fn drop(&mut self) {
         self.store.close(&self.database);
     }
+}
+
+/// A state counts with at least its first page.
+fn unstored_bytes(state: &State) -> u64 {
+    let pages = state.update().map_or(1, |update| update.pages.len());
+    pages as u64 * PAGE_BYTES as u64
 }
 
 fn check_room(host: &dyn Host, pages: usize, grows: bool) -> Result<DiskClaim, Error> {

@@ -65,7 +65,7 @@ impl TargetDatabase<'_> {
             return Ok(None);
         }
 
-        let commit = exclusive.append(pages, tip.page_count())?;
+        let commit = exclusive.append(pages, tip.page_count(), false)?;
         Ok(Some(Rewrite(commit)))
     }
 }

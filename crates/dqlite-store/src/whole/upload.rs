@@ -1,14 +1,14 @@
 //! Receives the pages of a SQLite file, and then makes them the content of a database.
 //!
-//! A small file becomes one entry. A large one is replicated as it arrives, in ordinary entries of
-//! the database [`STAGING`]; the last entry moves that to its name.
+//! A small file becomes one entry. A large one is replicated as it arrives, into a [`Draft`].
 
-use super::exclusive::{Exclusive, IfExists, TargetDatabase, Transfer};
+use super::draft::Draft;
+use super::exclusive::{IfExists, TargetDatabase, Transfer};
+use crate::commit::outcome::Commit;
 use crate::error::Error;
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page, new_page};
 use crate::state::State;
-use crate::store::STAGING;
 
 /// A file on its way into a database. If it is dropped before its end, nothing has changed.
 pub struct Upload<'a> {
@@ -16,10 +16,10 @@ pub struct Upload<'a> {
     existing: IfExists,
     page_count: u32,
     received_pages: u32,
-    /// The received pages; only the first one if the others are staged.
+    /// The received pages; only the first one if the draft has the others.
     kept: State,
-    /// Present for [`Transfer::Reference`]. So large uploads take turns.
-    staging: Option<Exclusive>,
+    /// Present for [`Transfer::Reference`].
+    draft: Option<Draft>,
 }
 
 impl<'a> Upload<'a> {
@@ -38,17 +38,18 @@ impl<'a> Upload<'a> {
         // This only saves a useless transfer. The check that counts is made under the write lock.
         target.check(existing)?;
 
-        let staging = match transfer {
-            Transfer::Entry => None,
-            Transfer::Reference => Some(target.lock(STAGING)?),
-        };
+        let mut draft = None;
+        if transfer == Transfer::Reference {
+            let locked = draft.insert(Draft::lock(&target.store.shared, target.interrupt)?);
+            wait_for(locked.last_commit())?;
+        }
         Ok(Self {
             target,
             existing,
             page_count,
             received_pages: 0,
             kept: State::default(),
-            staging,
+            draft,
         })
     }
 
@@ -68,65 +69,53 @@ impl<'a> Upload<'a> {
             header::check_file(&pages[0], self.page_count).map_err(Error::BadFile)?;
         }
 
-        let mut staged = Vec::new();
+        let mut piece = Vec::new();
         for page in pages.iter().map(new_page) {
             self.received_pages += 1;
-            if self.staging.is_some() && self.received_pages > 1 {
-                staged.push((self.received_pages, page));
+            if self.draft.is_some() && self.received_pages > 1 {
+                piece.push((self.received_pages, page));
             } else {
                 self.kept.push(page);
             }
         }
 
-        let Some(staging) = &self.staging else {
+        let first_page = self.is_complete().then(|| self.first_page());
+        let Some(draft) = &mut self.draft else {
             return Ok(());
         };
-        // Followers take the size of a database from its first page, so each entry has one.
-        staged.push((1, self.staged_first_page()));
-        staging.append(staged, self.received_pages).map(drop)
+
+        // The client sends faster than raft commits, so its pages would fill the memory.
+        let target = self.target;
+        target.store.shared.host.pace_draft(target.interrupt);
+        wait_for(draft.append(piece, first_page, true)?)
     }
 
     /// Replaces the database. All pages must have arrived.
     pub fn finish(self) -> Result<(), Error> {
-        // The database is locked only after this wait, so that its writers are not kept waiting.
-        if let Some(staging) = &self.staging {
-            staging.wait_for_tip()?;
-        }
-
-        let exclusive = self.target.lock_for(self.existing)?;
-        self.replace(&exclusive)
-    }
-
-    /// Replaces the database, whose write lock the caller has.
-    pub(crate) fn replace(&self, exclusive: &Exclusive) -> Result<(), Error> {
         assert!(self.is_complete(), "pages are missing");
-        let Some(staging) = &self.staging else {
+        let Some(draft) = &self.draft else {
+            let exclusive = self.target.lock_for(self.existing)?;
             return exclusive.write(self.target.name.as_bytes(), &self.kept);
         };
 
-        // A reference takes the committed pages. Entries of two databases have no order of their
-        // own, so without the wait the reference could overtake the last pages.
-        staging.wait_for_tip()?;
-        exclusive.refer_to(STAGING)
+        // The database is locked only after this wait, so that its writers are not kept waiting.
+        wait_for(draft.last_commit())?;
+
+        let exclusive = self.target.lock_for(self.existing)?;
+        exclusive.state_to_replace()?;
+        draft.swap_into(&exclusive)?.wait()
     }
 
-    /// Until its last pages, the staged database is a valid one without a schema.
-    fn staged_first_page(&self) -> Page {
-        let blank = header::blank_of(self.received_pages);
-        if self.is_complete() {
-            header::replacing(self.kept.first_page(), self.page_count, &blank)
-        } else {
-            blank
-        }
+    /// The first page of the file, as it is stored.
+    fn first_page(&self) -> Page {
+        header::replacing(self.kept.first_page(), self.page_count, &header::blank())
     }
 }
 
-impl Drop for Upload<'_> {
-    fn drop(&mut self) {
-        if let Some(staging) = &self.staging {
-            // Discarding fails only if leadership has ended, and then the next leader discards the
-            // upload.
-            let _ = staging.discard();
-        }
+/// Waits for an entry of the draft. Whatever its outcome, the database has not changed.
+fn wait_for(commit: Option<Commit>) -> Result<(), Error> {
+    match commit {
+        Some(commit) => commit.wait().map_err(|_| Error::NotLeader),
+        None => Ok(()),
     }
 }

@@ -5,6 +5,7 @@
 mod commits;
 mod damage;
 mod formats;
+mod large_transactions;
 mod limits;
 mod model;
 mod node;

@@ -2,8 +2,10 @@
 //!
 //! Between the programs, the leader loses its tip or hands over to a follower that has only seen
 //! entries and snapshots. In every other run the nodes have page files, with checkpoints and sweeps
-//! at any moment. `DQLITE_SIM_SEED=n` repeats one run.
+//! at any moment. In the second half of the runs, most transactions spill. `DQLITE_SIM_SEED=n`
+//! repeats one run.
 
+use std::sync::atomic::Ordering;
 use std::{env, thread};
 
 use dqlite_log::SimulatedDirectory;
@@ -14,7 +16,7 @@ use tempfile::TempDir;
 
 use crate::node::{Client, Node, Rows, code, query, snapshot_bytes};
 
-const RUNS: u64 = 12;
+const RUNS: u64 = 24;
 const ROUNDS: usize = 6;
 const STATEMENTS: usize = 120;
 const CLIENTS: usize = 3;
@@ -49,12 +51,15 @@ struct Model {
     leader: (Node, Client),
     follower: (Node, Client),
     directory: TempDir,
+    spills: bool,
 }
 
 impl Model {
     fn new(seed: u64) -> Self {
+        let spills = seed >= RUNS / 2;
         let with_reader = || {
             let node = match seed % 2 {
+                _ if spills => Node::spilling(&SimulatedDirectory::new(seed), 1 + seed % 4),
                 0 => Node::follower(),
                 _ => Node::paged(&SimulatedDirectory::new(seed)),
             };
@@ -66,6 +71,7 @@ impl Model {
             leader: with_reader(),
             follower: with_reader(),
             directory: tempfile::tempdir().unwrap(),
+            spills,
         };
         model.leader.0.store.lead();
         let pair = model.connect();
@@ -106,6 +112,12 @@ impl Model {
             } else {
                 pair.run(&statement(&mut self.random));
             }
+
+            // After a large commit a connection reads the schema anew, while its twin would keep an
+            // outdated one.
+            if self.spills && pair.plain.is_autocommit() {
+                pair.run(READ_SCHEMA);
+            }
         }
     }
 
@@ -114,6 +126,8 @@ impl Model {
         let plain = self.connect().plain;
         let node = &self.leader.0;
         node.pause();
+        // Transactions that spill would not share entries.
+        node.raft.has_older_member.store(true, Ordering::SeqCst);
         plain.execute_batch("BEGIN").unwrap();
         let mut writers = Vec::new();
         let mut proposal: Option<(Vec<u8>, usize)> = None;
@@ -151,6 +165,7 @@ impl Model {
         }
         node.store.follow();
         node.resume();
+        node.raft.has_older_member.store(false, Ordering::SeqCst);
 
         let proposed = proposal
             .as_ref()

@@ -9,8 +9,8 @@ use dqlite_log::snapshot::Content as _;
 use dqlite_log::{Directory, SimulatedDirectory};
 use dqlite_store::rusqlite::types::Value;
 use dqlite_store::{
-    Access, Connection, Entry, Error, Host, Interrupt, PageFile, Settings, Snapshot, State, Store,
-    rusqlite,
+    Access, Connection, Entry, Error, Host, Interrupt, PAGE_BYTES, PageFile, Settings, Snapshot,
+    State, Store, rusqlite,
 };
 
 pub(crate) const NAME: &str = "app";
@@ -20,6 +20,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_mins(2);
 pub(crate) const SETTINGS: Settings = Settings {
     group_commit: true,
     page_file_threshold_bytes: u64::MAX,
+    spill_bytes: u64::MAX,
+    draft_window_bytes: 2 * PAGE_BYTES as u64,
 };
 
 pub(crate) type Rows = Vec<Vec<Value>>;
@@ -33,6 +35,8 @@ pub(crate) struct Raft {
     is_paused: AtomicBool,
     pub(crate) forbids_growth: AtomicBool,
     pub(crate) room_bytes: AtomicU64,
+    pub(crate) draft_room_bytes: AtomicU64,
+    pub(crate) has_older_member: AtomicBool,
 }
 
 impl Host for Raft {
@@ -58,6 +62,29 @@ impl Host for Raft {
     fn has_room(&self, bytes: u64, _grows: bool) -> bool {
         bytes <= self.room_bytes.load(Ordering::SeqCst)
     }
+
+    fn check_members(&self) -> Result<(), String> {
+        if self.has_older_member.load(Ordering::SeqCst) {
+            return Err("older:1 is an earlier node".to_owned());
+        }
+        Ok(())
+    }
+
+    fn create_spill_file(&self) -> std::io::Result<std::fs::File> {
+        tempfile::tempfile()
+    }
+
+    fn check_room_for_draft(&self, needed_bytes: u64, _grows: bool) -> Result<(), Error> {
+        let room_bytes = self.draft_room_bytes.load(Ordering::SeqCst);
+        if needed_bytes <= room_bytes {
+            return Ok(());
+        }
+        Err(Error::LacksRoomForDraft {
+            is_own: true,
+            needed_bytes,
+            room_bytes,
+        })
+    }
 }
 
 pub(crate) struct Node {
@@ -79,10 +106,21 @@ impl Node {
         Self::on(settings, directory)
     }
 
+    /// The same, but each transaction spills once it has so many pages.
+    pub(crate) fn spilling(directory: &SimulatedDirectory, pages: u64) -> Self {
+        let settings = Settings {
+            page_file_threshold_bytes: 0,
+            spill_bytes: pages * PAGE_BYTES as u64,
+            ..SETTINGS
+        };
+        Self::on(settings, directory)
+    }
+
     fn on(settings: Settings, directory: &(impl Directory + Clone + 'static)) -> Self {
         let page_file = Arc::new(PageFile::new(Arc::new(directory.clone()), 0));
         let raft = Arc::new(Raft {
             room_bytes: u64::MAX.into(),
+            draft_room_bytes: u64::MAX.into(),
             ..Raft::default()
         });
         let store = Arc::new(Store::new(settings, raft.clone(), page_file));

@@ -140,8 +140,8 @@ fn wide_rows_fit_into_reply() {
 }
 
 #[test]
-fn transaction_that_grows_inside_sqlite_is_limited() {
-    let mut served = Served::start();
+fn transaction_that_grows_inside_sqlite_is_limited_without_a_page_file() {
+    let mut served = Served::start_with(|builder| builder.page_file_threshold_bytes(1 << 40));
     served.run("CREATE TABLE t (a)");
     let mut transaction = served.connection.transaction().unwrap();
     let error = transaction

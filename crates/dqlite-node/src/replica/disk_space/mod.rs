@@ -73,6 +73,14 @@ pub(crate) struct DiskSpace {
     last_refusal: Mutex<Option<(Refusal, Instant)>>,
 }
 
+/// The disks on which a draft must fit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Disks {
+    Own,
+    /// That of this node, and those of a majority of the voters.
+    Majority,
+}
+
 /// A transaction that has not fit.
 #[derive(Clone, Copy)]
 struct Refusal {
@@ -192,6 +200,29 @@ impl DiskSpace {
 
         // A waiting transaction claims nothing, or many would keep each other waiting.
         self.wait_for_room(|| check(claim).inspect_err(|_| *claim = DiskClaim::default()))
+    }
+
+    /// Fails unless a draft with so many new pages fits. It claims nothing: each piece does that.
+    pub(super) fn admit_draft(&self, bytes: u64, grows: bool, disks: Disks) -> Result<(), Error> {
+        let check = || {
+            let status = self.raft.status();
+            let own = self.figures(&status).room(self.sizes);
+            for (room, is_own) in [(own, true), (status.followers_room, false)] {
+                let room_bytes = room::largest_draft(room, grows, self.sizes);
+                if bytes > room_bytes && (is_own || disks == Disks::Majority) {
+                    return Err(Error::LacksRoomForDraft {
+                        is_own,
+                        needed_bytes: bytes,
+                        room_bytes,
+                    });
+                }
+            }
+            Ok(())
+        };
+
+        // The space of the last large transaction may be about to return.
+        self.measure();
+        check().or_else(|_| self.wait_for_room(check))
     }
 
     /// Returns the size of the other claims that count against this one.

@@ -17,6 +17,20 @@ use crate::replica::sizes::Sizes;
 /// The inner nodes of a tree, with both copies, take this part of the data.
 const INNER_NODE_PARTS: u64 = 64;
 
+/// The largest draft for a disk with this room.
+///
+/// A draft needs space only once, because checkpoints remove its entries while it grows. A growing
+/// one leaves the reserve, which has the room for that log. Any other must leave that room itself.
+pub(super) const fn largest_draft(room: DiskRoom, grows: bool, sizes: Sizes) -> u64 {
+    let log_bytes = if grows {
+        0
+    } else {
+        sizes.checkpoint_log_bytes()
+    };
+    let bytes = room.bytes(grows).saturating_mul(2);
+    bytes.saturating_sub(log_bytes)
+}
+
 /// What is known of the disk and the data, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Figures {

@@ -31,7 +31,7 @@ use std::time::SystemTime;
 use dqlite_proto::sql::{self, StatementKind};
 use dqlite_proto::{Code, Failure, ParamsRef, Response, TransactionStatus};
 use dqlite_store::rusqlite::{self, Statement, TransactionState};
-use dqlite_store::{Access, Connection, Inputs};
+use dqlite_store::{Access, Connection, Error, Inputs};
 
 use self::counters::Counters;
 use self::learning::{Learning, ending_without_conflict};
@@ -386,8 +386,12 @@ impl<'a> Executor<'a> {
 
         // The store's error comes first. SQLite knows only that a call on its file has failed,
         // while the store knows why, and whether the commit may have happened.
-        let finished = self.connection.finish_statement(keeps_changes);
-        finished.map_err(|error| failures::of_store(error, self.replica))?;
+        if let Err(error) = self.connection.finish_statement(keeps_changes) {
+            return Err(match (&error, self.channel.cancellation()) {
+                (Error::Interrupted, Some(why)) => failures::cancelled(why),
+                _ => failures::of_store(error, self.replica),
+            });
+        }
         let failure = match result {
             Ok(value) => return Ok(value),
             Err(failure) => failure,

@@ -13,7 +13,6 @@ use crate::session::bind::bind;
 use crate::session::failures::{self, failure};
 use crate::session::history::{Basis, Digest, Observed, Reply, Run};
 use crate::session::rows::{RowFormat, encode_rows};
-use crate::session::vacuum;
 use crate::session::verbs::Write;
 
 /// The limit for [`Output::Held`].
@@ -123,12 +122,6 @@ impl Executor<'_> {
     ) -> Result<Option<Reply>, Failure> {
         // An earlier attempt of the same statement may have left rows.
         call.buffer.clear();
-
-        if !statement.readonly() && vacuum::run_if_large(self.replica, self.connection, call.sql)? {
-            // The statement itself has no rows, so an empty one gives the same reply.
-            let empty = self.connection.sqlite().prepare("PRAGMA shrink_memory");
-            return self.fetch_rows(&mut empty.map_err(failures::of_sqlite)?, call);
-        }
 
         let digest = match &mut call.output {
             Output::None => {

@@ -105,7 +105,7 @@ impl Session<'_> {
             self.confirm_lease().await?;
             let step = || rows(self.connection.sqlite(), sql, params).map_err(of_sqlite);
             let stepped = self.feed.run(&NoCalls, sql, step);
-            let ending = self.connection.end_statement(stepped.is_ok());
+            let mut ending = self.connection.end_statement(stepped.is_ok());
             environment.used.set(Some(self.server));
             if environment.is_traced {
                 let (now, rows) = (environment.now(), stepped.as_ref().map(Vec::len));
@@ -113,7 +113,7 @@ impl Session<'_> {
                 println!("{now:10.6} server {server}: {sql:.80}: {rows:?}");
             }
             environment.delay().await;
-            self.until(|_| ending.is_decided()).await?;
+            self.until(|_| ending.poll()).await?;
             self.connection.wait(ending).map_err(|_| Lost)?;
             match stepped {
                 Ok(rows) => return Ok(rows),
@@ -233,7 +233,7 @@ impl Session<'_> {
         has_applied(&self.node()?).then_some(()).ok_or(Lost)
     }
 
-    async fn until(&self, holds: impl Fn(&Node) -> bool) -> Result<(), Lost> {
+    async fn until(&self, mut holds: impl FnMut(&Node) -> bool) -> Result<(), Lost> {
         while !self.node().map(|node| !node.is_frozen && holds(&node))? {
             self.environment.delay().await;
         }

@@ -217,8 +217,9 @@ impl World {
         // A real transaction that is as large for its disk measures the disk while it grows.
         machine.host.space.measure();
         let executed = connection.sqlite().execute_batch(sql);
-        let ending = connection.end_statement(executed.is_ok());
-        if !self.await_decision(leader, || ending.is_decided()) {
+        let mut ending = connection.end_statement(executed.is_ok());
+        if !self.await_decision(leader, || ending.poll()) {
+            self.sessions[leader].orphans.push(ending);
             return Outcome::Unknown;
         }
 
@@ -264,10 +265,12 @@ impl World {
     }
 
     /// Returns false if the process ends first, or the time.
-    fn await_decision(&mut self, leader: usize, is_decided: impl Fn() -> bool) -> bool {
+    fn await_decision(&mut self, leader: usize, mut is_decided: impl FnMut() -> bool) -> bool {
         let (start, deadline) = (self.servers[leader].starts, self.now + COMMIT_TIMEOUT);
         self.settle(leader);
         while !is_decided() && self.servers[leader].starts == start && self.now < deadline {
+            // A large commit may just have published its next entry.
+            self.settle(leader);
             self.run_for(POLL_INTERVAL);
         }
         self.servers[leader].starts == start && is_decided()

@@ -10,6 +10,8 @@
 
 pub(crate) mod memory;
 #[cfg(target_os = "linux")]
+pub(crate) mod overflow_file;
+#[cfg(target_os = "linux")]
 pub(crate) mod temporary_file;
 
 use std::cell::{Cell, RefCell};

@@ -1,4 +1,4 @@
-//! SQLite's temporary files, for large sorts, temporary tables and VACUUM: their place and quota.
+//! Temporary files, for large sorts, journals, temporary tables and VACUUM: their place and quota.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -15,6 +15,10 @@ const VARIABLES: [&str; 2] = ["SQLITE_TMPDIR", "TMPDIR"];
 const DIRECTORIES: [&str; 3] = ["/var/tmp", "/usr/tmp", "/tmp"];
 /// Temporary files leave this much free on the disk of the log.
 const LOG_RESERVE_BYTES: u64 = 64 << 20;
+/// With less free space, the data directory is the last choice for temporary files.
+const SPACIOUS_BYTES: u64 = 1 << 30;
+/// What can stay in memory moves to a file only if the quota leaves so much.
+const AMPLE_BYTES: u64 = 64 << 20;
 /// Files count in steps of this size, and the quota is checked at each step.
 const STEP_BYTES: u64 = 1 << 20;
 
@@ -25,9 +29,37 @@ thread_local! {
 }
 
 /// Names the directory of the log, once in a process. Temporary files leave a reserve on its disk.
-/// They go into this directory only if the system has no writable place for them.
 pub fn set_data_directory(path: &Path) {
     DATA_DIRECTORY.get_or_init(|| path.to_owned());
+}
+
+/// Creates a file without a name and without a quota, in the first place that is writable.
+///
+/// The data directory precedes the places of the system, because its disk is sized for the data. A
+/// sort must also work when that disk is full, so it precedes them only while it has much room.
+pub fn create_temporary_file() -> io::Result<File> {
+    let named = VARIABLES.into_iter().filter_map(env::var_os);
+    let named = named.filter(|value| !value.is_empty()).map(PathBuf::from);
+    let mut directories: Vec<PathBuf> = named.collect();
+
+    let data_directory = DATA_DIRECTORY.get().cloned();
+    directories.extend(data_directory.clone().filter(|it| is_spacious(it)));
+    directories.extend(DIRECTORIES.map(PathBuf::from));
+    directories.extend(data_directory);
+
+    let mut created = Err(io::ErrorKind::NotFound.into());
+    for directory in directories {
+        created = tempfile::tempfile_in(directory);
+        if created.is_ok() {
+            break;
+        }
+    }
+    created
+}
+
+fn is_spacious(directory: &Path) -> bool {
+    let disk = rustix::fs::statvfs(directory);
+    disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) >= SPACIOUS_BYTES)
 }
 
 /// A file without a name. The system frees its space when the file is closed.
@@ -39,15 +71,7 @@ pub(crate) struct TemporaryFile {
 
 impl TemporaryFile {
     pub(crate) fn create() -> Option<Self> {
-        let named = VARIABLES
-            .into_iter()
-            .filter_map(env::var_os)
-            .filter(|value| !value.is_empty());
-        let mut directories = named
-            .map(PathBuf::from)
-            .chain(DIRECTORIES.map(PathBuf::from))
-            .chain(DATA_DIRECTORY.get().cloned());
-        let file = directories.find_map(|directory| tempfile::tempfile_in(directory).ok())?;
+        let file = create_temporary_file().ok()?;
 
         // A sort that filled the disk of the log would stop the commits of all databases.
         let device = file.metadata().ok()?.dev();
@@ -66,9 +90,9 @@ impl TemporaryFile {
         })
     }
 
-    /// A handle that keeps the content after SQLite has closed the file.
-    pub(crate) fn duplicate(&self) -> io::Result<File> {
-        self.file.try_clone()
+    /// Returns true if the file could grow a lot.
+    pub(crate) fn has_ample_room(&self) -> bool {
+        self.has_room(AMPLE_BYTES).unwrap_or(false)
     }
 
     pub(crate) const fn bytes(&self) -> u64 {
@@ -91,16 +115,17 @@ impl TemporaryFile {
 
     fn resize(&mut self, bytes: u64) -> io::Result<()> {
         let added = counted(bytes).saturating_sub(counted(self.bytes));
-        if added > 0 {
-            self.check_quota(added)?;
+        if added > 0 && !self.has_room(added)? {
+            record(Violation::TemporaryFiles(SESSION_BYTES.get() + added));
+            return Err(io::ErrorKind::StorageFull.into());
         }
 
         self.count(bytes);
         Ok(())
     }
 
-    /// Fails if the disk would have too little free space after so many more bytes.
-    fn check_quota(&self, added: u64) -> io::Result<()> {
+    /// Returns false if the disk would have too little free space after so many more bytes.
+    fn has_room(&self, added: u64) -> io::Result<bool> {
         let disk = rustix::fs::fstatvfs(&self.file)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
 
@@ -109,11 +134,7 @@ impl TemporaryFile {
         let needed = added + must_stay_free(session, node).max(self.reserve_bytes);
 
         // A file system without a fixed size reports no blocks.
-        if disk.f_blocks > 0 && free < needed {
-            record(Violation::TemporaryFiles(session));
-            return Err(io::ErrorKind::StorageFull.into());
-        }
-        Ok(())
+        Ok(disk.f_blocks == 0 || free >= needed)
     }
 
     fn count(&mut self, bytes: u64) {

@@ -1,8 +1,8 @@
 //! Bounds the free pages that one commit returns with `PRAGMA auto_vacuum = FULL`.
 //!
 //! SQLite fills each free page with a page from the end of the file, and the moved pages count for
-//! the limits of the transaction. Without a bound, a large table could not be dropped. The later
-//! commits return the other pages.
+//! the limits of the transaction. Without a bound, a large table could not be dropped on a full
+//! disk. The later commits return the other pages.
 
 use std::ffi::{c_char, c_uint, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,7 +14,7 @@ use super::{check, text};
 use crate::host::Host;
 use crate::page::pool::PAGE_BYTES;
 
-/// The journal of so many moved pages fits into the memory that each session has without a grant.
+/// So many moved pages keep a small delete a small transaction.
 const MAX_PAGES: c_uint = 1024;
 /// The moved pages take at most this part of the room on the disks. Otherwise a full disk would
 /// refuse the delete of a single row, because of the pages that an earlier delete has freed.

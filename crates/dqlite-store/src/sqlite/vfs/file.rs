@@ -80,7 +80,7 @@ impl File {
 ///
 /// # Safety
 /// `file` is an open file.
-unsafe fn with_view<T: Default>(
+pub(super) unsafe fn with_view<T: Default>(
     file: *mut sqlite3_file,
     call: impl FnOnce(&mut View) -> Result<T, Refusal>,
 ) -> Result<T, c_int> {
@@ -107,7 +107,7 @@ unsafe fn with_view<T: Default>(
     })
 }
 
-fn code(result: Result<(), c_int>) -> c_int {
+pub(super) fn code(result: Result<(), c_int>) -> c_int {
     result.err().unwrap_or(ffi::SQLITE_OK)
 }
 
@@ -260,16 +260,11 @@ unsafe extern "C" fn control(
     operation: c_int,
     argument: *mut c_void,
 ) -> c_int {
-    let commit = |view: &mut View| {
-        view.commit();
-        Ok(())
-    };
-
     // SAFETY: an open file, and the argument that SQLite documents for each operation.
     unsafe {
         match operation {
             // SQLite has written all pages of the transaction, and still has its lock.
-            ffi::SQLITE_FCNTL_COMMIT_PHASETWO => code(with_view(file, commit)),
+            ffi::SQLITE_FCNTL_COMMIT_PHASETWO => code(with_view(file, View::commit)),
             ffi::SQLITE_FCNTL_PRAGMA => pragma(file, &mut *argument.cast()),
             ffi::SQLITE_FCNTL_MMAP_SIZE => {
                 argument.cast::<i64>().write(0);

@@ -1,11 +1,11 @@
 //! The boundary to SQLite's C interface: the file system, and what `rusqlite` cannot do.
 //!
-//! The main file of a connection is a [`View`]. Its journal is in SQLite's memory. Temporary files
-//! have no name.
+//! The main file of a connection is a [`View`]. Its journal refers to the old pages of that view.
+//! Temporary files have no name.
 //!
 //! | part | files |
 //! | --- | --- |
-//! | the methods of files | `file` for the main file, `temporary` for all others |
+//! | the methods of files | `file` for the main file, `journal`, and `temporary` for all others |
 //! | SQLite's memory | `allocator`, which asks the [`limits`](crate::sqlite::limits) |
 //! | hooks | `auto_vacuum`, `insert_hook`, `preupdate`, and the authorizer in this file |
 //! | functions that need the C interface | `change_counts`, `declared_types`, `repeatable` |
@@ -23,6 +23,8 @@ mod declared_types;
 pub(crate) mod extensions;
 mod file;
 pub(crate) mod insert_hook;
+#[cfg(target_os = "linux")]
+mod journal;
 // Only nodes use it, and the SQLite that `rusqlite` bundles for other systems lacks the hook.
 #[cfg(target_os = "linux")]
 pub(crate) mod preupdate;
@@ -38,8 +40,6 @@ use std::sync::{Arc, LazyLock, Mutex};
 use rusqlite::{Connection, OpenFlags, ffi};
 
 use self::file::File;
-#[cfg(target_os = "linux")]
-pub(crate) use self::temporary::vacuum_into_temporary_file;
 use crate::sqlite::authorizer::{Action, Rules};
 use crate::sqlite::uses;
 use crate::sqlite::view::View;
@@ -200,11 +200,9 @@ unsafe extern "C" fn open_file(
 
         match name.is_null() {
             #[cfg(target_os = "linux")]
-            true => temporary::open(file, false),
+            true => temporary::open(file, flags),
             #[cfg(target_os = "linux")]
-            false if temporary::takes_named_files() => {
-                temporary::open(file, flags & ffi::SQLITE_OPEN_MAIN_DB != 0)
-            }
+            false if flags & ffi::SQLITE_OPEN_MAIN_JOURNAL != 0 => journal::open(file, name),
             false if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 => {
                 File::create(file);
                 ffi::SQLITE_OK
@@ -218,7 +216,7 @@ extern "C" fn delete(_: *mut ffi::sqlite3_vfs, _: *const c_char, _: c_int) -> c_
     ffi::SQLITE_OK
 }
 
-/// There is never a journal or a WAL.
+/// No journal outlives its transaction, and there is never a WAL.
 unsafe extern "C" fn access(
     _: *mut ffi::sqlite3_vfs,
     _: *const c_char,

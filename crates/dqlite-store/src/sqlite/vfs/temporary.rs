@@ -1,16 +1,16 @@
-//! The methods of temporary files. They pass SQLite's calls on to a [`TemporaryFile`].
+//! The methods of temporary files. They pass SQLite's calls on to an [`OverflowFile`].
 //!
 //! SQLite calls them only with a file from [`open`] that it has not closed, and from one thread at
 //! a time. The SAFETY comments call this *an open file*.
 
-use std::cell::RefCell;
 use std::ffi::{c_int, c_void};
 use std::io::{self, ErrorKind};
-use std::{fs, slice};
+use std::slice;
 
 use rusqlite::ffi::{self, sqlite3_file};
 
 use super::file as main_file;
+use crate::sqlite::limits::overflow_file::OverflowFile;
 use crate::sqlite::limits::temporary_file::TemporaryFile;
 
 static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
@@ -29,50 +29,27 @@ static METHODS: ffi::sqlite3_io_methods = ffi::sqlite3_io_methods {
     ..main_file::METHODS
 };
 
-thread_local! {
-    /// `Some` during a `VACUUM INTO`, with the new database once SQLite has opened it.
-    static OUTPUT: RefCell<Option<Vec<fs::File>>> = const { RefCell::new(None) };
-}
-
-/// Returns a file with the compacted content of the main database.
-pub(crate) fn vacuum_into_temporary_file(
-    sqlite: &rusqlite::Connection,
-) -> rusqlite::Result<fs::File> {
-    OUTPUT.set(Some(Vec::new()));
-    let vacuumed = sqlite.execute_batch("VACUUM main INTO '/vacuum'");
-    // The mode ends also after an error, or the next connection of this thread would get a
-    // temporary file as its main file.
-    let output = OUTPUT.take().and_then(|mut files| files.pop());
-
-    vacuumed?;
-    Ok(output.expect("VACUUM INTO opens a database"))
-}
-
-/// Returns true while the database and the journal of a `VACUUM INTO` are temporary files.
-pub(super) fn takes_named_files() -> bool {
-    OUTPUT.with_borrow(Option::is_some)
-}
-
 #[repr(C)]
 struct File {
     base: sqlite3_file,
-    content: Box<TemporaryFile>,
+    content: Box<OverflowFile>,
 }
 
 /// # Safety
 /// `file` is SQLite's memory for a new file, with the size and the alignment of a main file.
-pub(super) unsafe fn open(file: *mut sqlite3_file, is_output: bool) -> c_int {
+pub(super) unsafe fn open(file: *mut sqlite3_file, flags: c_int) -> c_int {
     const { assert!(size_of::<File>() <= size_of::<main_file::File>()) };
 
-    let Some(content) = TemporaryFile::create().map(Box::new) else {
+    // SQLite opens the journal of statements and savepoints at 64 KiB, which many small
+    // transactions reach. It opens other files only when its own cache is full.
+    let content = if flags & ffi::SQLITE_OPEN_SUBJOURNAL != 0 {
+        OverflowFile::default()
+    } else if let Some(file) = TemporaryFile::create() {
+        OverflowFile::File(file)
+    } else {
         return ffi::SQLITE_CANTOPEN;
     };
-    if is_output {
-        let Ok(output) = content.duplicate() else {
-            return ffi::SQLITE_CANTOPEN;
-        };
-        OUTPUT.set(Some(vec![output]));
-    }
+    let content = Box::new(content);
 
     let base = sqlite3_file {
         pMethods: &raw const METHODS,
@@ -84,7 +61,7 @@ pub(super) unsafe fn open(file: *mut sqlite3_file, is_output: bool) -> c_int {
 
 /// # Safety
 /// `file` is an open file, and the reference ends with SQLite's call.
-unsafe fn content<'a>(file: *mut sqlite3_file) -> &'a mut TemporaryFile {
+unsafe fn content<'a>(file: *mut sqlite3_file) -> &'a mut OverflowFile {
     // SAFETY: as the caller promises.
     unsafe { &mut (*file.cast::<File>()).content }
 }
@@ -94,6 +71,7 @@ fn code(result: io::Result<()>) -> c_int {
         Ok(()) => ffi::SQLITE_OK,
         Err(ErrorKind::UnexpectedEof) => ffi::SQLITE_IOERR_SHORT_READ,
         Err(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => ffi::SQLITE_FULL,
+        Err(ErrorKind::OutOfMemory) => ffi::SQLITE_IOERR_NOMEM,
         Err(_) => ffi::SQLITE_IOERR,
     }
 }
@@ -126,7 +104,7 @@ unsafe extern "C" fn write(
     bytes: c_int,
     offset: i64,
 ) -> c_int {
-    // SAFETY: an open file, and a buffer of this length. Only the kernel reads the bytes.
+    // SAFETY: an open file, and a buffer of this length. Its bytes are only copied.
     unsafe {
         let input = slice::from_raw_parts(input.cast(), bytes.cast_unsigned() as usize);
         code(content(file).write(input, offset.cast_unsigned()))

@@ -17,6 +17,7 @@
 
 use super::cache_tracker::Purpose;
 use super::private_pages::PrivatePages;
+use super::spilling::Spilling;
 use super::{Activity, FormerState, Refusal, View, Writes};
 use crate::commit::outcome::Commit;
 use crate::commit::transaction::Transaction;
@@ -52,7 +53,7 @@ impl View {
         let former = self.returns_to.take();
         let state = if let Some(staged) = &self.staged {
             // One statement can have several of SQLite's transactions. Each sees those before it.
-            staged.state.clone()
+            staged.state().clone()
         } else if let Some(former) = former {
             self.cache.begin(former.number, Purpose::Upgrade);
             former.state
@@ -93,19 +94,19 @@ impl View {
         self.take_lock()?;
 
         let mut transaction = if let Some(staged) = &self.staged {
-            Transaction::new(staged.state.clone(), staged.numbers.len())
+            Transaction::after(staged)
         } else {
             // Only this check counts: until the lock was taken, another writer could move the tip.
             let tip = self.check_shows_tip()?;
             self.check_schema(&tip)?;
-            Transaction::new(tip, 0)
+            Transaction::new(tip)
         };
 
         // An operator must be able to revoke the client that has filled the disk.
         if self.database.name == INTERNAL_DATABASE.as_bytes() {
             transaction.allow_small_growth();
         }
-        self.activity = Activity::Writing(transaction);
+        self.activity = Activity::Writing(transaction, Spilling::new(&self.store));
         Ok(())
     }
 
@@ -113,7 +114,7 @@ impl View {
     pub(crate) fn end_write(&mut self) {
         if matches!(
             self.activity,
-            Activity::Writing(_) | Activity::WritingPrivately(_)
+            Activity::Writing(..) | Activity::WritingPrivately(_)
         ) {
             self.activity = Activity::Reading;
         }

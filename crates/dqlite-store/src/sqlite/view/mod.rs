@@ -8,21 +8,24 @@
 //! | RESERVED lock of a private write | takes no lock; the pages can only be discarded |
 //! | SHARED lock in an upgrade | shows the tip, or the former state if the upgrade has failed |
 //! | fetch | lends a page without a copy |
-//! | write | keeps the page to itself |
+//! | write | keeps the page to itself, in memory or in a temporary file |
 //! | commit | stages the pages |
 //! | end of the statement | publishes or discards them, and waits for raft |
 //!
 //! [`locks`] has the rows about locks, [`pages`] those about pages, and [`statement_end`] the last
 //! two, with the rule for when the write lock passes on. [`cache_tracker`] follows what SQLite
 //! remembers between transactions. [`schema_guard`] and [`private_pages`] serve two special writes.
-//! [`revocable_lock`] keeps other writers away from a concurrent transaction.
+//! [`revocable_lock`] keeps other writers away from a concurrent transaction. [`spilling`] decides
+//! when written pages leave memory, and a statement ends as a [`pending`] commit.
 
 mod cache_tracker;
 mod locks;
 mod pages;
+pub(crate) mod pending;
 mod private_pages;
 pub(crate) mod revocable_lock;
 pub(crate) mod schema_guard;
+mod spilling;
 mod statement_end;
 
 use std::sync::Arc;
@@ -33,9 +36,11 @@ use self::cache_tracker::{CacheTracker, Purpose};
 use self::private_pages::PrivatePages;
 use self::revocable_lock::RevocableLock;
 use self::schema_guard::SchemaGuard;
+use self::spilling::Spilling;
+use crate::commit::changes::Staged;
 use crate::commit::database::{Database, Watch};
 use crate::commit::outcome::Commit;
-use crate::commit::transaction::{Changes, Transaction};
+use crate::commit::transaction::Transaction;
 use crate::commit::write_lock::{WriteGuard, WriteLock};
 use crate::error::Error;
 use crate::host::Interrupt;
@@ -64,7 +69,7 @@ enum Activity {
     Reading,
     /// An earlier statement has begun to read. SQLite cannot begin again on another state.
     ReadTransaction,
-    Writing(Transaction),
+    Writing(Transaction, Spilling),
     WritingPrivately(PrivatePages),
 }
 
@@ -89,7 +94,7 @@ pub(crate) enum Writes {
 pub(crate) struct View {
     store: Arc<Shared>,
     database: Arc<Database>,
-    /// The state that SQLite is reading.
+    /// The state that SQLite is reading. Large staged changes lie over it.
     state: Option<State>,
     access: Access,
     /// `None` if the connection reads on any node.
@@ -115,7 +120,7 @@ pub(crate) struct View {
     /// The number of the tip on which the view has begun to write.
     base: u64,
     /// What SQLite has committed during the present statement.
-    staged: Option<Changes>,
+    staged: Option<Staged>,
     /// The newest uncommitted state that the client may know of.
     seen: Option<Commit>,
     /// The reason for a refusal during the present statement.
@@ -168,11 +173,6 @@ impl View {
         })
     }
 
-    #[cfg(target_os = "linux")]
-    pub(crate) fn name(&self) -> String {
-        String::from_utf8_lossy(&self.database.name).into_owned()
-    }
-
     pub(crate) fn write_lock(&self) -> Option<Arc<WriteLock>> {
         self.write_lock.clone()
     }
@@ -204,7 +204,13 @@ impl View {
 
     /// Returns true while SQLite has a write transaction on the tip.
     const fn has_open_write(&self) -> bool {
-        matches!(self.activity, Activity::Writing(_))
+        matches!(self.activity, Activity::Writing(..))
+    }
+
+    /// Returns true if the open transaction has its pages in a temporary file.
+    #[cfg(target_os = "linux")]
+    pub(crate) const fn has_spilled(&self) -> bool {
+        matches!(&self.activity, Activity::Writing(transaction, _) if transaction.has_spilled())
     }
 
     pub(crate) const fn keep_data_version(&mut self) {
@@ -223,7 +229,7 @@ impl View {
     }
 
     /// Keeps the reason for the end of the statement, because SQLite passes on only a code.
-    fn fail(&mut self, error: Error) -> Refusal {
+    pub(crate) fn fail(&mut self, error: Error) -> Refusal {
         // After a drop, any other reason would only mislead.
         let error = if self.is_dropped() {
             Error::Dropped
@@ -235,6 +241,7 @@ impl View {
             Error::TransactionTooLarge | Error::LacksMemory | Error::GrowthForbidden => {
                 Refusal::Full
             }
+            Error::CannotSpill { .. } | Error::LacksRoomForDraft { .. } => Refusal::Full,
             _ => Refusal::Gone,
         };
 

@@ -1,17 +1,19 @@
 //! Reads and writes the pages of a view.
 
 use super::{Activity, Refusal, View};
+use crate::commit::changes::Staged;
 use crate::error::{Error, in_database};
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page};
 
 impl View {
     pub(crate) fn page_count(&self) -> u32 {
-        match (&self.activity, &self.state) {
-            (Activity::Writing(transaction), _) => transaction.page_count(),
-            (Activity::WritingPrivately(pages), _) => pages.page_count(),
-            (_, Some(state)) => state.page_count(),
-            (_, None) => self.database.committed().state.page_count(),
+        match (&self.activity, &self.staged, &self.state) {
+            (Activity::Writing(transaction, _), ..) => transaction.page_count(),
+            (Activity::WritingPrivately(pages), ..) => pages.page_count(),
+            (_, Some(Staged::Large(changes)), _) => changes.page_count(),
+            (.., Some(state)) => state.page_count(),
+            (.., None) => self.database.committed().state.page_count(),
         }
     }
 
@@ -59,12 +61,31 @@ impl View {
         self.cache.pages.insert(number);
 
         let page = match (&self.activity, &self.state) {
-            (Activity::Writing(transaction), _) => transaction.page(number),
+            (Activity::Writing(transaction, _), _) => transaction.page(number),
             (Activity::WritingPrivately(pages), _) => pages.page(number),
-            (_, Some(state)) => state.page(number),
+            (_, Some(_)) => self.page_before_write(number),
             (_, None) => return Err(Refusal::Gone),
         };
-        page.map_err(|reason| self.fail(Error::Damaged(in_database(&self.database.name, &reason))))
+        page.map_err(|error| self.fail_to_read(error))
+    }
+
+    /// A page without the changes of the open transaction.
+    pub(crate) fn page_before_write(&self, number: u32) -> Result<Option<Page>, Error> {
+        match (&self.staged, &self.state) {
+            (Some(Staged::Large(changes)), _) => changes.page(number),
+            (_, Some(state)) => state.page(number).map_err(Error::Damaged),
+            (_, None) => Ok(None),
+        }
+    }
+
+    /// Like [`Self::fail`], but names the database of a damaged page.
+    pub(crate) fn fail_to_read(&mut self, error: Error) -> Refusal {
+        match error {
+            Error::Damaged(reason) => {
+                self.fail(Error::Damaged(in_database(&self.database.name, &reason)))
+            }
+            other => self.fail(other),
+        }
     }
 
     pub(crate) fn write(&mut self, number: u32, page: &[u8; PAGE_BYTES]) -> Result<(), Refusal> {
@@ -74,7 +95,9 @@ impl View {
         );
 
         let written = match &mut self.activity {
-            Activity::Writing(transaction) => transaction.write(number, page, &*self.store.host),
+            Activity::Writing(transaction, spilling) => {
+                spilling.write(&self.store, transaction, number, page)
+            }
             Activity::WritingPrivately(pages) => pages.write(number, page, &*self.store.host),
             _ => return Err(Refusal::ReadOnly),
         };
@@ -94,7 +117,7 @@ impl View {
 
     pub(crate) fn truncate(&mut self, page_count: u32) -> Result<(), Refusal> {
         match &mut self.activity {
-            Activity::Writing(transaction) => transaction.truncate(page_count),
+            Activity::Writing(transaction, _) => transaction.truncate(page_count),
             Activity::WritingPrivately(pages) => pages.truncate(page_count),
             _ => return Err(Refusal::ReadOnly),
         }

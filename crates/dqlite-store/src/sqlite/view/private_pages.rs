@@ -1,6 +1,5 @@
 //! Pages that a connection has written without the write lock.
 
-use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::commit::transaction::Transaction;
@@ -19,7 +18,7 @@ const FREE_CACHE_BYTES: usize = 512 << 10;
 /// grant, so the limit of a session does not keep many sessions from filling the node.
 static ALL_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// A [`Transaction`] that cannot be committed: this type has no way to its changes.
+/// A [`Transaction`] that cannot be committed, and never spills: this type has no way to either.
 pub(crate) struct PrivatePages {
     transaction: Transaction,
     /// The pages count for the memory of the session.
@@ -36,7 +35,7 @@ pub(crate) struct PrivatePages {
 impl PrivatePages {
     pub(crate) fn new(base: State, budget_bytes: u64) -> Self {
         Self {
-            transaction: Transaction::new(base, 0),
+            transaction: Transaction::new(base),
             charge: Charge::default(),
             cache_bytes: 0,
             budget_bytes,
@@ -48,7 +47,7 @@ impl PrivatePages {
         self.transaction.page_count()
     }
 
-    pub(crate) fn page(&self, number: u32) -> io::Result<Option<Page>> {
+    pub(crate) fn page(&self, number: u32) -> Result<Option<Page>, Error> {
         self.transaction.page(number)
     }
 

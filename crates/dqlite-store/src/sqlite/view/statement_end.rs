@@ -9,6 +9,7 @@
 //! | with changes | as soon as they are the tip, before raft has them |
 //! | with changes, and without group commit | when they are committed |
 //! | with changes, and too many pages are uncommitted | when they are committed |
+//! | with changes that have spilled | when they are committed, or have failed |
 //!
 //! The third row is group commit: the next writers build on the tip while raft replicates.
 //!
@@ -18,42 +19,52 @@
 //! for A's commit, although B has written nothing.
 
 use std::mem;
+use std::sync::Arc;
 
 use super::cache_tracker::Purpose;
-use super::{Activity, View};
-use crate::commit::pending::{Awaited, PendingCommit};
-use crate::commit::transaction::Changes;
+use super::pending::{Awaited, PendingCommit};
+use super::{Activity, Refusal, View};
+use crate::commit::changes::{Changes, LargeChanges, Staged};
 use crate::error::Error;
 use crate::invariant::invariant;
 use crate::page::header;
 use crate::sync::lock;
+use crate::whole::exclusive::Exclusive;
+use crate::whole::large_commit::LargeCommit;
 
 impl View {
     /// Stages the transaction, which SQLite has committed.
     ///
     /// Nothing is published yet, because the statement can still fail or write more.
-    pub(crate) fn commit(&mut self) {
+    pub(crate) fn commit(&mut self) -> Result<(), Refusal> {
         // The panic fails this call and all later ones, so the client never hears of a commit.
         assert!(
             !matches!(self.activity, Activity::WritingPrivately(_)),
             "SQLite has committed private pages"
         );
 
-        let Activity::Writing(transaction) = mem::replace(&mut self.activity, Activity::Reading)
+        let Activity::Writing(transaction, _) = mem::replace(&mut self.activity, Activity::Reading)
         else {
-            return;
+            return Ok(());
         };
-        let Some((changes, change_counter)) = transaction.commit() else {
-            return;
+        let (changes, change_counter) = match transaction.commit() {
+            Ok(Some(committed)) => committed,
+            Ok(None) => return Ok(()),
+            Err(error) => {
+                // SQLite's cache has the lost pages.
+                self.cache.forget();
+                return Err(self.fail_to_read(error));
+            }
         };
 
         // With its own counter in the header, SQLite keeps its cache, which has the new pages.
         self.cache.change_counter = change_counter;
-        self.state = Some(changes.state.clone());
-        match &mut self.staged {
-            Some(staged) => staged.merge(changes),
-            None => self.staged = Some(changes),
-        }
+        self.state = Some(changes.state().clone());
+        self.staged = Some(match self.staged.take() {
+            Some(staged) => staged.followed_by(changes),
+            None => changes,
+        });
+        Ok(())
     }
 
     /// Does the part of the end of a statement that does not wait.
@@ -76,9 +87,13 @@ impl View {
         let failure = self.failure.take();
         let succeeded = succeeded && failure.is_none();
 
-        if let Some(changes) = self.staged.take() {
+        if let Some(staged) = self.staged.take() {
             if succeeded {
-                return self.publish(changes).unwrap_or_else(PendingCommit::failed);
+                let pending = match staged {
+                    Staged::Small(changes) => self.publish(changes),
+                    Staged::Large(changes) => self.begin_large_commit(changes),
+                };
+                return pending.unwrap_or_else(PendingCommit::failed);
             }
             // SQLite takes the discarded pages for committed, and has them in its cache.
             self.cache.forget();
@@ -126,6 +141,15 @@ impl View {
                 drop(guard);
                 outcome
             }
+            Awaited::Large(commit) => {
+                commit.wait()?;
+
+                // SQLite may still have its SHARED lock, and must not see the state before.
+                if self.state.is_some() {
+                    self.state = Some(self.database.committed().state);
+                }
+                Ok(())
+            }
             Awaited::Seen { commit, failure } => {
                 // If the seen state is lost, the statement's own result means nothing.
                 if let Some(commit) = commit {
@@ -145,8 +169,26 @@ impl View {
         is_stale
     }
 
-    /// Moves the tip, and passes the write lock on if another writer may follow at once.
-    fn publish(&mut self, changes: Changes) -> Result<PendingCommit, Error> {
+    /// Hands the changes and the write lock to a commit through a draft.
+    fn begin_large_commit(&mut self, changes: LargeChanges) -> Result<PendingCommit, Error> {
+        self.assert_continues_tip();
+        assert!(!self.has_open_write(), "a transaction follows a spill");
+
+        // The swap raises the version of the schema, so SQLite's cache is wrong after any outcome.
+        // The commit waits for the tip, which covers all that the transaction has seen.
+        self.cache.forget();
+        self.seen = None;
+
+        let guard = self.guard.take();
+        let write_lock = self.write_lock.clone().ok_or(Error::NotLeader)?;
+        let database = Arc::clone(&self.database);
+        let database = Exclusive::with_guard(&self.store, database, write_lock, guard)?;
+
+        let commit = LargeCommit::new(&self.store, database, changes, &self.interrupt)?;
+        Ok(PendingCommit(Awaited::Large(Box::new(commit))))
+    }
+
+    fn assert_continues_tip(&self) {
         invariant(
             self.is_writing() || self.has_lost_leadership(),
             "only the holder of the write lock moves the tip",
@@ -155,6 +197,11 @@ impl View {
             self.database.tip().number == self.base || self.has_lost_leadership(),
             "a transaction continues the tip",
         );
+    }
+
+    /// Moves the tip, and passes the write lock on if another writer may follow at once.
+    fn publish(&mut self, changes: Changes) -> Result<PendingCommit, Error> {
+        self.assert_continues_tip();
 
         // If SQLite has begun another write transaction, the view keeps the lock for that one.
         // Otherwise the guard is a local from here on, so each error below releases the lock.

@@ -1,0 +1,177 @@
+//! Commits a transaction that has spilled: its pages go into a [`Draft`], which then replaces the
+//! database.
+//!
+//! The writer holds the write lock from its first write until the outcome of the swap. So the
+//! database is still the state on which the transaction has begun, and no commit is overwritten.
+
+use std::sync::Arc;
+
+use super::draft::Draft;
+use super::exclusive::Exclusive;
+use crate::commit::changes::LargeChanges;
+use crate::commit::outcome::Commit;
+use crate::error::Error;
+use crate::host::Interrupt;
+use crate::page::pool::PAGE_BYTES;
+use crate::store::Shared;
+
+/// A commit that needs many entries. Drop it only at its end, or at that of the leadership: a
+/// reference needs its write lock until its outcome.
+pub(crate) struct LargeCommit {
+    store: Arc<Shared>,
+    interrupt: Arc<dyn Interrupt>,
+    changes: LargeChanges,
+    /// True if the changes make the database larger.
+    grows: bool,
+    draft: Draft,
+    database: Exclusive,
+    /// The next step begins when this has ended.
+    awaited: Option<Commit>,
+    next: Step,
+}
+
+enum Step {
+    /// The transaction may have begun on commits that are still on their way.
+    AwaitTip,
+    AwaitFormerDraft,
+    Copy,
+    /// Sends the changed pages behind this one.
+    Send {
+        after: u32,
+    },
+    AwaitPieces,
+    Swap,
+    /// The swap is on its way.
+    Finish,
+    Ended(Result<(), Error>),
+}
+
+impl LargeCommit {
+    /// `database` has the write lock under which the changes were made. Nothing is sent yet.
+    pub(crate) fn new(
+        store: &Arc<Shared>,
+        database: Exclusive,
+        mut changes: LargeChanges,
+        interrupt: &Arc<dyn Interrupt>,
+    ) -> Result<Self, Error> {
+        changes.forget_base();
+        Ok(Self {
+            draft: Draft::lock(store, &**interrupt)?,
+            store: Arc::clone(store),
+            interrupt: Arc::clone(interrupt),
+            grows: changes.page_count() > database.page_count(),
+            changes,
+            database,
+            awaited: None,
+            next: Step::AwaitTip,
+        })
+    }
+
+    /// Takes all steps that need no further commit of raft. Returns true at the end.
+    pub(crate) fn advance(&mut self) -> bool {
+        while !matches!(self.next, Step::Ended(_)) {
+            let outcome = match self.awaited.take() {
+                Some(commit) if commit.has_ended() => commit.wait(),
+                Some(commit) => {
+                    self.awaited = Some(commit);
+                    return false;
+                }
+                None => Ok(()),
+            };
+
+            if let Err(error) = self.take_step(outcome) {
+                self.next = Step::Ended(Err(error));
+            }
+        }
+        true
+    }
+
+    /// Takes all remaining steps.
+    pub(crate) fn wait(mut self) -> Result<(), Error> {
+        while !self.advance() {
+            if let Some(commit) = &self.awaited {
+                // The next step looks at the outcome.
+                let _ = commit.wait();
+            }
+        }
+
+        match self.next {
+            Step::Ended(result) => result,
+            _ => unreachable!("the commit has ended"),
+        }
+    }
+
+    /// `outcome` is that of the commit that the last step has returned.
+    fn take_step(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
+        // Whatever has become of an earlier entry, the database has not changed by it.
+        if outcome.is_err() && !matches!(self.next, Step::Finish) {
+            return Err(Error::NotLeader);
+        }
+
+        (self.awaited, self.next) = match self.next {
+            Step::AwaitTip => (self.database.last_commit(), Step::AwaitFormerDraft),
+            Step::AwaitFormerDraft => (self.draft.last_commit(), Step::Copy),
+            Step::Copy => (self.copy()?, Step::Send { after: 1 }),
+            Step::Send { after } => self.send_piece(after)?,
+            Step::AwaitPieces => (self.draft.last_commit(), Step::Swap),
+            Step::Swap => (Some(self.swap()?), Step::Finish),
+            Step::Finish => {
+                outcome?;
+                self.database.publish_rowids();
+                (None, Step::Ended(Ok(())))
+            }
+            Step::Ended(_) => unreachable!("no step follows the end"),
+        };
+        Ok(())
+    }
+
+    fn copy(&self) -> Result<Option<Commit>, Error> {
+        let host = &self.store.host;
+        host.check_members().map_err(Error::Members)?;
+
+        // A checkpoint stores the pages that the database has only in memory for the draft, too.
+        let bytes = self.changes.bytes() + self.database.unstored_bytes();
+        host.check_room_for_draft(bytes, self.grows)?;
+
+        self.draft.copy(&self.database)
+    }
+
+    fn send_piece(&mut self, after: u32) -> Result<(Option<Commit>, Step), Error> {
+        self.pause()?;
+
+        let mut pages = Vec::new();
+        let mut last = after;
+        while pages.len() < self.draft.piece_pages()
+            && let Some(number) = self.changes.next_after(last)
+        {
+            let page = self.changes.written_page(number)?;
+            pages.push((number, page.expect("the page was written")));
+            last = number;
+        }
+
+        let (first_page, next) = match self.changes.next_after(last) {
+            Some(_) => (None, Step::Send { after: last }),
+            None => (Some(self.changes.first_page().clone()), Step::AwaitPieces),
+        };
+        let _bytes = (pages.len() * PAGE_BYTES) as u64;
+        let awaited = self.draft.append(pages, first_page, self.grows)?;
+        Ok((awaited, next))
+    }
+
+    fn swap(&self) -> Result<Commit, Error> {
+        self.pause()?;
+
+        // Members may have come during the transfer.
+        self.store.host.check_members().map_err(Error::Members)?;
+        self.draft.swap_into(&self.database)
+    }
+
+    /// Lets checkpoints and followers keep up. A cancellation takes effect only here.
+    fn pause(&self) -> Result<(), Error> {
+        self.store.host.pace_draft(&*self.interrupt);
+        if self.interrupt.is_requested() {
+            return Err(Error::Interrupted);
+        }
+        Ok(())
+    }
+}
