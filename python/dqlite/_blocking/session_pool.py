@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import sys
 import threading
+from functools import partial
 from time import monotonic
 from typing import Any, TypeAlias
 
 from dqlite import exceptions
 from dqlite._blocking.executor import BlockingExecutor
+from dqlite._blocking.interruption import is_interrupting
 from dqlite._connect_options import Options
 from dqlite._core import after_fork
 from dqlite._core.pool_state import Member, PoolCounters, PoolLimits, PoolState
@@ -47,11 +49,25 @@ def _is_held_by_caller(member: SessionMember) -> bool:
     return member.connection.lock.is_used_by_caller() or member.connection.is_in_call()
 
 
+def _is_out_of_reach(member: SessionMember) -> bool:
+    """Return whether the caller must not wait for a borrowed connection.
+
+    Between two calls, nothing tells whether a thread has passed its connection on. Ordinary code
+    knows that, and waits only if it has. A signal handler or a finalizer can come at any step, such
+    as between `acquire` and its ``with`` block, and the interrupted code then returns nothing.
+    """
+    if _is_held_by_caller(member):
+        return True
+
+    users = (member.connection.lock.thread, member.entered_by)
+    return member.holder is None and threading.get_ident() in users and is_interrupting()
+
+
 def _seems_held_by_caller(member: SessionMember) -> bool:
     """Return whether the current thread probably has a borrowed connection.
 
     This is no proof: the thread may have passed the connection on, also with its ``with`` block in
-    an ``ExitStack``. So it must never make a call fail, or close a connection.
+    an ``ExitStack``. So this alone must never make a call fail, or close a connection.
     """
     if _is_held_by_caller(member):
         return True
@@ -64,6 +80,17 @@ def _seems_held_by_caller(member: SessionMember) -> bool:
     # the other greenlets.
     threads = sys._current_frames().keys()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
     return member.entered_by == me or threads == {me}
+
+
+def _is_skipped_by_close(member: SessionMember, timeout: float | None) -> bool:
+    """Return whether `close` does not wait for a borrowed connection."""
+    # Without a timeout, a wait for the caller's own connection would never end. A wrong guess
+    # only ends the wait early, and leaves the connection open until its return.
+    if timeout is None:
+        return _seems_held_by_caller(member) or _is_out_of_reach(member)
+
+    # With one, a wrong guess would close the connection of another thread too early.
+    return _seems_held_by_caller(member) and _is_out_of_reach(member)
 
 
 class SessionPool(PoolState[BlockingExecutor, _Waiter]):
@@ -157,9 +184,7 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
         With a timeout, everything is closed afterwards. Without one, the connections of the caller
         are closed at their return, so that a statement which a signal has interrupted can finish.
         """
-        # Without a timeout, a wait for the caller's own connection would never end. A wrong guess
-        # only ends the wait early, and leaves the connection open until its return.
-        is_own = _seems_held_by_caller if timeout is None else _is_held_by_caller
+        is_own = partial(_is_skipped_by_close, timeout=timeout)
 
         if self._is_locked_by_caller():
             self.closed = True  # see `_continue_close`
@@ -215,7 +240,7 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
 
     def _are_all_held_by_caller(self) -> bool:
         members = self._lent()
-        return len(members) == self.size and all(map(_is_held_by_caller, members))
+        return len(members) == self.size and all(map(_is_out_of_reach, members))
 
     def _waits_for_itself(self) -> exceptions.PoolTimeoutError:
         self.counters.timeouts += 1

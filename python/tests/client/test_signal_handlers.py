@@ -7,6 +7,7 @@ import contextlib
 import signal
 import sys
 import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -245,6 +246,121 @@ def test_pool_closes_at_any_step_of_its_own_call(url, place, timeout):
         assert pool.fetchval("select 1") == 1
 
     assert pool.closed
+    assert pool.get_size() == 0
+
+
+def in_signal_handler(work):
+    def handler(_number, _frame):
+        signal.signal(signal.SIGUSR1, before)
+        work()
+
+    before = signal.signal(signal.SIGUSR1, handler)
+    signal.raise_signal(signal.SIGUSR1)
+
+
+def in_signal_handler_with_varargs(work):
+    before = signal.signal(signal.SIGUSR1, lambda *_: work())
+    signal.raise_signal(signal.SIGUSR1)
+    signal.signal(signal.SIGUSR1, before)
+
+
+def in_del(work):
+    class Finalized:
+        def __del__(self):
+            work()
+
+    Finalized()
+
+
+def in_weakref_finalize(work):
+    weakref.finalize(set(), work)
+
+
+INTERRUPTIONS = [in_signal_handler, in_signal_handler_with_varargs, in_del, in_weakref_finalize]
+
+
+@pytest.fixture
+def idle_thread():
+    """A second thread, to which a connection could have been passed."""
+    with ThreadPoolExecutor(1) as threads:
+        threads.submit(int).result()
+        yield threads
+
+
+@pytest.mark.usefixtures("idle_thread")
+def test_handler_closes_pool_at_each_step_of_a_statement(url):
+    def is_closed_at(step):
+        steps = iter(range(step, -1, -1))
+
+        def profile(frame, event, _argument):
+            is_in_pool = "pool" in frame.f_code.co_filename.rpartition("/")[2]
+            if is_in_pool and event in {"call", "return", "c_return"} and next(steps) == 0:
+                sys.setprofile(None)
+                in_signal_handler(pool.close)
+
+        with dqlite.ConnectionPool(url) as pool:
+            sys.setprofile(profile)
+            with contextlib.suppress(dqlite.InterfaceError):
+                assert pool.fetchval("select 1") == 1
+            sys.setprofile(None)
+            return pool.closed
+
+    step = 0
+    while is_closed_at(step):
+        step += 1
+    assert step > 20
+
+
+@pytest.mark.usefixtures("idle_thread")
+@pytest.mark.parametrize("interrupt", INTERRUPTIONS)
+def test_handler_does_not_wait_for_a_connection_between_its_calls(url, interrupt):
+    pool = dqlite.ConnectionPool(url, max_size=1, acquire_timeout=None)
+    own, seen = pool.acquire(), []
+
+    interrupt(outcome_of(pool.acquire, seen))
+    assert isinstance(seen[0], dqlite.PoolTimeoutError)
+
+    interrupt(pool.close)
+    assert pool.closed
+    assert own.fetchval("select 1") == 1
+    pool.release(own)
+    assert pool.get_size() == 0
+
+
+def test_handler_does_not_wait_for_its_block_whose_connection_a_thread_has_used(url, idle_thread):
+    pool = dqlite.ConnectionPool(url)
+    with pool.acquire() as own:
+        assert idle_thread.submit(own.fetchval, "select 1").result() == 1
+        in_signal_handler(pool.close)
+    assert pool.get_size() == 0
+
+
+@pytest.mark.usefixtures("idle_thread")
+def test_handler_with_a_timeout_closes_the_connection_of_its_block_at_once(url):
+    pool = dqlite.ConnectionPool(url)
+    with pool.acquire() as own:
+        in_signal_handler(lambda: pool.close(HOUR))
+        assert own.closed
+
+
+def test_handler_with_a_timeout_waits_for_a_connection_that_was_passed_on(url, until, idle_thread):
+    pool = dqlite.ConnectionPool(url)
+    passed_on = pool.acquire()
+    idle_thread.submit(until, lambda: pool.closed)
+    result = idle_thread.submit(passed_on.fetchval, "select 1")
+    idle_thread.submit(pool.release, passed_on)
+
+    in_signal_handler(lambda: pool.close(HOUR))
+    assert result.result() == 1
+
+
+def test_handler_waits_for_the_connection_of_another_thread(url, until, idle_thread):
+    pool = dqlite.ConnectionPool(url)
+    other = idle_thread.submit(pool.acquire).result()
+    idle_thread.submit(until, lambda: pool.closed)
+    idle_thread.submit(pool.release, other)
+
+    in_signal_handler(pool.close)
     assert pool.get_size() == 0
 
 
