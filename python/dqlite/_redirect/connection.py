@@ -5,11 +5,12 @@ from __future__ import annotations
 import weakref
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from dqlite import _native, exceptions
 from dqlite._blocking.executor import finish
 from dqlite._connect_options import Timeout
+from dqlite._core.executor import Executor
 from dqlite._redirect.backup import backup, functions_for_copy, replace_content
 from dqlite._redirect.served import Served, served_by
 from dqlite._redirect.subclasses import describe, new_cursor
@@ -32,8 +33,6 @@ class Cursor(_standard.Cursor, Served):
         """Run one statement, drop the previous result, and return this cursor."""
         super().execute(sql, params, timeout=timeout)
         self._describe_program_cursor()
-        if _native.statement_verb(sql) in _MAY_COMMIT_SCHEMA:
-            cast("Connection", self.connection).note_schema()
         return self
 
     def _describe_program_cursor(self) -> None:
@@ -58,25 +57,22 @@ class Cursor(_standard.Cursor, Served):
 class Connection(_standard.Connection, Served):
     """A connection that takes subclasses of ``sqlite3.Cursor``, and is a target of ``backup``."""
 
-    update_placeholder: Callable[[], None] | None = None
+    _update_placeholder: Callable[[], None] | None = None
 
-    def note_schema(self) -> None:
-        """Fill an empty placeholder after a call that may have committed the first table."""
-        if self.update_placeholder is not None and not self.in_transaction:
-            self.update_placeholder()
+    def keep_placeholder(self, update: Callable[[], None]) -> None:
+        """Call `update` now, and after each statement that may have committed the first table."""
+        note_settings = self._core.on_success
 
-    def commit(self) -> None:
-        """Commit the open transaction; nothing happens without one, or in autocommit mode."""
-        had_transaction = self.in_transaction
-        super().commit()
-        if had_transaction:
-            self.note_schema()
+        # Each way to commit ends in the executor, also a script that fails later, and the setter of
+        # `autocommit`. This function must not refer to `self`: a cycle would delay the close.
+        async def note(sql: str, core: Executor, deadline: float | None) -> None:
+            if note_settings is not None:
+                await note_settings(sql, core, deadline)
+            if not core.in_transaction and _native.statement_verb(sql) in _MAY_COMMIT_SCHEMA:
+                update()
 
-    def executescript(self, script: str, /, *, timeout: Timeout = ...) -> Any:
-        """Run the statements of a script one after the other, and ignore their rows."""
-        cursor = super().executescript(script, timeout=timeout)
-        self.note_schema()
-        return cursor
+        self._core.on_success, self._update_placeholder = note, update
+        update()  # SQLite creates its file when it connects
 
     def cursor(self, factory: Any = Cursor) -> Any:
         """Return a new cursor of the class `factory`."""
@@ -115,4 +111,6 @@ class Connection(_standard.Connection, Served):
             finish(replace_content(other, file))
         finally:
             other.close()
-        self.note_schema()
+
+        if self._update_placeholder is not None:
+            self._update_placeholder()

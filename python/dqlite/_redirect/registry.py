@@ -154,8 +154,7 @@ class Registry:
         if file.is_read_only:
             made.execute("PRAGMA query_only = 1")
         else:
-            made.update_placeholder = partial(update_while_connected, path)
-            made.update_placeholder()  # SQLite creates its file at this point
+            made.keep_placeholder(partial(update_while_connected, path))
         return made
 
     def _check_local_opening(self, database: Any) -> None:

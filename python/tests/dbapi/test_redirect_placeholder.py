@@ -102,6 +102,28 @@ def test_placeholder_is_empty_until_a_schema_is_committed(url, create):
         assert APP.stat().st_size > 0
 
 
+def test_script_that_fails_later_fills_the_placeholder(url):
+    with redirect_sqlite3({APP: url}), closing(sqlite3.connect(APP)) as connection:
+        with pytest.raises(sqlite3.OperationalError, match="syntax"):
+            connection.executescript("CREATE TABLE t (a); nonsense")
+        assert APP.stat().st_size > 0
+
+
+def test_script_that_leaves_a_transaction_open_fills_the_placeholder(url):
+    with redirect_sqlite3({APP: url}), closing(sqlite3.connect(APP)) as connection:
+        connection.executescript("CREATE TABLE t (a); BEGIN")
+        assert APP.stat().st_size > 0
+
+
+@pytest.mark.parametrize(("name", "value"), [("autocommit", True), ("isolation_level", None)])
+def test_setting_that_commits_fills_the_placeholder(url, name, value):
+    with redirect_sqlite3({APP: url}), closing(sqlite3.connect(APP)) as connection:
+        connection.execute("BEGIN").execute("CREATE TABLE t (a)")
+        assert APP.stat().st_size == 0
+        setattr(connection, name, value)
+        assert APP.stat().st_size > 0
+
+
 @pytest.mark.parametrize("copy", [shutil.copy, shutil.copy2, shutil.copyfile])
 def test_copy_is_reported_and_cannot_be_opened(url, conn, caplog, copy):
     with redirect_sqlite3({APP: url}), closing(sqlite3.connect(APP)):
