@@ -12,9 +12,9 @@ from types import TracebackType
 from typing import Any, Final, NoReturn
 
 from dqlite import exceptions as canonical
-from dqlite._connect_options import options
+from dqlite._connect_options import Options, options
 from dqlite._core.pool_state import PoolLimits
-from dqlite._discovery.dial_bridge import DialBridge, check_redirect, reject_all
+from dqlite._discovery.dial_bridge import DialBridge, check_redirect, is_accepted, reject_all
 from dqlite._discovery.leader_request import DialFunc
 from dqlite._exception_bridge import reclassify
 from dqlite.aio._executor import Executor
@@ -223,7 +223,7 @@ class ConnectionPool:
         else:
             self._check_usable()
         try:
-            executor = await executors.acquire(self._timeout)
+            executor = await self._acquire(executors)
         except canonical.PoolTimeoutError as error:
             text = (
                 "Timed out waiting for a connection from the pool "
@@ -238,6 +238,28 @@ class ConnectionPool:
                 raise error  # noqa: TRY201 - for the context manager
         self._limits.apply(executor)
         return executors, Statements(executor, self._limits, self._timeout)
+
+    async def _acquire(self, executors: ExecutorPool) -> Executor:
+        """Borrow a connection. With a `dial_func`, follow a leader that has no socket yet."""
+        try:
+            return await executors.acquire(self._timeout)
+        except canonical.NoLeaderError as error:
+            bridge = self._bridge
+            if bridge is None or all(kind != "rejected" for _, kind, _, _ in error.attempts):
+                raise
+
+        async with self._opening:  # two tasks would open the same socket
+            try:
+                await bridge.add_leader()
+            finally:
+                if self._bridge is None:  # the pool was closed meanwhile
+                    bridge.close()
+                    executors.check_open()
+
+        executors.options = self._options(bridge)
+        for member in executors.idle.values():
+            member.connection.options = executors.options
+        return await executors.acquire(self._timeout)
 
     async def _opened_in_time(self) -> ExecutorPool:
         try:
@@ -265,19 +287,12 @@ class ConnectionPool:
         addresses = [leader, *(address for address in known if address != leader)]
         self._close_bridge()
         if self._cluster.dial_func is not None:
-            seconds = self._cluster.attempt_timeout
+            seconds, policy = self._cluster.attempt_timeout, self._cluster.redirect_policy
+            addresses += await self._members()
             self._bridge = await DialBridge.open(
-                self._cluster.dial_func, seconds, addresses, self._cluster.redirect_policy
+                self._cluster.dial_func, seconds, addresses, policy
             )
-        checked = options(
-            addresses if self._bridge is None else self._bridge,
-            database=self._database,
-            timeout=self._timeout,
-            connect_timeout=self._cluster.attempt_timeout,
-            types="raw",
-            reconnect=True,
-            redirect_policy=self._cluster.redirect_policy if self._bridge is None else reject_all,
-        ).without_busy_retries()
+        checked = self._options(addresses if self._bridge is None else self._bridge)
         executors = ExecutorPool(
             checked, PoolLimits(min_size, max_size, 0, _NO_LIMIT_S, _NO_LIMIT_S)
         )
@@ -285,6 +300,29 @@ class ConnectionPool:
         with connect_errors(leader, self._cluster.attempt_timeout):
             await executors.open()
         return executors
+
+    async def _members(self) -> list[str]:
+        """Return the addresses under which nodes can name their next leader.
+
+        The store may lack these, or spell them differently, as with ``localhost``.
+        """
+        accepts = partial(is_accepted, self._cluster.redirect_policy)
+        try:
+            members = await self._cluster.cluster_info(policy=accepts)
+        except canonical.Error:
+            return []  # `_acquire` adds each of them once it leads
+        return [member.address for member in members]
+
+    def _options(self, target: list[str] | DialBridge) -> Options:
+        return options(
+            target,
+            database=self._database,
+            timeout=self._timeout,
+            connect_timeout=self._cluster.attempt_timeout,
+            types="raw",
+            reconnect=True,
+            redirect_policy=self._cluster.redirect_policy if self._bridge is None else reject_all,
+        ).without_busy_retries()
 
     def _close_bridge(self) -> None:
         bridge, self._bridge = self._bridge, None

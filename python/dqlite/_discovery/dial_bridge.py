@@ -42,11 +42,20 @@ def check_redirect(policy: RedirectPolicy | None, address: str) -> None:
 
     text = f"redirect to {address} rejected by the redirect policy"
     try:
-        is_accepted = policy(address)
+        answer = policy(address)
     except Exception as error:
         raise ClusterPolicyError(text, address=address, outcome="not_sent") from error
-    if not is_accepted:
+    if not answer:
         raise ClusterPolicyError(text, address=address, outcome="not_sent")
+
+
+def is_accepted(policy: RedirectPolicy | None, address: str) -> bool:
+    """Return whether `check_redirect` lets an address pass."""
+    try:
+        check_redirect(policy, address)
+    except ClusterPolicyError:
+        return False
+    return True
 
 
 class DialBridge:
@@ -83,6 +92,10 @@ class DialBridge:
             bridge.close()
             raise
         return bridge
+
+    async def add_leader(self) -> None:
+        """Ask the nodes for their leader again, and open a socket for it if it is new."""
+        await self._open_all(list(self._sockets))
 
     def connection_targets(self) -> list[Host]:
         """Return each socket with the address of its node."""

@@ -10,8 +10,10 @@ import pickle
 import pytest
 
 import dqlite
+import dqlite.testing
 from dqliteclient import (
     ClusterClient,
+    ClusterPolicyError,
     ConnectionPool,
     DqliteConnectionError,
     connect,
@@ -75,6 +77,39 @@ async def test_pool_uses_dial_func(trio):
         assert await conn.fetch("SELECT 1 AS a") == [{"a": 1}]
     assert trio.leader().address in tunnel.dialled
     await pool.close()
+
+
+@pytest.fixture(scope="module")
+def flipping(tmp_path_factory):
+    """A cluster whose leader the tests change."""
+    with dqlite.testing.Cluster(tmp_path_factory.mktemp("flipping")) as cluster:
+        yield cluster
+
+
+@pytest.mark.parametrize("store", ["leader", "host names"])
+async def test_pool_follows_a_leader_whose_address_is_not_in_the_store(flipping, store):
+    names = [address.replace("127.0.0.1", "localhost") for address in flipping.addresses]
+    addresses = [flipping.leader().address] if store == "leader" else names
+    async with ConnectionPool(addresses, dial_func=Tunnel()) as pool:
+        flipping.flip_leader()
+        await pool.execute("CREATE TABLE IF NOT EXISTS followed (v)")
+
+
+async def test_pool_dials_a_new_leader_once_the_policy_accepts_it(flipping):
+    tunnel, first = Tunnel(), flipping.leader().address
+    allowed = {first}
+    pool = ConnectionPool(
+        [first], min_size=2, dial_func=tunnel, redirect_policy=allowed.__contains__
+    )
+    async with pool:
+        leader = flipping.flip_leader().address
+        for _ in range(2):  # in a statement on the old session, and when a session is opened
+            with pytest.raises(ClusterPolicyError, match=f"{leader} rejected"):
+                await pool.execute("CREATE TABLE IF NOT EXISTS followed (v)")
+        assert set(tunnel.dialled) == {first}
+
+        allowed.add(leader)
+        assert await asyncio.gather(*(pool.fetchval("SELECT 1") for _ in range(4))) == [1] * 4
 
 
 async def test_administration_uses_dial_func(trio):
