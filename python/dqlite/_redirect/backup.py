@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+import sqlite3
 import tempfile
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from dqlite import _native, exceptions
 from dqlite._backup.dump import dump_of_shell
@@ -29,6 +31,14 @@ _BUILT_IN_NAMES: Final = """SELECT 'function', lower(name) FROM pragma_function_
 
 _STORED_DEFINITIONS: Final = """SELECT sql FROM sqlite_master
     WHERE type IN ('table', 'index') AND sql IS NOT NULL"""
+
+_STORED_COLUMNS: Final = """SELECT t.name, c.name
+    FROM (SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage <> 0 LIMIT -1) AS t,
+    pragma_table_xinfo(t.name) AS c WHERE c.hidden = 3"""
+"""The LIMIT keeps SQLite from opening a virtual table, whose module it may lack."""
+
+_CLIENT_MARK: Final = re.compile(r"/\*dqlite:client (\w+)\*/")
+"""A node puts this into an index or a generated column that calls a replaced built-in function."""
 
 _RELOAD_SCHEMA: Final = ("SAVEPOINT reload", "ROLLBACK TO reload", "RELEASE reload")
 """Until a reload, SQLite protects a table that is named like a shadow table of a dropped one."""
@@ -88,16 +98,20 @@ def functions_for_copy(table: FunctionTable, file: Path) -> FunctionTable:
         built_in = set(copy.execute(_BUILT_IN_NAMES))
         schema = "\n".join(sql for (sql,) in copy.execute(_STORED_DEFINITIONS))
 
-    # Nothing tells whether the source has computed its index with SQLite's function or its own.
     replaced = built_in.intersection(table.keys())
     if used := replaced.intersection(_used_in(schema)):
-        text = (
-            f"cannot copy a schema that uses {min(used)[1]}, which the target connection has "
-            "replaced; the target is unchanged. If the source has not replaced it, use a target "
-            "connection that has not either. Otherwise run the statements of `iterdump` on it"
-        )
-        raise exceptions.NotSupportedError(text, outcome="not_sent")
+        _refuse_replaced(min(used)[1])
     return table.without(replaced)
+
+
+def _refuse_replaced(name: str) -> NoReturn:
+    """Raise: nothing tells whether the source has used the built-in function or its own."""
+    text = (
+        f"cannot copy a schema that uses {name}, which the target connection has replaced; the "
+        "target is unchanged. If the source has not replaced it, use a target connection that has "
+        "not either. Otherwise run the statements of `iterdump` on it"
+    )
+    raise exceptions.NotSupportedError(text, outcome="not_sent")
 
 
 def _used_in(schema: str) -> Iterator[FunctionKey]:
@@ -131,6 +145,46 @@ async def replace_content(core: Executor, file: Path) -> None:
             for sql in _with_joined_rows(statements):
                 if _native.statement_kind(sql) not in {"begin", "commit", "rollback"}:
                     await core.perform(RUN, *_with_parameters(sql))
+
+        with closing(CONNECTION(file)) as source:
+            await _check_functions(core, source)
+            await _check_stored_columns(core, source)
+
+
+async def _check_functions(core: Executor, source: sqlite3.Connection) -> None:
+    """Raise if the target's own function has taken the place of one of the node, such as ``md5``.
+
+    Other connections would search such an index with the node's function, and miss rows.
+    """
+
+    def marks(definitions: Iterable[Any]) -> Counter[str]:
+        return Counter(name for row in definitions for name in _CLIENT_MARK.findall(row[0]))
+
+    copied = await core.perform(core.projections.all, _STORED_DEFINITIONS, ())
+    if added := marks(copied) - marks(source.execute(_STORED_DEFINITIONS)):
+        _refuse_replaced(min(added))
+
+
+async def _check_stored_columns(core: Executor, source: sqlite3.Connection) -> None:
+    """Raise if the node has computed other values for a generated column than the source has."""
+    columns = source.execute(_STORED_COLUMNS).fetchall()
+
+    # Texts are compared as bytes, because they may be no valid UTF-8.
+    source.text_factory = bytes
+    for table, column in columns:
+        rows, value = _native.quote_identifier(table), _native.quote_identifier(column)
+        kind = f"CAST(typeof({value}) AS BLOB)"
+        plain = f"iif(typeof({value}) = 'text', CAST({value} AS BLOB), {value})"
+        copied = await core.perform(core.projections.all, f"SELECT {kind}, {plain} FROM {rows}", ())  # noqa: S608
+        original = source.execute(f"SELECT typeof({value}), {value} FROM {rows}")  # noqa: S608
+
+        if Counter((row[0], row[1]) for row in copied) != Counter(original):
+            text = (
+                f"cannot copy the stored column {column} of {table}: the target computes other "
+                "values than the source has; the target is unchanged. Define the functions of that "
+                "column on the target connection as on the source"
+            )
+            raise exceptions.NotSupportedError(text, outcome="not_sent")
 
 
 def _with_parameters(sql: str) -> tuple[str, tuple[str | bytes, ...]]:

@@ -95,6 +95,66 @@ def test_replaced_built_in_function_does_not_change_the_copy(source, target):
         source.backup(target)
 
 
+@pytest.mark.parametrize(
+    ("name", "count", "schema"),
+    [
+        ("md5", 1, "CREATE INDEX i ON own (md5(a))"),
+        ("regexp", 2, "CREATE INDEX i ON own (a) WHERE a REGEXP '^x'"),
+        ("md5", 1, "ALTER TABLE own ADD b AS (md5(a))"),
+    ],
+)
+def test_replaced_function_of_the_nodes_cannot_fill_an_index(target, url, name, count, schema):
+    with (
+        redirect_sqlite3({"other.db": f"{url}-other"}),
+        closing(sqlite3.connect("other.db")) as other,
+    ):
+        other.executescript(f"CREATE TABLE own (a); INSERT INTO own VALUES ('xy'); {schema}")
+        target.create_function(name, count, lambda *_: 0, deterministic=True)
+        with pytest.raises(sqlite3.NotSupportedError, match=f"uses {name}"):
+            other.backup(target)
+    assert target.execute("SELECT count(*) FROM gone").fetchone() == (1,)
+
+
+def test_replaced_function_of_the_nodes_is_copied_if_the_source_has_used_one(target, url):
+    with (
+        redirect_sqlite3({"other.db": f"{url}-other"}),
+        closing(sqlite3.connect("other.db")) as other,
+    ):
+        for connection in (other, target):
+            connection.create_function("md5", 1, len, deterministic=True)
+        other.executescript("""
+            CREATE TABLE own (a CHECK (md5(a) = 2), b AS (md5(a)) STORED);
+            CREATE INDEX i ON own (md5(a));
+            INSERT INTO own VALUES ('xy');
+        """)
+        other.backup(target)
+    assert target.execute("SELECT * FROM own WHERE md5(a) = 2").fetchall() == [("xy", 2)]
+
+
+@pytest.mark.parametrize("name", ["md5", "upper"])
+def test_stored_column_that_would_change_is_refused(source, target, name):
+    source.create_function(name, 1, lambda _: "own", deterministic=True)
+    source.executescript(f"""
+        CREATE TABLE own (a, b AS ({name}(a)) STORED);
+        INSERT INTO own VALUES ('xy');
+    """)
+    with pytest.raises(sqlite3.NotSupportedError, match="stored column b of own"):
+        source.backup(target)
+    assert target.execute("SELECT count(*) FROM gone").fetchone() == (1,)
+
+
+@pytest.mark.parametrize("encoding", ["UTF-8", "UTF-16le"])
+def test_stored_column_of_any_type_is_copied(target, encoding):
+    values = [None, 1, 1.0, -0.0, 0.1 + 0.2, float("inf"), "", "é\0x", "2030-01-01", b"", b"\xff"]
+    with closing(sqlite3.connect(":memory:")) as source:
+        source.execute(f"PRAGMA encoding = '{encoding}'")
+        source.execute('CREATE TABLE "o n" (a, "b b" AS (a) STORED, c DATE AS (a) STORED)')
+        source.executemany('INSERT INTO "o n" VALUES (?)', [[value] for value in values])
+        source.commit()
+        source.backup(target)
+    assert target.execute('SELECT count(*) FROM "o n" WHERE a IS "b b"').fetchone() == (11,)
+
+
 def test_setting_of_a_detached_database_does_not_reach_a_new_session(source, target):
     target.executescript("ATTACH ':memory:' AS aux; PRAGMA aux.cache_size = 100; DETACH aux")
     source.backup(target)
