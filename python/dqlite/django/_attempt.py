@@ -50,7 +50,7 @@ class Attempt:
         if may_write:
             self._readers.discard(source)
 
-        # Only a writer has conflicts. They also reveal the writes of `executemany`.
+        # Only a writer has conflicts. They also reveal the driver's own `executemany`.
         has_conflict = getattr(query.exception, "code", None) == codes.SQLITE_BUSY_SNAPSHOT
         if has_conflict or (may_write and verb not in _POSSIBLE_FOR_READERS):
             self.writers.add(source)
@@ -95,6 +95,12 @@ def forbid_retry() -> None:
     refuse_if_abandoned()
     if (attempt := current_attempt.get()) is not None:
         attempt.is_final = True
+
+
+def note_writer(source: object) -> None:
+    """Take note that the connection `source` tries a write that loggers do not see."""
+    if (attempt := current_attempt.get()) is not None:
+        attempt.writers.add(source)
 
 
 class ReportingErrorWrapper(DatabaseErrorWrapper):

@@ -34,6 +34,7 @@ from dqlite.django._attempt import (
     ReportingErrorWrapper,
     current_attempt,
     forbid_retry,
+    note_writer,
     refuse_if_abandoned,
 )
 from dqlite.django.client import DatabaseClient, security_in
@@ -308,6 +309,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             self._driver.isolation_level = self._implicit_mode()
 
         cursor = cast("CursorWrapper", self._driver.cursor(CursorWrapper))
+        cursor.backend = self
         cursor.read_level = self.read_level
         return cursor
 
@@ -470,6 +472,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 class CursorWrapper(dbapi.Cursor):
     """A cursor that accepts Django's placeholders, ``%s`` and ``%(name)s``."""
 
+    backend: DatabaseWrapper | None = None
     read_level: ReadLevel | None = None
     _own: dbapi.Connection | None = None
     """The connection of the backend, while another one answers a read."""
@@ -495,6 +498,7 @@ class CursorWrapper(dbapi.Cursor):
     def executemany(self, query: str, param_list: Iterable[Any], **_: Any) -> Any:
         """Run one statement with each set of parameters."""
         refuse_if_abandoned()
+        note_writer(self.backend)
         self._choose_connection(query)
         peeked, sets = tee(iter(param_list))
         first = next(peeked, None)

@@ -285,6 +285,21 @@ def alias_for_reading_takes_no_lock() -> None:
     assert (len(runs), logged()) == (2, 2)
 
 
+def executemany_makes_a_shared_alias_a_writer() -> None:
+    """The request cannot run again after its first commit, so its next block needs the lock."""
+
+    def work(_: Any) -> str:
+        with connection.cursor() as cursor:
+            cursor.executemany("INSERT INTO log VALUES (%s)", [[1], [2]])
+        with transaction.atomic():
+            return write_beside_rival()
+
+    same = {**connections.settings["default"], "ATOMIC_REQUESTS": False}
+    with mock.patch.dict(connections.settings, same=same):
+        send(work, "/plain")
+    assert (runs, logged()) == (["locked"], 3)
+
+
 def commit_without_a_write_is_no_effect() -> None:
     """With ATOMIC_REQUESTS, the inner database commits before the outer one has its conflict."""
 
@@ -536,6 +551,7 @@ def main() -> None:
     any_use_of_another_backend_is_an_effect()
     aliases_of_the_request_are_watched()
     alias_for_reading_takes_no_lock()
+    executemany_makes_a_shared_alias_a_writer()
     commit_without_a_write_is_no_effect()
     any_exception_after_a_failure_is_retried()
     other_middleware_sees_the_failed_run()
