@@ -1,8 +1,9 @@
 """How often the usual work of web applications has conflicts, in the worst case.
 
-Eight processes begin each round together, and pause for 1 ms after each statement. Each measurement
-has a new database, so the node learns anew. The first second is not counted, nor are the first
-three rounds. Only the middleware retries. The table has median rates, and mean shares of failures.
+Eight processes begin each round together, and pause for 1 ms after each statement. Each cell has a
+new database, so the node learns anew. The first second is not counted. Then the cells of a row take
+short turns. Only the middleware retries. The table has the median rate of the turns, and the share
+of failures among all their calls.
 """
 
 from __future__ import annotations
@@ -10,16 +11,18 @@ from __future__ import annotations
 import argparse
 import gc
 import io
+import itertools
 import multiprocessing
 import random
 import statistics
 import tempfile
 import time
 import uuid
-from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
+from multiprocessing.sharedctypes import Synchronized
+from multiprocessing.synchronize import Barrier
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -37,7 +40,6 @@ CLIENTS = 8
 ROWS = 100
 PAUSE_S = 0.001
 LEARNING_S = 1.0
-LEARNING_ROUNDS = 3
 ROUND_TIMEOUT_S = 60
 MIDDLEWARE = "dqlite.django.middleware.RetryMiddleware"
 
@@ -286,6 +288,14 @@ class Side(NamedTuple):
     has_middleware: bool = False
 
 
+class Tally(NamedTuple):
+    """The calls of one client, or of all, in one turn of the measurement."""
+
+    calls: int
+    failures: int
+    seconds: float
+
+
 def view(request: Any) -> HttpResponse:
     DJANGO[request.META["work"]](request.META["turn"])
     return HttpResponse()
@@ -293,8 +303,8 @@ def view(request: Any) -> HttpResponse:
 
 admin.site.register(Article, fields=["views"])
 urlpatterns = [path("", view), path("admin/", admin.site.urls)]
-inherited: dict[str, Any] = {}
-"""What the clients get through `fork`."""
+process: dict[str, Any] = {}
+"""What the process of a client keeps between its turns."""
 
 
 def create_database(side: Side) -> None:
@@ -347,34 +357,41 @@ def sqlalchemy_client(work: str, side: Side) -> Callable[[Turn], None]:
     return call
 
 
-def after_learning(records: list[tuple[float, bool]]) -> list[tuple[float, bool]]:
-    return [one for one in records[LEARNING_ROUNDS:] if one[0] >= records[0][0] + LEARNING_S]
-
-
-def run_client(work: str, side: Side, seconds: float, client: int) -> list[tuple[float, bool]]:
-    """Returns the time at which each round began, and whether the call succeeded."""
+def start_client(work: str, side: Side, barrier: Barrier, began: Synchronized[float]) -> None:
     call = (django_client if work in DJANGO else sqlalchemy_client)(work, side)
-    records: list[tuple[float, bool]] = []
-    while True:
-        inherited["barrier"].wait(ROUND_TIMEOUT_S)
-        # All clients read the same time, so they stop after the same round.
-        began = inherited["began"].value
-        counted = after_learning(records)
-        if counted and began > counted[0][0] + seconds:
-            return [*records, (began, True)]
+    process.update(call=call, barrier=barrier, began=began, rounds=itertools.count())
 
+
+def begin_round() -> float:
+    """Waits for the other clients. All get the same time, so they stop after the same round."""
+    process["barrier"].wait(ROUND_TIMEOUT_S)
+    return process["began"].value
+
+
+def run_client(seconds: float, client: int) -> Tally:
+    calls = failures = 0
+    first = now = begin_round()
+    while now < first + seconds:
         try:
-            call(Turn(len(records), client))
+            process["call"](Turn(next(process["rounds"]), client))
         except (OperationalError, sa.exc.OperationalError) as error:
             if "database is locked" not in str(error):
                 raise
-            records.append((began, False))
-        else:
-            records.append((began, True))
+            failures += 1
+        calls += 1
+        now = begin_round()
+    return Tally(calls, failures, now - first)
 
 
-def measure(work: str, side: Side, seconds: float) -> tuple[float, float]:
-    """Returns the successful calls per second, and the share of failed calls."""
+def measure(pool: ProcessPoolExecutor, seconds: float) -> Tally:
+    running = [pool.submit(run_client, seconds, client) for client in range(CLIENTS)]
+    calls, failures, times = zip(*(one.result() for one in running), strict=True)
+    return Tally(sum(calls), sum(failures), times[0])
+
+
+@contextmanager
+def clients(work: str, side: Side) -> Iterator[ProcessPoolExecutor]:
+    """Starts the clients on a new database, and lets the node learn."""
     create_database(side)
     # The first call loads modules, which the clients then share.
     if work in DJANGO:
@@ -384,44 +401,41 @@ def measure(work: str, side: Side, seconds: float) -> tuple[float, float]:
     gc.freeze()
 
     context = multiprocessing.get_context("fork")
-    began = inherited["began"] = context.Value("d")
+    began = context.Value("d")
 
-    def begin_round() -> None:
+    def note_time() -> None:
         began.value = time.monotonic()
 
-    inherited["barrier"] = context.Barrier(CLIENTS, begin_round)
-    with ProcessPoolExecutor(CLIENTS, context) as pool:
-        running = [pool.submit(run_client, work, side, seconds, n) for n in range(CLIENTS)]
-        each = [one.result() for one in running]
-
-    # The last record only has the time at which the last round ended.
-    end = each[0][-1][0]
-    counted = [record for records in each for record in after_learning(records[:-1])]
-    successes = sum(succeeded for _, succeeded in counted)
-    return successes / (end - counted[0][0]), 1 - successes / len(counted)
+    barrier = context.Barrier(CLIENTS, note_time)
+    with ProcessPoolExecutor(CLIENTS, context, start_client, (work, side, barrier, began)) as pool:
+        measure(pool, LEARNING_S)
+        yield pool
 
 
 def print_row(work: str, sides: list[Side], turns: int, seconds: float) -> None:
-    taken: dict[Side, list[tuple[float, float]]] = defaultdict(list)
     measured = [side for side in sides if work in DJANGO or not side.has_middleware]
-    for turn in range(turns):
-        first = turn % len(measured)
-        for side in measured[first:] + measured[:first]:
-            taken[side].append(measure(work, side, seconds))
+    taken: dict[Side, list[Tally]] = {side: [] for side in measured}
+    with ExitStack() as stack:
+        pools = {side: stack.enter_context(clients(work, side)) for side in measured}
+        for turn in range(turns):
+            first = turn % len(measured)
+            for side in measured[first:] + measured[:first]:
+                taken[side].append(measure(pools[side], seconds))
 
     cells = dict.fromkeys(sides, "-")
-    for side, figures in taken.items():
-        rates, failures = zip(*figures, strict=True)
-        # The mean shows a single failure, which the median would hide.
-        cells[side] = f"{statistics.median(rates):.0f}/s, {100 * statistics.mean(failures):.1f} %"
+    for side, tallies in taken.items():
+        rate = statistics.median((one.calls - one.failures) / one.seconds for one in tallies)
+        # A median would hide a single failure.
+        share = sum(one.failures for one in tallies) / sum(one.calls for one in tallies)
+        cells[side] = f"{rate:.0f}/s, {100 * share:.1f} %"
     print(f"| {work} | {' | '.join(cells.values())} |", flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("words", nargs="*", help="measure only the rows with one of these words")
-    parser.add_argument("--turns", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=1.0, help="counted in each measurement")
+    parser.add_argument("--turns", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=0.25, help="of each turn")
     parser.add_argument("--other", type=Path, help="another executable, for one more column")
     given = parser.parse_args()
 
