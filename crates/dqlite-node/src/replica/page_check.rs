@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_hours(24);
 const PAUSE_AFTER_DAMAGE: Duration = Duration::from_mins(10);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A step waits about a minute for the page file. One bad sector can make the probe fail for ever.
+/// A step waits about a minute for the page file. The error may never pass.
 const MAX_REPEATS: u32 = 300;
 /// The file keeps at most so many places with damage.
 const MAX_DAMAGED_PLACES: usize = 64;

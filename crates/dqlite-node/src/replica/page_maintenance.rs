@@ -122,6 +122,8 @@ impl Maintenance {
         };
         let round = replica.resources.damage.repair(&replica.store, &mut peers);
         if round.is_stuck {
+            // An idle node makes no sweep, and the damaged database may be dropped after a restart.
+            replica.store.page_file().save_failed_slots();
             self.next_repair = Instant::now() + REPAIR_PAUSE;
         }
 

@@ -11,6 +11,7 @@ use dqlite_log::names::{self, PAGES, RESERVE, TEMPORARY_PREFIX};
 use dqlite_log::{
     Directory, EntryKind, Loaded, LoadedSnapshot, SystemDirectory, is_lack_of_space, snapshot,
 };
+use dqlite_store::PageFile;
 
 use super::format_mark;
 use super::inspection::{claim, give_to_owner};
@@ -113,6 +114,7 @@ pub(crate) fn convert(
     }
     directory.sync()?;
     format_mark::clear(directory)?;
+    directory.remove(PageFile::FAILED_SLOTS)?;
     directory.remove(PAGES)?;
     directory.sync().map(|()| bytes)
 }

@@ -20,9 +20,6 @@ use crate::invariant::invariant;
 use crate::page::pool::{PAGE_BYTES, Page};
 use crate::sync::lock;
 
-/// A probe reads about so many slots, until one has a block.
-const PROBED_SLOTS: u32 = 64;
-
 /// The file `pages` of a data directory. It is created by the first checkpoint that needs it.
 pub struct PageFile {
     pub(super) directory: Arc<dyn Directory>,
@@ -41,10 +38,12 @@ pub struct PageFile {
     /// The slots that may be written before the next sweep is due.
     pub(super) sweep_budget: AtomicU32,
     /// Copies of the numbers in [`Space`], for threads that must not wait for a writer.
-    slots: AtomicU32,
+    pub(super) slots: AtomicU32,
     reusable_slots: AtomicU32,
     /// The slots that the running writer has written so far.
     pub(super) written_slots: AtomicU32,
+    /// The number of probes so far.
+    pub(super) probes: AtomicU32,
 }
 
 /// What the last sweep has found.
@@ -54,6 +53,8 @@ pub(super) struct Swept {
     pub(super) unreadable: BTreeSet<UnreadableNode>,
     /// The slots that may lie below one of those.
     pub(super) suspects: Slots,
+    /// The content of [`PageFile::FAILED_SLOTS`]; `None` until that file is read.
+    pub(super) saved_slots: Option<Vec<u8>>,
 }
 
 /// An inner node that a sweep could not read.
@@ -121,6 +122,7 @@ impl PageFile {
             slots: AtomicU32::new(0),
             reusable_slots: AtomicU32::new(0),
             written_slots: AtomicU32::new(0),
+            probes: AtomicU32::new(0),
         }
     }
 
@@ -241,28 +243,6 @@ impl PageFile {
             }
         }
         (intact, error)
-    }
-
-    /// Fails if the file cannot be read at all, as while its storage is disconnected.
-    pub fn probe(&self) -> io::Result<()> {
-        let Some(blocks) = self.blocks.get() else {
-            return Ok(());
-        };
-
-        // The system reads a hole without the disk, so only bytes other than zeros prove anything.
-        let slots = self.slots.load(Ordering::Relaxed);
-        let step = (slots / PROBED_SLOTS).max(1) as usize;
-        let mut failure = None;
-        for slot in (1..slots).step_by(step) {
-            let mut bytes = [0; PAGE_BYTES];
-            match blocks.uncached.read_at(&mut bytes, offset(slot)) {
-                Ok(()) if bytes != [0; PAGE_BYTES] => return Ok(()),
-                // A file that was cut is damaged, and its disk works.
-                Err(reason) if reason.kind() != ErrorKind::UnexpectedEof => failure = Some(reason),
-                _ => {}
-            }
-        }
-        failure.map_or(Ok(()), Err)
     }
 
     /// Writes all copies of a block again. The caller holds a tree that has the block. Otherwise a

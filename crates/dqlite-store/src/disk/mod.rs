@@ -35,8 +35,10 @@
 mod blocks;
 mod cache;
 mod damage_list;
+mod failed_slots;
 mod file;
 mod link;
+mod probe;
 mod root;
 mod space;
 mod sweep;

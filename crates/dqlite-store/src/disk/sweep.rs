@@ -109,7 +109,9 @@ impl PageFile {
             blocks.has_garbage.store(true, Ordering::Relaxed);
         }
         let (mut garbage, kept) = found?;
+        self.recall_failed_slots(&blocks, &mut swept);
         blocks.keep_bad_sectors(&mut garbage);
+        self.write_failed_slots(&blocks, &mut swept);
         debug_assert!(
             self.spares_all_tops(&garbage),
             "a sweep keeps each tree, also one that was written meanwhile"
@@ -152,7 +154,7 @@ impl PageFile {
         Ok((marker.garbage, kept))
     }
 
-    fn live_trees(&self) -> Vec<Arc<Tree>> {
+    pub(super) fn live_trees(&self) -> Vec<Arc<Tree>> {
         lock(&self.trees).iter().filter_map(Weak::upgrade).collect()
     }
 

@@ -6,7 +6,8 @@ use dqlite_log::names::PAGES;
 use dqlite_log::snapshot::is_disk_failure;
 use dqlite_log::{BadBlock, Directory as _, SimulatedDirectory};
 use dqlite_store::{
-    Access, BlockRequest, Connection, Error, IfExists, PAGE_BYTES, Repair, Snapshot, Transfer,
+    Access, BlockRequest, Connection, Error, IfExists, PAGE_BYTES, PageFile, Repair, Snapshot,
+    Transfer,
 };
 
 use crate::node::{NAME, Node, TIMEOUT, insert_pages, snapshot_bytes};
@@ -425,26 +426,68 @@ fn drop_behind_the_newest_root_asks_for_a_checkpoint_after_a_restart() {
 
 #[test]
 fn bad_sector_of_a_dropped_database_gets_no_new_page() {
-    let directory = SimulatedDirectory::new(0);
-    directory.refuse_holes();
-    let node = with_pages(&directory, 30);
-    let page = node.store.state(NAME).unwrap().page(20).unwrap().unwrap();
-    checkpoint(&node, &directory, 1).unwrap();
-    let slot = slots(&directory)
-        .iter()
-        .position(|it| *it == **page)
-        .unwrap();
-    directory.damage(PAGES, page.as_slice(), BadBlock::Unrepairable, false);
-    assert_eq!(damage(&node.store.snapshot()).len(), 1);
+    for restarts in [false, true] {
+        let directory = SimulatedDirectory::new(0);
+        directory.refuse_holes();
+        let mut node = with_pages(&directory, 30);
+        let page = node.store.state(NAME).unwrap().page(20).unwrap().unwrap();
+        checkpoint(&node, &directory, 1).unwrap();
+        let slot = slots(&directory).iter().position(|it| *it == **page);
+        directory.damage(PAGES, page.as_slice(), BadBlock::Unrepairable, false);
+        assert_eq!(damage(&node.store.snapshot()).len(), 1);
 
-    target(&node, NAME).drop_database().unwrap();
-    for index in [2, 3] {
-        checkpoint(&node, &directory, index).unwrap();
+        target(&node, NAME).drop_database().unwrap();
+        for index in [2, 3] {
+            checkpoint(&node, &directory, index).unwrap();
+        }
+        node.store.sweep().unwrap();
+        if restarts {
+            (node, _) = restart(&directory);
+            node.store.sweep().unwrap();
+        }
+        node.writer()
+            .script("CREATE TABLE t AS SELECT randomblob(400000)");
+        checkpoint(&node, &directory, 4).unwrap();
+
+        assert_eq!(slots(&directory)[slot.unwrap()], **page);
     }
-    node.store.sweep().unwrap();
-    node.writer()
-        .script("CREATE TABLE t AS SELECT randomblob(400000)");
-    checkpoint(&node, &directory, 4).unwrap();
+}
 
-    assert_eq!(slots(&directory)[slot], **page);
+#[test]
+fn wrong_list_of_failed_slots_keeps_no_space_and_is_removed() {
+    let directory = SimulatedDirectory::new(0);
+    let before = with_pages(&directory, 30);
+    checkpoint(&before, &directory, 1).unwrap();
+    target(&before, NAME).drop_database().unwrap();
+    for index in [2, 3] {
+        checkpoint(&before, &directory, index).unwrap();
+    }
+    let list = [0, 7, u32::MAX].map(u32::to_le_bytes);
+    directory.put(PageFile::FAILED_SLOTS, &list.as_flattened()[..11]);
+
+    let (node, _) = restart(&directory);
+    assert_eq!(node.store.sweep().unwrap(), 0);
+    assert!(!directory.files().contains_key(PageFile::FAILED_SLOTS));
+}
+
+#[test]
+fn bad_sectors_do_not_pass_for_an_unreadable_file() {
+    for spares_top in [true, false] {
+        let directory = SimulatedDirectory::new(0);
+        let node = with_pages(&directory, 300);
+        checkpoint(&node, &directory, 1).unwrap();
+
+        // With about 370 slots, the samples are 5 slots apart, and the first ones are 1, 6 and 11.
+        let slots = slots(&directory);
+        let spared = if spares_top { slots[1] } else { slots[99] };
+        for bytes in slots.iter().filter(|it| **it != spared) {
+            directory.damage(PAGES, bytes, BadBlock::Unreadable, false);
+        }
+        let passed = (0..10).filter(|_| node.store.page_file().probe().is_ok());
+        let passed = passed.count();
+        assert!(if spares_top { passed == 10 } else { passed > 0 });
+
+        directory.fail_reads(PAGES, true);
+        node.store.page_file().probe().unwrap_err();
+    }
 }
