@@ -19,8 +19,12 @@ use parking_lot::Mutex;
 const PASSING_ROUNDS: u32 = 3;
 /// After so many rounds without progress, the peers probably cannot help.
 const LASTING_ROUNDS: u32 = 5;
-/// From then on, a round asks the peers for so many single blocks.
-const TRIAL_BLOCKS: usize = 8;
+/// Each single block costs a connection to each peer. A round asks for no more blocks of a database
+/// after so many in a row were asked for in vain.
+const MAX_MISSES: u32 = 8;
+/// After so many rounds without progress, which take a minute, only one in a few asks the peers.
+const EAGER_ROUNDS: u32 = 30;
+const ROUNDS_PER_REQUEST: u32 = 8;
 /// A round rewrites at most so many pages of each database.
 const MAX_ROUND_PAGES: usize = 4096;
 
@@ -57,6 +61,8 @@ struct Record {
     failed_rounds: u32,
     /// The next round rewrites from this page on, so pages that nobody has hold up no others.
     next_page: u32,
+    /// The same for single blocks: the next round begins at this index of the known damage.
+    next_block: usize,
     /// The damage, once it counts as such.
     text: Option<String>,
     /// True if pages are lost, and not only out of reach with the whole file.
@@ -71,6 +77,13 @@ pub(crate) struct Round {
     pub(crate) damaged: Vec<String>,
     /// True if damage remains that this round could do nothing about. The next round should wait.
     pub(crate) is_stuck: bool,
+}
+
+impl Record {
+    /// Returns true if the present round may ask the other members for pages.
+    const fn asks_peers(&self) -> bool {
+        self.failed_rounds < EAGER_ROUNDS || self.failed_rounds.is_multiple_of(ROUNDS_PER_REQUEST)
+    }
 }
 
 impl DamagedDatabases {
@@ -182,15 +195,8 @@ fn repair_database(
     let mut is_pending = false;
     record.has_lost_pages = false;
 
-    // Each block costs a request to each peer. If they have not helped for long, a few blocks tell
-    // whether that has changed.
-    let mut expects_help = record.failed_rounds < LASTING_ROUNDS;
-    for (nth, damage) in all_damage.iter().enumerate() {
-        let repair = store.repair(damage, |request| {
-            let asks = expects_help || nth < TRIAL_BLOCKS;
-            asks.then(|| members.ask(&request)).into_iter().flatten()
-        });
-        expects_help |= matches!(repair, Repair::Done);
+    let outcomes = repair_blocks(store, all_damage, &mut record, members);
+    for (damage, repair) in outcomes {
         is_pending |= !matches!(repair, Repair::Needless | Repair::Done);
         let is_lost = match &repair {
             Repair::Lost(_) => true,
@@ -223,6 +229,13 @@ fn repair_database(
         return None;
     }
 
+    // A round that leaves the peers alone keeps its place among the pages.
+    if !record.asks_peers() && (record.text.is_some() || first_loss.is_none()) {
+        record.failed_rounds += 1;
+        round.is_stuck = true;
+        return Some(record);
+    }
+
     let wanted: Vec<u32> = wanted.into_iter().collect();
     let (now, later) = wanted.split_at(wanted.len().min(MAX_ROUND_PAGES));
     let rewritten = rewrite(all_damage[0].database(), now, members);
@@ -252,6 +265,38 @@ fn repair_database(
     Some(record)
 }
 
+/// Tries to write each block again in its place. Returns the results in the order of the damage.
+fn repair_blocks<'a>(
+    store: &Store,
+    all_damage: &'a [Damage],
+    record: &mut Record,
+    members: &mut dyn Members,
+) -> Vec<(&'a Damage, Repair)> {
+    let first = record.next_block % all_damage.len();
+    let mut misses = 0;
+
+    let mut outcomes = Vec::new();
+    for index in (first..all_damage.len()).chain(0..first) {
+        let damage = &all_damage[index];
+        let may_ask = record.asks_peers() && misses < MAX_MISSES;
+        let mut has_asked = false;
+        let repair = store.repair(damage, |request| {
+            has_asked = may_ask;
+            may_ask.then(|| members.ask(&request)).into_iter().flatten()
+        });
+
+        if has_asked {
+            let is_miss = matches!(repair, Repair::Lost(_) | Repair::Unreadable(_));
+            misses = if is_miss { misses + 1 } else { 0 };
+            record.next_block = index + 1;
+        }
+        outcomes.push((damage, repair));
+    }
+
+    outcomes.rotate_right(first);
+    outcomes
+}
+
 /// Returns true if the leader has rewritten any of these pages.
 fn rewrite(database: &[u8], numbers: &[u32], members: &mut dyn Members) -> io::Result<bool> {
     let mut has_progress = false;
@@ -264,4 +309,125 @@ fn rewrite(database: &[u8], numbers: &[u32], members: &mut dyn Members) -> io::R
         has_progress |= members.rewrite(&request)?;
     }
     Ok(has_progress)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use dqlite_log::names::PAGES;
+    use dqlite_log::{BadBlock, SimulatedDirectory};
+    use dqlite_store::{CheckPosition, Host, PAGE_BYTES, PageFile, Settings};
+
+    use super::*;
+
+    const DAMAGED_PAGES: u8 = 100;
+
+    struct IdleHost;
+
+    impl Host for IdleHost {
+        fn entry_ready(&self) {}
+
+        fn may_grow(&self) -> bool {
+            true
+        }
+
+        fn has_room(&self, _: u64, _: bool) -> bool {
+            true
+        }
+    }
+
+    /// Members of an earlier version, which send single pages and rewrite none.
+    #[derive(Default)]
+    struct OldMembers {
+        indexes: Vec<u8>,
+        requests: u32,
+    }
+
+    impl Members for OldMembers {
+        fn ask(&mut self, request: &BlockRequest) -> Vec<Vec<u8>> {
+            self.requests += 1;
+            let index = u8::try_from(request.indexes[0]).unwrap();
+            Vec::from_iter(self.indexes.contains(&index).then(|| page(index)))
+        }
+
+        fn rewrite(&mut self, _: &BlockRequest) -> io::Result<bool> {
+            self.requests += 1;
+            Err(io::ErrorKind::Unsupported.into())
+        }
+    }
+
+    fn page(index: u8) -> Vec<u8> {
+        let mut page = vec![index; PAGE_BYTES];
+        // The size of a page, in the place where a first page has it.
+        page[16..18].copy_from_slice(&[0x10, 0]);
+        page
+    }
+
+    fn damaged_pages(store: &Store) -> usize {
+        let (damage, _) = store.snapshot().check(&CheckPosition::default(), u32::MAX);
+        damage.len()
+    }
+
+    /// A store with one database, in which all pages but the first are damaged.
+    fn damaged_store() -> Store {
+        let directory = SimulatedDirectory::new(0);
+        let page_file = Arc::new(PageFile::new(Arc::new(directory.clone()), 0));
+        let settings = Settings {
+            group_commit: true,
+            page_file_threshold_bytes: 0,
+        };
+        let store = Store::new(settings, Arc::new(IdleHost), page_file);
+
+        let bytes = u64::from(DAMAGED_PAGES + 1) * PAGE_BYTES as u64;
+        let head = [1, 1, u64::from(b'a'), bytes, 0].map(u64::to_le_bytes);
+        let mut snapshot = head.as_flattened().to_vec();
+        snapshot.extend((0..=DAMAGED_PAGES).flat_map(page));
+        store.restore(&store.read_snapshot(&mut &snapshot[..]).unwrap());
+
+        store.page_file().clear_cache();
+        for index in 1..=DAMAGED_PAGES {
+            directory.damage(PAGES, &page(index), BadBlock::WrongBytes, false);
+        }
+        assert_eq!(damaged_pages(&store), usize::from(DAMAGED_PAGES));
+        store
+    }
+
+    #[test]
+    fn lasting_damage_costs_few_requests_and_is_mended_when_a_peer_returns() {
+        let (store, damaged) = (damaged_store(), DamagedDatabases::default());
+        let requests_in = |rounds, members: &mut OldMembers| {
+            members.requests = 0;
+            for _ in 0..rounds {
+                damaged.repair(&store, members);
+            }
+            members.requests
+        };
+
+        let mut members = OldMembers::default();
+        assert_eq!(requests_in(1, &mut members), MAX_MISSES + 1);
+        requests_in(EAGER_ROUNDS, &mut members);
+        assert_eq!(
+            requests_in(ROUNDS_PER_REQUEST, &mut members),
+            MAX_MISSES + 1
+        );
+        assert_eq!(damaged.names(), ["a"]);
+
+        members.indexes.extend(1..=DAMAGED_PAGES);
+        requests_in(ROUNDS_PER_REQUEST, &mut members);
+        assert_eq!(damaged_pages(&store), 0);
+        assert!(damaged.names().is_empty());
+    }
+
+    #[test]
+    fn pages_that_nobody_has_hold_up_no_later_page() {
+        let (store, damaged) = (damaged_store(), DamagedDatabases::default());
+        let mut members = OldMembers::default();
+        members.indexes.push(DAMAGED_PAGES);
+
+        for _ in 0..u32::from(DAMAGED_PAGES).div_ceil(MAX_MISSES) {
+            damaged.repair(&store, &mut members);
+        }
+        assert_eq!(damaged_pages(&store), usize::from(DAMAGED_PAGES) - 1);
+    }
 }
