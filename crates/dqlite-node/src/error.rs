@@ -269,7 +269,7 @@ impl HostError {
             let path = path.to_owned();
             return Self::DataDir { path, reason, full };
         }
-        Self::Start(reason)
+        Self::Start(with_advice_for_read_error(reason))
     }
 
     /// An error of the operating system about `admin_address`.
@@ -310,4 +310,19 @@ fn sentence(complaints: &[Complaint]) -> String {
         .map(ToString::to_string)
         .collect::<Vec<_>>()
         .join("; ")
+}
+
+/// Names the way out if the disk has failed to read the log or a snapshot.
+pub(crate) fn with_advice_for_read_error(reason: String) -> String {
+    // The errors of a directory keep only the text of the system's error.
+    let disk_error = io::Error::from(Errno::EIO).to_string();
+    if !reason.contains("read ") || !reason.contains(&disk_error) {
+        return reason;
+    }
+
+    format!(
+        "{reason}; check the disk. If the error lasts and the other members have a leader, replace \
+         this node. Otherwise copy its files to another disk with a tool that writes zeros for \
+         unreadable sectors, such as GNU ddrescue, and use the copy"
+    )
 }

@@ -11,6 +11,8 @@ use dqlite_log::{Directory, EntryKind, Loaded, Member, SystemDirectory, members}
 use dqlite_proto::{NodeInfo, Role};
 use dqlite_store::{PageFile, Snapshot};
 
+use crate::error::with_advice_for_read_error;
+
 /// The tools read pages in order, so their cache needs only a few tables.
 const CACHE_BYTES: u64 = 4 << 20;
 
@@ -135,12 +137,14 @@ pub(crate) fn load(directory: &Arc<dyn Directory>) -> io::Result<Loaded<CheckedS
         let databases = it.stored.as_ref().map(Snapshot::with_lost_blocks);
         databases.unwrap_or_default()
     };
-    dqlite_log::load_best(
+    let loaded = dqlite_log::load_best(
         &**directory,
         &snapshot_checker(directory),
         is_damaged,
         lost_parts,
-    )
+    );
+
+    loaded.map_err(|it| io::Error::new(it.kind(), with_advice_for_read_error(it.to_string())))
 }
 
 pub(crate) fn snapshot_checker(

@@ -5,11 +5,12 @@ use std::io::{self, Read as _};
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::Duration;
+use std::{mem, thread};
 
+use dqlite_log::names::PAGES;
 use dqlite_proto::{NodeInfo, Role};
-use dqlite_store::PAGE_BYTES;
+use dqlite_store::{PAGE_BYTES, PageFile};
 use rustix::fs::{AtFlags, CWD, SeekFrom, StatxAttributes, StatxFlags, seek, statx};
 use rustix::io::Errno;
 
@@ -26,6 +27,11 @@ use crate::time::unix_ms;
 const SPARE_BYTES: u64 = 32 << 20;
 /// A read error counts as damage after this time, about as in a running node.
 const PASSING_ERROR_TIME: Duration = Duration::from_secs(5);
+/// A failed block is read again at most so often.
+const MAX_RETRIES: u32 = 12;
+
+/// The blocks that could not be read, and the reasons.
+type FailedBlocks = Vec<(Range<u64>, io::Error)>;
 
 /// A recovered node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -193,7 +199,7 @@ fn copy_file(from: &Path, to: &Path) -> io::Result<Option<io::Error>> {
     file.set_len(source.metadata()?.len())?;
 
     // The holes of the page file stay holes.
-    let (mut end, mut unread) = (0, Vec::new());
+    let (mut end, mut data_bytes, mut failed) = (0, 0, Vec::new());
     loop {
         let start = match seek(&source, SeekFrom::Data(end)) {
             Err(Errno::NXIO) => break,
@@ -202,33 +208,62 @@ fn copy_file(from: &Path, to: &Path) -> io::Result<Option<io::Error>> {
         end = seek(&source, SeekFrom::Hole(start))?;
         seek(&source, SeekFrom::Start(start))?;
         seek(&file, SeekFrom::Start(start))?;
+        data_bytes += end - start;
 
         if io::copy(&mut (&mut source).take(end - start), &mut file).is_err() {
-            let failed = copy_readable_blocks(&source, &file, start..end)?;
-            unread.extend(failed.into_iter().map(|(block, _)| block));
+            failed.extend(copy_readable_blocks(&source, &file, start..end)?);
         }
     }
 
-    // One short outage could cover both the inspection and the copy, and would pass for damage.
-    if !unread.is_empty() {
-        thread::sleep(PASSING_ERROR_TIME);
-    }
-    let mut read_error = None;
-    for block in unread {
-        let failed = copy_readable_blocks(&source, &file, block)?.pop();
-        read_error = read_error.or(failed.map(|(_, reason)| reason));
-    }
-
+    let copy_block = |block| copy_readable_blocks(&source, &file, block);
+    let failed = retry(failed, PASSING_ERROR_TIME, copy_block)?;
     file.sync_all()?;
-    Ok(read_error)
+
+    let failed_bytes: u64 = failed.iter().map(|(it, _)| it.end - it.start).sum();
+    let Some((_, reason)) = failed.into_iter().next() else {
+        return Ok(None);
+    };
+
+    // Bad sectors do not take a whole file. The inspection may have met the same outage, and the
+    // copy would then pass for complete with zeros in place of all databases.
+    if failed_bytes == data_bytes && from.ends_with(PAGES) {
+        let text = format!(
+            "read {}: {reason}; no part of the file can be read. Check the disk, and recover again",
+            from.display()
+        );
+        return Err(io::Error::new(reason.kind(), text));
+    }
+    Ok(Some(reason))
+}
+
+/// Copies the failed blocks again after a pause. Returns those that still fail.
+///
+/// One short outage could cover both the inspection and the copy, and would pass for damage. It
+/// can also end in the middle of an attempt, so each attempt that gains a block is repeated.
+fn retry(
+    mut failed: FailedBlocks,
+    pause: Duration,
+    mut copy_block: impl FnMut(Range<u64>) -> io::Result<FailedBlocks>,
+) -> io::Result<FailedBlocks> {
+    for _ in 0..MAX_RETRIES {
+        let count = failed.len();
+        if count == 0 {
+            break;
+        }
+
+        thread::sleep(pause);
+        for (block, _) in mem::take(&mut failed) {
+            failed.extend(copy_block(block)?);
+        }
+        if failed.len() == count {
+            break;
+        }
+    }
+    Ok(failed)
 }
 
 /// Returns the blocks that could not be read. Only an error of a write is a failure.
-fn copy_readable_blocks(
-    source: &File,
-    copy: &File,
-    bytes: Range<u64>,
-) -> io::Result<Vec<(Range<u64>, io::Error)>> {
+fn copy_readable_blocks(source: &File, copy: &File, bytes: Range<u64>) -> io::Result<FailedBlocks> {
     let mut failed = Vec::new();
     for start in bytes.clone().step_by(PAGE_BYTES) {
         let end = bytes.end.min(start + PAGE_BYTES as u64);
@@ -256,6 +291,7 @@ fn is_transient(name: &str) -> bool {
         "dqlite-lock",
         "node.sock",
         LOST_TABLE,
+        PageFile::FAILED_SLOTS,
     ];
     ours.contains(&name) || name.starts_with("tmp-") || name.starts_with("corrupt-")
 }
@@ -263,6 +299,22 @@ fn is_transient(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn outage_that_ends_during_a_retry_costs_only_the_bad_sector() {
+        let failure = |block| (block, io::Error::other("read error"));
+        let mut reads = 0;
+        let copy_block = |block: Range<u64>| {
+            reads += 1;
+            let fails = reads <= 2 || block.start == 3;
+            Ok(Vec::from_iter(fails.then(|| failure(block))))
+        };
+
+        let failed = (0..5).map(|start| failure(start..start + 1)).collect();
+        let failed = retry(failed, Duration::ZERO, copy_block).unwrap();
+        let starts: Vec<_> = failed.iter().map(|(block, _)| block.start).collect();
+        assert_eq!(starts, [3]);
+    }
 
     #[test]
     fn copy_may_lack_only_the_blocks_that_were_known_as_damaged() {
