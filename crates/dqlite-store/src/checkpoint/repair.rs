@@ -102,6 +102,24 @@ impl Snapshot {
         (damage, None)
     }
 
+    /// Makes the first pages that reference entries could not make. After an error, the snapshot
+    /// must not be stored: its root would lose a page that the log and the last root still have.
+    pub(crate) fn complete_first_pages(&mut self) -> io::Result<()> {
+        let lacking = self.databases().filter(|(_, it)| it.has_lost_first_page());
+        let names: Vec<_> = lacking.map(|(name, _)| name.to_owned()).collect();
+
+        for name in names {
+            if let Err(reason) = self.state_mut(&name).complete_first_page() {
+                let text = format!(
+                    "{}; if that lasts, start the other members, or restore or drop the database",
+                    in_database(&name, &reason)
+                );
+                return Err(io::Error::new(reason.kind(), text));
+            }
+        }
+        Ok(())
+    }
+
     /// The slots of the page file in which a check or another read has met damage.
     pub fn failed_slots(&self) -> Vec<u32> {
         let tree = self.databases().find_map(|(_, state)| state.base());

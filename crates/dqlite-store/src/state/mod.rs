@@ -14,6 +14,7 @@
 //!
 //! Only the methods that return `io::Result` read the disk, and raft's thread calls none of them.
 
+mod first_page;
 mod overlay;
 pub(crate) mod read_set;
 
@@ -21,6 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fmt, io};
 
+use self::first_page::Replacement;
 use self::overlay::Overlay;
 use crate::disk::{Tree, Update, page_checksum, page_hash};
 use crate::invariant::invariant;
@@ -44,6 +46,8 @@ pub struct State {
     version: u64,
     /// The version whose pages the base has.
     base_version: u64,
+    /// Tells how to make the first page, if the overlay has a stand-in that is newer than the base.
+    replacement: Option<Arc<Replacement>>,
 }
 
 impl Default for State {
@@ -56,6 +60,7 @@ impl Default for State {
             lineage: new_lineage(),
             version: 0,
             base_version: 0,
+            replacement: None,
         }
     }
 }
@@ -90,33 +95,6 @@ impl State {
             Some(Location::Memory(page)) => Ok(Some(Page::clone(page))),
             Some(Location::Disk(base)) => base.page(number).map(Some),
         }
-    }
-
-    /// Like [`Self::page`], but tries the disk again for a first page that was lost at the start.
-    pub(crate) fn page_or_stored_first_page(&self, number: u32) -> io::Result<Option<Page>> {
-        match &self.base {
-            Some(base) if number == 1 && self.has_lost_first_page() && !self.has_changed(1) => {
-                base.page(1).map(Some)
-            }
-            _ => self.page(number),
-        }
-    }
-
-    /// The same state, with the first page of its base in place of the stand-in.
-    pub(crate) fn with_stored_first_page(&self, page: Page) -> Self {
-        let mut state = self.clone();
-        state.overlay.insert(1, self.base_version, page);
-        state
-    }
-
-    /// Returns true if the first page could not be read. No statement works until it is rewritten.
-    pub(crate) fn has_lost_first_page(&self) -> bool {
-        self.overlay.get(1).is_some_and(header::is_lost)
-    }
-
-    /// Returns true if the first page is lost only to a read error, which may pass.
-    pub(crate) fn has_unread_first_page(&self) -> bool {
-        self.overlay.get(1).is_some_and(header::is_unread)
     }
 
     /// Returns true if this page was written since the checkpoint.
@@ -362,10 +340,16 @@ impl State {
                 overlay.insert(number, version, Page::clone(page));
             });
 
+        // Once the base has the first page, the replacement would only keep old trees.
+        let first = overlay.get_with_version(1);
+        let is_first_newer = first.is_some_and(|(_, version)| version > base_version);
+        let replacement = self.replacement.clone().filter(|_| is_first_newer);
+
         Self {
             overlay,
             base,
             base_version,
+            replacement,
             ..*self
         }
     }
@@ -383,6 +367,9 @@ impl State {
     }
 
     fn set(&mut self, number: u32, page: Page) {
+        if number == 1 {
+            self.replacement = None;
+        }
         self.overlay.insert(number, self.version, page);
         self.page_count = self.page_count.max(number);
     }

@@ -3,7 +3,6 @@
 use std::iter;
 
 use dqlite_log::names::PAGES;
-use dqlite_log::snapshot::is_disk_failure;
 use dqlite_log::{BadBlock, Directory as _, SimulatedDirectory};
 use dqlite_store::{
     Access, BlockRequest, Connection, Error, IfExists, PAGE_BYTES, PageFile, Repair, Snapshot,
@@ -189,26 +188,86 @@ fn copy_of_a_database_whose_first_page_is_lost_leaves_the_target() {
     }
 }
 
+/// A node that has started while its page file failed, and has then applied 80 references between
+/// two databases. Also returns a sound member.
+fn with_references_during_read_errors(directory: &SimulatedDirectory) -> (Node, Node) {
+    let before = with_pages(directory, 3);
+    let other = before.open("other", Access::ReadWrite, TIMEOUT);
+    other.script("CREATE TABLE t (a); CREATE TABLE u (a); CREATE TABLE v (a)");
+    checkpoint(&before, directory, 1).unwrap();
+    let stored_entries = before.log().len();
+    for (name, source) in [("other", NAME), (NAME, "other")].repeat(40) {
+        let copied = target(&before, name).copy(source, IfExists::Replace, Transfer::Reference);
+        copied.unwrap();
+    }
+    target(&before, "other").drop_database().unwrap();
+    let peer = copy_in_memory(&before);
+
+    directory.fail_reads(PAGES, true);
+    let (node, _) = restart(directory);
+    for entry in &before.log()[stored_entries..] {
+        node.store.apply(entry).unwrap();
+    }
+    assert!(read_error(&node).contains("page 1 cannot be read"));
+    (node, peer)
+}
+
 #[test]
-fn copy_is_not_replayed_while_a_read_error_hides_the_first_page() {
+fn references_during_read_errors_need_no_peer_once_the_errors_pass() {
+    for repairs_first in [true, false] {
+        let directory = SimulatedDirectory::new(0);
+        let (node, peer) = with_references_during_read_errors(&directory);
+        let refused = checkpoint(&node, &directory, 2).unwrap_err().to_string();
+        assert!(refused.starts_with("the database \"app\""), "{refused}");
+
+        directory.fail_reads(PAGES, false);
+        node.store.sweep().unwrap();
+        if repairs_first {
+            mend(&node, None);
+            assert!(node.file() == peer.file());
+        }
+        checkpoint(&node, &directory, 2).unwrap();
+        mend(&node, None);
+        assert!(node.file() == peer.file());
+        assert!(restart(&directory).0.file() == peer.file());
+
+        checkpoint(&node, &directory, 3).unwrap();
+        assert_eq!(node.store.sweep().unwrap(), node.store.bytes());
+    }
+}
+
+#[test]
+fn peer_or_drop_lets_checkpoints_go_on_after_references_during_lasting_errors() {
+    for has_peer in [true, false] {
+        let directory = SimulatedDirectory::new(0);
+        let (node, peer) = with_references_during_read_errors(&directory);
+        if has_peer {
+            let ask = |it| iter::once(peer.store.snapshot().read_blocks_or_marks(&it).unwrap());
+            let entry = target(&node, NAME).rewrite(&[1], ask).unwrap();
+            entry.unwrap().wait().unwrap();
+        } else {
+            target(&node, NAME).drop_database().unwrap();
+        }
+
+        node.store.checkpoint(&mut node.store.snapshot()).unwrap();
+        directory.fail_reads(PAGES, false);
+        assert!(!has_peer || node.file() == peer.file());
+    }
+}
+
+#[test]
+fn reference_to_a_lost_first_page_stops_no_checkpoint() {
     let directory = SimulatedDirectory::new(0);
     let before = with_pages(&directory, 3);
     checkpoint(&before, &directory, 1).unwrap();
     let copied = target(&before, "copy").copy(NAME, IfExists::Fail, Transfer::Reference);
     copied.unwrap();
-    let entry = before.log().pop().unwrap();
+    flip_both(&directory, first_page(&directory, &before));
 
-    directory.fail_reads(PAGES, true);
     let (node, _) = restart(&directory);
-    let error = node.store.apply(&entry).unwrap_err();
-    assert!(error.to_string().contains("read error"), "{error}");
-    assert!(is_disk_failure(&error.into()));
-
-    directory.fail_reads(PAGES, false);
-    let (node, _) = restart(&directory);
-    node.store.apply(&entry).unwrap();
-    let copy = node.open("copy", Access::ReadWrite, TIMEOUT);
-    assert_eq!(copy.value(SUM), before.reader().value(SUM));
+    node.store.apply(&before.log().pop().unwrap()).unwrap();
+    checkpoint(&node, &directory, 2).unwrap();
+    assert!(node.store.state("copy").unwrap().page(1).is_err());
 }
 
 #[test]
