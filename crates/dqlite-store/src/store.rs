@@ -243,26 +243,16 @@ impl Store {
             match Command::parse(entry)? {
                 Command::Nothing => {}
                 Command::Frames(frames) => self.apply_frames(&frames)?,
-                Command::Reference { database, source } => {
-                    self.apply_reference(&database, &source)?;
-                }
+                Command::Reference { database, source } => self.apply_reference(&database, &source),
             }
             Ok(())
         })
     }
 
-    fn apply_reference(&self, database: &[u8], source: &[u8]) -> Result<(), FormatError> {
+    fn apply_reference(&self, database: &[u8], source: &[u8]) {
         let database = lock(&self.shared.catalog).database(database);
         let source = lock(&self.shared.catalog).database(source);
         let state = source.state(Presence::Stored);
-
-        // The new first page is made of both old ones. Without them it is lost, and the next
-        // checkpoint would make that final, although a later start might read them.
-        for involved in [&source, &database] {
-            if state.is_some() && involved.committed().state.has_unread_first_page() {
-                return Err(FormatError::unread_first_page(&involved.name));
-            }
-        }
 
         // This draft gives its pages away. It is emptied first, because the second step wakes its
         // author, who deletes what it still finds there. Other drafts need that deletion, because
@@ -271,7 +261,6 @@ impl Store {
             source.forget();
         }
         database.apply_reference(state);
-        Ok(())
     }
 
     fn apply_frames(&self, frames: &Frames<'_>) -> Result<(), FormatError> {

@@ -79,11 +79,6 @@ pub fn disk_failure(reason: io::Error) -> io::Error {
     io::Error::new(reason.kind(), DiskFailure(reason))
 }
 
-/// Returns true for a result of [`disk_failure`].
-pub fn is_disk_failure(reason: &io::Error) -> bool {
-    matches!(reason.get_ref(), Some(inner) if inner.is::<DiskFailure>())
-}
-
 /// Writes a durable snapshot. `write_data` creates the data, usually with [`write_data()`].
 pub fn write(
     directory: &dyn Directory,

@@ -376,6 +376,8 @@ mod tests {
         let settings = Settings {
             group_commit: true,
             page_file_threshold_bytes: 0,
+            spill_bytes: u64::MAX,
+            draft_window_bytes: 0,
         };
         let store = Store::new(settings, Arc::new(IdleHost), page_file);
 

@@ -207,7 +207,8 @@ fn lacks_disk_space(disk: &str, grows: bool, room_bytes: u64) -> Failure {
     } else if grows {
         format!(
             "refused: {disk} is almost full, so databases cannot grow; delete data, or free some \
-             space"
+             space. A delete that needs new pages, as in a full-text table, is refused too; then \
+             drop a table, an index or a database"
         )
     } else {
         format!(

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_log::Position;
-use dqlite_log::snapshot::{Description, is_disk_failure};
+use dqlite_log::snapshot::Description;
 
 use super::snapshot_job::SnapshotJob;
 use super::write_queue::WriteRequest;
@@ -121,13 +121,9 @@ impl Driver {
 
         self.publish_commit(committed);
         if let Err(reason) = self.machine.apply(entry) {
-            // A node with damage gives up its data. An error of the disk may pass.
-            let text = format!("entry {index} of the log: {reason}");
-            if is_disk_failure(&reason) {
-                self.fail(Error::Other(text));
-            } else {
-                self.fail(Error::Damaged(text));
-            }
+            self.fail(Error::Damaged(format!(
+                "entry {index} of the log: {reason}"
+            )));
             return false;
         }
 

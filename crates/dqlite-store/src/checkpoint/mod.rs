@@ -98,6 +98,7 @@ impl Store {
     ///
     /// No sweep frees the blocks of the root while the caller keeps `snapshot`.
     pub fn store_pages(&self, snapshot: &mut Snapshot) -> io::Result<Vec<u8>> {
+        snapshot.complete_first_pages()?;
         self.write_pages(snapshot)?;
         self.page_file.mark_used();
 

@@ -278,7 +278,7 @@ impl Database {
         let mut aftermath = None;
         if let Some(source) = source {
             // The two databases go separate ways from here, so the copy begins a lineage.
-            let state = replacing(&source.fork(), &versions.committed);
+            let state = source.fork().replacing(&versions.committed);
             let number = versions.next_number();
             aftermath = Some(self.commit(&mut versions, Some(state), number));
             outcome = Outcome::Committed;
@@ -427,19 +427,6 @@ impl Database {
             _before: mem::replace(&mut versions.committed, after),
         }
     }
-}
-
-/// `new` as the successor of `before`: its header gets a schema version that no connection knows.
-///
-/// The result depends on both first pages. A member that has lost one of them must not guess,
-/// because its replica would differ from the others.
-fn replacing(new: &State, before: &State) -> State {
-    let first = if new.has_lost_first_page() || before.has_lost_first_page() {
-        header::lost()
-    } else {
-        header::replacing(new.first_page(), new.page_count(), before.first_page())
-    };
-    new.with([(1, first)].into_iter(), new.page_count())
 }
 
 /// What remains to do after a commit. Dropping it wakes the watchers, and frees the former state.

@@ -10,8 +10,6 @@ pub(crate) mod snapshot;
 
 use std::io::{self, Read};
 
-use dqlite_log::snapshot::disk_failure;
-
 const WORD_BYTES: usize = 8;
 /// SQLite opens no database with a name of even half this length.
 const MAX_NAME_BYTES: usize = 1024;
@@ -54,22 +52,9 @@ enum Problem {
     TrailingBytes,
 }
 
-impl FormatError {
-    /// An entry needs a first page that the disk did not deliver.
-    pub(crate) fn unread_first_page(database: &[u8]) -> Self {
-        let reason = "the disk has reported a read error; check the disk, and start the node again";
-        Problem::Disk(io::Error::other(reason)).of_database("page 1", database)
-    }
-}
-
-/// An error of the disk is marked as such, so that it does not pass for damage.
 impl From<FormatError> for io::Error {
     fn from(error: FormatError) -> Self {
-        if matches!(error.problem, Problem::Disk(_)) {
-            disk_failure(Self::other(error))
-        } else {
-            Self::other(error)
-        }
+        Self::other(error)
     }
 }
 
