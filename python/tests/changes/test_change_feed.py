@@ -177,10 +177,10 @@ def test_transaction_whose_changes_cannot_be_stored_is_rolled_back(db):
 
 
 @pytest.mark.slow
-def test_statement_over_the_limit_is_refused(db):
-    with pytest.raises(dqlite.OperationalError, match="128 MiB"), db.transaction():
-        db.execute("INSERT INTO t VALUES (1, zeroblob(70000000)), (2, zeroblob(70000001))")
-    assert (db.fetch("SELECT id FROM t"), feed(db)) == ([], [])
+def test_statement_over_128_mib_reports_its_table_as_altered(db):
+    db.execute("INSERT INTO t VALUES (1, zeroblob(70000000)), (2, zeroblob(70000001))")
+    assert db.fetchval("SELECT count(*) FROM t") == 2
+    assert [(one.changes, one.altered) for one in db.changes()] == [([], ["t"])]
 
 
 def test_retention_is_bounded_and_keeps_whole_transactions(db):

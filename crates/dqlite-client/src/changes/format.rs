@@ -54,7 +54,13 @@ pub fn put_changes(
     let letters: Vec<u8> = operations.iter().map(|it| *it as u8).collect();
     put_blob(data, table.as_bytes());
     put_blob(data, &letters);
-    put_blob(data, &body(columns, rows));
+
+    // The rows can be large, so the body is written in place, and then its length before it.
+    put_u64(data, 0);
+    let start = data.len();
+    put_body(data, columns, rows);
+    let length = ((data.len() - start) as u64).to_le_bytes();
+    data[start - length.len()..start].copy_from_slice(&length);
 }
 
 /// Appends the note that a table was altered.
@@ -66,7 +72,9 @@ pub fn put_altered(data: &mut Vec<u8>, table: &str) {
 
 /// Decodes a row from [`put_row`].
 pub fn row(columns: &Columns, row: &[u8]) -> Option<Row> {
-    rows_of(&body(columns, row).into())?.pop()
+    let mut body = Vec::new();
+    put_body(&mut body, columns, row);
+    rows_of(&body.into())?.pop()
 }
 
 /// Adds the data of a transaction to its set; `None` if it is malformed.
@@ -103,15 +111,14 @@ pub(super) fn decode(data: &Bytes, set: &mut ChangeSet) -> Option<()> {
     Some(())
 }
 
-fn body(columns: &Columns, rows: &[u8]) -> Vec<u8> {
-    let mut body = Vec::new();
-    put_u64(&mut body, columns.len() as u64);
+/// Appends whole words.
+fn put_body(body: &mut Vec<u8>, columns: &Columns, rows: &[u8]) {
+    put_u64(body, columns.len() as u64);
     for name in columns.names() {
-        put_text(&mut body, name.as_bytes());
+        put_text(body, name.as_bytes());
     }
     body.extend_from_slice(rows);
-    put_u64(&mut body, rows::DONE);
-    body
+    put_u64(body, rows::DONE);
 }
 
 fn rows_of(body: &Bytes) -> Option<Vec<Row>> {

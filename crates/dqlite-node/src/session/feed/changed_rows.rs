@@ -1,28 +1,40 @@
 //! Collects the rows that one statement changes in tracked tables.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::mem;
 use std::ops::Range;
 use std::sync::Arc;
 
 use dqlite_client::changes::{Operation, format};
 use dqlite_proto::sql::quote_identifier;
-use dqlite_proto::{Code, Failure, ValueRef};
+use dqlite_proto::{Failure, ValueRef};
 use dqlite_store::rusqlite::types::ValueRef as Stored;
 use dqlite_store::rusqlite::{self, Connection, params_from_iter};
 use dqlite_store::{Preupdate, RowImage};
 
+use super::budget::Allowance;
 use super::tracking::{Key, Table, Tracking};
 use crate::session::bind::{from_sqlite, to_sqlite};
-use crate::session::failures::{failure, of_sqlite};
-
-/// The most that the old and new rows of one statement may take. The rows wait in memory.
-const MAX_STATEMENT_BYTES: usize = 128 << 20;
+use crate::session::failures::of_sqlite;
 
 pub(super) struct Collector {
     tables: Vec<Arc<Table>>,
     dropped: Dropped,
-    rows: Result<ChangedRows, Failure>,
+    allowance: Allowance,
+    collected: Result<Collected, Failure>,
+}
+
+/// What a statement has changed.
+pub(super) enum Collected {
+    Rows(ChangedRows),
+    /// The rows have exceeded the allowance, so only the names of their tables are known.
+    Tables(BTreeSet<String>),
+}
+
+impl Default for Collected {
+    fn default() -> Self {
+        Self::Rows(ChangedRows::default())
+    }
 }
 
 /// With foreign keys, DROP TABLE first deletes all rows. A rebuild has copied them, so these
@@ -40,6 +52,8 @@ pub(super) struct ChangedRows {
     /// The old and new rows of all runs.
     images: Vec<Image>,
     bytes: Vec<u8>,
+    /// The names of the table and its columns, for each run.
+    name_bytes: usize,
 }
 
 /// Consecutive changes of one table.
@@ -65,12 +79,14 @@ impl Collector {
         Some(Self {
             tables: tracking.tables.values().flatten().cloned().collect(),
             dropped: Dropped::Nothing,
-            rows: Ok(ChangedRows::default()),
+            allowance: Allowance::default(),
+            collected: Ok(Collected::default()),
         })
     }
 
     /// Call this before each statement.
-    pub(super) fn begin(&mut self, is_drop: bool) {
+    pub(super) fn begin(&mut self, is_drop: bool, allowance: Allowance) {
+        self.allowance = allowance;
         self.dropped = if is_drop {
             Dropped::Unknown
         } else {
@@ -92,18 +108,25 @@ impl Collector {
             return;
         };
 
-        // A hook cannot fail its statement. So the failure waits for the end of the statement, and
-        // the rows are freed at once.
-        if let Ok(rows) = &mut self.rows
-            && let Err(failure) = rows.add(table, change)
-        {
-            self.rows = Err(failure);
+        match &mut self.collected {
+            Ok(Collected::Rows(rows)) => {
+                // A hook cannot fail its statement, so a failure waits for the end of that.
+                if let Err(failure) = rows.add(table, change) {
+                    self.collected = Err(failure);
+                } else if rows.exceed(self.allowance) {
+                    self.collected = Ok(Collected::Tables(rows.table_names()));
+                }
+            }
+            Ok(Collected::Tables(names)) if !names.contains(&table.name) => {
+                names.insert(table.name.clone());
+            }
+            Ok(Collected::Tables(_)) | Err(_) => {}
         }
     }
 
     /// Returns the changes since the last call.
-    pub(super) fn take(&mut self) -> Result<ChangedRows, Failure> {
-        mem::replace(&mut self.rows, Ok(ChangedRows::default()))
+    pub(super) fn take(&mut self) -> Result<Collected, Failure> {
+        mem::replace(&mut self.collected, Ok(Collected::default()))
     }
 }
 
@@ -144,6 +167,18 @@ impl ChangedRows {
         Ok(is_there == was_added)
     }
 
+    fn exceed(&self, allowance: Allowance) -> bool {
+        // A trigger can begin a run with each row, and the log has the column names of each run.
+        let lists = self.runs.len() * size_of::<Run>() + self.images.len() * size_of::<Image>();
+        self.bytes.len() > allowance.row_bytes
+            || self.bytes.len() + self.name_bytes + lists > allowance.memory_bytes
+    }
+
+    fn table_names(&self) -> BTreeSet<String> {
+        let names: BTreeSet<_> = self.runs.iter().map(|run| &run.table.name).collect();
+        names.into_iter().cloned().collect()
+    }
+
     fn add(&mut self, table: &Arc<Table>, change: &Preupdate<'_>) -> Result<(), Failure> {
         let (images, bytes) = (self.images.len(), self.bytes.len());
         for (image, is_new) in [(&change.old, false), (&change.new, true)] {
@@ -154,6 +189,10 @@ impl ChangedRows {
 
         // A change continues the last run if that run is of the same table.
         let last = self.runs.pop_if(|run| Arc::ptr_eq(&run.table, table));
+        if last.is_none() {
+            let columns: usize = table.names.names().iter().map(|it| it.len()).sum();
+            self.name_bytes += table.name.len() + columns;
+        }
         let mut run = last.unwrap_or_else(|| Run {
             table: Arc::clone(table),
             operations: Vec::new(),
@@ -190,16 +229,7 @@ impl ChangedRows {
             bytes: start..self.bytes.len(),
             is_new,
         });
-
-        if self.bytes.len() <= MAX_STATEMENT_BYTES {
-            return Ok(());
-        }
-        let message = format!(
-            "refused: the old and new rows of one statement may have {} MiB in tracked tables; \
-             the transaction was rolled back; change fewer rows at a time",
-            MAX_STATEMENT_BYTES >> 20
-        );
-        Err(failure(Code::FULL, message))
+        Ok(())
     }
 }
 

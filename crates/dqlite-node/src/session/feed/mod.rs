@@ -12,11 +12,13 @@
 //! the session has not read, so a database without tracking has no hook, and its sessions read the
 //! schema only when it has changed.
 
+mod budget;
 mod changed_rows;
 mod log;
 mod tracking;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -27,7 +29,8 @@ use dqlite_store::rusqlite::functions::FunctionFlags;
 use dqlite_store::{ChangeCounts, Connection, Counts, PreupdateHook, rusqlite};
 use parking_lot::Mutex;
 
-use self::changed_rows::{ChangedRows, Collector};
+use self::budget::Budget;
+use self::changed_rows::{Collected, Collector};
 use self::log::Log;
 use self::tracking::Tracking;
 use super::failures::of_sqlite;
@@ -41,6 +44,9 @@ pub(crate) struct Feed<'a> {
     tracking: RefCell<Tracking>,
     log: RefCell<Log<'a>>,
     transaction: Cell<Transaction>,
+    budget: Budget,
+    /// The tables whose rows the open transaction has dropped, and that its log reports as altered.
+    unrecorded: RefCell<BTreeSet<String>>,
     schema_changes: Cell<u64>,
 }
 
@@ -54,6 +60,8 @@ pub(crate) trait ClientCalls {
 struct Transaction {
     /// The tag of its rows in the log.
     tag: Option<i64>,
+    /// What it has appended to the log, also behind a savepoint that was rolled back.
+    recorded_bytes: usize,
     has_changed_schema: bool,
     /// True after any statement about a schema, also about that of the temporary tables.
     has_defined: bool,
@@ -85,8 +93,16 @@ impl<'a> Feed<'a> {
             tracking: RefCell::default(),
             log: RefCell::new(Log::new(connection.sqlite(), clock)),
             transaction: Cell::default(),
+            budget: Budget::default(),
+            unrecorded: RefCell::default(),
             schema_changes: Cell::new(0),
         }
+    }
+
+    /// Records fewer rows of a statement and of a transaction if the node has little memory.
+    pub(crate) const fn with_memory_limit(mut self, memory_limit: Option<u64>) -> Self {
+        self.budget = Budget { memory_limit };
+        self
     }
 
     /// The counters of changed rows, without the rows of the log.
@@ -113,7 +129,8 @@ impl<'a> Feed<'a> {
 
         let mut step = || {
             if let Some(changed) = &*self.changed.borrow() {
-                changed.lock().begin(verb == Verb::Drop);
+                let allowance = self.budget.allowance(self.transaction.get().recorded_bytes);
+                changed.lock().begin(verb == Verb::Drop, allowance);
             }
             step()
         };
@@ -152,6 +169,10 @@ impl<'a> Feed<'a> {
         if is_new {
             transaction = Transaction::default();
         }
+        // A rollback to a savepoint may remove the report from the log.
+        if is_new || verb == Verb::Rollback {
+            self.unrecorded.borrow_mut().clear();
+        }
         transaction.has_defined |= defines;
         self.transaction.set(transaction);
     }
@@ -179,7 +200,7 @@ impl<'a> Feed<'a> {
         // The rows leave the collector in any case, or the next statement would log them.
         let collected = match &*self.changed.borrow() {
             Some(changed) => changed.lock().take(),
-            None => Ok(ChangedRows::default()),
+            None => Ok(Collected::default()),
         };
         // The statement has only read, has written to private pages, or was rolled back.
         if !self.connection.has_unpublished_writes() {
@@ -187,10 +208,15 @@ impl<'a> Feed<'a> {
         }
 
         // The writes may be those of earlier statements, or the node's own to `sqlite_sequence`.
-        let rows = collected?;
         let mut data = Vec::new();
-        if has_succeeded || rows.are_kept(sqlite)? {
-            rows.encode(&mut data);
+        match collected? {
+            Collected::Rows(rows) => {
+                if has_succeeded || rows.are_kept(sqlite)? {
+                    rows.encode(&mut data);
+                }
+            }
+            // Nothing shows whether a failed statement was kept, and a needless report is harmless.
+            Collected::Tables(names) => self.report_unrecorded(names, &mut data),
         }
         self.follow_schema(verb, &mut data).map_err(of_sqlite)?;
 
@@ -199,6 +225,17 @@ impl<'a> Feed<'a> {
         match retention_bytes {
             Some(bytes) if !data.is_empty() => self.append(&data, bytes).map_err(of_sqlite),
             _ => Ok(()),
+        }
+    }
+
+    /// Reports each table once, so that the log of a transaction of many statements stops growing.
+    fn report_unrecorded(&self, names: BTreeSet<String>, data: &mut Vec<u8>) {
+        let mut reported = self.unrecorded.borrow_mut();
+        for name in names {
+            if !reported.contains(&name) {
+                format::put_altered(data, &name);
+                reported.insert(name);
+            }
         }
     }
 
@@ -267,6 +304,7 @@ impl<'a> Feed<'a> {
         let mut transaction = self.transaction.get();
         let retention_bytes = transaction.tag.is_none().then_some(retention_bytes);
         let tag = *transaction.tag.get_or_insert_with(|| fastrand::i64(..));
+        transaction.recorded_bytes = transaction.recorded_bytes.saturating_add(data.len());
         self.transaction.set(transaction);
 
         let appended = self.log.borrow_mut().append(tag, data, retention_bytes);

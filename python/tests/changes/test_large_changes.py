@@ -1,0 +1,83 @@
+"""The change feed reports a table as altered if its changed rows need too much memory."""
+
+from __future__ import annotations
+
+import pytest
+
+import dqlite
+from dqlite.testing import free_addresses
+
+# An update that changes no value writes no page, but has an old and a new row of 1 MiB each.
+TOUCH = "UPDATE t SET state = state WHERE id <= ?"
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    """A statement may record 16 MiB here, and a transaction 32 MiB."""
+    (address,) = free_addresses(1)
+    with dqlite.Node(address, tmp_path_factory.mktemp("node"), memory_limit_bytes=64 << 20) as node:
+        yield node
+
+
+@pytest.fixture(scope="module")
+def db(node):
+    with node.connect("app") as conn:
+        conn.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, state UNIQUE, body)")
+        conn.execute("CREATE TABLE other (n)")
+        for number in range(1, 11):
+            conn.execute("INSERT INTO t VALUES (?1, ?1, zeroblob(1 << 20))", number)
+        conn.track_changes("t")
+        conn.track_changes("other")
+        yield conn
+
+
+def reports(db, cursor):
+    """The tables of the changes, and the altered tables, by transaction."""
+    return [([it.table for it in one.changes], list(one.altered)) for one in db.changes(cursor)]
+
+
+def test_only_the_large_statement_loses_its_rows(db):
+    cursor = db.change_cursor()
+    with db.transaction():
+        db.execute("INSERT INTO other VALUES (1)")
+        assert db.execute(TOUCH, 10).rowcount == 10
+        assert db.fetchval("SELECT changes()") == 10
+        db.execute(TOUCH, 1)
+    db.execute(TOUCH, 10)
+
+    assert reports(db, cursor) == [(["other", "t"], ["t"]), ([], ["t"])]
+
+
+def test_report_is_repeated_after_a_rollback_to_a_savepoint(db):
+    cursor = db.change_cursor()
+    with db.transaction():
+        db.execute("SAVEPOINT before")
+        db.execute(TOUCH, 10)
+        db.execute("ROLLBACK TO before")
+        db.execute(TOUCH, 10)
+
+    assert reports(db, cursor) == [([], ["t"])]
+
+
+@pytest.mark.parametrize(("resolution", "expected"), [("ABORT", []), ("FAIL", [([], ["t"])])])
+def test_failed_statement_is_reported_if_it_is_kept(db, resolution, expected):
+    cursor = db.change_cursor()
+    with pytest.raises(dqlite.IntegrityError):
+        db.execute(f"UPDATE OR {resolution} t SET state = iif(id = 10, -1, -id)")
+
+    assert reports(db, cursor) == expected
+
+
+def test_transaction_of_many_statements_stops_recording_rows(db):
+    cursor = db.change_cursor()
+    with db.transaction():
+        # The rollbacks keep the commit small. Their rows count nevertheless.
+        for _ in range(17):
+            db.execute("SAVEPOINT before")
+            db.execute(TOUCH, 1)
+            db.execute("ROLLBACK TO before")
+        for _ in range(3):
+            db.execute(TOUCH, 1)
+    db.execute(TOUCH, 1)
+
+    assert reports(db, cursor) == [([], ["t"]), (["t"], [])]
