@@ -15,6 +15,7 @@ __all__ = [
     "FENCE_WRITE",
     "HANDSHAKE",
     "JOB_CHANGES",
+    "JOB_LOCK_TIMEOUT",
     "JOB_SCHEMA",
     "JOB_SQL",
     "LEASE_HOLDER",
@@ -280,6 +281,7 @@ LEASE_SCHEMA: list[str]
 LEASE_HOLDER: str
 DUPLICATE_COLUMN: str
 MAX_CLAIMING_CALLS: int
+JOB_LOCK_TIMEOUT: float
 REPEAT_TIMEOUT: float
 MAX_REPEAT_PAUSE: float
 
@@ -428,6 +430,8 @@ class Config:
     def database(self) -> str: ...
     @property
     def timeout(self) -> float: ...
+    @property
+    def has_default_timeout(self) -> bool: ...
     @property
     def connect_timeout(self) -> float: ...
 

@@ -45,14 +45,17 @@ async def refuse_transaction(caller: Executor | None, refusal: str) -> None:
         raise exceptions.ProgrammingError(text, outcome="not_sent")
 
 
-async def passes_guard(core: Executor, guard: tuple[str, tuple[Any, ...], None]) -> bool:
+async def passes_guard(
+    core: Executor, guard: tuple[str, tuple[Any, ...], None], lock_timeout: float
+) -> bool:
     """Run the write that only the holder of a row can make; return whether the row has changed.
 
     As the first statement of a deferred transaction the guard takes the write lock, one round trip
-    later than an immediate one. It is repeated after BUSY, which would cost a job an attempt.
+    later than an immediate one. BUSY would cost a job an attempt, so the guard is repeated for
+    `lock_timeout` seconds.
     """
     sql, args, _ = guard
-    deadline = monotonic() + max(core.options.busy_timeout, _native.REPEAT_TIMEOUT)
+    deadline = monotonic() + max(core.options.busy_timeout, lock_timeout)
     while True:
         try:
             return bool((await core.perform(RESULT, sql, args)).rowcount > 0)

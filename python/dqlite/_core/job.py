@@ -67,12 +67,12 @@ class JobCore:
     async def guard(self, core: Executor) -> None:
         """Complete the job in the open transaction, or raise LeaseLostError."""
         self.state = "in_block"
-        if not await passes_guard(core, self._holder.guard()):
+        if not await passes_guard(core, self._holder.guard(), _native.JOB_LOCK_TIMEOUT):
             raise self._lost()
 
     async def guard_and_renew(self, core: Executor) -> None:
         """Like `guard`, but the job stays running. For transactions that end with `complete`."""
-        if not await passes_guard(core, self._holder.renewing_guard()):
+        if not await passes_guard(core, self._holder.renewing_guard(), _native.JOB_LOCK_TIMEOUT):
             raise self._lost()
 
     async def leave_block(self, error: BaseException | None) -> bool:

@@ -58,15 +58,11 @@ class LeaseCore:
 
     async def guard(self, core: Executor) -> None:
         """Renew the lease in the open transaction, or raise LeaseLostError."""
-        if self._process is None or not await passes_guard(core, self._holder.guard()):
-            raise self._lost()
+        await self._write(core, self._holder.guard())
 
     async def publish(self, core: Executor, value: Any) -> None:
         """Store a value for others, or raise LeaseLostError."""
-        if self._process is None or not await passes_guard(
-            core, self._holder.store(encoded(value))
-        ):
-            raise self._lost()
+        await self._write(core, self._holder.store(encoded(value)))
 
     async def read_holder(self, core: Executor) -> LeaseHolder | None:
         """Return the present holder."""
@@ -89,6 +85,10 @@ class LeaseCore:
             return
         if await self._companions.try_drive(self._holder.check(), is_shielded=False) == "lost":
             raise self._lost() from error
+
+    async def _write(self, core: Executor, write: tuple[str, tuple[Any, ...], None]) -> None:
+        if self._process is None or not await passes_guard(core, write, _native.REPEAT_TIMEOUT):
+            raise self._lost()
 
     def _lost(self) -> exceptions.LeaseLostError:
         self._hold = None

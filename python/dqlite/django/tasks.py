@@ -12,7 +12,8 @@ from __future__ import annotations
 import logging
 import os
 import time
-from contextlib import nullcontext
+from collections.abc import Generator
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import replace
 from datetime import datetime, timedelta
 from traceback import format_exception
@@ -20,7 +21,7 @@ from typing import Any, Final
 
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, OperationalError, connections, transaction
 from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.base import Task, TaskContext, TaskError, TaskResult, TaskResultStatus
 from django.tasks.exceptions import TaskResultDoesNotExist
@@ -29,7 +30,7 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 from django.utils.module_loading import import_string
 
-from dqlite import exceptions
+from dqlite import _native, exceptions
 from dqlite._blocking.executor import finish
 from dqlite._core.queue import schedule_times
 from dqlite._core.worker import exit_child
@@ -177,7 +178,7 @@ class TaskBackend(BaseTaskBackend):
     def _call(self, job: Job, result: TaskResult) -> Any:
         task, is_atomic = result.task, self.options.get("atomic", False)
         context = [TaskContext(task_result=result)] if task.takes_context else []
-        block: Any = transaction.atomic(self.database) if is_atomic else nullcontext()
+        block: Any = _atomic_after_wait(self.database) if is_atomic else nullcontext()
         database: Any = connections[self.database]
         with block:
             if is_atomic:  # the node ends the transaction if this worker freezes
@@ -288,3 +289,20 @@ def _error_of(text: str) -> TaskError:
     if not has_class:  # the claim has expired
         path, traceback = "dqlite.exceptions.LeaseLostError", text
     return TaskError(exception_class_path=path, traceback=traceback)
+
+
+@contextmanager
+def _atomic_after_wait(alias: str) -> Generator[None]:
+    """Enter `atomic`, however long a migration has the write lock. An error would fail the task."""
+    deadline = time.monotonic() + _native.JOB_LOCK_TIMEOUT
+    with ExitStack() as stack:
+        while True:
+            try:
+                stack.enter_context(transaction.atomic(alias))
+                break
+            except OperationalError as error:
+                is_locked = isinstance(error.__cause__, exceptions.BusyError)
+                if not is_locked or time.monotonic() >= deadline:
+                    raise
+            time.sleep(_native.MAX_REPEAT_PAUSE)
+        yield

@@ -7,6 +7,7 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 import unittest
 from contextlib import closing, contextmanager
@@ -270,6 +271,23 @@ class Tasks(unittest.TestCase):
         self.assertIsNotNone(own.find(kept))
         call_command("inspectdb", stdout=models)
         self.assertNotIn("_dqlite", models.getvalue())
+
+    def test_atomic_task_waits_for_a_migration_that_follows_its_claim(self):
+        backend, driver = task_backends["atomic"], connection.connection
+        result = write.enqueue("waits")
+        job = backend.queue("default", connections["default"]).get()
+
+        self.addCleanup(setattr, driver, "busy_timeout", driver.busy_timeout)
+        driver.busy_timeout = 0.05
+        with dqlite.connect(os.environ["DQLITE_SUITE_HOST"], database="tasks") as migration:
+            migration.execute("BEGIN IMMEDIATE")
+            end = threading.Timer(0.5, migration.execute, ["COMMIT"])
+            end.start()
+            backend.run(job, "default")
+            end.join()
+
+        result.refresh()
+        self.assertEqual((result.status, result.attempts), ("SUCCESSFUL", 1))
 
     def test_unknown_task_waits_for_another_worker_for_a_day(self):
         queue = task_backends["default"].queue("default", connections["default"])

@@ -148,6 +148,14 @@ impl Statement {
         }
     }
 
+    /// Marks a statement that ends the hold of this other holder, if there is one.
+    pub(super) fn taking_over(mut self, holder: Option<i64>) -> Self {
+        if let Some(holder) = holder {
+            self.sql = dqlite_proto::keepalive::as_takeover(&self.sql, holder).into();
+        }
+        self
+    }
+
     pub(super) fn reading(self, columns: usize) -> Action {
         Action::Run(Self { columns, ..self })
     }

@@ -66,6 +66,9 @@ pub const MAX_TTL: Duration = Duration::from_hours(24);
 pub const MAX_NAME_BYTES: usize = 1024;
 /// How long a statement is repeated while the cluster cannot serve it.
 pub const REPEAT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a worker waits for the write lock to complete or end an attempt. A migration can hold
+/// that lock for many minutes, and the job would run again if its worker gave up.
+pub const JOB_LOCK_TIMEOUT: Duration = Duration::from_hours(1);
 /// The longest pause before a statement is repeated.
 pub const MAX_REPEAT_PAUSE: Duration = Duration::from_millis(50);
 /// So many calls of one queue or pool try to claim a job at once, each on a connection.

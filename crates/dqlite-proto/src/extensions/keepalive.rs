@@ -4,6 +4,9 @@
 //! begins with a *guard*, and the holder sends *renewals* on another connection. The node ends the
 //! transaction when no renewal arrives for some time. A hint is an SQL comment behind `UPDATE`, so
 //! other servers run the same statements, and ignore it.
+//!
+//! A *takeover* ends the hold of a silent holder. Its hint is a comment at its end. The node
+//! refuses it while the renewals of that holder arrive, but do not get the write lock.
 
 use std::time::Duration;
 
@@ -11,6 +14,20 @@ use crate::{ParamsRef, ValueRef};
 
 const GUARD: &str = "UPDATE /* dqlite guard */";
 const RENEWAL: &str = "UPDATE /* dqlite renewal */";
+const TAKEOVER: [&str; 2] = [" /* dqlite takeover ", " */"];
+
+/// Marks a statement that ends the hold of the holder with this id.
+pub fn as_takeover(sql: &str, holder: i64) -> String {
+    let [before, behind] = TAKEOVER;
+    format!("{sql}{before}{holder}{behind}")
+}
+
+/// Returns the id of the former holder if the statement is a takeover.
+pub fn takeover(sql: &str) -> Option<i64> {
+    let [before, behind] = TAKEOVER;
+    let (_, holder) = sql.strip_suffix(behind)?.rsplit_once(before)?;
+    holder.parse().ok()
+}
 
 /// Returns the id of the holder and the timeout if the statement is a guard. They are its second
 /// and its last parameter; the timeout is in milliseconds.

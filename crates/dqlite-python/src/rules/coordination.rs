@@ -39,6 +39,10 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("LEASE_HOLDER", lease::HOLDER)?;
     module.add("DUPLICATE_COLUMN", calls::DUPLICATE_COLUMN)?;
     module.add("MAX_CLAIMING_CALLS", coordination::MAX_CLAIMING_CALLS)?;
+    module.add(
+        "JOB_LOCK_TIMEOUT",
+        coordination::JOB_LOCK_TIMEOUT.as_secs_f64(),
+    )?;
     module.add("REPEAT_TIMEOUT", coordination::REPEAT_TIMEOUT.as_secs_f64())?;
     let pause = coordination::MAX_REPEAT_PAUSE;
     module.add("MAX_REPEAT_PAUSE", pause.as_secs_f64())?;

@@ -1,11 +1,14 @@
 //! Transactions that begin with a write which only the holder of a row can make.
 
+use std::time::Duration;
+
 use super::Transaction;
 use super::companion::pause;
-use super::errors::is_transient;
+use super::errors::{is_transient, trouble};
 use super::mode::Link;
 use crate::clock;
 use crate::connection::shared::{ConnectionCore, ConnectionHandle};
+use crate::coordination::calls::Trouble;
 use crate::coordination::holder::Holder;
 use crate::coordination::{MAX_REPEAT_PAUSE, REPEAT_TIMEOUT};
 use crate::error::Result;
@@ -13,15 +16,23 @@ use crate::transaction_state::Behavior;
 
 /// Begins a transaction with the guard of `holder`; returns `None` if the guard changes no row.
 ///
-/// The guard takes the write lock, so the row cannot change hands before the commit.
+/// The guard takes the write lock, so the row cannot change hands before the commit. The wait for
+/// that lock ends after `lock_timeout`.
 pub(super) async fn begin<'c>(
     connection: ConnectionHandle<'c, Link>,
     holder: &Holder,
+    lock_timeout: Duration,
 ) -> Result<Option<Transaction<'c>>> {
-    let deadline = clock::after(REPEAT_TIMEOUT);
+    let lock_deadline = clock::after(lock_timeout);
+    let mut deadline = clock::after(REPEAT_TIMEOUT);
     let mut transaction = Transaction::new(connection, 0);
     loop {
-        match try_begin(transaction.core(), holder).await {
+        let begun = try_begin(transaction.core(), holder).await;
+        if begun.as_ref().is_err_and(|it| trouble(it) == Trouble::Busy) {
+            deadline = lock_deadline.min(clock::after(REPEAT_TIMEOUT));
+        }
+
+        match begun {
             Err(error) if is_transient(&error) && clock::now() < deadline => {
                 transaction.core().schedule_rollback(0);
                 pause(MAX_REPEAT_PAUSE).await;

@@ -13,6 +13,7 @@ use super::owner::Owner;
 use super::renewer::{Hold, Renewer};
 use super::{Connection, Pool, Transaction, awaitable, guarded};
 use crate::connection::shared::ConnectionHandle;
+use crate::coordination::JOB_LOCK_TIMEOUT;
 use crate::coordination::calls::{Call, Ending, Finish};
 use crate::coordination::holder::Holder;
 use crate::error::{Error, ErrorKind, Result};
@@ -53,7 +54,8 @@ impl Job {
     }
 
     async fn begin(mut self, connection: ConnectionHandle<'_, Link>) -> Result<JobTransaction<'_>> {
-        let Some(transaction) = guarded::begin(connection, &self.owner.holder).await? else {
+        let begun = guarded::begin(connection, &self.owner.holder, JOB_LOCK_TIMEOUT).await?;
+        let Some(transaction) = begun else {
             self.owner.mark_ended();
             return Err(self.owner.lost());
         };

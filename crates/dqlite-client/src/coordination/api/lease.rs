@@ -9,6 +9,7 @@ use super::queue::sized;
 use super::renewer::{Hold, Renewer};
 use super::{Connection, GenericClient, Pool, Transaction, Watch, awaitable, guarded, tables};
 use crate::config::Config;
+use crate::coordination::REPEAT_TIMEOUT;
 use crate::coordination::calls::{Call, Finish};
 use crate::coordination::holder::Holder;
 use crate::coordination::{MAX_REPEAT_PAUSE, lease};
@@ -100,7 +101,8 @@ impl Lease {
     /// `LeaseLost` if it has another holder. `connection` must be one to the same database.
     pub fn transaction<'c>(&self, connection: &'c mut Connection) -> output!(Transaction<'c>) {
         complete(async move {
-            let begun = guarded::begin(connection.handle(), &self.owner.holder).await?;
+            let holder = &self.owner.holder;
+            let begun = guarded::begin(connection.handle(), holder, REPEAT_TIMEOUT).await?;
             begun.ok_or_else(|| {
                 self.hold.lose();
                 self.owner.lost()

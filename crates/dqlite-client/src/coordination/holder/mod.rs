@@ -23,7 +23,7 @@ use self::search::{LOOK_INTERVAL, Search};
 use super::calls::{Action, Call, Ending, Finish, Trouble};
 use super::lease::{self, Observation, Seen};
 use super::queue::{self, QueueOptions, attempts};
-use super::{MAX_REPEAT_PAUSE, REPEAT_TIMEOUT, check_name, renewal_interval};
+use super::{JOB_LOCK_TIMEOUT, MAX_REPEAT_PAUSE, REPEAT_TIMEOUT, check_name, renewal_interval};
 use crate::clock::later;
 use crate::error::Result;
 
@@ -353,6 +353,14 @@ impl Holder {
             _ if trouble.is_lasting() => false,
             // A renewal is scheduled again instead, so that other renewals do not wait for it.
             (_, Call::Renew) => false,
+            // A worker that is stopped does not wait for a migration.
+            (Trouble::Busy, Call::End(ending) | Call::Settle { ending, .. })
+                if !matches!(ending, Ending::Interruption(_)) =>
+            {
+                // A failover after the wait gets its whole time.
+                self.deadline = later(self.now, REPEAT_TIMEOUT);
+                self.now < since + JOB_LOCK_TIMEOUT
+            }
             // An idle session may have been lost long ago, which says nothing about the cluster.
             (Trouble::Transient | Trouble::OutcomeUnknown, _) if is_first => true,
             // A worker with a short timeout still waits for the end of a failover.
@@ -404,4 +412,41 @@ fn numbers(row: &[Value]) -> Vec<Option<i64>> {
         _ => None,
     };
     row.iter().map(number).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns for each of these errors, by its minute, whether the ending is tried again.
+    fn repeats(ending: Ending, errors: &[(u64, Trouble)]) -> Vec<bool> {
+        let start = Instant::now();
+        let mut holder = Holder::of_job("q", QueueOptions::default(), 1, start);
+        holder.begin(Call::End(ending), start);
+
+        let at = |minute| start + Duration::from_mins(minute);
+        let recover = |&(minute, trouble)| holder.recover(trouble, at(minute));
+        errors.iter().map(recover).collect()
+    }
+
+    #[test]
+    fn end_of_an_attempt_waits_an_hour_for_the_write_lock() {
+        let errors = [0, 20, 59, 61].map(|minute| (minute, Trouble::Busy));
+        let completion = Ending::Completion(Value::Null);
+        assert_eq!(repeats(completion, &errors), [true, true, true, false]);
+
+        let interruption = Ending::Interruption(String::new());
+        assert_eq!(repeats(interruption, &errors[..2]), [true, false]);
+    }
+
+    #[test]
+    fn failover_after_a_long_wait_for_the_lock_gets_its_own_time() {
+        let errors = [
+            (20, Trouble::Busy),
+            (20, Trouble::NoLeader),
+            (21, Trouble::NoLeader),
+        ];
+        let failure = Ending::Failure(String::new());
+        assert_eq!(repeats(failure, &errors), [true, true, false]);
+    }
 }

@@ -139,7 +139,8 @@ impl Holder {
             lease::Step::Take => {
                 let more = [self.ttl(), token, renewals, Text(self.process.clone())];
                 let token = seen.token.saturating_add(1);
-                (Awaited::Take { token }, self.statement(lease::TAKE, more))
+                let take = self.statement(lease::TAKE, more).taking_over(seen.holder);
+                (Awaited::Take { token }, take)
             }
             lease::Step::Warn => {
                 let params = [Text(self.name.clone()), token, renewals];
@@ -170,7 +171,8 @@ impl Holder {
             Task::Promote => self.by_name(attempts::PROMOTE),
             Task::Warn(it) => self.statement_of(attempts::WARN, it.claim, [Integer(it.due_at)]),
             Task::Expire(it) => {
-                self.failure(it.claim, it.attempt, queue::EXPIRED, Integer(it.due_at))
+                let expiry = self.failure(it.claim, it.attempt, queue::EXPIRED, Integer(it.due_at));
+                expiry.taking_over(Some(it.claim))
             }
         };
         (Awaited::Nothing, Action::Run(statement))

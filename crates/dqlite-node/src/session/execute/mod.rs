@@ -109,7 +109,7 @@ impl<'a> Executor<'a> {
             connection,
             functions: Functions::new(channel, connection, max_reply_bytes),
             transaction: RefCell::default(),
-            feed: Feed::new(connection, SystemTime::now),
+            feed: Feed::new(connection, SystemTime::now).with_memory_limit(replica.memory.limit()),
             plans: RefCell::default(),
             format: RowFormat {
                 max_bytes: max_reply_bytes,
@@ -170,11 +170,14 @@ impl<'a> Executor<'a> {
         }
 
         let before = transaction.status();
-        self.channel.note_renewal(sql, params);
+        self.channel.check_takeover(sql)?;
+        let renewal = self.channel.note_renewal(sql, params);
         let run = || self.run_admitted(transaction, prepared, params, output);
         let result = self.with_reserve_for(sql, run);
-        if result.is_ok() {
-            self.channel.note_guard(sql, params);
+        match (&result, renewal) {
+            (Ok(()), _) => self.channel.note_guard(sql, params),
+            (Err(failure), Some(renewal)) => renewal.note_failure(failure),
+            (Err(_), None) => {}
         }
 
         transaction.end_statement(before, sql, result.is_ok(), self.in_transaction());
