@@ -112,6 +112,8 @@ class Options(NamedTuple):
     sends_busy_timeout: bool = False
     """Whether `busy_timeout` replaces the node's `busy_timeout_ms`. The default value does not."""
     max_frame_bytes: int = BYTES_MAX
+    has_default_timeout: bool = False
+    """Whether the user has not chosen `timeout`. Migrations then have none."""
 
     def at_level(self, level: ReadLevel) -> Options:
         """Return these options with another consistency level."""
@@ -203,6 +205,7 @@ def options(
         config.consistency,
         sends_busy_timeout=busy_timeout != 5.0,  # noqa: PLR2004 - the default above
         max_frame_bytes=max_frame_bytes,
+        has_default_timeout=timeout is ... and config.has_default_timeout,
     )
 
 

@@ -178,7 +178,7 @@ class BlockingExecutor(Executor):
 
     def seconds(self, timeout: Timeout) -> float | None:
         """Return the timeout of a statement, which ends at the latest with its call."""
-        seconds = self.options.timeout if timeout is ... else timeout
+        seconds = self.timeout if timeout is ... else timeout
         call = self._calls.get(threading.get_ident()) if self._calls else None
         if call is None or call.deadline is None:
             return seconds

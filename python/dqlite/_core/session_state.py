@@ -97,6 +97,7 @@ class SessionState:
         self._first_error: exceptions.Error | None = None
         """The error that has broken the transaction. A cancelled statement has none."""
         self._has_new_busy_timeout = False
+        self._is_migrating = False
         self._has_failed_commit = False
         """Whether the last statement was a COMMIT whose failure has ended the transaction."""
         self.temporary_objects: list[str] = []
@@ -110,6 +111,13 @@ class SessionState:
         """The node of the current session."""
         session = self.session
         return None if session is None or session.closed else session.address
+
+    @property
+    def timeout(self) -> float | None:
+        """The timeout of a call that has none of its own."""
+        if self._is_migrating and self.options.has_default_timeout:
+            return None
+        return self.options.timeout
 
     @property
     def broken(self) -> bool:
@@ -176,6 +184,10 @@ class SessionState:
         self.options = self.options._replace(busy_timeout=seconds, sends_busy_timeout=True)
         self._has_new_busy_timeout = True
 
+    def set_migrating(self, *, migrating: bool) -> None:
+        """Suspend the default timeout for a migration, whose time grows with the data."""
+        self._is_migrating = migrating
+
     def check(self) -> None:
         """Raise if no statement may be sent."""
         if self.closed:
@@ -215,6 +227,9 @@ class SessionState:
             reason = "a statement in it failed or was cancelled"
         if self.session is not None and (said := self.session.close_reason):
             reason += f" ({said})"
+        elif self._first_error is not None:
+            # Libraries clean up after an error, and then raise this one instead of the first.
+            reason += f" ({self._first_error.message})"
 
         text = f"the transaction must be rolled back: {reason}"
         return exceptions.OperationalError(text, outcome="not_sent", retry="transaction")

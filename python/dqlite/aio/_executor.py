@@ -72,13 +72,20 @@ class Executor(executor.Executor):
         super().set_busy_timeout(seconds)
         self.settings_changed()
 
+    def set_migrating(self, *, migrating: bool) -> None:
+        """Suspend the default timeout for a migration."""
+        super().set_migrating(migrating=migrating)
+        self.settings_changed()
+
     def settings_changed(self) -> None:
         """Allow the fast path if no state, logger or consistency level needs `perform`."""
         looks = self.trace is not None or bool(self.loggers)
         is_limited = self.readonly > 0 or self._deadline is not None
         confirms = self.options.consistency == "linearizable"
         is_unready = self.broken or self._has_failed_commit or self._has_new_busy_timeout
-        self.lane.shut(is_unready or self.closed or is_limited or looks or confirms)
+        # The fast path has the timeout of the options.
+        is_special = is_limited or looks or confirms or self._is_migrating
+        self.lane.shut(is_unready or self.closed or is_special)
 
     @contextmanager
     def limited(self, deadline: float) -> Generator[None]:
@@ -94,7 +101,7 @@ class Executor(executor.Executor):
 
     def seconds(self, timeout: Timeout) -> float | None:
         """Return the timeout of a statement."""
-        seconds = self.options.timeout if timeout is ... else timeout
+        seconds = self.timeout if timeout is ... else timeout
         if self._deadline is None or not self.lane.is_inside():
             return seconds
         left = max(self._deadline - monotonic(), 0.0)
@@ -126,7 +133,7 @@ class Executor(executor.Executor):
             if self._abandon(future, sql):
                 self.lane.give(inside)
             raise error
-        seconds = self.options.timeout if timeout is ... else timeout
+        seconds = self.timeout if timeout is ... else timeout
         begun = monotonic() - self.lane.age()
         deadline = None if seconds is None else begun + seconds
         try:
@@ -236,7 +243,7 @@ class Executor(executor.Executor):
         if self.lane.is_inside():
             return None
         if not self.lane.take(False):
-            await self._queue(self.options.timeout if timeout is ... else timeout, inside=False)
+            await self._queue(self.timeout if timeout is ... else timeout, inside=False)
         self._block = block = _Block(is_transaction)
         self.lane.set_block(block)
         _BLOCKS.set((*_BLOCKS.get(), block))

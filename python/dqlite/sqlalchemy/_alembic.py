@@ -6,14 +6,14 @@ from typing import Any
 
 from alembic.ddl.sqlite import SQLiteImpl
 
-from dqlite.sqlalchemy import _foreign_keys
+from dqlite.sqlalchemy import _foreign_keys, _migrations
 
 
 class DqliteImpl(SQLiteImpl):
     """SQLite's implementation; Alembic registers subclasses automatically.
 
     Batch mode rebuilds tables with DROP TABLE. Therefore the connection of a migration does not
-    enforce foreign keys until it is returned to its pool.
+    enforce foreign keys until it is returned to its pool. Nor does it have the default timeout.
     """
 
     __dialect__ = "dqlite"
@@ -23,6 +23,7 @@ class DqliteImpl(SQLiteImpl):
         super().__init__(dialect, connection, *args)
         if connection is not None and not self.as_sql:
             _foreign_keys.suspend(connection.connection.dbapi_connection, "checkin")
+            _migrations.begin(connection)
 
     def start_migrations(self) -> None:
         """Begin a script of ``alembic upgrade --sql`` with the same setting."""

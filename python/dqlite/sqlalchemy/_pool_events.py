@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from sqlalchemy import event, exc
 
-from dqlite.sqlalchemy import _foreign_keys
+from dqlite.sqlalchemy import _foreign_keys, _migrations
 
 _PROCESS: Final = "dqlite_process"
 _LOOP: Final = "dqlite_loop"
@@ -23,6 +23,7 @@ def register(pool: Any, *, is_async: bool) -> None:
     """Register the handlers for a pool; they also apply to pools that replace it."""
     event.listen(pool, "connect", _store_process)
     event.listen(pool, "checkout", _check_process)
+    event.listen(pool, "checkin", _migrations.end)
     event.listen(pool, "checkin", _resume_foreign_keys)
     if is_async:
         event.listen(pool, "connect", _store_loop)

@@ -408,19 +408,21 @@ def session_options(
     *,
     redirect_policy: RedirectPolicy | None = None,
     reconnect: bool = False,
+    default_timeout: float | None = None,
     **opts: Any,
 ) -> Options:
     """Return the checked options of a connection.
 
     Values are read without conversion; the column types of SQLAlchemy convert them.
+    `default_timeout` applies unless the user has set ``statement_timeout``.
     """
     opts = arguments(opts)
     address = opts.pop("address", None)
-    timeout = opts.pop("timeout", ...)
-    return options(
+    timeout = opts.pop("statement_timeout", opts.pop("timeout", ...))
+    checked = options(
         target if address is None or isinstance(target, HasHosts) else [address],
         database=opts.pop("database", None),
-        timeout=opts.pop("statement_timeout", timeout),
+        timeout=timeout,
         connect_timeout=opts.pop("connect_timeout", ...),
         busy_timeout=opts.pop("busy_timeout", 5.0),
         types="raw",
@@ -429,3 +431,6 @@ def session_options(
         redirect_policy=redirect_policy,
         **opts,
     )
+    if timeout is ... and default_timeout is not None:
+        return checked._replace(timeout=default_timeout, has_default_timeout=True)
+    return checked

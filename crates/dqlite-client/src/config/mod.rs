@@ -51,6 +51,8 @@ pub struct Config {
     pub limits: Limits,
     /// The name that `dqlite sessions` shows for the connections, cut to 64 bytes.
     pub application_name: Option<String>,
+    /// True if a URL or the environment has named the timeout, even with the default value.
+    pub(crate) is_timeout_named: bool,
     pub(crate) security: Security,
     pub(crate) redirect_policy: Option<RedirectPolicy>,
     #[cfg(feature = "tokio")]
@@ -82,6 +84,7 @@ impl Config {
             positions: Arc::default(),
             limits: Limits::default(),
             application_name: None,
+            is_timeout_named: false,
             #[cfg(feature = "tokio")]
             dialer: None,
             security: Security::default(),
@@ -147,6 +150,12 @@ impl Config {
     pub const fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
+    }
+
+    /// Returns true if nobody has chosen the timeout of calls.
+    #[doc(hidden)]
+    pub fn has_default_timeout(&self) -> bool {
+        !self.is_timeout_named && self.timeout == Self::TIMEOUT
     }
 
     /// Changes the timeout for connecting.

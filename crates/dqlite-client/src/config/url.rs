@@ -43,7 +43,10 @@ impl Config {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
             let value = decode(value).map_err(wrong)?;
             match key {
-                "timeout" => config.timeout = duration(&value).map_err(wrong)?,
+                "timeout" => {
+                    config.timeout = duration(&value).map_err(wrong)?;
+                    config.is_timeout_named = true;
+                }
                 "connect_timeout" => config.connect_timeout = duration(&value).map_err(wrong)?,
                 "database" => config.database = value,
                 "application_name" => config.application_name = Some(value),

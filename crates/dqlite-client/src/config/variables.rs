@@ -38,6 +38,7 @@ impl Config {
         };
         if let Some(timeout) = time("DQLITE_TIMEOUT", "timeout=")? {
             config.timeout = timeout;
+            config.is_timeout_named = true;
         }
         if let Some(timeout) = time("DQLITE_CONNECT_TIMEOUT", "connect_timeout=")? {
             config.connect_timeout = timeout;

@@ -175,6 +175,11 @@ impl Config {
     }
 
     #[getter]
+    fn has_default_timeout(&self) -> bool {
+        self.client.has_default_timeout()
+    }
+
+    #[getter]
     fn connect_timeout(&self) -> f64 {
         self.client.connect_timeout.as_secs_f64()
     }

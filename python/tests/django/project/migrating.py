@@ -1,0 +1,60 @@
+"""Runs migrations with small timeouts. The node has a statement_timeout of 2 s."""
+
+import sys
+import time
+
+import django
+import pytest
+from django.conf import settings
+from django.db import OperationalError, connections, migrations
+from django.db.migrations.state import ProjectState
+
+TIMEOUT = 0.2
+ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
+
+database = {"ENGINE": "dqlite.django", "NAME": "app", "HOST": sys.argv[1]}
+settings.configure(
+    DATABASES={"default": database, "limited": {**database, "OPTIONS": {"timeout": TIMEOUT}}}
+)
+django.setup()
+default, limited = connections["default"], connections["limited"]
+
+
+def migrate(connection, *operations):
+    migration = migrations.Migration("0002", "shop")
+    migration.operations = list(operations)
+    with connection.schema_editor() as editor:
+        migration.apply(ProjectState(), editor)
+
+
+def value(connection, sql):
+    return connection.cursor().execute(sql).fetchone()[0]
+
+
+default.cursor().execute("CREATE TABLE t (x)")
+for connection in (default, limited):
+    connection.ensure_connection()
+    connection.connection.create_function("slowly", 0, lambda: time.sleep(2 * TIMEOUT))
+core = default.connection._core  # noqa: SLF001 - nothing public shortens the default
+core.options = core.options._replace(timeout=TIMEOUT)  # instead of a minute
+
+# The default timeout ends no migration, and returns afterwards.
+SLOW = "INSERT INTO t VALUES (slowly())"
+in_python = migrations.RunPython(lambda _, editor: editor.connection.cursor().execute(SLOW))
+migrate(default, migrations.RunSQL(SLOW), in_python)
+with pytest.raises(OperationalError, match=r"within 0\.2 s"):
+    default.cursor().execute(f"INSERT INTO t {ENDLESS}")
+
+# The user's timeout and the node's do, and the migration fails with that error.
+endless = migrations.RunSQL(["DELETE FROM t", f"INSERT INTO t {ENDLESS}"])
+for connection, error in (
+    (limited, r"^no answer .* within 0\.2 s"),
+    (default, "^interrupted: over"),
+):
+    with pytest.raises(OperationalError, match=error):
+        migrate(connection, endless)
+    assert not connection.in_atomic_block
+    assert value(connection, "PRAGMA foreign_keys") == 1
+    assert value(connection, "SELECT count(*) FROM t") == 2
+
+connections.close_all()
