@@ -20,6 +20,6 @@ mod tests;
 pub use diagnosis::{Diagnosis, Verdict, diagnose};
 pub use member::{MemberHealth, Problem};
 pub use report::Report;
-pub use sessions::{describe_session, describe_statement};
+pub use sessions::{describe_progress, describe_session, describe_statement};
 pub use survey::{Answer, Silence, SilenceKind, Survey};
 pub use surveyor::Surveyor;

@@ -1,4 +1,4 @@
-//! Sessions and statements as JSON, for commands and for the status document. PURE.
+//! Sessions and statements as JSON or text, for commands and for the status document. PURE.
 
 use dqlite_proto::activity::{SessionInfo, StatementInfo};
 use serde_json::{Value, json};
@@ -19,6 +19,21 @@ pub fn describe_session(session: &SessionInfo) -> Value {
         "transaction_age_s": session.transaction_age.map(|it| it.as_secs_f64()),
         "holds_lock": session.holds_lock,
         "waits_for": session.waits_for,
+        "written_bytes": session.written_bytes,
+        "replicated_bytes": session.replicated_bytes,
+    })
+}
+
+/// How far the transaction of a session has come; `None` while it has written less than 1 MiB.
+pub fn describe_progress(session: &SessionInfo) -> Option<String> {
+    let written = session.written_bytes >> 20;
+    if written == 0 {
+        return None;
+    }
+
+    Some(match session.replicated_bytes {
+        Some(bytes) => format!("committing, {} of {written} MiB replicated", bytes >> 20),
+        None => format!("{written} MiB written"),
     })
 }
 
@@ -36,4 +51,25 @@ pub fn describe_statement(totals: &StatementInfo) -> Value {
         "early_locks": totals.early_locks,
         "learned_locks": totals.learned_locks,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_is_shown_from_one_mebibyte_on() {
+        let progress = |written, replicated| {
+            let mut session = SessionInfo::default();
+            (session.written_bytes, session.replicated_bytes) = (written, replicated);
+            describe_progress(&session)
+        };
+
+        assert_eq!(progress(4096, None), None);
+        assert_eq!(progress(5 << 20, None).unwrap(), "5 MiB written");
+        assert_eq!(
+            progress(5 << 20, Some(2 << 20)).unwrap(),
+            "committing, 2 of 5 MiB replicated"
+        );
+    }
 }

@@ -117,7 +117,7 @@ mod violation;
 
 pub use bytes::{Bytes, BytesMut};
 
-pub use capability::{Capabilities, LOCAL_SESSION, SIZED_TEXT_CLIENT};
+pub use capability::{Capabilities, LOCAL_SESSION, NAME_LOCK_HOLDER, SIZED_TEXT_CLIENT};
 #[doc(hidden)]
 pub use compat::*;
 pub use error::{DecodeError, Failure, ProtocolError, Violation};

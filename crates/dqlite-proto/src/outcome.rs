@@ -222,6 +222,8 @@ pub const TOO_MANY_CONNECTIONS: &str = "too many connections";
 pub const STATEMENT_TIMEOUT: &str = "interrupted: over statement_timeout";
 /// The failure of a statement that an administrator has ended.
 pub const CANCELLED: &str = "the statement was cancelled by an administrator";
+/// Code 5: the wait for the write lock has ended. A colon and the holder of the lock may follow.
+pub const LOCKED: &str = "database is locked";
 const EXEC_FAILED: &str = "leader exec failed";
 const CHECKPOINT: &str = "checkpoint in progress";
 const ROWS_IN_EXEC: &str = "rows yielded when none expected for EXEC request";

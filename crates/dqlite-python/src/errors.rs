@@ -1,6 +1,6 @@
 //! Builds the exceptions of `dqlite.exceptions` from Rust errors.
 
-use dqlite_proto::outcome::{FailureVerdict, RequestContext};
+use dqlite_proto::outcome::{FailureVerdict, LOCKED, RequestContext};
 use dqlite_proto::{Code, Failure, FailureKind, Outcome, ProtocolError, Retry, Violation};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
@@ -144,13 +144,30 @@ pub(crate) fn failure(
         FailureKind::ReadOnly => "ReadOnlyError",
         _ => "OperationalError",
     };
-    ExceptionBuilder::new(py, name, escape(&failure.message))
-        .with("raw_message", failure.message.as_str())
+
+    let (message, holder) = without_holder(failure);
+    let error = ExceptionBuilder::new(py, name, escape(message))
+        .with("raw_message", message)
         .with("code", failure.code.0)
         .with("sqlite_errorname", failure.code.name())
         .with("address", address)
         .outcome(verdict.outcome, verdict.retry)
-        .error()
+        .error();
+
+    if let Some(holder) = holder {
+        // The error is complete without its note.
+        let _ = error.value(py).call_method1("add_note", (escape(holder),));
+    }
+    error
+}
+
+/// Splits the holder of the write lock from the message. Programs for `sqlite3` compare that
+/// message as a whole before they retry, so the holder becomes a note, which tracebacks show.
+fn without_holder(failure: &Failure) -> (&str, Option<&str>) {
+    match failure.message.split_once(": ") {
+        Some((LOCKED, holder)) if failure.code == Code::BUSY => (LOCKED, Some(holder)),
+        _ => (&failure.message, None),
+    }
 }
 
 /// Makes control characters visible.

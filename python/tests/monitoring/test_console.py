@@ -176,6 +176,12 @@ def test_page_shows_what_the_commands_know(browser: Any, tmp_path: Path) -> None
         shows("#leases", rf"{hostile}.*:{os.getpid()}")
         shows("#failed", "first line.*dead letter")
 
+        writer = stack.enter_context(shown.connect("large"))
+        writer.execute("BEGIN")
+        writer.execute("CREATE TABLE t AS SELECT zeroblob(4000000)")
+        shows("#sessions", r"holds the write lock\s*3\.8 MiB written")
+        writer.execute("ROLLBACK")
+
         browser.execute_script("document.querySelector('#failed summary').click()")
         shows("#failed h2, #failed pre", hostile)
         assert not browser.find_elements(By.CSS_SELECTOR, "img")

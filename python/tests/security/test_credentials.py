@@ -90,6 +90,22 @@ def test_credential_covers_only_its_databases(node, secret):
                 forbidden()
 
 
+def test_credential_does_not_learn_who_holds_the_write_lock(node, secret):
+    credential = issue(secret, "--database", "app")
+    with (
+        node.connect("app", name="migration") as holder,
+        dqlite.connect(node.address, database="app", secret=credential.text) as writer,
+        holder.transaction(),
+    ):
+        writer.busy_timeout = 0
+        with pytest.raises(dqlite.BusyError) as caught:
+            writer.execute("CREATE TABLE mine (x)")
+
+    (note,) = caught.value.__notes__
+    assert note.startswith("another session holds the write lock; its transaction began")
+    assert "migration" not in note
+
+
 def test_read_only_credential_changes_nothing(node, secret):
     text = issue(secret, "--read-only").text
     with dqlite.connect(node.address, database="app", secret=text) as conn:

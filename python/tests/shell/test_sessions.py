@@ -84,6 +84,22 @@ def test_blocked_cluster_names_the_holder_until_it_is_killed(node, session, run,
         assert "has a session" in run("kill", node.address, str(held.id)).stderr
 
 
+def test_sessions_show_what_the_open_transaction_has_written(node, run):
+    def progress():
+        (listed,) = json.loads(run("sessions", node.address, "--json").stdout)
+        return listed["written_bytes"] >> 20, listed["replicated_bytes"]
+
+    with node.connect("app") as conn:
+        for end in ("ROLLBACK", "COMMIT"):
+            conn.execute("BEGIN")
+            conn.execute("INSERT INTO t VALUES (zeroblob(4000000))")
+            assert progress() == (3, None)
+            assert "3 MiB written" in run("sessions", node.address).stdout
+
+            conn.execute(end)
+            assert progress() == (0, None)
+
+
 @pytest.mark.parametrize("command", ["cancel", "kill"])
 def test_statement_ends_and_is_not_sent_again(node, session, run, threads, command):
     with node.connect("app", name="report", timeout=None) as conn:

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dqlite_client::admin::{SessionInfo, StatementInfo};
 use dqlite_client::blocking::Admin;
-use dqlite_health::{describe_session, describe_statement};
+use dqlite_health::{describe_progress, describe_session, describe_statement};
 use serde_json::Value;
 
 use super::cluster::Target;
@@ -53,8 +53,8 @@ impl Sessions {
         if self.target.json {
             print_json(&sessions.iter().map(describe_session).collect::<Value>())?;
         } else {
-            let header =
-                "id node peer credential application database state for transaction lock statement";
+            let header = "id node peer credential application database state for transaction lock \
+                          progress statement";
             let rows: Vec<_> = sessions.iter().map(session_row).collect();
             print_table(&header.split(' ').collect::<Vec<_>>(), &rows)?;
         }
@@ -136,6 +136,7 @@ fn session_row(it: &SessionInfo) -> Vec<String> {
         Some(time(it.state_age)),
         it.transaction_age.map(time),
         lock,
+        describe_progress(it),
         it.statement.as_deref().map(shortened),
     ];
     cells

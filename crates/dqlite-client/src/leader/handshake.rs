@@ -13,8 +13,8 @@ use std::fmt::Display;
 use dqlite_proto::activity;
 use dqlite_proto::outcome::{self, Effect, RequestContext};
 use dqlite_proto::{
-    Code, Event, Failure, LOCAL_SESSION, NodeInfo, ParamsRef, Request, Response, ServerClass,
-    Session, Ticket,
+    Code, Event, Failure, LOCAL_SESSION, NAME_LOCK_HOLDER, NodeInfo, ParamsRef, Request, Response,
+    ServerClass, Session, Ticket,
 };
 
 use super::probe_error::{ProbeError, ProbeResult};
@@ -156,7 +156,11 @@ impl Handshake {
                 .map(activity::vfs_of);
             self.open = Some(session.queue(&Request::Open {
                 name,
-                flags: if self.is_local { LOCAL_SESSION } else { 0 },
+                flags: if self.is_local {
+                    LOCAL_SESSION
+                } else {
+                    NAME_LOCK_HOLDER
+                },
                 vfs: vfs.as_deref().unwrap_or_default(),
             })?);
         }

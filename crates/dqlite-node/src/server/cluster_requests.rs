@@ -13,7 +13,7 @@ use dqlite_proto::{
     AnyRequest, Capabilities, Code, Failure, Metadata, NodeInfo, RequestKind, Response, Role,
     activity,
 };
-use dqlite_store::LockProbe;
+use dqlite_store::Connection;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 
@@ -83,7 +83,7 @@ impl<'a> Client<'a> {
         &self,
         replica: &Replica,
         mut info: SessionInfo,
-        lock: Option<LockProbe>,
+        connection: Option<&Connection>,
     ) -> Listed<'a> {
         let (orders, socket) = self.channel.controls();
         (info.node, info.peer) = (replica.own.address.clone(), peer_of(&socket));
@@ -95,7 +95,10 @@ impl<'a> Client<'a> {
         let handles = Handles {
             orders,
             socket,
-            lock,
+            lock: connection.and_then(Connection::lock_probe),
+            progress: connection
+                .map(Connection::progress_probe)
+                .unwrap_or_default(),
         };
         self.shared.state.sessions.add(info, handles)
     }

@@ -13,8 +13,8 @@ use dqlite_proto::activity::{SessionInfo, application_in};
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::framing::{HANDSHAKE, HANDSHAKE_LEGACY};
 use dqlite_proto::{
-    Code, Failure, LOCAL_SESSION, RequestKind, Response, SIZED_TEXT_CLIENT, TransactionStatus,
-    outcome,
+    Code, Failure, LOCAL_SESSION, NAME_LOCK_HOLDER, RequestKind, Response, SIZED_TEXT_CLIENT,
+    TransactionStatus, outcome,
 };
 use dqlite_store::Access;
 
@@ -24,7 +24,7 @@ use super::registry::{Origin, Place};
 use super::{Shared, databases, peer_streams};
 use crate::channel::{Channel, ClientState, Closed, Request, Socket, Wait};
 use crate::session::failures::{failure, malformed, not_leader};
-use crate::session::{Session, check_schema, position};
+use crate::session::{HolderDetail, Session, check_schema, position};
 use crate::status::counters::RefusalReason;
 
 /// A fatal TLS alert that the user's client reports: `no_application_protocol`.
@@ -165,8 +165,13 @@ impl Client<'_> {
 
     /// Opens a database, and answers all requests until its session is over.
     fn open(&self, request: &mut Request) -> Result<(), Closed> {
-        let (name, access, application) = match database_of(&request.body, &self.permission) {
-            Ok(database) => database,
+        let Opening {
+            name,
+            access,
+            application,
+            holder_detail,
+        } = match opening_of(&request.body, &self.permission) {
+            Ok(opening) => opening,
             Err((reason, why)) => {
                 self.channel.refuse(reason, why);
                 return Ok(());
@@ -188,7 +193,8 @@ impl Client<'_> {
             &replica,
             &self.channel,
             &connection,
-            self.list(&replica, info, connection.lock_probe()),
+            self.list(&replica, info, Some(&connection)),
+            holder_detail,
         );
         loop {
             self.channel.receive(request, session.client_state())?;
@@ -258,11 +264,15 @@ fn too_many_connections(shared: &Shared) -> String {
     )
 }
 
-/// The database and the access that an OPEN asks for, and the name of the application.
-fn database_of(
-    body: &[u8],
-    permission: &Permission,
-) -> Result<(String, Access, Option<String>), (RefusalReason, Failure)> {
+/// What an OPEN asks for, as far as the client may have it.
+struct Opening {
+    name: String,
+    access: Access,
+    application: Option<String>,
+    holder_detail: HolderDetail,
+}
+
+fn opening_of(body: &[u8], permission: &Permission) -> Result<Opening, (RefusalReason, Failure)> {
     let mut body = Reader::new(body);
     let fields = body.text().and_then(|name| Ok((name, body.u64()?)));
     let (name, flags) = fields
@@ -276,6 +286,16 @@ fn database_of(
         _ if permission.may_write() => Access::ReadWrite,
         _ => Access::LeaderReadOnly,
     };
-    let application = body.text().ok().and_then(application_in);
-    Ok((name.to_owned(), access, application))
+    let holder_detail = match flags {
+        NAME_LOCK_HOLDER if permission.administers() => HolderDetail::Identity,
+        NAME_LOCK_HOLDER => HolderDetail::Activity,
+        _ => HolderDetail::Nothing,
+    };
+
+    Ok(Opening {
+        name: name.to_owned(),
+        access,
+        application: body.text().ok().and_then(application_in),
+        holder_detail,
+    })
 }

@@ -13,6 +13,7 @@ pub(crate) mod failures;
 pub(crate) mod feed;
 mod functions;
 mod history;
+mod lock_holder;
 mod plans;
 mod rows;
 mod statement_log;
@@ -44,6 +45,7 @@ use crate::status::in_flight::InFlight;
 use crate::status::sessions::Listed;
 
 pub(crate) use self::consistency::{position, wait_until_leading};
+pub(crate) use self::lock_holder::HolderDetail;
 
 const MAX_SQL_BYTES: usize = 4 << 20;
 /// A query at level `local` may take this long, unless `statement_timeout` says something else.
@@ -116,6 +118,7 @@ pub(crate) struct Session<'a> {
     consistency: Consistency,
     statements: Statements<'a>,
     log: StatementLog<'a>,
+    holder_detail: HolderDetail,
 }
 
 impl<'a> Session<'a> {
@@ -125,6 +128,7 @@ impl<'a> Session<'a> {
         channel: &'a Arc<Channel>,
         connection: &'a Connection,
         listed: Listed<'a>,
+        holder_detail: HolderDetail,
     ) -> Self {
         let (max_reply_bytes, statements) = (settings.max_reply_bytes, listed.statements());
         Self {
@@ -133,6 +137,7 @@ impl<'a> Session<'a> {
             consistency: Consistency::of(connection.access()),
             statements: Statements::default(),
             log: StatementLog::new(&settings.live, settings.in_flight.as_deref(), listed),
+            holder_detail,
         }
     }
 
@@ -180,11 +185,22 @@ impl<'a> Session<'a> {
         // A request that succeeds has sent its own reply.
         let Err(failure) = result else { return true };
         let is_over = failures::ends_session(&failure);
-        let failure = failures::blame_disk(failure, self.executor.replica);
+        let failure = failures::blame_disk(self.name_lock_holder(failure), self.executor.replica);
         self.executor
             .channel
             .reply_with_status(&Response::Failure(failure), status);
         !is_over
+    }
+
+    fn name_lock_holder(&self, mut failure: Failure) -> Failure {
+        if self.holder_detail != HolderDetail::Nothing
+            && failure.code == Code::BUSY
+            && failure.message == outcome::LOCKED
+            && let Some(holder) = self.log.listed().lock_holder()
+        {
+            failure.message = lock_holder::locked_by(&holder, self.holder_detail);
+        }
+        failure
     }
 
     fn record_statistics(&mut self, has_failed: bool, status: TransactionStatus) {

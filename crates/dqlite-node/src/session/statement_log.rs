@@ -46,6 +46,10 @@ impl<'a> StatementLog<'a> {
         }
     }
 
+    pub(super) const fn listed(&self) -> &Listed<'a> {
+        &self.listed
+    }
+
     pub(super) fn begin(&mut self, kind: RequestKind, sql: &str) {
         // The record is for a crash report, so it comes before anything that could crash.
         self.recorded = self

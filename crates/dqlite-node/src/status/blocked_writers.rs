@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_health::describe_session;
+use dqlite_health::{describe_progress, describe_session};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -41,9 +41,13 @@ fn text(Blocker { holder, waited }: &Blocker) -> String {
         .as_ref()
         .map(|it| format!("{it:?} at "))
         .unwrap_or_default();
+    // An operator must see that a kill would throw away the work of a migration.
+    let progress = describe_progress(holder).map(|it| format!("{it}, "));
+    let progress = progress.unwrap_or_default();
+
     format!(
         "writers of the database {:?} have waited {} s for session {id} ({name}{peer}, {state}, \
-         last statement {:?}); `dqlite kill {node} {id}` ends that session",
+         {progress}last statement {:?}); `dqlite kill {node} {id}` ends that session",
         holder.database,
         waited.as_secs(),
         holder

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use dqlite_proto::activity::SessionInfo;
-use dqlite_store::LockProbe;
+use dqlite_store::{LockProbe, ProgressProbe};
 use parking_lot::{Condvar, Mutex};
 
 use super::statement_totals::{Known, RequestStatistics, StatementFinder, StatementTotals, Totals};
@@ -45,6 +45,7 @@ pub(crate) struct Handles {
     pub(crate) socket: Arc<socket2::Socket>,
     /// `None` if the session only reads.
     pub(crate) lock: Option<LockProbe>,
+    pub(crate) progress: ProgressProbe,
 }
 
 /// A session that keeps writers waiting.
@@ -211,6 +212,10 @@ impl Session {
         let position = self.handles.lock.as_ref().and_then(LockProbe::position);
         info.holds_lock = position == Some(0);
         info.waits_for = (position > Some(0)).then_some(0);
+
+        let progress = self.handles.progress.get();
+        info.written_bytes = progress.written_bytes;
+        info.replicated_bytes = progress.replicated_bytes;
         info
     }
 }
@@ -222,6 +227,17 @@ impl<'a> Listed<'a> {
 
     pub(crate) fn database(&self) -> &str {
         &self.database
+    }
+
+    /// The other session that holds the write lock of this session's database.
+    pub(crate) fn lock_holder(&self) -> Option<SessionInfo> {
+        let holds_lock = |other: &Arc<Session>| {
+            other.identity.database == *self.database
+                && !Arc::ptr_eq(other, &self.session)
+                && other.handles.lock.as_ref().and_then(LockProbe::position) == Some(0)
+        };
+        let holder = self.sessions.snapshot().into_iter().find(holds_lock)?;
+        Some(holder.describe())
     }
 
     /// For a session that copies databases, at the begin and at the end of a request.

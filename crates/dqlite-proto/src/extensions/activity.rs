@@ -84,6 +84,11 @@ items! {
         /// The session that holds the write lock for which this session waits; 0 if the holder is
         /// no session, such as a restore.
         waits_for: Option<u64>,
+    } later {
+        /// The bytes of the pages that the open transaction has changed.
+        written_bytes: u64,
+        /// The part of them that is replicated, during the commit of a large transaction.
+        replicated_bytes: Option<u64>,
     };
 
     /// The totals of the statements of a database that differ only in their values.
@@ -221,6 +226,8 @@ mod tests {
             application: Some("ü\0".to_owned()),
             transaction_age: Some(Duration::from_micros(7)),
             holds_lock: true,
+            written_bytes: 8192,
+            replicated_bytes: Some(0),
             ..SessionInfo::default()
         };
         let sessions = [session, SessionInfo::default()];

@@ -193,6 +193,10 @@ impl Capabilities {
 /// not this node leads. It cannot write.
 pub const LOCAL_SESSION: u64 = mark(8, 0);
 
+/// The flags of an OPEN whose client accepts a description of the holder behind
+/// [`LOCKED`](crate::outcome::LOCKED). Programs on other clients may compare the whole message.
+pub const NAME_LOCK_HOLDER: u64 = mark(8, 1);
+
 impl<'a> Request<'a> {
     /// OPEN for local reads.
     pub const fn open_locally(name: &'a str) -> Self {

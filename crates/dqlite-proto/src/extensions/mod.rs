@@ -6,6 +6,7 @@
 //! |---|---|
 //! | BARRIER | Precedes a `linearizable` statement. It ends once an empty entry has committed. |
 //! | OPEN with `LOCAL_SESSION` | Opens a read-only session on any node, even without a leader. |
+//! | OPEN with `NAME_LOCK_HOLDER` | "database is locked" also describes the holder of the lock. |
 //! | POSITION | Reports the node's log position, or waits until the node has applied one. |
 //!
 //! A client asks for the position after a write, and waits for it before a local read. It also asks
