@@ -211,7 +211,9 @@ pub mod fd {
     pub use crate::statement::many::{Executions, Grouping, Refusal};
     pub use crate::statement::parse::{Form, Statement};
     pub use crate::statement::prepared_cache::{Advice, Cache, finalize};
-    pub use crate::transport::exchange::{INTERRUPT_TIMEOUT, SLOW_READER_HINT, interrupt};
+    pub use crate::transport::exchange::{
+        INTERRUPT_TIMEOUT, SLOW_READER_HINT, interrupt, interrupt_timeout,
+    };
     pub use crate::transport::nonblocking::{
         Closer, Filled, Interrupt, Link, Ready, never, wait, wait_or,
     };

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import os
 import re
+import signal
 import sys
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pexpect
 import pytest
+
+import dqlite
 
 ENDLESS = "WITH RECURSIVE c (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c) SELECT count(*) FROM c;"
 # New Python versions warn about it; the child only starts the shell.
@@ -125,6 +130,41 @@ def test_ctrl_c_ends_the_statement_and_not_the_shell(terminal, database, busy, u
     terminal.expect(prompt(database))
     terminal.sendline("SELECT 6 * 7;")
     terminal.expect_exact("| 42")
+
+
+def test_long_statement_shows_its_progress(terminal, conn, database):
+    conn.execute("CREATE TABLE t (x)")
+    terminal.sendline("BEGIN; INSERT INTO t VALUES (zeroblob(4000000));")
+    terminal.expect(prompt(database, "*"))
+
+    terminal.sendline(f"INSERT INTO t {ENDLESS}")
+    terminal.expect(r"\d+ s: 3 MiB written")
+    terminal.sendintr()
+    terminal.expect_exact("\r\x1b[Kerror: interrupted; the transaction was rolled back")
+
+
+def test_ctrl_c_in_a_commit_reports_its_real_outcome(start, addresses, tmp_path):
+    (address,) = addresses(1)
+    with dqlite.Node(address, tmp_path / "node") as node, node.connect("app") as conn:
+        conn.execute("CREATE TABLE t (x)")
+        terminal = start(f"{address}/app")
+        terminal.expect(prompt("app"))
+        terminal.sendline("BEGIN; INSERT INTO t VALUES (1);")
+        terminal.expect(prompt("app", "*"))
+
+        os.kill(node.pid, signal.SIGSTOP)
+        try:
+            terminal.sendline("COMMIT;")
+            terminal.expect(r"\d+ s: running")
+            terminal.sendintr()
+            time.sleep(0.5)
+        finally:
+            os.kill(node.pid, signal.SIGCONT)
+
+        # The node may choose either outcome.
+        outcome = terminal.expect(["interrupted(?! too late).*\n", "has taken effect"])
+        assert "may have" not in terminal.after
+        assert conn.fetchval("SELECT count(*) FROM t") == outcome
 
 
 def test_transaction_shows_in_the_prompt(terminal, database):

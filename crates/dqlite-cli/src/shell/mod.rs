@@ -8,12 +8,14 @@
 //! Results go to stdout, and everything else to stderr.
 
 mod arguments;
+mod call;
 mod commands;
 mod error_place;
 mod interactive;
 mod interrupt;
 mod output;
 mod parameters;
+mod progress;
 mod safety;
 mod session;
 mod settings;

@@ -1,6 +1,7 @@
 //! The connection of the shell. It follows the leader and knows whether a transaction is open.
 
 use std::fmt;
+use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
 use dqlite_client::proto::sql::{self, Statement, StatementKind, TokenKind, Tokens};
@@ -8,8 +9,10 @@ use dqlite_client::proto::transaction_status::{PROBE, proves_open};
 use dqlite_client::{Config, Connection, Error, ErrorKind, Outcome, Retry, Row, connect};
 use tokio::runtime::Runtime;
 
+use super::call::{Call, OnRow, Stop};
 use super::interrupt::{Interrupt, Running};
-use super::parameters::{Bound, Parameters};
+use super::parameters::Parameters;
+use super::progress::{self, ProgressLine};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::terminal_text::escaped_line;
@@ -32,6 +35,8 @@ pub(crate) struct Session {
     /// The server of the last connection, and when it was lost.
     last: Option<(String, Option<Instant>)>,
     options: SessionOptions,
+    /// True if a long statement shows its progress.
+    shows_progress: bool,
     /// The timeout of the next statement, if it is not the configured one.
     limit: Option<Duration>,
     /// The time that a request needs on the network, by the server.
@@ -68,17 +73,6 @@ pub(crate) struct Done {
     pub(crate) elapsed: Duration,
 }
 
-/// Receives the rows of a statement.
-pub(crate) type OnRow<'r> = &'r mut dyn FnMut(&Row) -> Result<()>;
-
-/// Reasons why a statement ended early.
-enum Stop {
-    Client(Error),
-    /// The receiver of the rows failed.
-    Output(Failure),
-    Interrupted,
-}
-
 impl Session {
     pub(crate) fn new(
         config: Config,
@@ -90,7 +84,8 @@ impl Session {
             .build()?;
         Ok(Self {
             busy_timeout: BUSY_TIMEOUT,
-            config,
+            shows_progress: io::stderr().is_terminal() && !options.is_quiet,
+            config: progress::with_name(config),
             runtime,
             interrupt,
             connection: None,
@@ -161,7 +156,7 @@ impl Session {
                 "a transaction is open: COMMIT or ROLLBACK first",
             ));
         }
-        (self.config, self.connection, self.last) = (config, None, None);
+        (self.config, self.connection, self.last) = (progress::with_name(config), None, None);
         self.transaction = Transaction::None;
         Ok(())
     }
@@ -221,8 +216,14 @@ impl Session {
         let (started, mut rows) = (Instant::now(), 0);
         let interrupt = self.interrupt.clone();
         let running = interrupt.start();
+        let call = Call {
+            statement: &statement,
+            sql,
+            values: &values,
+            running: &running,
+        };
         loop {
-            match self.attempt(&statement, sql, &values, &running, &mut rows, on_row) {
+            match self.attempt(&call, &mut rows, on_row) {
                 Ok(changed) => {
                     let elapsed = started.elapsed();
                     self.follow(statement.kind);
@@ -319,31 +320,21 @@ impl Session {
     /// Runs a statement once. Returns the number of changed rows.
     fn attempt(
         &mut self,
-        statement: &Statement<'_>,
-        sql: &str,
-        values: &Bound,
-        running: &Running<'_>,
+        call: &Call<'_>,
         rows: &mut u64,
         on_row: OnRow<'_>,
     ) -> Result<Option<u64>, Stop> {
-        self.connect(running)?;
+        self.connect(call.running)?;
         let Some(connection) = &mut self.connection else {
             return Err(Stop::Interrupted);
         };
         connection.within(self.limit.unwrap_or(self.config.timeout));
-        let result = if statement.returns_rows() {
-            let rows = read_rows(connection, sql, values, running, rows, on_row);
-            self.runtime.block_on(rows).map(|()| None)
-        } else {
-            let call = connection.execute(sql, values.clone());
-            self.runtime.block_on(async {
-                tokio::select! {
-                    biased;
-                    done = call => done.map(|done| Some(done.rows_affected)).map_err(Stop::Client),
-                    () = running.pressed() => Err(Stop::Interrupted),
-                }
-            })
-        };
+        let shown_config = self.shows_progress.then_some(&self.config);
+        let progress = ProgressLine::new(shown_config, connection.address());
+        let result = self
+            .runtime
+            .block_on(call.run(connection, progress, rows, on_row));
+
         let is_moved =
             matches!(&result, Err(Stop::Client(error)) if error.retry() == Retry::Elsewhere);
         if is_moved || self.connection.as_ref().is_some_and(Connection::is_lost) {
@@ -427,7 +418,12 @@ impl Session {
 
     /// Updates the transaction after a failure, and describes it.
     fn fail(&mut self, stop: Stop, kind: Option<StatementKind>) -> Failure {
+        if let (Stop::Completed, Some(kind)) = (&stop, kind) {
+            self.follow(kind);
+        }
         let was_open = self.transaction == Transaction::Open;
+        let may_commit =
+            !was_open || matches!(kind, Some(StatementKind::Commit | StatementKind::Release));
         let is_gone = was_open && (self.connection.is_none() || !self.is_in_transaction());
         if is_gone {
             self.transaction = if self.options.is_interactive {
@@ -437,11 +433,21 @@ impl Session {
             };
         }
         match stop {
-            Stop::Interrupted if is_gone => {
+            Stop::Unanswered if may_commit => {
+                let text = "interrupted; the server has not answered, so it may have committed";
+                Failure::new(ExitStatus::Interrupted, text)
+            }
+            Stop::Interrupted | Stop::Unanswered | Stop::Completed if is_gone => {
                 let text = "interrupted; the transaction was rolled back";
                 Failure::new(ExitStatus::Interrupted, text)
             }
-            Stop::Interrupted => Failure::new(ExitStatus::Interrupted, "interrupted"),
+            Stop::Completed => {
+                let text = "interrupted too late: the statement has taken effect";
+                Failure::new(ExitStatus::Interrupted, text)
+            }
+            Stop::Interrupted | Stop::Unanswered => {
+                Failure::new(ExitStatus::Interrupted, "interrupted")
+            }
             Stop::Output(error) => error,
             // The client does not know about the transaction, and takes writes in it for lost ones.
             Stop::Client(error) if is_gone && kind != Some(StatementKind::Commit) => {
@@ -474,33 +480,5 @@ impl Session {
                 }
             }
         })
-    }
-}
-
-async fn read_rows(
-    connection: &mut Connection,
-    sql: &str,
-    values: &Bound,
-    running: &Running<'_>,
-    seen: &mut u64,
-    on_row: OnRow<'_>,
-) -> Result<(), Stop> {
-    let mut rows = tokio::select! {
-        biased;
-        rows = connection.query_stream(sql, values.clone()) => rows.map_err(Stop::Client)?,
-        () = running.pressed() => return Err(Stop::Interrupted),
-    };
-    loop {
-        let row = tokio::select! {
-            biased;
-            row = rows.next() => row.map_err(Stop::Client)?,
-            () = running.pressed() => return Err(Stop::Interrupted),
-        };
-        let Some(row) = row else { return Ok(()) };
-        if running.was_pressed() {
-            return Err(Stop::Interrupted);
-        }
-        *seen += 1;
-        on_row(&row).map_err(Stop::Output)?;
     }
 }

@@ -46,6 +46,21 @@ pub(crate) trait Exchange {
 
 /// The extra time after a deadline in which a server can report how it ended the statement.
 pub const INTERRUPT_TIMEOUT: Duration = Duration::from_millis(200);
+/// The same for a commit. A node ends a large one between two pieces, or else completes it.
+const COMMIT_INTERRUPT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a client waits for the reply to a request that it has interrupted after `elapsed`.
+pub fn interrupt_timeout(call: RequestContext, elapsed: Duration) -> Duration {
+    match call.effect {
+        Effect::Commit => COMMIT_INTERRUPT_TIMEOUT,
+        // This statement commits by itself, but has a large commit only if it has run for long. A
+        // short timeout, such as that of a lease's renewal, must not grow to seconds.
+        Effect::Write if !call.in_transaction => {
+            (elapsed / 10).clamp(INTERRUPT_TIMEOUT, COMMIT_INTERRUPT_TIMEOUT)
+        }
+        Effect::Write | Effect::Read => INTERRUPT_TIMEOUT,
+    }
+}
 
 /// The end of the error text for a connection that was lost in the middle of a result. A node that
 /// waits for a slow reader has a full socket, so it cannot send its reason for closing.

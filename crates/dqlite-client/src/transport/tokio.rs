@@ -12,6 +12,7 @@ use socket2::{SockRef, Socket};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, Empty};
 use tokio::net::TcpStream;
 use tokio::runtime::{Handle, Id};
+use tokio::sync::Notify;
 
 use crate::address::Address;
 use crate::clock;
@@ -104,6 +105,8 @@ pub(crate) struct TokioLink {
     runtime: Id,
     silence: SilenceReporter,
     functions: Option<Arc<Functions>>,
+    /// Ends the running exchange as its deadline would.
+    pub(crate) early_deadline: Option<Arc<Notify>>,
 }
 
 impl TokioLink {
@@ -116,6 +119,7 @@ impl TokioLink {
             mid_reply: false,
             silence: SilenceReporter::default(),
             functions: None,
+            early_deadline: None,
         }
     }
 
@@ -207,7 +211,7 @@ impl TokioLink {
             && exchange.stop()
             && exchange::interrupt(&mut call.link.session)
         {
-            let until = clock::now() + exchange::INTERRUPT_TIMEOUT;
+            let until = clock::now() + exchange::interrupt_timeout(exchange.call(), after);
             result = StopReason::ended(after, call.link.bounded(exchange, until).await);
         }
         call.is_over = true;
@@ -245,12 +249,26 @@ impl TokioLink {
         deadline: Instant,
     ) -> Result<X::Output, StopReason> {
         let started = clock::now();
-        let driven = tokio::time::timeout_at(deadline.into(), self.drive(exchange, deadline));
-        driven.await.unwrap_or_else(|_| {
-            Err(StopReason::Late(
-                deadline.saturating_duration_since(started),
-            ))
+        let early_deadline = self.early_deadline.clone();
+        let mut notified = early_deadline.as_deref().map(|it| Box::pin(it.notified()));
+        let mut driven = pin!(tokio::time::timeout_at(
+            deadline.into(),
+            self.drive(exchange, deadline)
+        ));
+
+        poll_fn(|cx| {
+            let ended_at = match driven.as_mut().poll(cx) {
+                Poll::Ready(Ok(result)) => return Poll::Ready(result),
+                Poll::Ready(Err(_)) => deadline,
+                Poll::Pending => match notified.as_mut().map(|it| it.as_mut().poll(cx)) {
+                    Some(Poll::Ready(())) => clock::now(),
+                    _ => return Poll::Pending,
+                },
+            };
+            let after = ended_at.saturating_duration_since(started);
+            Poll::Ready(Err(StopReason::Late(after)))
         })
+        .await
     }
 
     async fn drive<X: Exchange>(

@@ -71,6 +71,13 @@ where
 }
 
 impl Connection {
+    /// Lets a notification end the running call as its timeout would. The caller then learns the
+    /// outcome, which a dropped future loses.
+    #[doc(hidden)]
+    pub fn set_early_deadline(&mut self, signal: Option<Arc<tokio::sync::Notify>>) {
+        self.core.driver.early_deadline = signal;
+    }
+
     /// Runs a function in a transaction and commits it. Repeats it if that is safe: nothing was
     /// sent, the leader changed, or the database was locked.
     ///

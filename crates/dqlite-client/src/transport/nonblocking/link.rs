@@ -281,7 +281,7 @@ pub(crate) fn run<X: Exchange>(
         Err(StopReason::Late(after))
             if exchange.stop() && exchange::interrupt(&mut link.session) =>
         {
-            let until = Instant::now() + exchange::INTERRUPT_TIMEOUT;
+            let until = Instant::now() + exchange::interrupt_timeout(exchange.call(), after);
             StopReason::ended(after, drive(link, exchange, started, until, interrupt))
         }
         result => result,

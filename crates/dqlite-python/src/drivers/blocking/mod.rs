@@ -6,9 +6,9 @@ mod socket_io;
 mod staleness;
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use dqlite_client::fd::{Filled, INTERRUPT_TIMEOUT, Link};
+use dqlite_client::fd::{Filled, Link, interrupt_timeout};
 use dqlite_proto::outcome::SessionAfter;
 use dqlite_proto::reply_matching::closing_reason;
 use dqlite_proto::{Abandoned, Event, Progress, Ticket, Violation};
@@ -70,7 +70,7 @@ pub(crate) fn run(
         let prepared = &mut connection.state().prepared;
         call.queue(link.session_mut(), prepared, &params, barrier)
     })?;
-    let answer = borrowed.answer(py, call, ticket, until, seconds)?;
+    let answer = borrowed.answer(py, call, ticket, started, until, seconds)?;
     borrowed.prepare(py, &statement, until)?;
     Ok(answer)
 }
@@ -213,6 +213,7 @@ impl<'a> BorrowedSocket<'a> {
         py: Python<'_>,
         mut call: PendingStatement,
         ticket: Ticket,
+        started: Instant,
         mut until: Option<Instant>,
         seconds: f64,
     ) -> PyResult<Py<PyAny>> {
@@ -248,27 +249,28 @@ impl<'a> BorrowedSocket<'a> {
                 Err(wait @ (WaitError::TimedOut | WaitError::Interrupted)) => {
                     let was_asked = ending.is_some();
                     let why = ending.unwrap_or_else(|| wait.loss(seconds));
-                    if was_asked || !self.end_statement(ticket) {
+                    let patience = interrupt_timeout(call.context, started.elapsed());
+                    if was_asked || !self.end_statement(ticket, patience) {
                         let progress = self.abandon(ticket, Some(&call.statement));
                         return Err(self.home.lose(py, &call, progress, &why));
                     }
-                    until = Some(Instant::now() + INTERRUPT_TIMEOUT);
+                    until = Some(Instant::now() + patience);
                     ending = Some(why);
                 }
             }
         }
     }
 
-    /// Asks the server to end the running statement, and waits for its reply a little longer.
+    /// Asks the server to end the running statement, whose reply is awaited for `patience`.
     /// Returns false if the server cannot be asked.
-    fn end_statement(&mut self, ticket: Ticket) -> bool {
+    fn end_statement(&mut self, ticket: Ticket, patience: Duration) -> bool {
         let Some(link) = self.link.as_deref_mut() else {
             return false;
         };
         let asked = end_statement(link.session_mut(), ticket);
         if asked {
             self.home.interrupt_flag.clear();
-            self.drain_until = Some(Instant::now() + DRAIN_TIMEOUT);
+            self.drain_until = Some(Instant::now() + patience + DRAIN_TIMEOUT);
         }
         asked
     }

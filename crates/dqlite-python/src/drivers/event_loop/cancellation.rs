@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use dqlite_client::fd::INTERRUPT_TIMEOUT;
+use dqlite_client::fd::interrupt_timeout;
 use dqlite_proto::Progress;
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -139,8 +139,9 @@ fn end_overdue(state: &mut ConnectionState, now: Instant) {
     for waiting in overdue {
         if end_statement(link.session_mut(), waiting.ticket) {
             waiting.ending = Some(waiting.overdue());
-            waiting.deadline = Some(now + INTERRUPT_TIMEOUT);
-            state.drain_until = Some(now + DRAIN_TIMEOUT);
+            let patience = interrupt_timeout(waiting.call.context, now - waiting.sent);
+            waiting.deadline = Some(now + patience);
+            state.drain_until = Some(now + patience + DRAIN_TIMEOUT);
         }
     }
 }

@@ -156,7 +156,7 @@ pub(crate) fn cancel_request(session: &mut Session, ticket: Ticket, first: bool)
 }
 
 /// Asks the server to end the statement of a call whose time is up. Its reply is still awaited, for
-/// `INTERRUPT_TIMEOUT`. Returns false if the server does not support that, or has not received
+/// `interrupt_timeout`. Returns false if the server does not support that, or has not received
 /// the whole statement.
 pub(crate) fn end_statement(session: &mut Session, ticket: Ticket) -> bool {
     let is_sent = matches!(
