@@ -246,7 +246,7 @@ class Job:
     ) -> None:
         """Complete the job, or fail the attempt after an exception, unless it has ended."""
         if exc is not None:
-            finish(self._core.leave_block(exc))
+            finish(self._core.leave_block(exc, self._owner._own_executor()))
         elif self._core.state == "held" and not self._core.is_inherited:
             self.complete()
 

@@ -90,14 +90,19 @@ class Companions:
         self._claims = cycle(range(_native.MAX_CLAIMING_CALLS))
         self._renewer: _native.Renewer | None = _native.Renewer(self._options.config)
 
-    async def drive(self, holder: _native.Holder) -> tuple[str, tuple[Any, ...]]:
-        """Run the call of a holder to its end; return how it has finished, and the last row."""
+    async def drive(
+        self, holder: _native.Holder, deadline: float | None = None
+    ) -> tuple[str, tuple[Any, ...]]:
+        """Run the call of a holder to its end; return how it has finished, and the last row.
+
+        No error is repeated after `deadline`.
+        """
         while True:
             try:
                 with self._borrow() as core:
                     return await _perform_actions(core, holder)
             except TRANSIENT as error:
-                if not holder.recover(_trouble(error)):
+                if not holder.recover(_trouble(error)) or _is_over(deadline):
                     raise
 
     async def acquire(
@@ -122,11 +127,13 @@ class Companions:
         if holder.may_hold():
             await self.try_drive(holder.abandon(), is_shielded=True)
 
-    async def try_drive(self, holder: _native.Holder, *, is_shielded: bool) -> str:
+    async def try_drive(
+        self, holder: _native.Holder, *, is_shielded: bool, deadline: float | None = None
+    ) -> str:
         """Like `drive`, but an error gives "unknown". A cancelled task can run a shielded call."""
         shield = self._executor(self._options).shielded() if is_shielded else nullcontext()
         with shield, suppress(exceptions.Error):
-            return (await self.drive(holder))[0]
+            return (await self.drive(holder, deadline))[0]
         return "unknown"
 
     async def sleep(self, seconds: float) -> None:

@@ -6,6 +6,7 @@ import os
 from typing import Any, Final, Literal
 
 from dqlite import _native, exceptions
+from dqlite._connect_options import deadline_after
 from dqlite._core.companions import TRANSIENT, Companions, passes_guard, refuse_transaction
 from dqlite._core.executor import Executor
 from dqlite._core.tables import RESULT
@@ -75,21 +76,27 @@ class JobCore:
         if not await passes_guard(core, self._holder.renewing_guard(), _native.JOB_LOCK_TIMEOUT):
             raise self._lost()
 
-    async def leave_block(self, error: BaseException | None) -> bool:
+    async def leave_block(
+        self, error: BaseException | None, caller: Executor | None = None
+    ) -> bool:
         """End the attempt after its transaction; return whether the job is completed."""
         if self.is_inherited:
             return False
         if error is None or self.state == "ended":
             self._end()
             return error is None
+
+        # A transaction that the block has left open may hold the write lock until this call ends.
+        may_block_itself = caller is not None and caller.in_transaction
+        deadline = deadline_after(_native.REPEAT_TIMEOUT if may_block_itself else None)
         try:
             if self.state == "borrowing" and isinstance(error, exceptions.PoolTimeoutError):
                 ending = self._holder.release(_POOL_PAUSE_S)
             elif isinstance(error, exceptions.OperationalError):
-                return await self._settle_block(error)
+                return await self._settle_block(error, deadline)
             else:
                 ending = self._holder.end(_ending_of(error), _text(error))
-            await self._companions.try_drive(ending, is_shielded=True)
+            await self._companions.try_drive(ending, is_shielded=True, deadline=deadline)
             return False
         finally:
             self._end()
@@ -144,9 +151,9 @@ class JobCore:
             finally:
                 self._end()
 
-    async def _settle_block(self, error: exceptions.Error) -> bool:
+    async def _settle_block(self, error: exceptions.Error, deadline: float | None) -> bool:
         is_commit = isinstance(error, exceptions.AmbiguousCommitError)
-        if not await self._settle(error, "failure", _text(error)) and is_commit:
+        if not await self._settle(error, "failure", _text(error), deadline) and is_commit:
             text = f"job {self.id} was not committed; its attempt failed"
             raise exceptions.OperationalError(text, outcome="refused") from error
         return is_commit
@@ -156,11 +163,14 @@ class JobCore:
         error: exceptions.Error,
         ending: Literal["completion", "failure"],
         detail: str | bytes | None,
+        deadline: float | None = None,
     ) -> bool:
         """End the attempt; return True if the completion that had `error` took effect before."""
         settling = self._holder.end(ending, detail, error.outcome is exceptions.Outcome.UNKNOWN)
         # Only the end of a block must finish in a cancelled task.
-        finish = await self._companions.try_drive(settling, is_shielded=ending == "failure")
+        finish = await self._companions.try_drive(
+            settling, is_shielded=ending == "failure", deadline=deadline
+        )
         self._end()
         if finish == "unknown":
             raise error

@@ -99,3 +99,19 @@ def test_job_waits_longer_for_the_lock_than_for_a_leader(conn, url, monkeypatch)
             assert stolen.result() is None
 
         assert (queue.find(job_id).state, queue.find(job_id).attempt) == ("done", 1)
+
+
+def test_failed_block_does_not_wait_long_for_its_own_transaction(url, monkeypatch):
+    monkeypatch.setattr(_native, "REPEAT_TIMEOUT", 0.1)
+
+    def work():
+        with queue.get():
+            conn.execute("BEGIN IMMEDIATE")
+            raise KeyError
+
+    with dqlite.connect(url, busy_timeout=0.05) as conn:
+        queue = conn.queue("q")
+        queue.put("x")
+        with pytest.raises(KeyError):
+            work()
+        assert conn.in_transaction

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::companion::Companion;
 use super::mode::clean_up;
 use super::renewer::Renewer;
+use crate::coordination::REPEAT_TIMEOUT;
 use crate::coordination::calls::{Call, Finish};
 use crate::coordination::holder::Holder;
 use crate::error::{Error, Result};
@@ -52,6 +53,8 @@ impl Drop for Owner {
         {
             let mut companion = Companion::new(&self.renewer.config);
             let mut holder = self.holder.clone();
+            // A blocking drop waits here, and its own thread may hold the write lock.
+            holder.lock_timeout = REPEAT_TIMEOUT;
             clean_up(async move { drop(companion.drive(&mut holder, call).await) });
         }
     }

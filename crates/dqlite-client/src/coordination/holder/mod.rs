@@ -42,6 +42,8 @@ pub struct Holder {
     pub due_at_ms: i64,
     /// The name of the process that the row shows to operators.
     pub process: String,
+    /// How long the end of an attempt waits for the write lock.
+    pub(crate) lock_timeout: Duration,
     /// When the attempt at the job exceeds its timeout.
     timeout_at: Option<Instant>,
     /// The random id that the row stores while it is held.
@@ -124,6 +126,7 @@ impl Holder {
             attempt: 0,
             due_at_ms: 0,
             process: String::new(),
+            lock_timeout: JOB_LOCK_TIMEOUT,
             timeout_at: None,
             own_id: id,
             subject: Subject::Job(Search::START),
@@ -359,7 +362,7 @@ impl Holder {
             {
                 // A failover after the wait gets its whole time.
                 self.deadline = later(self.now, REPEAT_TIMEOUT);
-                self.now < since + JOB_LOCK_TIMEOUT
+                self.now < since + self.lock_timeout
             }
             // An idle session may have been lost long ago, which says nothing about the cluster.
             (Trouble::Transient | Trouble::OutcomeUnknown, _) if is_first => true,
