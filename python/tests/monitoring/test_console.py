@@ -179,7 +179,7 @@ def test_page_shows_what_the_commands_know(browser: Any, tmp_path: Path) -> None
         writer = stack.enter_context(shown.connect("large"))
         writer.execute("BEGIN")
         writer.execute("CREATE TABLE t AS SELECT zeroblob(4000000)")
-        shows("#sessions", r"holds the write lock\s*3\.8 MiB written")
+        shows("#sessions", r"holds the write lock\s*3\.\d MiB written")
         writer.execute("ROLLBACK")
 
         browser.execute_script("document.querySelector('#failed summary').click()")

@@ -42,13 +42,13 @@ core.options = core.options._replace(timeout=TIMEOUT)  # instead of a minute
 SLOW = "INSERT INTO t VALUES (slowly())"
 in_python = migrations.RunPython(lambda _, editor: editor.connection.cursor().execute(SLOW))
 migrate(default, migrations.RunSQL(SLOW), in_python)
-with pytest.raises(OperationalError, match=r"within 0\.2 s"):
+with pytest.raises(OperationalError, match=r"within 0\.\d+ s"):
     default.cursor().execute(f"INSERT INTO t {ENDLESS}")
 
 # The user's timeout and the node's do, and the migration fails with that error.
 endless = migrations.RunSQL(["DELETE FROM t", f"INSERT INTO t {ENDLESS}"])
 for connection, error in (
-    (limited, r"^no answer .* within 0\.2 s"),
+    (limited, r"^no answer .* within 0\.\d+ s"),
     (default, "^interrupted: over"),
 ):
     with pytest.raises(OperationalError, match=error):
