@@ -71,6 +71,7 @@ pub use crate::checkpoint::catch_up::{BlockRequest, FetchBlocks, MAX_REQUESTED_B
 pub use crate::checkpoint::inspect_snapshot;
 pub use crate::checkpoint::repair::{CheckPosition, Damage, Repair};
 pub use crate::commit::database::Watch;
+pub use crate::commit::progress::{Progress, ProgressProbe};
 pub use crate::commit::transaction::MAX_TRANSACTION_BYTES;
 pub use crate::commit::write_lock::LockProbe;
 pub use crate::concurrent::inputs::Inputs;

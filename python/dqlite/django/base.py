@@ -42,6 +42,7 @@ from dqlite.django.creation import DatabaseCreation
 from dqlite.django.features import DatabaseFeatures
 from dqlite.django.introspection import DatabaseIntrospection
 from dqlite.django.operations import DatabaseOperations
+from dqlite.django.schema import DatabaseSchemaEditor
 
 _KNOWN_OPTIONS: Final = frozenset(
     {
@@ -90,6 +91,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     features_class = DatabaseFeatures
     introspection_class = DatabaseIntrospection
     ops_class = DatabaseOperations
+    SchemaEditorClass = DatabaseSchemaEditor
     read_level: ReadLevel | None = None
     """Who answers reads outside transactions: see `dqlite.django.reads`. None for the leader."""
     _process: int | None = None
@@ -99,6 +101,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     Each has the exception that the program was handling when it created the savepoint.
     """
+    _is_migrating = False
     _needs_rollback = False
     _requested_rollback: int | None = None
     """The depth of the block that the program has marked by ``set_rollback(True)``, from 0."""
@@ -146,6 +149,21 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             self._check_commit(depth)
             raise
         self._check_commit(depth)
+
+    @contextmanager
+    def migrating(self) -> Generator[None]:
+        """Run the statements of a block without a timeout, unless the user has set one."""
+        was_migrating = self._is_migrating
+        self._set_migrating(migrating=True)
+        try:
+            yield
+        finally:
+            self._set_migrating(migrating=was_migrating)
+
+    def _set_migrating(self, *, migrating: bool) -> None:
+        self._is_migrating = migrating
+        if self.connection is not None:
+            self._driver._core.set_migrating(migrating=migrating)  # noqa: SLF001 - of this package
 
     @cached_property
     def wrap_database_errors(  # pyright: ignore[reportIncompatibleVariableOverride]
@@ -283,6 +301,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         control = WriteTransactionControl(LEGACY_TRANSACTION_CONTROL, None)
         connection = dbapi.Connection(checked, control)
         connection._core.is_managed = True  # noqa: SLF001 - of this package
+        connection._core.set_migrating(migrating=self._is_migrating)  # noqa: SLF001 - as above
         self._set_up_sessions(connection)
         if not self._reads_locally():  # else the first write searches the leader
             connection.open()

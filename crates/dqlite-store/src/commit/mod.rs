@@ -22,6 +22,7 @@ pub(crate) mod changes;
 pub(crate) mod database;
 pub(crate) mod delay;
 pub(crate) mod outcome;
+pub(crate) mod progress;
 mod spill;
 pub(crate) mod transaction;
 pub(crate) mod versions;

@@ -93,6 +93,12 @@ impl Transaction {
         self.written.len()
     }
 
+    /// The size of the written pages, with those of the statement's earlier transactions.
+    pub(crate) fn statement_bytes(&self) -> u64 {
+        let pages = self.earlier_pages + self.written.len();
+        pages as u64 * PAGE_BYTES as u64 + self.earlier.as_ref().map_or(0, LargeChanges::bytes)
+    }
+
     /// The pages by which the transaction has made its database larger.
     pub(crate) fn added_pages(&self) -> u32 {
         self.page_count.saturating_sub(self.base.page_count())

@@ -20,6 +20,7 @@ use rusqlite::limits::Limit;
 use self::rowid_supply::{ConcurrentRegistration, RowidSupply};
 use self::upgrade::Restart;
 use crate::commit::database::Watch;
+use crate::commit::progress::ProgressProbe;
 use crate::commit::write_lock::LockProbe;
 use crate::error::Error;
 use crate::host::Interrupt;
@@ -194,6 +195,11 @@ impl Connection {
     /// this on the thread that runs its statements.
     pub fn lock_probe(&self) -> Option<LockProbe> {
         self.client.write_lock.clone().map(LockProbe::new)
+    }
+
+    /// Shows other threads how much the open transaction has written and replicated.
+    pub fn progress_probe(&self) -> ProgressProbe {
+        lock(&self.view).progress.clone()
     }
 
     /// What the connection may do.
@@ -427,6 +433,9 @@ impl Connection {
     pub fn wait(&self, pending: PendingCommit) -> Result<(), Error> {
         let mut view = lock(&self.view);
         let result = view.wait(pending);
+        if !view.has_unpublished_writes() {
+            view.progress.reset();
+        }
         let has_stale_schema = view.take_stale_schema();
         // The reset runs SQL, which may lock the view.
         drop(view);

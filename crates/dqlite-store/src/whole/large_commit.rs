@@ -10,6 +10,7 @@ use super::draft::Draft;
 use super::exclusive::Exclusive;
 use crate::commit::changes::LargeChanges;
 use crate::commit::outcome::Commit;
+use crate::commit::progress::ProgressProbe;
 use crate::error::Error;
 use crate::host::Interrupt;
 use crate::page::pool::PAGE_BYTES;
@@ -20,7 +21,9 @@ use crate::store::Shared;
 pub(crate) struct LargeCommit {
     store: Arc<Shared>,
     interrupt: Arc<dyn Interrupt>,
+    progress: ProgressProbe,
     changes: LargeChanges,
+    sent_bytes: u64,
     /// True if the changes make the database larger.
     grows: bool,
     draft: Draft,
@@ -52,13 +55,18 @@ impl LargeCommit {
         store: &Arc<Shared>,
         database: Exclusive,
         mut changes: LargeChanges,
-        interrupt: &Arc<dyn Interrupt>,
+        interrupt: Arc<dyn Interrupt>,
+        progress: ProgressProbe,
     ) -> Result<Self, Error> {
         changes.forget_base();
+        progress.set_replicated(0);
+
         Ok(Self {
-            draft: Draft::lock(store, &**interrupt)?,
+            draft: Draft::lock(store, &*interrupt)?,
             store: Arc::clone(store),
-            interrupt: Arc::clone(interrupt),
+            interrupt,
+            progress,
+            sent_bytes: 0,
             grows: changes.page_count() > database.page_count(),
             changes,
             database,
@@ -153,7 +161,9 @@ impl LargeCommit {
             Some(_) => (None, Step::Send { after: last }),
             None => (Some(self.changes.first_page().clone()), Step::AwaitPieces),
         };
-        let _bytes = (pages.len() * PAGE_BYTES) as u64;
+        self.sent_bytes += (pages.len() * PAGE_BYTES) as u64;
+        self.progress.set_replicated(self.sent_bytes);
+
         let awaited = self.draft.append(pages, first_page, self.grows)?;
         Ok((awaited, next))
     }

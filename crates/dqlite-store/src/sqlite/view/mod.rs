@@ -40,6 +40,7 @@ use self::spilling::Spilling;
 use crate::commit::changes::Staged;
 use crate::commit::database::{Database, Watch};
 use crate::commit::outcome::Commit;
+use crate::commit::progress::ProgressProbe;
 use crate::commit::transaction::Transaction;
 use crate::commit::write_lock::{WriteGuard, WriteLock};
 use crate::error::Error;
@@ -127,6 +128,7 @@ pub(crate) struct View {
     failure: Option<Error>,
     pub(crate) schema_guard: SchemaGuard,
     pub(crate) writes: Writes,
+    pub(crate) progress: ProgressProbe,
 }
 
 /// The state that a read transaction has left for the tip.
@@ -170,6 +172,7 @@ impl View {
             failure: None,
             schema_guard: SchemaGuard::Off,
             writes: Writes::Locked,
+            progress: ProgressProbe::default(),
         })
     }
 

@@ -102,6 +102,10 @@ impl View {
             _ => return Err(Refusal::ReadOnly),
         };
 
+        if let Activity::Writing(transaction, _) = &self.activity {
+            self.progress.set_written(transaction.statement_bytes());
+        }
+
         // SQLite keeps a written page in its cache, and can read it later without asking.
         self.cache.pages.insert(number);
         written.map_err(|error| self.fail(error))

@@ -184,7 +184,8 @@ impl View {
         let database = Arc::clone(&self.database);
         let database = Exclusive::with_guard(&self.store, database, write_lock, guard)?;
 
-        let commit = LargeCommit::new(&self.store, database, changes, &self.interrupt)?;
+        let (interrupt, progress) = (Arc::clone(&self.interrupt), self.progress.clone());
+        let commit = LargeCommit::new(&self.store, database, changes, interrupt, progress)?;
         Ok(PendingCommit(Awaited::Large(Box::new(commit))))
     }
 
