@@ -510,41 +510,19 @@ def test_two_calls_with_one_token_take_effect_once(mine, other):
     assert count(other) == 1
 
 
-def test_putting_a_job_without_a_key_takes_no_lock(mine, other):
+def test_putting_a_job_takes_no_lock(mine, other):
     queue, others = mine.queue("mail"), other.queue("mail")
     queue.put("first")
     with mine.transaction("concurrent"):
         queue.put("mine")
+        queue.put("with a key", key="k", rerun=True)
         others.put("other")
-    assert sorted(others.get(timeout=5).payload for _ in range(3)) == ["first", "mine", "other"]
-
-
-@pytest.mark.parametrize("rerun", [False, True])
-@pytest.mark.parametrize("before", ["SELECT n FROM counter", "INSERT INTO t (v) VALUES (1)"])
-def test_putting_a_job_with_a_key_sees_the_newest_jobs_under_the_lock(mine, other, before, rerun):
-    queue, others = mine.queue("mail"), other.queue("mail")
-    others.put("ends", key="free")
-    with mine.transaction("concurrent"):
-        mine.execute(before)
-        others.get(timeout=5).complete()
-        others.put("other", key="used")
-
-        assert queue.put("refused", key="used", rerun=rerun) is None
-        assert is_locked(other)
-        assert queue.put("mine", key="free", rerun=rerun) is not None
-    assert [others.get(timeout=5).payload for _ in range(2)] == ["other", "mine"]
-
-
-def test_put_with_a_key_can_be_repeated_after_a_timeout_of_the_lock(mine, other):
-    queue = mine.queue("mail")
-    queue.put("first")
-    with mine.transaction("concurrent"):
-        mine.execute("INSERT INTO t (v) VALUES (1)")
-        with other.transaction(), pytest.raises(dqlite.BusyError):
-            queue.put("late", key="k")
-        job_id = queue.put("mine", key="k")
-    assert other.queue("mail").find(job_id).payload == "mine"
-    assert other.fetchval("SELECT count(*) FROM t") == 1
+    assert sorted(others.get(timeout=5).payload for _ in range(4)) == [
+        "first",
+        "mine",
+        "other",
+        "with a key",
+    ]
 
 
 def test_job_of_a_schedule_does_not_take_the_id_of_a_put(mine, other):

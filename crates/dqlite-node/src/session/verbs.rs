@@ -1,7 +1,6 @@
 //! What the first words of a statement say about it. PURE.
 
 use dqlite_proto::sql::{self, StatementKind, Token, TokenKind, Tokens};
-use dqlite_proto::{ParamsRef, ValueRef};
 use dqlite_store::is_reading_pragma;
 
 /// What a statement may write. The first word tells it, so that every statement can afford this.
@@ -56,13 +55,6 @@ pub(super) fn is_lock_request(text: &str) -> bool {
 pub(super) fn is_about_token(text: &str) -> bool {
     text.starts_with("INSERT INTO _dqlite_tokens ")
         || text.starts_with("DELETE FROM _dqlite_tokens ")
-}
-
-/// Returns true for the statements by which the clients put a job, if that job has a key. The key
-/// is their fifth parameter.
-pub(super) fn is_put_with_key(text: &str, params: ParamsRef<'_>) -> bool {
-    text.starts_with("INSERT INTO _dqlite_jobs (queue, payload, priority, key, ")
-        && !matches!(params.values().nth(4), None | Some(ValueRef::Null))
 }
 
 /// Returns true for a PRAGMA or an EXPLAIN that a second run can compare like a query.

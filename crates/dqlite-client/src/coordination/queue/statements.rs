@@ -25,9 +25,6 @@ macro_rules! adopt_schedule {
 }
 
 /// Adds a job and returns its id, unless its key is in use. Takes payload, priority, delay, key.
-///
-/// Nodes recognize a put with a key by the first columns and the fifth parameter, and give its
-/// concurrent transaction the write lock.
 #[rustfmt::skip]
 pub const PUT: &str = concat!(
     "INSERT INTO _dqlite_jobs (queue, payload, priority, key, created_at, ready_at, due_at) \

@@ -15,9 +15,8 @@
 //!    schema, or the request for the lock. See [`route`].
 //! 2. A PRAGMA, an EXPLAIN or invalid SQL, as soon as it is prepared. Before the first write, only
 //!    some of them take the lock. See [`Executor::leave_history`].
-//! 3. A statement that a second run could not repeat or compare, the guard of an application's
-//!    lease, or the put of a job with a key. Each such case returns [`Attempt::NeedsLock`], here or
-//!    in `rowids`.
+//! 3. A statement that a second run could not repeat or compare, or the guard of an application's
+//!    lease. Each such case returns [`Attempt::NeedsLock`], here or in `rowids`.
 //! 4. The first write, if a query before it could not be recorded. See
 //!    [`Transaction::Unrepeatable`].
 //!
@@ -50,7 +49,7 @@ use crate::session::plans::Choice;
 use crate::session::transaction::{Concurrent, Phase, SessionValues, Transaction};
 use crate::session::verbs::{
     Write, inspects_only_schema, is_about_token, is_assigning_pragma, is_inspection,
-    is_lock_request, is_put_with_key, kind,
+    is_lock_request, kind,
 };
 
 /// The private pages of all sessions may take the node's memory limit, divided by this number.
@@ -380,12 +379,6 @@ impl Executor<'_> {
             || keepalive::guard(call.sql, call.params).is_some()
             || !concurrent.history.has_room_for(call.sql, call.params)
         {
-            return Attempt::NeedsLock;
-        }
-
-        // The reply tells whether the key is in use. Without the lock, any worker that ends the job
-        // with this key would give the transaction a conflict.
-        if is_put_with_key(call.sql, call.params) {
             return Attempt::NeedsLock;
         }
 
