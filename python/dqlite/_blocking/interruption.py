@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import signal
 import weakref
 from types import FrameType
 from typing import Any, Final, cast
@@ -12,10 +13,14 @@ _FINALIZE: Final = vars(weakref.finalize)["__call__"].__code__
 
 def is_interrupting() -> bool:
     """Return whether the caller runs inside a signal handler or a finalizer."""
+    # A handler may have deleted its arguments, and so is also known by its code.
+    handlers = map(signal.getsignal, signal.valid_signals())
+    known = {_FINALIZE, *(getattr(handler, "__code__", None) for handler in handlers)}
+
     frame = inspect.currentframe()
     while frame := frame and frame.f_back:
         code = frame.f_code
-        if code.co_name == "__del__" or code is _FINALIZE or _is_signal_handler(frame):
+        if code.co_name == "__del__" or code in known or _is_signal_handler(frame):
             return True
     return False
 
@@ -23,7 +28,7 @@ def is_interrupting() -> bool:
 def _is_signal_handler(frame: FrameType) -> bool:
     """Return whether a function has the frame below it as an argument, as a handler has.
 
-    `signal.getsignal` cannot tell: many handlers first install another one for a second signal.
+    `signal.getsignal` is not enough: many handlers first install another one for a second signal.
     """
     code = frame.f_code
     has_varargs = bool(code.co_flags & inspect.CO_VARARGS)

@@ -50,11 +50,14 @@ def _is_held_by_caller(member: SessionMember) -> bool:
 
 
 def _is_out_of_reach(member: SessionMember) -> bool:
-    """Return whether the caller must not wait for a borrowed connection.
+    """Return whether `close` must not wait for a borrowed connection.
 
     Between two calls, nothing tells whether a thread has passed its connection on. Ordinary code
     knows that, and waits only if it has. A signal handler or a finalizer can come at any step, such
     as between `acquire` and its ``with`` block, and the interrupted code then returns nothing.
+
+    `acquire` does not go by this guess. It has a timeout, and a handler may itself pass connections
+    to other threads.
     """
     if _is_held_by_caller(member):
         return True
@@ -240,7 +243,7 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
 
     def _are_all_held_by_caller(self) -> bool:
         members = self._lent()
-        return len(members) == self.size and all(map(_is_out_of_reach, members))
+        return len(members) == self.size and all(map(_is_held_by_caller, members))
 
     def _waits_for_itself(self) -> exceptions.PoolTimeoutError:
         self.counters.timeouts += 1

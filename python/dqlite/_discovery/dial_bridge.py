@@ -150,7 +150,7 @@ class DialBridge:
                 node_reader, node_writer = await open_stream(
                     self._dial, address, self._dial_timeout
                 )
-            except ConnectionFailedError:
+            except Exception:  # noqa: BLE001 - a table of routes may lack a member
                 return  # the native client sees a closed connection
             cleanup.callback(node_writer.close)
             forwards = [_forward(reader, node_writer), _forward(node_reader, writer)]

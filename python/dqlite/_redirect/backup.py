@@ -37,6 +37,8 @@ _STORED_COLUMNS: Final = """SELECT t.name, c.name
     pragma_table_xinfo(t.name) AS c WHERE c.hidden = 3"""
 """The LIMIT keeps SQLite from opening a virtual table, whose module it may lack."""
 
+_ORDINARY_COLUMNS: Final = "SELECT name FROM pragma_table_xinfo(?) WHERE hidden = 0"
+
 _CLIENT_MARK: Final = re.compile(r"/\*dqlite:client (\w+)\*/")
 """A node puts this into an index or a generated column that calls a replaced built-in function."""
 
@@ -167,24 +169,43 @@ async def _check_functions(core: Executor, source: sqlite3.Connection) -> None:
 
 async def _check_stored_columns(core: Executor, source: sqlite3.Connection) -> None:
     """Raise if the node has computed other values for a generated column than the source has."""
-    columns = source.execute(_STORED_COLUMNS).fetchall()
+    encodings = await core.perform(core.projections.all, "PRAGMA encoding", ())
+    (source_encoding,) = source.execute("PRAGMA encoding").fetchone()
 
-    # Texts are compared as bytes, because they may be no valid UTF-8.
-    source.text_factory = bytes
-    for table, column in columns:
-        rows, value = _native.quote_identifier(table), _native.quote_identifier(column)
-        kind = f"CAST(typeof({value}) AS BLOB)"
-        plain = f"iif(typeof({value}) = 'text', CAST({value} AS BLOB), {value})"
-        copied = await core.perform(core.projections.all, f"SELECT {kind}, {plain} FROM {rows}", ())  # noqa: S608
-        original = source.execute(f"SELECT typeof({value}), {value} FROM {rows}")  # noqa: S608
+    for table, column in source.execute(_STORED_COLUMNS).fetchall():
+        # The ordinary columns tell whose value it is. The copy may have other rowids.
+        ordinary = source.execute(_ORDINARY_COLUMNS, (table,))
+        values = ", ".join(map(_comparable, [column, *(name for (name,) in ordinary)]))
+        query = f"SELECT {values} FROM {_native.quote_identifier(table)}"  # noqa: S608
 
-        if Counter((row[0], row[1]) for row in copied) != Counter(original):
+        copied = await core.perform(core.projections.all, query, ())
+        if _count(copied, encodings[0][0]) != _count(source.execute(query), source_encoding):
             text = (
                 f"cannot copy the stored column {column} of {table}: the target computes other "
                 "values than the source has; the target is unchanged. Define the functions of that "
                 "column on the target connection as on the source"
             )
             raise exceptions.NotSupportedError(text, outcome="not_sent")
+
+
+def _comparable(column: str) -> str:
+    """Return SQL that tells 1 from 1.0, and gives a text as hex digits: it may be no Unicode."""
+    value = _native.quote_identifier(column)
+    return (
+        f"CASE typeof({value}) WHEN 'text' THEN 't' || hex({value}) "
+        f"WHEN 'integer' THEN 'i' || {value} ELSE {value} END"
+    )
+
+
+def _count(rows: Iterable[Any], encoding: str) -> Counter[tuple[Any, ...]]:
+    """Count rows of `_comparable` values, whatever the encoding of their texts."""
+
+    def plain(value: Any) -> Any:
+        if isinstance(value, str) and value.startswith("t"):
+            return "t" + bytes.fromhex(value[1:]).decode(encoding, "backslashreplace")
+        return value
+
+    return Counter(tuple(map(plain, row)) for row in rows)
 
 
 def _with_parameters(sql: str) -> tuple[str, tuple[str | bytes, ...]]:

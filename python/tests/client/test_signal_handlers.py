@@ -264,6 +264,16 @@ def in_signal_handler_with_varargs(work):
     signal.signal(signal.SIGUSR1, before)
 
 
+def in_signal_handler_without_arguments(work):
+    def handler(number, frame):
+        del number, frame
+        work()
+
+    before = signal.signal(signal.SIGUSR1, handler)
+    signal.raise_signal(signal.SIGUSR1)
+    signal.signal(signal.SIGUSR1, before)
+
+
 def in_del(work):
     class Finalized:
         def __del__(self):
@@ -276,7 +286,13 @@ def in_weakref_finalize(work):
     weakref.finalize(set(), work)
 
 
-INTERRUPTIONS = [in_signal_handler, in_signal_handler_with_varargs, in_del, in_weakref_finalize]
+INTERRUPTIONS = [
+    in_signal_handler,
+    in_signal_handler_with_varargs,
+    in_signal_handler_without_arguments,
+    in_del,
+    in_weakref_finalize,
+]
 
 
 @pytest.fixture
@@ -314,11 +330,8 @@ def test_handler_closes_pool_at_each_step_of_a_statement(url):
 @pytest.mark.usefixtures("idle_thread")
 @pytest.mark.parametrize("interrupt", INTERRUPTIONS)
 def test_handler_does_not_wait_for_a_connection_between_its_calls(url, interrupt):
-    pool = dqlite.ConnectionPool(url, max_size=1, acquire_timeout=None)
-    own, seen = pool.acquire(), []
-
-    interrupt(outcome_of(pool.acquire, seen))
-    assert isinstance(seen[0], dqlite.PoolTimeoutError)
+    pool = dqlite.ConnectionPool(url, max_size=1)
+    own = pool.acquire()
 
     interrupt(pool.close)
     assert pool.closed
@@ -352,6 +365,20 @@ def test_handler_with_a_timeout_waits_for_a_connection_that_was_passed_on(url, u
 
     in_signal_handler(lambda: pool.close(HOUR))
     assert result.result() == 1
+
+
+def test_handler_waits_in_acquire_for_a_connection_that_it_has_passed_on(url, until, idle_thread):
+    def pass_on_and_acquire():
+        passed_on, is_acquiring = pool.acquire(), threading.Event()
+        idle_thread.submit(until, is_acquiring.is_set)
+        idle_thread.submit(passed_on.fetchval, "select 1")
+        idle_thread.submit(pool.release, passed_on)
+        is_acquiring.set()
+        pool.release(pool.acquire())
+
+    with dqlite.ConnectionPool(url, max_size=1) as pool:
+        in_signal_handler(pass_on_and_acquire)
+        assert pool.get_idle_size() == 1
 
 
 def test_handler_waits_for_the_connection_of_another_thread(url, until, idle_thread):

@@ -143,6 +143,17 @@ def test_stored_column_that_would_change_is_refused(source, target, name):
     assert target.execute("SELECT count(*) FROM gone").fetchone() == (1,)
 
 
+def test_stored_values_that_would_move_to_other_rows_are_refused(source, target):
+    source.create_function("parity", 1, lambda a: a % 2, deterministic=True)
+    target.create_function("parity", 1, lambda a: 1 - a % 2, deterministic=True)
+    source.executescript("""
+        CREATE TABLE own (a, b AS (parity(a)) STORED);
+        INSERT INTO own VALUES (1), (2);
+    """)
+    with pytest.raises(sqlite3.NotSupportedError, match="stored column b of own"):
+        source.backup(target)
+
+
 @pytest.mark.parametrize("encoding", ["UTF-8", "UTF-16le"])
 def test_stored_column_of_any_type_is_copied(target, encoding):
     values = [None, 1, 1.0, -0.0, 0.1 + 0.2, float("inf"), "", "é\0x", "2030-01-01", b"", b"\xff"]
