@@ -32,7 +32,7 @@
 
 use std::fmt;
 
-use sha2::{Digest as _, Sha256};
+use ring::digest::{SHA256, digest};
 use twox_hash::XxHash3_64;
 
 use crate::page::pool::PAGE_BYTES;
@@ -79,16 +79,18 @@ pub(crate) fn page_checksum(number: u32, page: &Bytes) -> u64 {
 }
 
 pub(crate) fn page_hash(page: &Bytes) -> u128 {
-    first_half(Sha256::new_with_prefix(page))
+    hash(page)
 }
 
 pub(super) fn inner_node_hash(links: &[Link]) -> u128 {
     let hashes: Vec<_> = links.iter().map(|link| link.hash.to_le_bytes()).collect();
-    first_half(Sha256::new_with_prefix(hashes.as_flattened()))
+    hash(hashes.as_flattened())
 }
 
-fn first_half(hasher: Sha256) -> u128 {
-    u128::from_le_bytes(*hasher.finalize().first_chunk().expect("32 bytes"))
+/// On a processor without instructions for SHA, `ring` takes about half the time of `sha2`.
+fn hash(bytes: &[u8]) -> u128 {
+    let sha256 = digest(&SHA256, bytes);
+    u128::from_le_bytes(*sha256.as_ref().first_chunk().expect("32 bytes"))
 }
 
 impl Link {
