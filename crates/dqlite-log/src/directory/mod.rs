@@ -59,6 +59,9 @@ pub trait File: Debug + Send + Sync {
     fn truncate(&self, size: u64) -> io::Result<()>;
     /// Returns the space of these bytes to the file system. Their content is undefined afterwards.
     fn punch_hole(&self, bytes: Range<u64>) -> io::Result<()>;
+    /// Lets the disk begin to write these bytes, so that the next sync waits less. This makes
+    /// nothing durable, and that sync reports the errors.
+    fn start_writeback(&self, _bytes: Range<u64>) {}
     /// Makes content and size durable. After an error, any change since the last successful sync
     /// may be lost, even if a later sync succeeds.
     fn sync(&self) -> io::Result<()>;

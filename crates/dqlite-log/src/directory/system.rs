@@ -265,6 +265,16 @@ impl File for SystemFile {
         self.named("punch a hole in", punched.map_err(io::Error::from))
     }
 
+    fn start_writeback(&self, bytes: Range<u64>) {
+        let start = bytes.start.cast_signed();
+        let length = (bytes.end - bytes.start).cast_signed();
+
+        // At this advice, Linux begins to write the dirty pages and does not wait for them. It
+        // drops only the pages that are clean already.
+        let advice = PosixFadviseAdvice::POSIX_FADV_DONTNEED;
+        let _ = posix_fadvise(&self.file, start, length, advice);
+    }
+
     fn sync(&self) -> io::Result<()> {
         let synced = self.file.sync_data();
         if synced.is_err() {
