@@ -8,24 +8,25 @@ pub(crate) mod schedule;
 pub(crate) mod set;
 
 use std::fs::{self, File};
-use std::io::{self, BufWriter, Write as _};
+use std::io::{self, BufWriter, Read, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
+use std::{panic, thread};
 
 use dqlite_client::blocking::{Admin, LocalCopies};
-use dqlite_client::{Address, Config, ErrorKind, Lag, LocalCopy};
+use dqlite_client::{Address, Config, ErrorKind, Lag, LocalCopy, platform};
 use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
 use serde_json::{Value, json};
 
 use self::freshness::Mark;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
-use crate::cli::progress::{Progress, Unit, size};
+use crate::cli::progress::{Progress, ProgressMode, Unit, size};
 use crate::cli::report::Report;
 use crate::cli::retry::Patience;
-use crate::file::digest::{self, Hashed};
+use crate::file::digest::{self, Counted, Hashed};
 use crate::file::integrity::check_copy;
 use crate::file::output;
 use crate::file::partial::{self, PartialDirectory};
@@ -100,11 +101,9 @@ pub(crate) fn run(
     output::check_database(path, options.overwrites)?;
     let directory = PartialDirectory::beside(path)?;
     let copy = fetch_fresh(config, &directory, path, options, progress)?;
-    check(&copy, options.keeps_corrupt.then_some(path), progress)?;
     let finished = directory.path().join("finished");
-    let stored = store(copy.path(), &finished, options.compresses, progress);
+    let sha256 = check_and_store(&copy, &finished, path, options, progress)?;
     let unwritten = |error| Failure::unwritten(path, &error);
-    let sha256 = stored.map_err(unwritten)?;
     let file_bytes = fs::metadata(&finished)?.len();
     // The digest is written first, so that a full disk leaves a former backup as it was.
     let digest = directory.path().join("digest");
@@ -134,20 +133,64 @@ pub(crate) fn run(
     })
 }
 
+/// Checks the copy, while other threads make the `finished` file of it. Returns the SHA-256 of that
+/// file. The threads read at the same time, so often only the first of them waits for the disk.
+fn check_and_store(
+    copy: &LocalCopy,
+    finished: &Path,
+    path: &Path,
+    options: &BackupOptions,
+    progress: &mut Progress,
+) -> Result<String> {
+    let (source, read_bytes) = (copy.path(), AtomicU64::new(0));
+    let stored = thread::scope(|scope| -> Result<io::Result<String>> {
+        let storing = scope.spawn(|| store(source, finished, options.compresses, &read_bytes));
+
+        // A failed check renames the copy. The error that this may cause in `store` is of no use.
+        check(copy, options.keeps_corrupt.then_some(path), progress)?;
+
+        let phase = if options.compresses {
+            "compressing"
+        } else {
+            "storing"
+        };
+        progress.begin(phase, Unit::Bytes, copy.stamp().bytes);
+        let joined = progress.during(|| read_bytes.load(Ordering::Relaxed), || storing.join());
+        Ok(joined.unwrap_or_else(|panic| panic::resume_unwind(panic)))
+    })?;
+    stored.map_err(|error| Failure::unwritten(path, &error))
+}
+
 /// Creates the finished file. Returns its SHA-256.
 fn store(
     copy: &Path,
     finished: &Path,
     compresses: bool,
-    progress: &mut Progress,
+    read_bytes: &AtomicU64,
 ) -> io::Result<String> {
+    let open = |path| {
+        File::open(path).map(|inner| Counted {
+            inner,
+            bytes: read_bytes,
+        })
+    };
     if compresses {
-        return compress(copy, finished, progress);
+        return compress(&mut open(copy)?, finished);
     }
-    progress.begin("storing", Unit::Bytes, fs::metadata(copy)?.len());
+
     // Both names are in the same directory. File systems without hard links copy the data.
     fs::hard_link(copy, finished).or_else(|_| fs::copy(copy, finished).map(drop))?;
-    digest::of_file(finished, progress)
+    let mut file = open(finished)?;
+    thread::scope(|scope| {
+        // The disk writes meanwhile, so `publish` has little to wait for. An error must count here,
+        // because Linux reports a failed write to one sync only.
+        let syncing = scope.spawn(|| platform::sync_file(finished));
+        let sha256 = digest::of(&mut file, &mut Progress::new(ProgressMode::None));
+
+        let synced = syncing.join();
+        synced.unwrap_or_else(|panic| panic::resume_unwind(panic))?;
+        sha256
+    })
 }
 
 /// Removes a backup and its checksum, as far as they exist.
@@ -220,7 +263,7 @@ fn fetch(
                 thread::sleep(Duration::from_millis(10));
             }
             copy.join()
-                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+                .unwrap_or_else(|panic| panic::resume_unwind(panic))
         })
     };
     let mut patience = Patience::new(options.patience);
@@ -258,14 +301,13 @@ fn check(copy: &LocalCopy, path: Option<&Path>, progress: &mut Progress) -> Resu
     Err(Failure::damaged(text + ". Try another node with --from"))
 }
 
-fn compress(from: &Path, to: &Path, progress: &mut Progress) -> io::Result<String> {
-    progress.begin("compressing", Unit::Bytes, fs::metadata(from)?.len());
+fn compress(from: &mut impl Read, to: &Path) -> io::Result<String> {
     let hashed = Hashed::new(BufWriter::new(File::create(to)?));
     let frame = FrameInfo::new()
         .block_mode(BlockMode::Linked)
         .content_checksum(true);
     let mut encoder = FrameEncoder::with_frame_info(frame, hashed);
-    digest::copy(&mut File::open(from)?, &mut encoder, progress)?;
+    digest::copy(from, &mut encoder, &mut Progress::new(ProgressMode::None))?;
     let hashed = encoder.finish().map_err(io::Error::from)?;
     let (mut file, sha256) = hashed.finish();
     file.flush()?;

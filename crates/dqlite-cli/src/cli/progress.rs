@@ -1,6 +1,8 @@
 //! Progress on stderr: one changing line in a terminal, or JSON lines for programs.
 
 use std::io::{self, IsTerminal as _, Write as _};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -98,6 +100,32 @@ impl Progress {
     /// Adds to what is done.
     pub(crate) fn add(&mut self, done: u64) {
         self.reach(self.done + done);
+    }
+
+    /// Runs work that cannot report by itself. Meanwhile another thread shows what is `done`.
+    pub(crate) fn during<T>(
+        &mut self,
+        done: impl Fn() -> u64 + Sync,
+        work: impl FnOnce() -> T,
+    ) -> T {
+        if self.mode == ProgressMode::None {
+            return work();
+        }
+
+        let result = thread::scope(|scope| {
+            // The thread ends when the sender is dropped, also after a panic of the work.
+            let (_is_running, end) = mpsc::channel::<()>();
+            let (progress, done) = (&mut *self, &done);
+            scope.spawn(move || {
+                while end.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    progress.set(done(), progress.total);
+                }
+            });
+            work()
+        });
+        self.done = done();
+        self.show();
+        result
     }
 
     pub(crate) const fn total(&self) -> u64 {

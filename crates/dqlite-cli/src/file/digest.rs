@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use ring::digest::{Context, SHA256};
 
@@ -41,6 +42,20 @@ impl<T: Write> Write for Hashed<T> {
     }
 }
 
+/// Counts the bytes that are read, for another thread.
+pub(crate) struct Counted<'a, T> {
+    pub(crate) inner: T,
+    pub(crate) bytes: &'a AtomicU64,
+}
+
+impl<T: Read> Read for Counted<'_, T> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.inner.read(buffer)?;
+        self.bytes.fetch_add(read as u64, Ordering::Relaxed);
+        Ok(read)
+    }
+}
+
 /// Copies everything and reports the progress.
 pub(crate) fn copy(
     from: &mut impl Read,
@@ -76,7 +91,7 @@ pub(crate) fn of_file(path: &Path, progress: &mut Progress) -> io::Result<String
 }
 
 /// The SHA-256 of an open file.
-pub(crate) fn of(file: &mut File, progress: &mut Progress) -> io::Result<String> {
+pub(crate) fn of(file: &mut impl Read, progress: &mut Progress) -> io::Result<String> {
     let mut hashed = Hashed::new(io::sink());
     copy(file, &mut hashed, progress)?;
     Ok(hashed.finish().1)

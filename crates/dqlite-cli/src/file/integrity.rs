@@ -10,9 +10,13 @@ use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, Unit};
 use crate::format::quoted_text;
+use crate::system::ReadBytes;
 
 /// SQLite's text for a virtual table whose extension is not loaded.
 pub(crate) const NO_MODULE: &str = "no such module";
+/// A check looks each row up in each index. With SQLite's default of 2 MB, most lookups in a large
+/// index read its pages again.
+const CACHE_KIBIBYTES: u32 = 64_000;
 const MAX_FINDINGS: usize = 1000;
 const SHOWN_LINES: usize = 4;
 const FTS4_DIFFERS: &str = "malformed inverted index for FTS4 table main.";
@@ -23,7 +27,6 @@ pub(crate) fn check_copy(
     output: Option<&Path>,
     progress: &mut Progress,
 ) -> Result<()> {
-    progress.begin("checking", Unit::Bytes, 0);
     let checked = check_as_far_as_possible(&Database::open(copy)?, progress);
     match (checked, output) {
         (Err(failure), Some(output)) if failure.status == ExitStatus::Damaged => {
@@ -39,9 +42,24 @@ pub(crate) fn check_copy(
 
 /// Runs `PRAGMA quick_check` or `PRAGMA integrity_check`. Returns the FTS4 tables that differ from
 /// their external content, which the application may intend.
-pub(crate) fn check_integrity(mut database: &Database, pragma: &str) -> Result<Vec<String>> {
-    let findings = database.texts(&format!("PRAGMA {pragma}({MAX_FINDINGS})"));
+pub(crate) fn check_integrity(
+    mut database: &Database,
+    pragma: &str,
+    progress: &mut Progress,
+) -> Result<Vec<String>> {
+    // SQLite reads each page at least once, and does not tell how far it is. So there is no total.
+    progress.begin("checking", Unit::Bytes, 0);
+    let read_bytes = ReadBytes::of_this_thread();
+    let check = || {
+        let usual_cache = database.integer("PRAGMA cache_size")?;
+        database.execute(&format!("PRAGMA cache_size = -{CACHE_KIBIBYTES}"))?;
+        let findings = database.texts(&format!("PRAGMA {pragma}({MAX_FINDINGS})"))?;
+        database.execute(&format!("PRAGMA cache_size = {usual_cache}"))?;
+        Ok(findings)
+    };
+    let findings: Result<Vec<String>> = progress.during(|| read_bytes.get(), check);
     let mut findings = findings.map_err(Failure::of_check)?;
+
     let is_complete = findings.len() < MAX_FINDINGS;
     let differing = findings
         .iter()
@@ -79,9 +97,9 @@ fn is_harmless(finding: &str, mut database: &Database) -> bool {
 /// Runs the full check. If the schema needs a function or a collation of the application, only the
 /// structure can be checked, and a note says so.
 pub(crate) fn check_as_far_as_possible(database: &Database, progress: &mut Progress) -> Result<()> {
-    let differing = match check_integrity(database, "integrity_check") {
+    let differing = match check_integrity(database, "integrity_check", progress) {
         Err(failure) if lacks_definition(&failure) => {
-            let (differing, lack) = (check_structure(database)?, failure.message);
+            let (differing, lack) = (check_structure(database, progress)?, failure.message);
             progress.note(&format!(
                 "only the structure is checked, not indexes and constraints: {lack}"
             ));
@@ -115,9 +133,10 @@ pub(crate) fn names_missing_definition(message: &str) -> bool {
 }
 
 /// The quick check compares no keys, but it opens each index with its collations.
-fn check_structure(database: &Database) -> Result<Vec<String>> {
+fn check_structure(database: &Database, progress: &mut Progress) -> Result<Vec<String>> {
     database.execute("PRAGMA ignore_check_constraints = ON")?;
-    let checked = database.with_any_collation(|| check_integrity(database, "quick_check"));
+    let checked =
+        database.with_any_collation(|| check_integrity(database, "quick_check", progress));
     database.execute("PRAGMA ignore_check_constraints = OFF")?;
     checked?
 }

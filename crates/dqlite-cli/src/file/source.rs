@@ -77,7 +77,6 @@ impl Source {
             Content::Lz4 => decompressed(&input.path, progress),
             _ => snapshot(&input.path),
         };
-        progress.begin("checking", Unit::Bytes, 0);
         let (checked, sha256) = thread::scope(|scope| {
             let hash =
                 scope.spawn(|| digest::of(&mut file, &mut Progress::new(ProgressMode::None)));
@@ -145,7 +144,7 @@ fn state_of(database: &Database, progress: &mut Progress) -> Result<State> {
         return Ok(State::Sound);
     };
     // This check leaves out only the comparison of indexes with their tables.
-    check_integrity(database, "quick_check")?;
+    check_integrity(database, "quick_check", progress)?;
     Ok(State::BadIndex(finding))
 }
 

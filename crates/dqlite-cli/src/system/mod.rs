@@ -1,11 +1,11 @@
-//! What differs between operating systems in the shell and the tools: signals and streams.
+//! What differs between operating systems in the shell and the tools: signals, streams, counters.
 
 #[cfg_attr(unix, path = "unix.rs")]
 #[cfg_attr(windows, path = "windows.rs")]
 mod family;
 
 use std::path::PathBuf;
-use std::{env, io, process, thread};
+use std::{env, fs, io, process, thread};
 
 pub(crate) use self::family::{DEFAULT_PAGER, HOME, SHELL, has_waiting_stdin, open_stream};
 
@@ -16,6 +16,36 @@ pub(crate) enum Stop {
     Interrupt,
     /// SIGTERM, or Ctrl-Break on Windows.
     Terminate,
+}
+
+/// Counts the bytes that a thread reads from files. Only Linux tells them; elsewhere they stay 0.
+pub(crate) struct ReadBytes {
+    statistics: Option<PathBuf>,
+    at_start: u64,
+}
+
+impl ReadBytes {
+    /// Begins to count for the calling thread. Other threads may ask for the number.
+    pub(crate) fn of_this_thread() -> Self {
+        let mut counter = Self {
+            statistics: fs::canonicalize("/proc/thread-self/io").ok(),
+            at_start: 0,
+        };
+        counter.at_start = counter.get();
+        counter
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.since_thread_began()
+            .unwrap_or(0)
+            .saturating_sub(self.at_start)
+    }
+
+    fn since_thread_began(&self) -> Option<u64> {
+        let text = fs::read_to_string(self.statistics.as_ref()?).ok()?;
+        let number = text.lines().find_map(|line| line.strip_prefix("rchar: "))?;
+        number.parse().ok()
+    }
 }
 
 /// A path from which this executable can be started again. One that runs from memory, as with the

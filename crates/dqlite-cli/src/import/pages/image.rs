@@ -150,8 +150,7 @@ impl Converted {
         }
         let database = Database::open(&path)?;
         database.execute("BEGIN")?;
-        progress.begin("checking", Unit::Bytes, 0);
-        check_integrity(&database, "integrity_check")?;
+        check_integrity(&database, "integrity_check", progress)?;
         // The program of the file may have committed between two of our transactions.
         let is_compared = source.integer("PRAGMA data_version")? == version;
         if is_compared {
