@@ -42,6 +42,13 @@ use crate::file::schema::{self, Schema};
 use crate::file::source::{Source, State};
 use crate::format::quoted_text;
 
+/// A smaller table of a text file goes in as rows, which take one transaction.
+const MIN_UPLOADED_TABLE_BYTES: i64 = 4 << 20;
+/// What an empty database may have been given, and an upload would replace.
+const HAS_DEFAULT_HEADER: &str = "\
+    SELECT user_version = 0 AND application_id = 0 AND auto_vacuum = 0 AND encoding = 'UTF-8' \
+    FROM pragma_user_version, pragma_application_id, pragma_auto_vacuum, pragma_encoding";
+
 /// Runs between the checks of a copy and its first write.
 pub(crate) type BeforeWrite<'a> = &'a dyn Fn(&mut Progress) -> Result<()>;
 
@@ -266,6 +273,9 @@ impl CheckedFile<'_> {
     fn image(&self, progress: &mut Progress) -> Result<Option<Image<'_>>> {
         let database = &self.source.database;
         match &self.source.state {
+            State::FromText if self.is_uploadable_table()? => {
+                Image::of(database, PartialDirectory::temporary, progress).map(Some)
+            }
             // sqlite3 dumps a virtual table as its shadow tables, which load without the module.
             // Only pages can carry them, because a copy of rows reads through the module.
             State::FromText if !rehearse(database).is_err_and(|it| lacks_definition(&it)) => {
@@ -286,6 +296,30 @@ impl CheckedFile<'_> {
                 Ok(None)
             }
         }
+    }
+
+    /// Returns true if the pages of a loaded CSV or JSON file make of the empty database what its
+    /// rows would.
+    fn is_uploadable_table(&self) -> Result<bool> {
+        let Some(loaded) = &self.loaded else {
+            return Ok(false);
+        };
+        // For --rejects, the temporary database has a second table. And somebody may have dropped
+        // the table for which the rows were staged.
+        if self.text.rejects.is_some() || loaded.appended.is_some() {
+            return Ok(false);
+        }
+
+        let mut database = &self.source.database;
+        let bytes = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
+        if database.integer(bytes)? < MIN_UPLOADED_TABLE_BYTES || !Image::is_supported(database) {
+            return Ok(false);
+        }
+
+        patiently(self.options.patience, || {
+            let mut connection = Connection::open(self.config)?;
+            Ok(connection.query_scalar::<i64>(HAS_DEFAULT_HEADER, ())? == 1)
+        })
     }
 
     fn copy_rows(&self, progress: &mut Progress) -> Result<Copied> {

@@ -42,8 +42,9 @@ use crate::file::schema::{STATE_TABLE, Schema, Table};
 
 pub(crate) use self::target::Present;
 
-/// Creating the index of a large table takes one statement.
-pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_mins(10);
+/// One statement creates the index of a table of any size, and one commit adds all rows to an
+/// existing table. A timeout that ends either would also end each further run.
+pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_hours(24);
 /// The pause before another attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 

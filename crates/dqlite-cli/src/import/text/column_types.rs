@@ -82,7 +82,7 @@ pub(super) struct TypeGuess {
     affinity: Option<Affinity>,
     point: Reading,
     comma: Reading,
-    /// The first value that contains a point or comma.
+    /// The first number that contains a point or comma.
     with_sign: Example,
     /// The first number in quotes that it does not need.
     quoted_number: Example,
@@ -141,11 +141,11 @@ impl TypeGuess {
         let is_number = self.point.see(line, text, Decimal::Point);
         if is_number | self.comma.see(line, text, Decimal::Comma) {
             self.numbers += 1;
+            if text.contains(['.', ',']) {
+                self.with_sign.see(line, text);
+            }
         } else {
             self.texts += 1;
-        }
-        if text.contains(['.', ',']) {
-            self.with_sign.see(line, text);
         }
         match cell {
             Cell::Bare(_) if is_number => self.bare_numbers += 1,

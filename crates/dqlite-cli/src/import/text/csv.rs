@@ -177,7 +177,7 @@ impl RowFile for CsvFile<'_> {
         } = self.dialect;
         let (mut warning, mut waiting) = (None, Vec::new());
         let (mut empty, mut kept) = (0, 0);
-        let mut each = |record: Record| {
+        let mut each = |record: &Record| {
             if record.line < first_line || record.is_blank() && record.fields.len() < width {
                 return Ok(());
             }
@@ -190,16 +190,18 @@ impl RowFile for CsvFile<'_> {
             match self.empty_rows {
                 EmptyRows::Skip if is_empty => return Ok(()),
                 EmptyRows::KeepInner if is_empty => {
-                    waiting.push(record);
+                    waiting.push(record.clone());
                     return Ok(());
                 }
                 _ => kept = empty * u64::from(self.empty_rows != EmptyRows::Skip),
             }
-            if let Some(found) = self.check_quotes(&record)? {
+            if let Some(found) = self.check_quotes(record)? {
                 warning.get_or_insert(found);
             }
-            let mut records = waiting.drain(..).chain([record]);
-            records.try_for_each(|record| self.pass_on(&record, on_row))
+            for earlier in waiting.drain(..) {
+                self.pass_on(&earlier, on_row)?;
+            }
+            self.pass_on(record, on_row)
         };
         let mut parser = Parser::new(self.dialect.separator, self.dialect.syntax);
         let reader = TextReader::open(self.input, self.encoding)?;

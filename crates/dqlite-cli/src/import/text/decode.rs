@@ -12,6 +12,9 @@ use crate::cli::progress::Progress;
 use crate::file::input::Input;
 
 const CHUNK_BYTES: usize = 64 << 10;
+/// A longer line is examined in parts. A file whose lines end with CR would be one line.
+const MAX_LINE_BYTES: u64 = 16 << 20;
+const ESCAPE: char = '\x1b';
 /// Signs of windows-1252 that are letters in related encodings: € £ ¥ ³ ¹ ¼ ½ ¾.
 const SIGNS: &[u8] = b"\x80\xa3\xa5\xb3\xb9\xbc\xbd\xbe";
 
@@ -55,13 +58,36 @@ pub(super) fn detect(input: &Input) -> Result<&'static Encoding> {
     if encoding != UTF_8 || Encoding::for_bom(&input.start).is_some() {
         return Ok(encoding);
     }
+    if is_plain_utf8(input)? {
+        return Ok(UTF_8);
+    }
+
     let mut evidence = Evidence::new();
     let (mut lines, mut line) = (BufReader::new(File::open(&input.path)?), Vec::new());
-    while lines.read_until(b'\n', &mut line)? > 0 {
+    while lines
+        .by_ref()
+        .take(MAX_LINE_BYTES)
+        .read_until(b'\n', &mut line)?
+        > 0
+    {
         evidence.see(&line);
         line.clear();
     }
     Ok(evidence.guess())
+}
+
+/// Returns true if the file is valid UTF-8 without escapes, with which ISO-2022-JP is valid, too.
+/// The detector would find the same, but it scores each byte for each of its encodings.
+fn is_plain_utf8(input: &Input) -> Result<bool> {
+    let mut reader = TextReader::open(input, UTF_8)?;
+    while reader.decoder.is_some() {
+        match reader.decode() {
+            Ok(()) if !reader.text.contains(ESCAPE) => {}
+            Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error.into()),
+            _ => return Ok(false),
+        }
+    }
+    Ok(true)
 }
 
 /// Names an encoding, with a line in which the user can see whether it is right.

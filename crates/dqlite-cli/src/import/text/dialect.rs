@@ -234,8 +234,8 @@ fn records(sample: &str, separator: char, has_quotes: bool) -> Vec<Record> {
         skips_blanks: false,
     };
     let (mut parser, mut records) = (Parser::new(separator, syntax), Vec::new());
-    let mut each = |record| {
-        records.push(record);
+    let mut each = |record: &Record| {
+        records.push(record.clone());
         Ok(())
     };
     // An open quote is reported when the whole file is read.

@@ -4,6 +4,8 @@
 use std::borrow::Cow;
 use std::io::{self, BufRead};
 
+use memchr::{memchr, memchr2};
+
 /// What the backslashes of a file are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Backslashes {
@@ -15,12 +17,12 @@ pub(super) enum Backslashes {
 }
 
 impl Backslashes {
-    pub(super) fn of(text: impl BufRead) -> io::Result<Self> {
+    pub(super) fn of(mut text: impl BufRead) -> io::Result<Self> {
         let mut found = Self::Literal;
-        for line in text.split(b'\n') {
-            let line = line?;
+        let mut line = Vec::new();
+        while read_line(&mut text, &mut line)? {
             let mut rest = line.as_slice();
-            while let Some(at) = rest.iter().position(|byte| *byte == b'\\') {
+            while let Some(at) = memchr(b'\\', rest) {
                 let (before, after) = rest.split_at(at);
                 let is_drive = matches!(
                     before,
@@ -46,6 +48,27 @@ impl Backslashes {
                 Some(r"\t, \n, \r and \\ are read as escapes; --escapes off keeps them")
             }
             Self::Paths => Some(r"backslashes are kept; --escapes on reads \t, \n, \r and \\"),
+        }
+    }
+}
+
+/// Replaces `line` by the next one. Returns false at the end of the text.
+///
+/// CR ends a line, too. Otherwise a file with such line ends would be in memory as a whole.
+fn read_line(text: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<bool> {
+    line.clear();
+    loop {
+        let piece = text.fill_buf()?;
+        if piece.is_empty() {
+            return Ok(!line.is_empty());
+        }
+
+        let end = memchr2(b'\n', b'\r', piece);
+        let length = end.map_or(piece.len(), |end| end + 1);
+        line.extend_from_slice(&piece[..length]);
+        text.consume(length);
+        if end.is_some() {
+            return Ok(true);
         }
     }
 }

@@ -30,6 +30,34 @@ pub(super) enum Notation {
 
 /// Reads a number. Returns `None` if it is none, or if digits would be lost.
 pub(super) fn read(text: &str, decimal: Decimal) -> Option<(Number, Notation)> {
+    match read_simple(text, decimal) {
+        Some(number) => Some((number, Notation::Plain)),
+        None => read_any(text, decimal),
+    }
+}
+
+/// Reads the most frequent forms, such as `-12` and `0.25`, without building texts. The result of
+/// [`read_any`] would be the same.
+fn read_simple(text: &str, decimal: Decimal) -> Option<Number> {
+    let unsigned = text.strip_prefix('-').unwrap_or(text);
+    let whole_digits = unsigned.bytes().take_while(u8::is_ascii_digit).count();
+    let (whole, rest) = unsigned.split_at(whole_digits);
+    if whole.is_empty() || whole.len() > 1 && whole.starts_with('0') {
+        return None;
+    }
+    if rest.is_empty() {
+        return text.parse().ok().map(Number::Integer);
+    }
+
+    let fraction = rest.strip_prefix('.')?;
+    let is_safe = whole.len() + fraction.len() <= SAFE_DIGITS;
+    if decimal != Decimal::Point || fraction.is_empty() || !is_safe || !is_digits(fraction) {
+        return None;
+    }
+    text.parse().ok().map(Number::Real)
+}
+
+fn read_any(text: &str, decimal: Decimal) -> Option<(Number, Notation)> {
     let (sign, group) = match decimal {
         Decimal::Point => ('.', ','),
         Decimal::Comma => (',', '.'),
@@ -46,6 +74,11 @@ pub(super) fn read(text: &str, decimal: Decimal) -> Option<(Number, Notation)> {
         .any(|word| unsigned.eq_ignore_ascii_case(word))
     {
         return Some((Number::Real(text.parse().ok()?), Notation::Doubtful));
+    }
+
+    // Most texts end here, before they are searched for signs.
+    if unsigned.starts_with(|first: char| first.is_ascii_alphabetic()) {
+        return None;
     }
     let (mantissa, exponent) = split(unsigned, &['e', 'E']);
     let (whole, decimals) = split(mantissa, &[sign]);
@@ -133,6 +166,24 @@ mod tests {
         }
         let least = Some((Number::Integer(i64::MIN), Notation::Plain));
         assert_eq!(read("-9223372036854775808", Decimal::Point), least);
+    }
+
+    #[test]
+    fn simple_forms_are_read_as_all_others() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut simple = 0;
+        for _ in 0..20_000 {
+            let length = random.usize(1..22);
+            let chars =
+                (0..length).map(|_| char::from(random.choice(*b"000111234567899.-,e").unwrap()));
+            let text: String = chars.collect();
+
+            for decimal in [Decimal::Point, Decimal::Comma] {
+                assert_eq!(read(&text, decimal), read_any(&text, decimal), "{text}");
+                simple += usize::from(read_simple(&text, decimal).is_some());
+            }
+        }
+        assert!(simple > 1000);
     }
 
     #[test]

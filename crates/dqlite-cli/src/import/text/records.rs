@@ -3,10 +3,14 @@
 //! The crate `csv-core` hides what an import must know: it reads `""` like an empty field, drops
 //! empty lines, and accepts a quote without an end, which swallows the rest of the file.
 
+use memchr::{memchr2, memchr3};
+
 use crate::cli::failure::{Failure, Result};
 
 /// A longer record comes from a missing quote.
 const MAX_RECORD_BYTES: usize = 64 << 20;
+/// A field with more memory is not used again. Otherwise each column would keep its longest value.
+const MAX_REUSED_BYTES: usize = 16 << 10;
 
 /// A value of a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,11 +46,10 @@ impl Record {
 
     /// Returns true if it has several lines, and each of them has `width` fields without quoting.
     pub(super) fn joins_rows(&self, separator: char, width: usize) -> bool {
-        if !self
-            .fields
-            .iter()
-            .any(|field| field.is_quoted && field.text.contains(['\n', '\r']))
-        {
+        let has_lines = |field: &Field| {
+            field.is_quoted && memchr2(b'\n', b'\r', field.text.as_bytes()).is_some()
+        };
+        if !self.fields.iter().any(has_lines) {
             return false;
         }
         let texts: Vec<&str> = self
@@ -85,10 +88,14 @@ enum State {
 #[derive(Debug)]
 pub(super) struct Parser {
     separator: char,
+    /// The first byte of the separator in UTF-8.
+    separator_start: u8,
     syntax: Syntax,
     state: State,
     field: Field,
     record: Record,
+    /// The empty texts of earlier fields, whose memory the next fields use.
+    spare_texts: Vec<String>,
     line: u64,
     quote_line: u64,
     /// The blanks behind the closing quote.
@@ -101,6 +108,7 @@ impl Parser {
     pub(super) fn new(separator: char, syntax: Syntax) -> Self {
         Self {
             separator,
+            separator_start: separator.encode_utf8(&mut [0; 4]).as_bytes()[0],
             syntax,
             state: State::Start,
             field: Field::default(),
@@ -108,6 +116,7 @@ impl Parser {
                 line: 1,
                 fields: Vec::new(),
             },
+            spare_texts: Vec::new(),
             line: 1,
             quote_line: 0,
             blanks: 0,
@@ -119,53 +128,82 @@ impl Parser {
     /// Reads a piece and passes on each complete record.
     pub(super) fn push(
         &mut self,
-        text: &str,
-        each: &mut impl FnMut(Record) -> Result<()>,
+        mut text: &str,
+        each: &mut impl FnMut(&Record) -> Result<()>,
     ) -> Result<()> {
-        for char in text.chars() {
-            let follows_return = std::mem::take(&mut self.after_return);
-            if char == '\n' && follows_return {
-                if self.state == State::Quoted {
-                    self.field.text.push(char);
-                }
-                continue;
+        loop {
+            let (ordinary, rest) = text.split_at(self.ordinary_bytes(text.as_bytes()));
+            self.take_text(ordinary)?;
+
+            let mut chars = rest.chars();
+            let Some(char) = chars.next() else {
+                return Ok(());
+            };
+            self.push_char(char, each)?;
+            text = chars.as_str();
+        }
+    }
+
+    /// The number of bytes at the start of a text that only continue the present field. They end
+    /// before the first byte of a character.
+    fn ordinary_bytes(&self, text: &[u8]) -> usize {
+        let special = match self.state {
+            _ if self.after_return => return 0,
+            State::Plain => self.separator_start,
+            State::Quoted => b'"',
+            State::Start | State::Quote | State::Closed => return 0,
+        };
+        memchr3(special, b'\n', b'\r', text).unwrap_or(text.len())
+    }
+
+    fn push_char(
+        &mut self,
+        char: char,
+        each: &mut impl FnMut(&Record) -> Result<()>,
+    ) -> Result<()> {
+        let follows_return = std::mem::take(&mut self.after_return);
+        if char == '\n' && follows_return {
+            if self.state == State::Quoted {
+                self.field.text.push(char);
             }
-            let is_end = char == '\n' || char == '\r';
-            self.after_return = char == '\r';
-            self.line += u64::from(is_end);
-            match (self.state, char) {
-                (State::Quoted, '"') => self.state = State::Quote,
-                (State::Quoted, _) => self.take(char)?,
-                (State::Quote, '"') => {
-                    self.state = State::Quoted;
-                    self.take(char)?;
-                }
-                (State::Start, ' ') if self.syntax.skips_blanks => {}
-                (State::Start, '"') if self.syntax.has_quotes => {
-                    (self.state, self.field.is_quoted) = (State::Quoted, true);
-                    self.quote_line = self.line;
-                }
-                (_, char) if char == self.separator => self.end_field(),
-                _ if is_end => self.end_record(each)?,
-                (State::Quote | State::Closed, ' ') => {
-                    self.state = State::Closed;
-                    self.blanks += 1;
-                }
-                (State::Quote | State::Closed, _) => {
-                    self.restore_quotes()?;
-                    self.take(char)?;
-                }
-                _ => {
-                    self.state = State::Plain;
-                    self.take(char)?;
-                }
+            return Ok(());
+        }
+
+        let is_end = char == '\n' || char == '\r';
+        self.after_return = char == '\r';
+        self.line += u64::from(is_end);
+        match (self.state, char) {
+            (State::Quoted, '"') => self.state = State::Quote,
+            (State::Quoted, _) => self.take(char)?,
+            (State::Quote, '"') => {
+                self.state = State::Quoted;
+                self.take(char)?;
+            }
+            (State::Start, ' ') if self.syntax.skips_blanks => {}
+            (State::Start, '"') if self.syntax.has_quotes => {
+                (self.state, self.field.is_quoted) = (State::Quoted, true);
+                self.quote_line = self.line;
+            }
+            (_, char) if char == self.separator => self.end_field(),
+            _ if is_end => self.end_record(each)?,
+            (State::Quote | State::Closed, ' ') => {
+                self.state = State::Closed;
+                self.blanks += 1;
+            }
+            (State::Quote | State::Closed, _) => {
+                self.restore_quotes()?;
+                self.take(char)?;
+            }
+            _ => {
+                self.state = State::Plain;
+                self.take(char)?;
             }
         }
         Ok(())
     }
 
     /// Ends the last record.
-    pub(super) fn end(&mut self, each: &mut impl FnMut(Record) -> Result<()>) -> Result<()> {
+    pub(super) fn end(&mut self, each: &mut impl FnMut(&Record) -> Result<()>) -> Result<()> {
         if self.state == State::Quoted {
             return Err(self.open_quote());
         }
@@ -176,11 +214,15 @@ impl Parser {
     }
 
     fn take(&mut self, char: char) -> Result<()> {
-        self.bytes += char.len_utf8();
+        self.take_text(char.encode_utf8(&mut [0; 4]))
+    }
+
+    fn take_text(&mut self, text: &str) -> Result<()> {
+        self.bytes += text.len();
         if self.bytes > MAX_RECORD_BYTES {
             return Err(self.open_quote());
         }
-        self.field.text.push(char);
+        self.field.text.push_str(text);
         Ok(())
     }
 
@@ -207,16 +249,29 @@ impl Parser {
     }
 
     fn end_field(&mut self) {
-        self.record.fields.push(std::mem::take(&mut self.field));
+        let next = Field {
+            text: self.spare_texts.pop().unwrap_or_default(),
+            is_quoted: false,
+        };
+        self.record
+            .fields
+            .push(std::mem::replace(&mut self.field, next));
         (self.state, self.blanks) = (State::Start, 0);
     }
 
-    fn end_record(&mut self, each: &mut impl FnMut(Record) -> Result<()>) -> Result<()> {
+    fn end_record(&mut self, each: &mut impl FnMut(&Record) -> Result<()>) -> Result<()> {
         self.end_field();
         self.bytes = 0;
-        let line = self.line;
-        let fields = Vec::with_capacity(self.record.fields.len());
-        each(std::mem::replace(&mut self.record, Record { line, fields }))
+        each(&self.record)?;
+
+        self.record.line = self.line;
+        for Field { mut text, .. } in self.record.fields.drain(..) {
+            if text.capacity() <= MAX_REUSED_BYTES {
+                text.clear();
+                self.spare_texts.push(text);
+            }
+        }
+        Ok(())
     }
 }
 
@@ -230,15 +285,15 @@ mod tests {
             skips_blanks: false,
         };
         let (mut parser, mut records) = (Parser::new(',', syntax), Vec::new());
-        let mut each = |record: Record| {
-            let shown = |field: Field| {
+        let mut each = |record: &Record| {
+            let shown = |field: &Field| {
                 if field.is_null() {
                     "NULL".into()
                 } else {
-                    field.text
+                    field.text.clone()
                 }
             };
-            records.push((record.line, record.fields.into_iter().map(shown).collect()));
+            records.push((record.line, record.fields.iter().map(shown).collect()));
             Ok(())
         };
         let chars: Vec<char> = text.chars().collect();
@@ -270,6 +325,23 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn separator_is_told_from_characters_with_the_same_first_byte() {
+        let syntax = Syntax {
+            has_quotes: true,
+            skips_blanks: false,
+        };
+        let mut texts = Vec::new();
+        let mut each = |record: &Record| {
+            texts.extend(record.fields.iter().map(|field| field.text.clone()));
+            Ok(())
+        };
+        Parser::new('§', syntax)
+            .push("5£ or 6¥§\"a§b\"§ü\nx\n", &mut each)
+            .unwrap();
+        assert_eq!(texts, ["5£ or 6¥", "a§b", "ü", "x"]);
     }
 
     #[test]

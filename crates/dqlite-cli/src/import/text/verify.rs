@@ -75,6 +75,7 @@ fn is_same(cell: Cell<'_>, stored: ValueRef<'_>) -> bool {
             .trim()
             .parse()
             .is_ok_and(|said: f64| said.to_bits() == number.to_bits()),
+        ValueRef::Real(number) if without_final_zeros(text) == number.to_string() => true,
         ValueRef::Real(number) => {
             // The file may have more digits than the shortest form needs.
             let digits = Digits::of(text, None).map_or(1, |said| said.significant.len());
@@ -86,11 +87,23 @@ fn is_same(cell: Cell<'_>, stored: ValueRef<'_>) -> bool {
 
 /// Returns true if a text is the printed number, with either decimal sign.
 fn says(text: &str, printed: &str) -> bool {
+    if text == printed {
+        return true;
+    }
+
     let stored = Digits::of(printed, Some('.'));
-    text == printed
-        || ['.', ',']
-            .iter()
-            .any(|sign| Digits::of(text, Some(*sign)) == stored)
+    ['.', ',']
+        .iter()
+        .any(|sign| Digits::of(text, Some(*sign)) == stored)
+}
+
+/// Shortens `2.50` to `2.5` and `2.0` to `2`, as Rust prints these floats.
+fn without_final_zeros(text: &str) -> &str {
+    if !text.contains('.') {
+        return text;
+    }
+    let short = text.trim_end_matches('0');
+    short.strip_suffix('.').unwrap_or(short)
 }
 
 /// A decimal number without its notation.
@@ -146,6 +159,10 @@ mod tests {
             ("-0", Integer(0), true),
             ("0.10000000000000001", Real(0.1), true),
             ("-Inf", Real(f64::NEG_INFINITY), true),
+            ("2.50", Real(2.5), true),
+            ("100.0", Real(100.0), true),
+            ("100", Real(1.0), false),
+            ("100.0", Real(1.0), false),
             ("007", Integer(7), false),
             ("-7", Integer(7), false),
             ("1.5", Real(0.15), false),
