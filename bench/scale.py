@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import os
 import random
 import shutil
 import subprocess
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -25,6 +27,9 @@ LIMIT_MEBIBYTES = 512
 ROWS_PER_MEBIBYTE = 1024
 """Four rows fill a page. Their text cannot be compressed by LZ4."""
 BATCH_MEBIBYTES = 4
+WRITTEN_COPIES = 6
+"""Each of three nodes writes each byte to its log and to its page file."""
+MAX_FLOOR_MEBIBYTES = 1024
 TABLE = "CREATE TABLE point (id INTEGER PRIMARY KEY, name TEXT, count INTEGER)"
 INSERT = (
     "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?) "
@@ -79,6 +84,7 @@ def scale(bench: Bench) -> None:
             fill(connection, 100)
         with large.connect() as connection:
             rows = [["load", digits(mebibytes / timed(fill, connection, mebibytes), " MiB/s")]]
+        rows.append(["the same bytes to six files", digits(write_floor(mebibytes), " MiB/s")])
         tool = MemoryGroup(stack, LIMIT_MEBIBYTES).wrap(bench.executable)
         for step in (
             partial(starts, bench, small, large),
@@ -97,6 +103,23 @@ def fill(connection: dqlite.Connection, mebibytes: int) -> None:
     for begin in range(0, mebibytes, BATCH_MEBIBYTES):
         rows = min(BATCH_MEBIBYTES, mebibytes - begin) * ROWS_PER_MEBIBYTE
         connection.execute(INSERT, (rows,))
+
+
+def write_floor(mebibytes: int) -> float:
+    """The MiB/s of a load that only writes and syncs the copies of each batch."""
+    batch = random.randbytes(BATCH_MEBIBYTES << 20)
+    batches = max(min(mebibytes, MAX_FLOOR_MEBIBYTES) // BATCH_MEBIBYTES, 1)
+
+    def write(path: Path) -> None:
+        with path.open("wb") as file:
+            for _ in range(batches):
+                file.write(batch)
+                file.flush()
+                os.fdatasync(file.fileno())
+
+    with ExitStack() as stack, ThreadPoolExecutor(WRITTEN_COPIES) as threads:
+        paths = [directory(stack) / "copy" for _ in range(WRITTEN_COPIES)]
+        return batches * BATCH_MEBIBYTES / timed(lambda: list(threads.map(write, paths)))
 
 
 def starts(bench: Bench, small: LimitedNodes, large: LimitedNodes) -> list[list[str]]:
