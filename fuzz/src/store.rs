@@ -91,7 +91,7 @@ pub(crate) fn root(data: &[u8]) {
         assert_eq!(state.pages().count(), state.page_count() as usize);
         drop(state.pages_not_in(&State::default()));
     }
-    if let Ok(copy) = new_store().catch_up(root, &mut |request| loaded.read_blocks(request)) {
+    if let Ok(copy) = new_store().catch_up(root, &mut |request: &_| loaded.read_blocks(request)) {
         assert!(bytes(&copy) == bytes(&loaded));
     }
     // The number of slots in a root is believed, and the bitmap of a sweep follows it.

@@ -67,7 +67,9 @@ mod whole;
 
 pub use rusqlite;
 
-pub use crate::checkpoint::catch_up::{BlockRequest, FetchBlocks, MAX_REQUESTED_BLOCKS};
+pub use crate::checkpoint::catch_up::{
+    BlockRequest, BlockSource, FetchBlocks, MAX_REQUESTED_BLOCKS,
+};
 pub use crate::checkpoint::inspect_snapshot;
 pub use crate::checkpoint::repair::{CheckPosition, Damage, Repair};
 pub use crate::commit::database::Watch;

@@ -7,6 +7,8 @@
 //! peer:    a piece with these blocks; and so on
 //! ```
 //!
+//! A member may send further requests before it has the answer; they are answered in order.
+//!
 //! Pieces are those of [`snapshot_transfer`](super::snapshot_transfer). An empty one is a refusal.
 //! Three indexes name no ticket, and get no root:
 //!
@@ -18,13 +20,14 @@
 //!
 //! Earlier versions know only the first, and refuse the others as unknown tickets.
 
+use std::collections::VecDeque;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlite_raft::{Peer, Raft, Snapshot, SnapshotTicket};
-use dqlite_store::{BlockRequest, MAX_REQUESTED_BLOCKS, PAGE_BYTES};
+use dqlite_store::{BlockRequest, BlockSource, MAX_REQUESTED_BLOCKS, PAGE_BYTES};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{sleep, timeout};
 
@@ -175,21 +178,68 @@ pub(super) fn fetch(
     let mut client = Client::connect(dialer, leader, [ticket.index, ticket.bytes], STEP_TIMEOUT)?;
     let root = client.root(raft, leader)?;
     let state = &dialer.network.state;
-    let mut progress = Progress::new(
+    let progress = Progress::new(
         state,
         dialer.bytes_per_second,
         &leader.address,
         ticket.bytes,
     );
-    let snapshot = machine.catch_up(&root, &mut |request| {
-        check_leader(raft, leader)?;
-        let blocks = client.blocks(request)?;
-        thread::sleep(progress.add(blocks.len() as u64));
+
+    thread::scope(|scope| {
+        // The store limits its open requests, and so the length of both queues.
+        let (requests, unsent_requests) = mpsc::channel();
+        let (received_answers, answers) = mpsc::channel();
+        let receive = move || {
+            if let Err(reason) = client.relay(&unsent_requests, &received_answers) {
+                // The attempt may have ended for another reason already.
+                let _ = received_answers.send(Err(reason));
+            }
+        };
+        thread::Builder::new()
+            .name("dqlite-receive".to_owned())
+            .spawn_scoped(scope, receive)?;
+
+        // The thread ends after this value is dropped, so it must not outlive the closure.
+        let mut download = Download {
+            raft,
+            leader,
+            progress,
+            requests,
+            answers,
+        };
+        let snapshot = machine.catch_up(&root, &mut download)?;
+
+        let (address, kibibytes) = (&leader.address, download.progress.received() >> 10);
+        tracing::info!("the snapshot from {address} is complete; {kibibytes} KiB were fetched");
+        Ok(snapshot)
+    })
+}
+
+/// The store's side of a transfer. Another thread has the connection, so that the leader can send
+/// while this one waits for the disk or the speed limit.
+struct Download<'a> {
+    raft: &'a Raft,
+    leader: &'a Peer,
+    progress: Progress<'a>,
+    requests: mpsc::Sender<BlockRequest>,
+    answers: mpsc::Receiver<io::Result<Vec<u8>>>,
+}
+
+impl BlockSource for Download<'_> {
+    fn send(&mut self, request: &BlockRequest) -> io::Result<()> {
+        // If the thread has ended, its error waits among the answers.
+        let _ = self.requests.send(request.clone());
+        Ok(())
+    }
+
+    fn receive(&mut self, _: &BlockRequest) -> io::Result<Vec<u8>> {
+        check_leader(self.raft, self.leader)?;
+
+        // The thread has a timeout for each answer.
+        let blocks = self.answers.recv().map_err(io::Error::other)??;
+        thread::sleep(self.progress.add(blocks.len() as u64));
         Ok(blocks)
-    })?;
-    let (address, kibibytes) = (&leader.address, progress.received() >> 10);
-    tracing::info!("the snapshot from {address} is complete; {kibibytes} KiB were fetched");
-    Ok(snapshot)
+    }
 }
 
 /// Asks a member for pages of its committed state.
@@ -269,10 +319,44 @@ impl<'a> Client<'a> {
         self.exchange(&encode_request(request), request.indexes.len() * PAGE_BYTES)
     }
 
-    fn exchange(&mut self, request: &[u8], max_bytes: usize) -> io::Result<Vec<u8>> {
+    /// Sends requests as they come, and passes on the answers, until either queue is closed.
+    fn relay(
+        &mut self,
+        requests: &mpsc::Receiver<BlockRequest>,
+        answers: &mpsc::Sender<io::Result<Vec<u8>>>,
+    ) -> io::Result<()> {
+        // The size of each answer that is due.
+        let mut expected_bytes = VecDeque::new();
+        loop {
+            let mut unsent = Vec::new();
+            if expected_bytes.is_empty() {
+                unsent.extend(requests.recv().ok());
+            }
+            unsent.extend(requests.try_iter());
+
+            let mut encoded = Vec::new();
+            for request in &unsent {
+                encoded.extend(encode_request(request));
+                expected_bytes.push_back(request.indexes.len() * PAGE_BYTES);
+            }
+            let Some(max_bytes) = expected_bytes.pop_front() else {
+                return Ok(());
+            };
+
+            // The open requests have a few KiB. They fit into the buffers of the connection, even
+            // while the peer waits until its answer is read.
+            let blocks = self.exchange(&encoded, max_bytes)?;
+            if answers.send(Ok(blocks)).is_err() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Sends requests, if there are any, and receives the next answer.
+    fn exchange(&mut self, requests: &[u8], max_bytes: usize) -> io::Result<Vec<u8>> {
         let mut piece = Vec::new();
         let exchange = async {
-            self.stream.write_all(request).await?;
+            self.stream.write_all(requests).await?;
             self.stream.flush().await?;
             read_piece(&mut *self.stream, max_bytes, &mut piece).await
         };

@@ -2,7 +2,8 @@
 //!
 //! The member compares hashes from the top of each tree, and fetches only the blocks that differ.
 //! It stores the result beside its own data. After a failure, the next attempt begins with the
-//! pages that have arrived.
+//! pages that have arrived. Each database is built from the [`closest`] state, which may have
+//! another name. Several requests are open, so the leader reads while the member hashes and writes.
 //!
 //! Nothing here changes the member's committed states. Raft installs the result as any other
 //! snapshot, so a crash before that only leaves garbage in the page file. The root and the blocks
@@ -11,24 +12,30 @@
 //! A leader can have lost blocks that no peer could mend. The member then takes those blocks as
 //! lost, too. Otherwise damage in one database would keep it from all, and from the majority.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::mem;
 use std::sync::Arc;
 
 use dqlite_log::is_lack_of_space;
 
-use super::STEP_BYTES;
-use crate::disk::{Block, Root, RootEntry, Tree, TreePosition};
+use super::{STEP_BYTES, closest};
+use crate::disk::{Block, Caching, Root, RootEntry, Tree, TreePosition};
 use crate::error::in_database;
 use crate::format::snapshot::Snapshot;
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page, new_page};
 use crate::state::State;
-use crate::store::{FIRST_DRAFT, Store};
+use crate::store::Store;
 use crate::sync::lock;
 
 /// The most blocks in one request.
 pub const MAX_REQUESTED_BLOCKS: usize = 256;
+
+/// The member stores its pages in steps of this size, and meanwhile lets as many arrive.
+const STORED_BYTES: u64 = STEP_BYTES / 2;
+/// So many full requests ask for [`STORED_BYTES`].
+const MAX_OPEN_REQUESTS: usize = 8;
 
 /// Takes the place of a lost block in an answer. Earlier versions find a wrong checksum.
 pub(crate) const LOST_MARK: [u8; PAGE_BYTES] = [0xf1; PAGE_BYTES];
@@ -44,8 +51,31 @@ pub struct BlockRequest {
     pub indexes: Vec<u32>,
 }
 
-/// Asks another node for the result of [`Snapshot::read_blocks`].
-pub type FetchBlocks<'a> = &'a mut dyn FnMut(&BlockRequest) -> io::Result<Vec<u8>>;
+/// Asks another node for the results of [`Snapshot::read_blocks`].
+///
+/// Each request is sent once, and the answers are received in the same order. After an error, no
+/// further call follows.
+pub trait BlockSource {
+    /// Lets the other node begin with a request. Does not wait for the answer.
+    fn send(&mut self, request: &BlockRequest) -> io::Result<()>;
+
+    /// Waits for the answer to `request`, which is the oldest one without an answer.
+    fn receive(&mut self, request: &BlockRequest) -> io::Result<Vec<u8>>;
+}
+
+/// A function answers each request only when the answer is needed.
+impl<F: FnMut(&BlockRequest) -> io::Result<Vec<u8>>> BlockSource for F {
+    fn send(&mut self, _: &BlockRequest) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn receive(&mut self, request: &BlockRequest) -> io::Result<Vec<u8>> {
+        self(request)
+    }
+}
+
+/// The source of the blocks for [`Store::catch_up`].
+pub type FetchBlocks<'a> = &'a mut dyn BlockSource;
 
 impl Snapshot {
     /// The requested blocks, one after the other. Only a stored snapshot has inner nodes.
@@ -101,9 +131,11 @@ impl Store {
             snapshot: earlier_attempt.unwrap_or_else(|| self.snapshot()),
             fetch,
             wanted: Vec::new(),
+            open: VecDeque::new(),
             unstored_bytes: 0,
             lost: Vec::new(),
             is_provable: true,
+            damaged: BTreeSet::new(),
         };
 
         if let Err(reason) = attempt.run(&root) {
@@ -127,6 +159,8 @@ struct CatchUp<'a, 'f> {
     fetch: FetchBlocks<'f>,
     /// The pages for the next request, in order.
     wanted: Vec<Block>,
+    /// The requests for pages that have no answer yet, the oldest one first.
+    open: VecDeque<OpenRequest>,
     /// The fetched pages that are only in memory.
     unstored_bytes: u64,
     /// The blocks of the present database that the other node has lost.
@@ -134,25 +168,24 @@ struct CatchUp<'a, 'f> {
     /// False if the other node has an indirect link to a kept or fetched block of the present
     /// database. Such a link has neither the checksum nor the hash of the block.
     is_provable: bool,
+    /// The finished databases that have lost blocks.
+    damaged: BTreeSet<Vec<u8>>,
+}
+
+/// A request that was sent, and the blocks that it asks for.
+struct OpenRequest {
+    request: BlockRequest,
+    blocks: Vec<Block>,
 }
 
 impl CatchUp<'_, '_> {
     fn run(&mut self, root: &Root) -> io::Result<()> {
-        // Each state begins a new lineage. Otherwise its versions would pass for those of commits.
-        let mut states = Vec::new();
-        let mut added_bytes = 0;
-        for database in &root.databases {
-            let own = self.closest_state(database).map(State::fork);
-            let own = own.unwrap_or_default();
-            let added_pages = database.page_count.saturating_sub(own.page_count());
-            added_bytes += u64::from(added_pages) * PAGE_BYTES as u64;
-            states.push((database.name.clone(), own));
-        }
-        self.snapshot = Snapshot::new(states);
+        self.snapshot = closest::useful_states(&self.snapshot, root);
+        let added_bytes = closest::added_bytes(&self.snapshot, root);
         self.store.check_page_file_room(added_bytes)?;
 
         // Only trees have hashes, so the own pages are stored before they are compared.
-        self.store.write_pages(&mut self.snapshot)?;
+        self.store_pages()?;
 
         let mut provable = Vec::new();
         for database in &root.databases {
@@ -160,7 +193,15 @@ impl CatchUp<'_, '_> {
                 .map_err(|reason| in_database(&database.name, &reason))?;
             provable.push(mem::replace(&mut self.is_provable, true));
         }
-        self.store.write_pages(&mut self.snapshot)?;
+
+        // The states that the root lacks have only lent their pages.
+        let mut states = Vec::new();
+        for database in &root.databases {
+            let state = self.snapshot.state_mut(&database.name).clone();
+            states.push((database.name.clone(), state));
+        }
+        self.snapshot = Snapshot::new(states);
+        self.store_pages()?;
 
         // The writer has computed each hash from the pages themselves. So an equal hash of the top
         // proves all pages, both the fetched ones and the kept ones.
@@ -178,23 +219,65 @@ impl CatchUp<'_, '_> {
         Ok(())
     }
 
-    /// The own state that probably shares the most pages with a database of the other node.
-    ///
-    /// A member that has missed only the last entry of a restore or a copy has all pages already,
-    /// under another name.
-    fn closest_state(&self, database: &RootEntry) -> Option<&State> {
-        let has_same_size = |state: &&State| state.page_count() == database.page_count;
-        let staged = self.snapshot.state(FIRST_DRAFT).filter(has_same_size);
-        let original = || {
-            let mut states = self.snapshot.databases().map(|(_, state)| state);
-            states.find(has_same_size)
-        };
-        staged
-            .or_else(|| self.snapshot.state(&database.name))
-            .or_else(original)
+    /// Fetched pages bypass the cache, where they would replace those that queries need.
+    fn store_pages(&mut self) -> io::Result<()> {
+        self.unstored_bytes = 0;
+        self.store.write_pages(&mut self.snapshot, Caching::Bypass)
     }
 
     fn copy_database(&mut self, database: &RootEntry) -> io::Result<()> {
+        self.begin_with_closest_state(database)?;
+        self.fetch_differences(database)?;
+
+        // A state of another name can lack a block that the leader has lost, and that this node has
+        // under the name of the database. That may be the last copy of the block.
+        if self.has_lost_block_in_checkpoint(database) {
+            let committed = self.committed.state_mut(&database.name).fork();
+            *self.snapshot.state_mut(&database.name) = committed;
+            self.lost.clear();
+            self.is_provable = true;
+
+            self.store_pages()?;
+            self.fetch_differences(database)?;
+        }
+        self.store_lost_blocks(database)
+    }
+
+    /// Gives the database the own state that shares the most pages with it, if there is any.
+    fn begin_with_closest_state(&mut self, database: &RootEntry) -> io::Result<()> {
+        let own = self.snapshot.state(&database.name).and_then(State::base);
+        if own.is_some_and(|tree| tree.top().link.hash == database.top.hash) {
+            return Ok(());
+        }
+
+        // A candidate may have been built just now, and its last pages have no hashes yet.
+        let names = closest::candidates(&self.snapshot, database, &self.damaged);
+        let is_changed = |name: &Vec<u8>| self.snapshot.state(name).is_some_and(State::is_changed);
+        if names.iter().any(is_changed) {
+            self.store_pages()?;
+        }
+
+        let best = match names.len() {
+            0 => return Ok(()),
+            1 => 0,
+            _ => {
+                let tree = |name: &Vec<u8>| self.snapshot.state(name)?.base().cloned();
+                let trees: Vec<_> = names.iter().map(tree).collect();
+                closest::most_similar(&trees, database, &mut |nodes| {
+                    self.fetch_inner_nodes(database, nodes)
+                })?
+            }
+        };
+        // The comparison meets again those of the lost blocks that the chosen state lacks.
+        self.lost.clear();
+
+        let closest = self.snapshot.state_mut(&names[best]).fork();
+        *self.snapshot.state_mut(&database.name) = closest;
+        Ok(())
+    }
+
+    /// Fetches the pages in which the stored state of the database differs from the other node's.
+    fn fetch_differences(&mut self, database: &RootEntry) -> io::Result<()> {
         // The comparison keeps this tree, although the state gets new ones as pages arrive.
         let state = self.snapshot.state_mut(&database.name);
         let own = state.base().cloned();
@@ -202,17 +285,28 @@ impl CatchUp<'_, '_> {
             *state = state.with([].into_iter(), database.page_count);
         }
 
-        // The comparison begins above the top, so that the top is compared as any other child.
-        let top = Block {
-            position: TreePosition::top(database.page_count),
-            link: database.top,
-        };
-        let above_top = top.position.ancestor(top.position.level + 1);
+        let (above_top, top) = closest::top_of(database);
         self.compare(database, own.as_ref(), above_top, vec![top])?;
 
         // The last request is not full.
-        self.fetch_pages(database)?;
-        self.store_lost_blocks(database)
+        self.request_pages(database)?;
+        self.receive_pages(database, 0)
+    }
+
+    /// Returns true if this node's checkpoint of the database has one of the lost blocks.
+    fn has_lost_block_in_checkpoint(&self, database: &RootEntry) -> bool {
+        let Some(checkpoint) = self.committed.state(&database.name).and_then(State::base) else {
+            return false;
+        };
+
+        self.lost.iter().any(|theirs| {
+            let Ok(our) = checkpoint.block(theirs.position) else {
+                return false;
+            };
+            our.link.has_slots()
+                && (our.link.hash == theirs.link.hash
+                    || self.is_same_as_in_holder(database, None, theirs, &our))
+        })
     }
 
     /// Gives the database a tree in which the lost blocks have no slots.
@@ -221,6 +315,7 @@ impl CatchUp<'_, '_> {
         if lost.is_empty() {
             return Ok(());
         }
+        self.damaged.insert(database.name.clone());
 
         // Only the first page of a database stays in memory after the write.
         let state = self.snapshot.state_mut(&database.name);
@@ -231,7 +326,11 @@ impl CatchUp<'_, '_> {
 
         let mut update = changed.update().expect("the state has changed");
         update.lost = &lost;
-        let tree = self.store.page_file.write(&[update])?.pop();
+        let tree = self
+            .store
+            .page_file
+            .write(&[update], Caching::Bypass)?
+            .pop();
         *state = changed.stored_as(tree);
         Ok(())
     }
@@ -268,13 +367,13 @@ impl CatchUp<'_, '_> {
         // The pages below several inner nodes share a request.
         if node.level == 1 {
             if self.wanted.len() + differing.len() > MAX_REQUESTED_BLOCKS {
-                self.fetch_pages(database)?;
+                self.request_pages(database)?;
             }
             self.wanted.extend(differing);
             return Ok(());
         }
 
-        for (block, bytes) in self.fetch_blocks(database, &differing)? {
+        for (block, bytes) in self.fetch_inner_nodes(database, &differing)? {
             let children = block.position.parse_inner_node(&bytes, database.page_count);
             self.compare(database, own, block.position, children)?;
         }
@@ -308,47 +407,81 @@ impl CatchUp<'_, '_> {
         })
     }
 
-    /// Fetches the wanted pages, and adds them to the state of the database.
-    fn fetch_pages(&mut self, database: &RootEntry) -> io::Result<()> {
-        let wanted = mem::take(&mut self.wanted);
-        let fetched = self.fetch_blocks(database, &wanted)?;
-        let Some((last, _)) = fetched.last() else {
-            return Ok(());
+    /// The result lacks the inner nodes that the other node has lost.
+    fn fetch_inner_nodes(
+        &mut self,
+        database: &RootEntry,
+        nodes: &[Block],
+    ) -> io::Result<Vec<(Block, Page)>> {
+        let Some(open) = self.send(database, nodes.to_vec())? else {
+            return Ok(Vec::new());
         };
 
-        // The state grows only as far as pages have arrived. With its final size at once, it would
-        // be filled with zeros, and the next step would write those to the page file.
-        let state = self.snapshot.state_mut(&database.name);
-        let page_count = state.page_count().max(last.position.first_page());
-        let pages = fetched.into_iter();
-        let pages = pages.map(|(block, page)| (block.position.first_page(), page));
-        *state = state.with(pages, page_count);
+        // The answers to the earlier requests arrive first.
+        self.receive_pages(database, 0)?;
+        self.receive(&open)
+    }
 
-        self.unstored_bytes += (wanted.len() * PAGE_BYTES) as u64;
-        if self.unstored_bytes >= STEP_BYTES {
-            self.unstored_bytes = 0;
-            self.store.write_pages(&mut self.snapshot)?;
+    /// Asks for the wanted pages. Waits only if too many requests are open.
+    fn request_pages(&mut self, database: &RootEntry) -> io::Result<()> {
+        let wanted = mem::take(&mut self.wanted);
+        let open = self.send(database, wanted)?;
+        self.open.extend(open);
+
+        self.receive_pages(database, MAX_OPEN_REQUESTS)
+    }
+
+    /// Adds pages to the state of the database, until at most so many requests are open.
+    fn receive_pages(&mut self, database: &RootEntry, max_open: usize) -> io::Result<()> {
+        while self.open.len() > max_open
+            && let Some(open) = self.open.pop_front()
+        {
+            let fetched = self.receive(&open)?;
+            let Some((last, _)) = fetched.last() else {
+                continue;
+            };
+            self.unstored_bytes += (fetched.len() * PAGE_BYTES) as u64;
+
+            // The state grows only as far as pages have arrived. With its final size at once, it
+            // would be filled with zeros, and the next step would write those to the page file.
+            let state = self.snapshot.state_mut(&database.name);
+            let page_count = state.page_count().max(last.position.first_page());
+            let pages = fetched.into_iter();
+            let pages = pages.map(|(block, page)| (block.position.first_page(), page));
+            *state = state.with(pages, page_count);
+
+            if self.unstored_bytes >= STORED_BYTES {
+                self.store_pages()?;
+            }
         }
         Ok(())
     }
 
-    /// Compares the checksums. The hashes are compared at the end, through the top of the tree.
-    ///
-    /// The result lacks the blocks that the other node has lost.
-    fn fetch_blocks(
+    /// Asks for blocks of one level; `None` if there are none.
+    fn send(
         &mut self,
         database: &RootEntry,
-        blocks: &[Block],
-    ) -> io::Result<Vec<(Block, Page)>> {
+        blocks: Vec<Block>,
+    ) -> io::Result<Option<OpenRequest>> {
         let Some(first) = blocks.first() else {
-            return Ok(Vec::new());
+            return Ok(None);
         };
         let request = BlockRequest {
             database: database.name.clone(),
             level: first.position.level,
             indexes: blocks.iter().map(|block| block.position.index).collect(),
         };
-        let answer = (self.fetch)(&request)?;
+
+        self.fetch.send(&request)?;
+        Ok(Some(OpenRequest { request, blocks }))
+    }
+
+    /// Compares the checksums. The hashes are compared at the end, through the top of the tree.
+    ///
+    /// The result lacks the blocks that the other node has lost.
+    fn receive(&mut self, open: &OpenRequest) -> io::Result<Vec<(Block, Page)>> {
+        let OpenRequest { request, blocks } = open;
+        let answer = self.fetch.receive(request)?;
 
         // A block that the answer lacks counts as a wrong one.
         let (received, _) = answer.as_chunks();

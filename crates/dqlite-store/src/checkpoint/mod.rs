@@ -40,6 +40,7 @@
 //! An error in a step leaves the same on disk as a crash, and the next checkpoint begins again.
 
 pub(crate) mod catch_up;
+mod closest;
 pub(crate) mod repair;
 
 use std::io::{self, ErrorKind, Read};
@@ -47,7 +48,7 @@ use std::sync::atomic::Ordering;
 
 use dqlite_log::snapshot::disk_failure;
 
-use crate::disk::{PageFile, Root, RootEntry};
+use crate::disk::{Caching, PageFile, Root, RootEntry};
 use crate::format::snapshot::Snapshot;
 use crate::invariant::invariant;
 use crate::page::pool::PAGE_BYTES;
@@ -99,7 +100,7 @@ impl Store {
     /// No sweep frees the blocks of the root while the caller keeps `snapshot`.
     pub fn store_pages(&self, snapshot: &mut Snapshot) -> io::Result<Vec<u8>> {
         snapshot.complete_first_pages()?;
-        self.write_pages(snapshot)?;
+        self.write_pages(snapshot, Caching::Keep)?;
         self.page_file.mark_used();
 
         // Memory gives up a page only now that the page is synced.
@@ -210,7 +211,7 @@ impl Store {
             && host.has_room(STEP_BYTES, true);
         if !stays_in_memory {
             // A node whose disk has no room starts if its memory has.
-            match self.write_pages(snapshot) {
+            match self.write_pages(snapshot, Caching::Keep) {
                 Err(_) if host.has_room(STEP_BYTES, true) => {}
                 written => return written,
             }
@@ -241,7 +242,7 @@ impl Store {
     }
 
     /// Gives each changed state of a snapshot a synced tree. After an error, no state has changed.
-    pub(crate) fn write_pages(&self, snapshot: &mut Snapshot) -> io::Result<()> {
+    pub(crate) fn write_pages(&self, snapshot: &mut Snapshot, caching: Caching) -> io::Result<()> {
         let updates: Vec<_> = snapshot
             .databases()
             .filter_map(|(_, state)| state.update())
@@ -254,7 +255,7 @@ impl Store {
         let pages: usize = updates.iter().map(|update| update.pages.len()).sum();
         self.check_page_file_room((pages * PAGE_BYTES) as u64)?;
 
-        let mut trees = self.page_file.write(&updates)?.into_iter();
+        let mut trees = self.page_file.write(&updates, caching)?.into_iter();
 
         // The trees have the order of the updates, which is that of the changed states.
         for state in snapshot.states_mut().filter(|state| state.is_changed()) {

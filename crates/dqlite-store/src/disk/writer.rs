@@ -16,8 +16,23 @@ use crate::invariant::invariant;
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page, new_page};
 
-/// The file is synced after so many blocks, so a commit finds no more of them in the disk's queue.
-const SYNC_BLOCKS: usize = 512;
+/// Blocks are collected up to this number, so that adjacent ones share a call.
+const PENDING_BLOCKS: usize = 512;
+/// The disk begins to write a run of so many adjacent slots at once, while the writer hashes the
+/// next blocks. The slots of shorter runs count as scattered.
+const LONG_RUN_BLOCKS: usize = 32;
+/// The file is synced after so many scattered blocks, or after so many blocks in all. That limits
+/// what a commit finds in the disk's queue, where a long run takes far less time for each block.
+const SYNC_SCATTERED_BLOCKS: usize = PENDING_BLOCKS / 2;
+const SYNC_BLOCKS: usize = 4096;
+
+/// Whether written pages enter the cache. Inner nodes always do, because the next write reads them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Caching {
+    /// For pages that leave their state after a checkpoint, and are likely to be read again soon.
+    Keep,
+    Bypass,
+}
 
 /// The difference between a state and its base.
 pub(crate) struct Update<'a> {
@@ -33,10 +48,14 @@ pub(crate) struct Update<'a> {
 struct Writer<'a> {
     output: &'a mut Output,
     blocks: &'a Blocks,
+    caching: Caching,
     /// The blocks that have a slot, and are not written yet.
     pending: Vec<(u32, Page)>,
     /// The slots that were taken, and whose blocks are not known to be durable.
     unsynced_blocks: usize,
+    /// Those of them that are written, and the scattered ones among these.
+    written_blocks: usize,
+    scattered_blocks: usize,
     taken_slots: Vec<u32>,
     /// Tells other threads of the progress.
     written_slots: &'a AtomicU32,
@@ -47,13 +66,20 @@ impl PageFile {
     ///
     /// A retry writes all blocks again. It cannot just sync again: after a failed sync, Linux may
     /// drop the unwritten data, and report success for the next sync.
-    pub(crate) fn write(&self, updates: &[Update<'_>]) -> io::Result<Vec<Arc<Tree>>> {
+    pub(crate) fn write(
+        &self,
+        updates: &[Update<'_>],
+        caching: Caching,
+    ) -> io::Result<Vec<Arc<Tree>>> {
         self.with_output(|output, blocks| {
             let mut writer = Writer {
                 output,
                 blocks,
+                caching,
                 pending: Vec::new(),
                 unsynced_blocks: 0,
+                written_blocks: 0,
+                scattered_blocks: 0,
                 taken_slots: Vec::new(),
                 written_slots: &self.written_slots,
             };
@@ -91,7 +117,8 @@ impl Writer<'_> {
             tops.push(self.write_block(update, top, &update.pages, old)?);
         }
 
-        self.flush()?;
+        self.write_pending()?;
+        self.sync()?;
         Ok(tops)
     }
 
@@ -143,14 +170,15 @@ impl Writer<'_> {
             checksum: position.checksum(&bytes),
             hash,
         };
-        // The page leaves its state after the checkpoint, and is likely to be read again soon. The
-        // key of the cache is the content, so the entry does no harm if the write fails.
-        self.blocks.cache.insert(&link, &bytes, true);
+        // The key of the cache is the content, so the entry does no harm if the write fails.
+        if position.level > 0 || self.caching == Caching::Keep {
+            self.blocks.cache.insert(&link, &bytes, true);
+        }
 
         for slot in link.slots() {
             self.pending.push((slot, Page::clone(&bytes)));
         }
-        if self.pending.len() >= SYNC_BLOCKS {
+        if self.pending.len() >= PENDING_BLOCKS {
             self.flush()?;
         }
         Ok(link)
@@ -217,8 +245,18 @@ impl Writer<'_> {
         let _ = self.output.add_holes(&holes, &refused);
     }
 
-    /// Writes each run of adjacent slots with one call, and syncs.
+    /// Writes the pending blocks, and syncs if the disk's queue may have grown too long.
     fn flush(&mut self) -> io::Result<()> {
+        self.write_pending()?;
+
+        if self.scattered_blocks >= SYNC_SCATTERED_BLOCKS || self.written_blocks >= SYNC_BLOCKS {
+            self.sync()?;
+        }
+        Ok(())
+    }
+
+    /// Writes each run of adjacent slots with one call.
+    fn write_pending(&mut self) -> io::Result<()> {
         self.pending.sort_unstable_by_key(|(slot, _)| *slot);
         let has_distinct_slots = self.pending.is_sorted_by(|one, next| one.0 < next.0);
         invariant(has_distinct_slots, "a slot gets one block");
@@ -235,15 +273,28 @@ impl Writer<'_> {
             }
 
             let (first_slot, _) = run[0];
-            self.output.file.write_at(&bytes, offset(first_slot))?;
+            let start = offset(first_slot);
+            self.output.file.write_at(&bytes, start)?;
+            if run.len() >= LONG_RUN_BLOCKS {
+                let end = start + bytes.len() as u64;
+                self.output.file.start_writeback(start..end);
+            } else {
+                self.scattered_blocks += run.len();
+            }
         }
-        let written_blocks = self.pending.len();
-        self.pending.clear();
-        let count = u32::try_from(written_blocks).expect("a number of slots");
-        self.written_slots.fetch_add(count, Ordering::Relaxed);
 
+        self.written_blocks += self.pending.len();
+        let count = u32::try_from(self.pending.len()).expect("a number of slots");
+        self.written_slots.fetch_add(count, Ordering::Relaxed);
+        self.pending.clear();
+        Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
         self.output.file.sync()?;
-        self.unsynced_blocks -= written_blocks;
+
+        self.unsynced_blocks -= self.written_blocks;
+        (self.written_blocks, self.scattered_blocks) = (0, 0);
         Ok(())
     }
 }

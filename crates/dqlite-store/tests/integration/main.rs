@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail like tests")]
 
+mod catch_up;
 mod commits;
 mod damage;
 mod formats;

@@ -202,7 +202,7 @@ impl Model {
             let root = leader.store.store_pages(&mut offer).unwrap();
             let copy = follower
                 .store
-                .catch_up(&root, &mut |it| offer.read_blocks(it));
+                .catch_up(&root, &mut |it: &_| offer.read_blocks(it));
             follower.store.restore(&copy.unwrap());
         } else {
             for entry in entries {

@@ -410,7 +410,7 @@ fn member_fetches_only_the_pages_that_differ_and_resumes() {
     let catch_up = |max_pages: usize| {
         let (mut offer, mut pages) = (leader.store.snapshot(), 0);
         let root = leader.store.store_pages(&mut offer).unwrap();
-        let copied = member.store.catch_up(&root, &mut |request| {
+        let copied = member.store.catch_up(&root, &mut |request: &BlockRequest| {
             if pages >= max_pages {
                 return Err(io::ErrorKind::TimedOut.into());
             }
@@ -449,7 +449,7 @@ fn member_refuses_blocks_with_other_content() {
     let mut root = leader.store.store_pages(&mut offer).unwrap();
     for level in 0..3 {
         let member = Node::paged(&SimulatedDirectory::new(0));
-        let copied = member.store.catch_up(&root, &mut |request| {
+        let copied = member.store.catch_up(&root, &mut |request: &BlockRequest| {
             let mut blocks = offer.read_blocks(request)?;
             blocks[100] ^= u8::from(request.level == level);
             Ok(blocks)
@@ -460,7 +460,7 @@ fn member_refuses_blocks_with_other_content() {
     let member = Node::paged(&SimulatedDirectory::new(0));
     let copied = member
         .store
-        .catch_up(&root, &mut |request| offer.read_blocks(request));
+        .catch_up(&root, &mut |request: &_| offer.read_blocks(request));
     assert!(copied.unwrap_err().to_string().contains("wrong hash"));
 }
 

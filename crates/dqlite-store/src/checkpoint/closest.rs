@@ -1,0 +1,207 @@
+//! Chooses the state from which a member that catches up builds a database of its leader.
+//!
+//! That is usually the member's own state of the database. But a copy has the pages of its
+//! original, a draft those of its database, and a database those of the draft that has replaced it.
+//! A tree shares all equal blocks with the state from which it is built, so those are neither
+//! fetched nor stored again.
+//!
+//! Names and sizes only nominate a few candidates. The hashes decide among those, and a wrong
+//! choice only costs time and space.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+use crate::disk::{Block, Root, RootEntry, Tree, TreePosition};
+use crate::format::snapshot::Snapshot;
+use crate::page::pool::{PAGE_BYTES, Page};
+use crate::state::State;
+
+/// The name of a draft is this byte, and then the name of its database.
+const DRAFT_MARK: u8 = 0xff;
+/// A smaller database is fetched in less time than a search for its original takes.
+const MIN_SEARCHED_PAGES: u32 = 256;
+/// The candidates that are nominated by their size. Each costs a read of its inner nodes, which
+/// have 0.8 % of the size of the pages.
+const MAX_UNRELATED: usize = 6;
+
+/// Fetches inner nodes of the leader. The result lacks those that the leader has lost.
+pub(super) type FetchNodes<'a> = &'a mut dyn FnMut(&[Block]) -> io::Result<Vec<(Block, Page)>>;
+
+/// The own states that may help to build the databases of a root.
+///
+/// Each begins a new lineage. Otherwise its versions would pass for those of commits.
+pub(super) fn useful_states(own: &Snapshot, root: &Root) -> Snapshot {
+    let sizes: BTreeSet<u32> = root.databases.iter().map(|it| it.page_count).collect();
+
+    let mut useful = Vec::new();
+    for (name, state) in own.databases() {
+        // A member that has missed only the last entry of a restore has all pages already, under a
+        // name that the root lacks.
+        if find(root, name).is_some()
+            || find(root, &partner(name)).is_some()
+            || sizes.contains(&state.page_count())
+        {
+            useful.push((name.to_owned(), state.fork()));
+        }
+    }
+    Snapshot::new(useful)
+}
+
+/// Estimates by how many bytes the databases of a root exceed the own states.
+pub(super) fn added_bytes(own: &Snapshot, root: &Root) -> u64 {
+    let own_pages = |name: &[u8]| own.state(name).map_or(0, State::page_count);
+    let own_sizes: BTreeSet<u32> = own.databases().map(|(_, it)| it.page_count()).collect();
+
+    let mut added_pages = 0;
+    for database in &root.databases {
+        if own_sizes.contains(&database.page_count) {
+            continue;
+        }
+
+        let partner = partner(&database.name);
+        let mut present_pages = own_pages(&database.name).max(own_pages(&partner));
+        // A draft is built after its database.
+        if let Some(earlier) = find(root, &partner).filter(|it| it.name < database.name) {
+            present_pages = present_pages.max(earlier.page_count);
+        }
+        added_pages += u64::from(database.page_count.saturating_sub(present_pages));
+    }
+
+    // Copies share their blocks on the leader, too, so the size of its page file is a bound.
+    added_pages.min(root.slots.into()) * PAGE_BYTES as u64
+}
+
+/// The names of the own states that may have pages of a database. Its own name comes first.
+///
+/// No other database is built from one that is `damaged`, because it would inherit the damage.
+pub(super) fn candidates(
+    own: &Snapshot,
+    database: &RootEntry,
+    damaged: &BTreeSet<Vec<u8>>,
+) -> Vec<Vec<u8>> {
+    let can_lend = |name: &[u8], state: &State| {
+        state.page_count() > 0 && !state.has_lost_first_page() && !damaged.contains(name)
+    };
+
+    let mut names = Vec::new();
+    if own.state(&database.name).is_some() {
+        names.push(database.name.clone());
+    }
+    let partner = partner(&database.name);
+    if own.state(&partner).is_some_and(|it| can_lend(&partner, it)) {
+        names.push(partner.clone());
+    }
+    if database.page_count < MIN_SEARCHED_PAGES {
+        return names;
+    }
+
+    // A copy has about the size of its original.
+    let mut unrelated = Vec::new();
+    for (name, state) in own.databases() {
+        let is_named = name == database.name || name == partner;
+        if !is_named && state.page_count() >= MIN_SEARCHED_PAGES && can_lend(name, state) {
+            unrelated.push((state.page_count().abs_diff(database.page_count), name));
+        }
+    }
+    if unrelated.len() > MAX_UNRELATED {
+        unrelated.select_nth_unstable(MAX_UNRELATED);
+        unrelated.truncate(MAX_UNRELATED);
+    }
+    names.extend(unrelated.into_iter().map(|(_, name)| name.to_owned()));
+    names
+}
+
+/// The index of the first tree that shares the most pages with a database of the leader.
+pub(super) fn most_similar(
+    trees: &[Option<Arc<Tree>>],
+    database: &RootEntry,
+    fetch: FetchNodes<'_>,
+) -> io::Result<usize> {
+    let mut contest = Contest {
+        trees,
+        page_count: database.page_count,
+        shared_pages: vec![0; trees.len()],
+        fetch,
+    };
+    let (above_top, top) = top_of(database);
+    contest.count(above_top, vec![top])?;
+
+    let mut best = 0;
+    for (index, pages) in contest.shared_pages.iter().enumerate() {
+        if *pages > contest.shared_pages[best] {
+            best = index;
+        }
+    }
+    Ok(best)
+}
+
+/// The position above the top of a database, and that top. A comparison begins there, so that the
+/// top is compared as any other child.
+pub(super) fn top_of(database: &RootEntry) -> (TreePosition, Block) {
+    let position = TreePosition::top(database.page_count);
+    let link = database.top;
+    let above_top = position.ancestor(position.level + 1);
+    (above_top, Block { position, link })
+}
+
+/// Counts the pages that some trees share with a database of the leader.
+struct Contest<'a, 'f> {
+    trees: &'a [Option<Arc<Tree>>],
+    page_count: u32,
+    /// One number for each tree.
+    shared_pages: Vec<u64>,
+    fetch: FetchNodes<'f>,
+}
+
+impl Contest<'_, '_> {
+    /// Counts below `node`, whose children on the leader are `theirs`.
+    fn count(&mut self, node: TreePosition, theirs: Vec<Block>) -> io::Result<()> {
+        let mut is_shared = vec![false; theirs.len()];
+        let mut own_pages = 0;
+        for (tree, shared_pages) in self.trees.iter().zip(&mut self.shared_pages) {
+            let Some(tree) = tree else { continue };
+            own_pages = tree.page_count().max(own_pages);
+
+            // Nothing is shared below an inner node that cannot be read.
+            let ours = tree.children(node).unwrap_or_default();
+            for (nth, (our, their)) in ours.iter().zip(&theirs).enumerate() {
+                if our.link.hash == their.link.hash {
+                    *shared_pages += their.position.pages_within(self.page_count);
+                    is_shared[nth] = true;
+                }
+            }
+        }
+        if node.level == 1 {
+            return Ok(());
+        }
+
+        // The walk ends at a block that any tree has. So for a member that lags only a little, the
+        // cost follows the changes, and not the size of the database.
+        let mut undecided = Vec::new();
+        for (block, is_shared) in theirs.into_iter().zip(is_shared) {
+            let is_intact = block.link.has_slots() && block.holder().is_none();
+            if !is_shared && is_intact && block.position.first_page() <= own_pages {
+                undecided.push(block);
+            }
+        }
+        for (block, bytes) in (self.fetch)(&undecided)? {
+            let children = block.position.parse_inner_node(&bytes, self.page_count);
+            self.count(block.position, children)?;
+        }
+        Ok(())
+    }
+}
+
+/// The name of the draft of a database, or that of the database of a draft.
+fn partner(name: &[u8]) -> Vec<u8> {
+    match name {
+        [DRAFT_MARK, database @ ..] => database.to_owned(),
+        _ => [&[DRAFT_MARK], name].concat(),
+    }
+}
+
+fn find<'r>(root: &'r Root, name: &[u8]) -> Option<&'r RootEntry> {
+    let found = root.databases.binary_search_by_key(&name, |it| &it.name);
+    found.ok().map(|index| &root.databases[index])
+}
