@@ -78,7 +78,7 @@ impl World {
             // The connection can break at any request.
             let mut requests = self.random.u8(..24);
             store_offer(&*offered).and_then(|(snapshot, root)| {
-                machine.catch_up(&root, &mut |request| {
+                machine.catch_up(&root, &mut |request: &_| {
                     requests = requests.checked_sub(1).ok_or(io::ErrorKind::TimedOut)?;
                     leader.damage.read_offered_blocks(&snapshot, request)
                 })

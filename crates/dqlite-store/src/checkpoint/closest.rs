@@ -16,9 +16,8 @@ use crate::disk::{Block, Root, RootEntry, Tree, TreePosition};
 use crate::format::snapshot::Snapshot;
 use crate::page::pool::{PAGE_BYTES, Page};
 use crate::state::State;
+use crate::store::is_draft;
 
-/// The name of a draft is this byte, and then the name of its database.
-const DRAFT_MARK: u8 = 0xff;
 /// A smaller database is fetched in less time than a search for its original takes.
 const MIN_SEARCHED_PAGES: u32 = 256;
 /// The candidates that are nominated by their size. Each costs a read of its inner nodes, which
@@ -36,12 +35,9 @@ pub(super) fn useful_states(own: &Snapshot, root: &Root) -> Snapshot {
 
     let mut useful = Vec::new();
     for (name, state) in own.databases() {
-        // A member that has missed only the last entry of a restore has all pages already, under a
-        // name that the root lacks.
-        if find(root, name).is_some()
-            || find(root, &partner(name)).is_some()
-            || sizes.contains(&state.page_count())
-        {
+        // A member that has missed only the swap of a draft has all pages already, under a name
+        // that the root lacks.
+        if find(root, name).is_some() || is_draft(name) || sizes.contains(&state.page_count()) {
             useful.push((name.to_owned(), state.fork()));
         }
     }
@@ -53,17 +49,22 @@ pub(super) fn added_bytes(own: &Snapshot, root: &Root) -> u64 {
     let own_pages = |name: &[u8]| own.state(name).map_or(0, State::page_count);
     let own_sizes: BTreeSet<u32> = own.databases().map(|(_, it)| it.page_count()).collect();
 
+    let own_drafts = own.databases().filter(|(name, _)| is_draft(name));
+    let drafted_pages = own_drafts.map(|(_, it)| it.page_count()).max().unwrap_or(0);
+
     let mut added_pages = 0;
     for database in &root.databases {
         if own_sizes.contains(&database.page_count) {
             continue;
         }
 
-        let partner = partner(&database.name);
-        let mut present_pages = own_pages(&database.name).max(own_pages(&partner));
-        // A draft is built after its database.
-        if let Some(earlier) = find(root, &partner).filter(|it| it.name < database.name) {
-            present_pages = present_pages.max(earlier.page_count);
+        // A name does not tell to which database a draft belongs, so the estimate is the lowest
+        // one. A draft is built after all databases.
+        let mut present_pages = own_pages(&database.name).max(drafted_pages);
+        if is_draft(&database.name) {
+            let databases = root.databases.iter().filter(|it| !is_draft(&it.name));
+            let largest = databases.map(|it| it.page_count).max().unwrap_or(0);
+            present_pages = present_pages.max(largest);
         }
         added_pages += u64::from(database.page_count.saturating_sub(present_pages));
     }
@@ -88,19 +89,27 @@ pub(super) fn candidates(
     if own.state(&database.name).is_some() {
         names.push(database.name.clone());
     }
-    let partner = partner(&database.name);
-    if own.state(&partner).is_some_and(|it| can_lend(&partner, it)) {
-        names.push(partner.clone());
+    for (name, state) in own.databases() {
+        if is_draft(name) && name != database.name && can_lend(name, state) {
+            names.push(name.to_owned());
+        }
     }
-    if database.page_count < MIN_SEARCHED_PAGES {
+
+    // Each draft of a transaction has an original.
+    let min_pages = if is_draft(&database.name) {
+        0
+    } else {
+        MIN_SEARCHED_PAGES
+    };
+    if database.page_count < min_pages {
         return names;
     }
 
-    // A copy has about the size of its original.
+    // A copy has about the size of its original, and a draft that of its database.
     let mut unrelated = Vec::new();
     for (name, state) in own.databases() {
-        let is_named = name == database.name || name == partner;
-        if !is_named && state.page_count() >= MIN_SEARCHED_PAGES && can_lend(name, state) {
+        let is_named = name == database.name || is_draft(name);
+        if !is_named && state.page_count() >= min_pages && can_lend(name, state) {
             unrelated.push((state.page_count().abs_diff(database.page_count), name));
         }
     }
@@ -190,14 +199,6 @@ impl Contest<'_, '_> {
             self.count(block.position, children)?;
         }
         Ok(())
-    }
-}
-
-/// The name of the draft of a database, or that of the database of a draft.
-fn partner(name: &[u8]) -> Vec<u8> {
-    match name {
-        [DRAFT_MARK, database @ ..] => database.to_owned(),
-        _ => [&[DRAFT_MARK], name].concat(),
     }
 }
 

@@ -17,7 +17,7 @@
 //!
 //! | invariant | kept by |
 //! | --- | --- |
-//! | 1. A slot is written only while no tree reaches it. | `Space`, `Writer::flush` |
+//! | 1. A slot is written only while no tree reaches it. | `Space`, `Writer::write_pending` |
 //! | 2. A sweep keeps the trees in memory, and those of all roots on disk. | `PageFile::sweep` |
 //! | 3. A tree exists only after its blocks are synced. | `PageFile::write` |
 //! | 4. Each block is checked against its link before anything uses it. | `Blocks::verify` |
@@ -50,4 +50,4 @@ pub use self::file::PageFile;
 pub(crate) use self::link::{Block, TreePosition, page_checksum, page_hash};
 pub(crate) use self::root::{Root, RootEntry};
 pub(crate) use self::tree::Tree;
-pub(crate) use self::writer::Update;
+pub(crate) use self::writer::{Caching, Update};

@@ -11,7 +11,7 @@ use crate::page_file::{checkpoint, flip_bit, restart, slots, used_slots};
 
 const PAGES: usize = 600;
 const APP: &[u8] = b"app";
-const DRAFT: &[u8] = b"\xffapp";
+const DRAFT: &[u8] = b"\xffdqlite-restore";
 /// Changes a page below each inner node, so that no inner node has its former hash.
 const SCATTERED: &str = "UPDATE t SET a = printf('%4000d', 0) WHERE rowid % 100 = 0";
 

@@ -355,11 +355,11 @@ fn member_takes_the_lost_blocks_of_its_leader_as_lost_and_all_else_as_it_is() {
         let member = Node::paged(&SimulatedDirectory::new(0));
         let strict = member
             .store
-            .catch_up(&root, &mut |it| offer.read_blocks(it));
+            .catch_up(&root, &mut |it: &_| offer.read_blocks(it));
         assert_eq!(strict.is_ok(), has_returned);
         let copy = member
             .store
-            .catch_up(&root, &mut |it| offer.read_blocks_or_marks(it));
+            .catch_up(&root, &mut |it: &_| offer.read_blocks_or_marks(it));
         member.store.restore(&copy.unwrap());
 
         let state = member.store.state(NAME).unwrap();
@@ -385,7 +385,7 @@ fn member_keeps_its_own_pages_where_the_leader_has_lost_the_same_ones() {
 
     let copy = sound
         .store
-        .catch_up(&root, &mut |it| offer.read_blocks_or_marks(it));
+        .catch_up(&root, &mut |it: &_| offer.read_blocks_or_marks(it));
     sound.store.restore(&copy.unwrap());
     assert!(sound.file() == peer.file());
 }
@@ -429,7 +429,7 @@ fn member_that_has_missed_only_a_copy_fetches_only_its_first_page() {
 
     let (mut offer, mut pages) = (leader.store.snapshot(), Vec::new());
     let root = leader.store.store_pages(&mut offer).unwrap();
-    let copy = member.store.catch_up(&root, &mut |request| {
+    let copy = member.store.catch_up(&root, &mut |request: &BlockRequest| {
         if request.level == 0 {
             pages.extend(request.indexes.clone());
         }
