@@ -190,6 +190,22 @@ class NodeOptions(TypedDict, total=False):
     discovery_address: HOST:PORT
         A name that resolves to all nodes, also those beyond `cluster`, such as a headless
         service. The first node bootstraps only if none of them has a cluster.
+    http_address: HOST:PORT
+        The address at which the node serves SQL over HTTP, for the clients of libSQL and Turso.
+        By default there is none.
+    http_database: text
+        The database for requests to `http_address` whose URL names none.
+    http_cert: path
+        The certificate for HTTPS at `http_address`, in PEM. By default it is `tls_cert`. It is
+        reloaded when it has changed.
+    http_key: path
+        The private key of `http_cert`, in PEM.
+    http_behind_proxy: true or false; default false
+        A proxy in front of `http_address` does the TLS. Without this option, a cluster with TLS
+        serves plain HTTP only on loopback.
+    http_hosts: list of names, IP addresses or *.DOMAIN
+        Further names under which a cluster without TLS may be asked at `http_address`, such as
+        that of its load balancer.
     engine: path
         Has no effect, like `DQLITE_ENGINE`: raft and SQLite are part of the executable.
     executable: path
@@ -276,6 +292,12 @@ class NodeOptions(TypedDict, total=False):
     extensions: Sequence[Path] | None
     elastic: bool | None
     discovery_address: str | None
+    http_address: str | None
+    http_database: str | None
+    http_cert: Path | None
+    http_key: Path | None
+    http_behind_proxy: bool | None
+    http_hosts: Sequence[str] | None
     engine: Path | None
     executable: Path | None
     start_timeout: float | None

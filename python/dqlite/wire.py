@@ -39,6 +39,7 @@ Requests and their fields (those with a value may be left out)::
     SESSIONS    -                               STATEMENTS  -
     REVOKE      name, undo=0
     ARCHIVE     place
+    PIPELINE    endpoint=0, database, token="", peer="", body
 
 Replies and their fields::
 

@@ -17,13 +17,14 @@ const UNIT: &str = include_str!("dqlite.service");
 /// The only place to which the service can write.
 const STATE_DIRECTORY: &str = "/var/lib/dqlite";
 /// The options that name a file: those with a secret, and the others.
-const PRIVATE_FILES: [&str; 4] = [
+const PRIVATE_FILES: [&str; 5] = [
     "secret_file",
     "tls_key",
+    "http_key",
     "admin_token_file",
     "archive_key_file",
 ];
-const PUBLIC_FILES: [&str; 2] = ["tls_cert", "tls_ca"];
+const PUBLIC_FILES: [&str; 3] = ["tls_cert", "tls_ca", "http_cert"];
 /// The name of the credential for the configuration file.
 const CONFIGURATION: &str = "configuration";
 /// systemd replaces this in `ExecStart`.

@@ -171,7 +171,18 @@ fn contradictions(options: &Options) -> Vec<Complaint> {
     }
     found.extend(missing_tls_files(options));
     found.extend(wrong_admin_token(&config, &extra));
+    found.extend(missing_http_file(&extra));
     found
+}
+
+fn missing_http_file(extra: &ExtraConfig) -> Option<Complaint> {
+    let option = match (&extra.http_cert, &extra.http_key) {
+        (Some(_), None) => "http_key",
+        (None, Some(_)) => "http_cert",
+        _ => return None,
+    };
+    let reason = "is missing: http_cert and http_key go together";
+    Some(Complaint::missing(option, reason))
 }
 
 fn wrong_admin_token(config: &NodeConfig, extra: &ExtraConfig) -> Option<Complaint> {

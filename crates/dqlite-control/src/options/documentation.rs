@@ -115,9 +115,11 @@ fn number_text(value: &Value) -> String {
 
 fn python_type(option: &OptionSpec) -> String {
     let name = match option.value_type {
-        ValueType::Address | ValueType::ListenAddress | ValueType::DnsName | ValueType::Secret => {
-            "str"
-        }
+        ValueType::Address
+        | ValueType::ListenAddress
+        | ValueType::DnsName
+        | ValueType::Secret
+        | ValueType::Keyword([]) => "str",
         ValueType::AddressList | ValueType::NamePatterns => "Sequence[str]",
         ValueType::Path if option.is_path_list() => "Sequence[Path]",
         ValueType::Path => "Path",

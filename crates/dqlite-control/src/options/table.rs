@@ -273,6 +273,22 @@ options! {
         /// A name that resolves to all nodes, also those beyond `cluster`, such as a headless
         /// service. The first node bootstraps only if none of them has a cluster.
         discovery_address: Option<String> = None, Address;
+        /// The address at which the node serves SQL over HTTP, for the clients of libSQL and Turso.
+        /// By default there is none.
+        http_address: Option<String> = None, ListenAddress;
+        /// The database for requests to `http_address` whose URL names none.
+        http_database: Option<String> = None, Keyword(&[]);
+        /// The certificate for HTTPS at `http_address`, in PEM. By default it is `tls_cert`. It is
+        /// reloaded when it has changed.
+        http_cert: Option<PathBuf> = None, Path;
+        /// The private key of `http_cert`, in PEM.
+        http_key: Option<PathBuf> = None, Path;
+        /// A proxy in front of `http_address` does the TLS. Without this option, a cluster with TLS
+        /// serves plain HTTP only on loopback.
+        http_behind_proxy: bool = false, Bool;
+        /// Further names under which a cluster without TLS may be asked at `http_address`, such as
+        /// that of its load balancer.
+        http_hosts: Vec<String> = Vec::new(), NamePatterns;
     }
 }
 

@@ -43,7 +43,7 @@ pub enum ValueType {
     Seconds(f64, f64),
     /// True or false.
     Bool,
-    /// One of these keywords.
+    /// One of these keywords. With an empty list, any text is valid.
     Keyword(&'static [&'static str]),
     /// Text that stays out of messages.
     Secret,
@@ -90,12 +90,12 @@ impl ValueType {
                 Some(seconds) if (min..=max).contains(&seconds) => Ok(()),
                 _ => Err(format!("must be seconds from {min} to {max}")),
             },
-            Self::Keyword(keywords) => match value.as_str() {
+            Self::Keyword(keywords @ [_, ..]) => match value.as_str() {
                 Some(keyword) if keywords.contains(&keyword) => Ok(()),
                 _ => Err(format!("must be one of {}", keywords.join(", "))),
             },
-            Self::Secret => match value.as_str() {
-                Some(secret) if !secret.is_empty() => Ok(()),
+            Self::Secret | Self::Keyword([]) => match value.as_str() {
+                Some(text) if !text.is_empty() => Ok(()),
                 _ => Err("must be text".into()),
             },
             Self::DnsName => match value.as_str() {
@@ -148,8 +148,8 @@ impl fmt::Display for ValueType {
             Self::PowerOfTwo(min, max) => write!(f, "power of two, {min} to {max}"),
             Self::Seconds(min, max) => write!(f, "seconds, {min} to {max}"),
             Self::Bool => f.write_str("true or false"),
+            Self::Secret | Self::Keyword([]) => f.write_str("text"),
             Self::Keyword(keywords) => f.write_str(&keywords.join(", ")),
-            Self::Secret => f.write_str("text"),
             Self::DnsName => f.write_str("host name"),
             Self::NamePatterns => f.write_str("list of names, IP addresses or *.DOMAIN"),
             Self::Keepalive => write!(f, "three integers, 1 to {MAX_KEEPALIVE}"),

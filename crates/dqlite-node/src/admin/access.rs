@@ -6,9 +6,8 @@
 //! | other, node with TLS | HTTPS | the token if there is one, else a certificate of `tls_admin` |
 //! | other, node without TLS | HTTP | the token |
 
-use std::net::IpAddr;
-
 use dqlite_client::tls::{Peer, Tls};
+use dqlite_http::is_own_host;
 
 use super::token::Token;
 use crate::config::{Complaint, ExtraConfig, NodeConfig, address};
@@ -114,21 +113,11 @@ impl Access {
             (Some(token), _) => require(token.is_in(authorization), Refusal::Token),
             (None, Transport::MutualTls) => Ok(()),
             (None, Transport::Tls) => Err(Refusal::Certificate),
-            (None, Transport::Plain) => {
-                require(host.is_none_or(|it| self.is_own_name(it)), Refusal::Host)
-            }
+            (None, Transport::Plain) => require(
+                host.is_none_or(|it| is_own_host(it, &self.hosts)),
+                Refusal::Host,
+            ),
         }
-    }
-
-    fn is_own_name(&self, host: &str) -> bool {
-        let name = match host.rsplit_once(':') {
-            Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
-            _ => host,
-        };
-        let name = name.trim_matches(['[', ']']);
-        name.parse::<IpAddr>().is_ok()
-            || name.eq_ignore_ascii_case("localhost")
-            || self.hosts.iter().any(|own| own.eq_ignore_ascii_case(name))
     }
 }
 

@@ -26,6 +26,8 @@ dqlite_databases | gauge | /database_count | Databases on this node.
 dqlite_connections | gauge | /connections/clients | Open connections of clients.
 dqlite_connections_total | counter | /connections/accepted | Accepted connections.
 dqlite_requests_total | counter | /totals/requests | Requests of clients.
+dqlite_http_streams | gauge | /http/streams | HTTP streams that wait for their next request.
+dqlite_http_unknown_outcomes_total | counter | /http/unknown_outcomes | Writes without an outcome.
 dqlite_conflicts_total | counter | /totals/conflicts | Concurrent transactions with a conflict.
 dqlite_early_locks_total | counter | /totals/early_locks | Those that took the lock before COMMIT.
 dqlite_group_commits_total | counter | /totals/groups | Commits for writes of several clients.
@@ -64,7 +66,7 @@ dqlite_queue_oldest_due_seconds | oldest_due_s | For how long the oldest due job
 dqlite_queue_last_dead_timestamp_seconds | last_dead_s | When a job last failed for good.";
 
 /// Counters with one label: name, place of an object or its fields, label, description.
-const COUNTED: [(&str, &str, &[&str], &str, &str); 3] = [
+const COUNTED: [(&str, &str, &[&str], &str, &str); 4] = [
     (
         "dqlite_bytes_total",
         "/totals",
@@ -85,6 +87,13 @@ const COUNTED: [(&str, &str, &[&str], &str, &str); 3] = [
         &[],
         "reason",
         "Refused requests and connections.",
+    ),
+    (
+        "dqlite_http_streams_lost_total",
+        "/http/streams_lost",
+        &[],
+        "reason",
+        "HTTP streams that have lost their state.",
     ),
 ];
 
@@ -124,6 +133,7 @@ pub(super) fn render(document: &Value) -> String {
             .filter_map(|(name, count)| Some((labels(&[(label, short(name))]), number(count)?)));
         text.add(name, "counter", help, samples);
     }
+    add_http_requests(&mut text, document);
     add_databases(&mut text, document);
     add_queues(&mut text, document);
     add_blocked(&mut text, document);
@@ -144,6 +154,22 @@ pub(super) fn render(document: &Value) -> String {
 fn columns<const N: usize>(row: &str) -> [&str; N] {
     let columns: Vec<&str> = row.split(" | ").collect();
     columns.try_into().expect("a row has all columns")
+}
+
+fn add_http_requests(text: &mut Text, document: &Value) {
+    let mut samples: Vec<Sample> = Vec::new();
+    let all = document["http"]["requests"].as_array();
+    for requests in all.into_iter().flatten() {
+        let labels = labels(&[
+            ("endpoint", word(&requests["endpoint"])),
+            ("status", &requests["status"].to_string()),
+            ("relayed", &requests["relayed"].to_string()),
+        ]);
+        samples.extend(number(&requests["count"]).map(|count| (labels, count)));
+    }
+
+    let help = "Requests to http_address.";
+    text.add("dqlite_http_requests_total", "counter", help, samples);
 }
 
 fn add_archives(text: &mut Text, document: &Value) {

@@ -60,7 +60,8 @@ impl AdminListener {
             return Ok(None);
         };
         let address = access.address().to_owned();
-        let listener = bind(&address).map_err(|reason| HostError::bind_admin(&address, &reason))?;
+        let listener = bind(&address)
+            .map_err(|reason| HostError::bind_option("admin_address", &address, &reason))?;
         state.set_admin_url(access.url());
         let observations = Arc::<Observations>::default();
         let activity = Arc::<Activity>::default();

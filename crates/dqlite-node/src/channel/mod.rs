@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use dqlite_http::ClientAddress;
 use dqlite_proto::{Code, Failure, RequestKind, Response, TransactionStatus};
 use parking_lot::Mutex;
 
@@ -209,6 +210,17 @@ impl Channel {
 
     pub(crate) fn has_sized_text(&self) -> bool {
         self.state.lock().has_sized_text
+    }
+
+    /// `None` unless the connection is that of a stream of SQL over HTTP.
+    pub(crate) fn http_client(&self) -> Option<ClientAddress> {
+        self.state.lock().socket.http_client().cloned()
+    }
+
+    /// Returns true if the client has left. A node that stops has ended the input itself.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        let state = self.state.lock();
+        state.socket.has_ended(state.settings.is_draining())
     }
 
     /// Sends the waiting replies if it is time to, and waits for the next request.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_client::tls::stream::Stream;
+use dqlite_http::ClientAddress;
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{MsgFlags, recv, send};
@@ -32,6 +33,7 @@ impl Wait {
 pub(crate) struct Socket {
     raw: RawSocket,
     tls: Option<Box<rustls::Connection>>,
+    http_client: Option<ClientAddress>,
 }
 
 #[derive(Debug)]
@@ -54,7 +56,21 @@ impl Socket {
             wait: Wait::Forever,
             read_timeout: None,
         };
-        Ok(Self { raw, tls: None })
+        Ok(Self {
+            raw,
+            tls: None,
+            http_client: None,
+        })
+    }
+
+    /// Marks the socket as that of a stream of SQL over HTTP, which serves this client.
+    pub(crate) fn of_http_stream(mut self, client: ClientAddress) -> Self {
+        self.http_client = Some(client);
+        self
+    }
+
+    pub(crate) const fn http_client(&self) -> Option<&ClientAddress> {
+        self.http_client.as_ref()
     }
 
     /// Takes a stream over after its handshake.

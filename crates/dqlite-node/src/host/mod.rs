@@ -87,7 +87,13 @@ pub async fn run(
     let every = Duration::from_secs_f64(config.tls_reload_interval);
     let _renewal = CertificateReloader::begin(every, &security, &state);
     let sessions = SessionSettings::new(&config, Arc::clone(&handler.live), process.in_flight);
-    let mut server = Server::bind(&config, Arc::clone(&state), security.clone(), sessions).await?;
+    let mut server = Server::bind(
+        (&config, &extra),
+        Arc::clone(&state),
+        security.clone(),
+        sessions,
+    )
+    .await?;
     let admin = AdminListener::start((&config, &extra), &state, &security, &handler.live)?;
     warn_if_exposed(&security, &state);
     let (identity, joining) = match plan {

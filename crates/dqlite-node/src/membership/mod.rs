@@ -175,6 +175,7 @@ impl MembershipLoop {
                 std::future::pending::<()>().await;
             },
             () = promoted => {}
+            () = self.node.state.leader_wanted.notified() => {}
             _ = self.node.replica.affiliation.standing_after(&Standing::Sound) => {}
             () = tokio::time::sleep_until(due.into()) => {}
         }

@@ -13,6 +13,7 @@ mod cluster_requests;
 mod connection;
 mod databases;
 mod dump;
+mod http;
 mod listener;
 mod membership_changes;
 mod peer_streams;
@@ -24,9 +25,11 @@ mod status_request;
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use dqlite_client::tls::Peer;
 use dqlite_control::FromNode;
+use dqlite_http::ClientAddress;
 use dqlite_proto::NodeInfo;
 use nix::sys::resource::{Resource, getrlimit};
 use parking_lot::Mutex;
@@ -38,7 +41,7 @@ use self::certified::CertifiedConnections;
 use self::listener::Listeners;
 use self::registry::{Capacity, Origin, Registry};
 use crate::channel::{ChannelSettings, Socket};
-use crate::config::NodeConfig;
+use crate::config::{ExtraConfig, NodeConfig};
 use crate::error::HostError;
 use crate::peer::authorization::PeerAuthorizer;
 use crate::peer::client::PeerClient;
@@ -53,6 +56,8 @@ use crate::tls::Security;
 const FDS_KEPT: u64 = 128;
 /// A client's socket, and temporary files of its statements or the wakeup of its wait.
 const FDS_EACH: u64 = 3;
+/// What SQL over HTTP adds for each client: a connection, and a socket to a session or the leader.
+const FDS_EACH_FOR_HTTP: u64 = 2;
 /// The connections beyond `max_connections`, depending on the descriptors.
 const MIN_RESERVE: u64 = 16;
 const MAX_RESERVE: u64 = 128;
@@ -89,6 +94,8 @@ struct Shared {
     busy_timeout: Duration,
     max_request_bytes: usize,
     runs_batches: bool,
+    /// `None` until SQL over HTTP is needed.
+    http: Mutex<Option<Arc<dqlite_http::Service>>>,
 }
 
 /// The server, before and while it accepts connections.
@@ -98,6 +105,7 @@ pub(crate) struct Server {
     shared: Arc<Shared>,
     listeners: Option<Listeners>,
     accepting: Option<JoinHandle<()>>,
+    http: Option<dqlite_http::Listener>,
 }
 
 /// Opens connections to this node without a listener. They have all permissions, and no limit.
@@ -106,7 +114,7 @@ pub(crate) struct LocalConnector(Arc<Shared>);
 
 impl Server {
     pub(crate) async fn bind(
-        config: &NodeConfig,
+        (config, extra): (&NodeConfig, &ExtraConfig),
         state: Arc<NodeState>,
         security: Security,
         sessions: SessionSettings,
@@ -120,7 +128,7 @@ impl Server {
             backend: backend.subscribe(),
             authorizer: PeerAuthorizer::new(security.clone()),
             security,
-            registry: Registry::new(capacity(config, &state)),
+            registry: Registry::new(capacity(config, extra, &state)),
             certified: CertifiedConnections::default(),
             logged: LogLimiter::default(),
             known_members: Mutex::default(),
@@ -128,9 +136,11 @@ impl Server {
             busy_timeout: Duration::from_millis(config.busy_timeout_ms.into()),
             max_request_bytes: config.max_frame_bytes as usize,
             runs_batches: config.group_commit,
+            http: Mutex::default(),
             state,
         });
         Ok(Self {
+            http: http::listen(&shared, config, extra)?,
             backend,
             shared,
             listeners,
@@ -178,6 +188,13 @@ impl Server {
     /// Closes the listeners, and each client as soon as its requests are answered. Disconnects the
     /// rest after `timeout`. Returns the number of clients that ended before.
     pub(crate) async fn drain(&mut self, timeout: Duration) -> u64 {
+        // The running requests of HTTP clients still need their sessions.
+        let begun = Instant::now();
+        if let Some(http) = &self.http {
+            http.drain(timeout / 2).await;
+        }
+        let timeout = timeout.saturating_sub(begun.elapsed());
+
         if let Some(accepting) = self.accepting.take() {
             accepting.abort();
             // The listeners are closed when the task has ended, in whichever way.
@@ -237,6 +254,21 @@ impl Shared {
         &self.sessions.channels.counters
     }
 
+    /// The connection counts as that of any other client, so all limits apply to it.
+    fn connect_http_stream(
+        self: Arc<Self>,
+        credential: Option<Peer>,
+        client: ClientAddress,
+    ) -> io::Result<UnixStream> {
+        let refused = || io::Error::other("the node stops, or has too many connections");
+        let place = self.registry.admit(Origin::Visitor).ok_or_else(refused)?;
+
+        let (ours, theirs) = UnixStream::pair()?;
+        let socket = Socket::plain(theirs.into_std()?)?.of_http_stream(client);
+        connection::spawn(self, socket, place, credential)?;
+        Ok(ours)
+    }
+
     /// Ends the connections whose certificate is no longer valid, and warns of those that expire.
     fn check_certificates(&self) {
         let Some(tls) = self.security.tls() else {
@@ -252,10 +284,14 @@ impl Shared {
 }
 
 /// The configured maximum, or less if there are not enough descriptors.
-fn capacity(config: &NodeConfig, state: &NodeState) -> Capacity {
+fn capacity(config: &NodeConfig, extra: &ExtraConfig, state: &NodeState) -> Capacity {
     let descriptors = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft);
     let reserve = (descriptors / 16).clamp(MIN_RESERVE, MAX_RESERVE);
-    let room = (descriptors.saturating_sub(FDS_KEPT + reserve) / FDS_EACH).max(1);
+    let each = match extra.http_address {
+        Some(_) => FDS_EACH + FDS_EACH_FOR_HTTP,
+        None => FDS_EACH,
+    };
+    let room = (descriptors.saturating_sub(FDS_KEPT + reserve) / each).max(1);
     let (room, asked) = (
         u32::try_from(room).unwrap_or(u32::MAX),
         config.max_connections,

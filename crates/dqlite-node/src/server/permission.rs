@@ -139,7 +139,8 @@ const fn class(kind: RequestKind) -> Option<Class> {
         | Kind::SESSIONS
         | Kind::STATEMENTS
         | Kind::END_SESSION
-        | Kind::REVOKE => Class::Cluster,
+        | Kind::REVOKE
+        | Kind::PIPELINE => Class::Cluster,
         Kind::CONNECT | Kind::HEARTBEAT => Class::Peer,
         _ => return None,
     })
@@ -196,17 +197,17 @@ mod tests {
         let sessions = "SESSIONS STATEMENTS END_SESSION REVOKE";
         assert_eq!(
             refused(&limited(None, true)),
-            format!("{cluster} {sessions}")
+            format!("{cluster} {sessions} PIPELINE")
         );
         assert_eq!(
             refused(&limited(Some(&["app"]), true)),
-            format!("{cluster} CAPTURE PAGES {sessions} ARCHIVE")
+            format!("{cluster} CAPTURE PAGES {sessions} ARCHIVE PIPELINE")
         );
         assert_eq!(
             refused(&unlimited(Level::Statements)),
             format!(
                 "ADD ASSIGN REMOVE DUMP TRANSFER WEIGHT BACKED_UP DROP_DATABASE COPY_DATABASE \
-                 RESTORE DATABASES CAPTURE PAGES {sessions} ARCHIVE"
+                 RESTORE DATABASES CAPTURE PAGES {sessions} ARCHIVE PIPELINE"
             )
         );
     }

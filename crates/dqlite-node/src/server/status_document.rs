@@ -91,6 +91,7 @@ pub(crate) fn document(
     let credentials = state.credentials.to_json(&state.revocations.refused());
     all.insert("credentials".to_owned(), credentials);
     all.insert("exposed".to_owned(), security.is_exposed().into());
+    all.insert("http".to_owned(), state.http.to_json());
     all.insert("process".to_owned(), process(replica));
     all.insert("raft".to_owned(), replica.map(raft).into());
     all.insert("blocked".to_owned(), blocked_writers::describe(state));

@@ -1,7 +1,7 @@
 //! The current state of the node. Every change is also sent as an event.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use dqlite_archive::Archiver;
@@ -9,7 +9,7 @@ use dqlite_control::{FromNode, Missing, Refusal, RoleChange, State};
 use dqlite_proto::{Metadata, NodeInfo, Role};
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Map, Value, json};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::credentials::Credentials;
 use super::process::{open_fds, resident_bytes};
@@ -52,6 +52,9 @@ pub(crate) struct NodeState {
     pub(crate) sessions: Sessions,
     pub(crate) credentials: Credentials,
     pub(crate) revocations: Revocations,
+    /// Makes the membership loop ask for the leader before its next round is due.
+    pub(crate) leader_wanted: Notify,
+    pub(crate) http: Arc<dqlite_http::Metrics>,
     /// The archiver of the option `archive`.
     pub(crate) archiver: Mutex<Weak<Archiver>>,
 }
@@ -134,6 +137,8 @@ impl NodeState {
             sessions: Sessions::default(),
             credentials: Credentials::default(),
             revocations: Revocations::default(),
+            leader_wanted: Notify::new(),
+            http: Arc::default(),
             archiver: Mutex::default(),
         }
     }

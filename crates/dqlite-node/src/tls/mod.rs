@@ -147,6 +147,13 @@ pub(crate) fn is_loopback(host: &str) -> bool {
     ip.map_or(host == "localhost", |ip| ip.is_loopback())
 }
 
+pub(crate) const fn min_version(config: &NodeConfig) -> MinVersion {
+    match config.tls_min_version {
+        TlsVersion::Tls12 => MinVersion::Tls12,
+        TlsVersion::Tls13 => MinVersion::Tls13,
+    }
+}
+
 fn load(config: &NodeConfig) -> Result<Option<Tls>, TlsError> {
     let host = address::host(&config.address);
     let file = config.secret_file.clone().map(SecretSource::File);
@@ -162,10 +169,7 @@ fn load(config: &NodeConfig) -> Result<Option<Tls>, TlsError> {
 fn files(config: &NodeConfig) -> Option<Files> {
     let (cert, key) = (config.tls_cert.clone()?, config.tls_key.clone()?);
     let files = Files::new(config.tls_ca.clone()?).with_identity(cert, key);
-    let files = files.with_min_version(match config.tls_min_version {
-        TlsVersion::Tls12 => MinVersion::Tls12,
-        TlsVersion::Tls13 => MinVersion::Tls13,
-    });
+    let files = files.with_min_version(min_version(config));
     Some(match &config.tls_server_name {
         Some(name) => files.with_server_name(name),
         None => files,

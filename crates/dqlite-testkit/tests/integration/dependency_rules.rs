@@ -74,10 +74,11 @@ impl Graph {
     }
 }
 
-const OURS: [&str; 16] = [
+const OURS: [&str; 17] = [
     "dqlite",
     "dqlite-archive",
     "dqlite-health",
+    "dqlite-http",
     "dqlite-cli",
     "dqlite-client",
     "dqlite-control",
@@ -119,6 +120,7 @@ fn crates_depend_on_allowed_crates_only() {
             &["dqlite-client", "dqlite-control", "dqlite-proto"],
         ),
         ("dqlite-archive", &["dqlite-client", "dqlite-proto"]),
+        ("dqlite-http", &["dqlite-client", "dqlite-proto"]),
         (
             "dqlite-node",
             &[
@@ -126,6 +128,7 @@ fn crates_depend_on_allowed_crates_only() {
                 "dqlite-client",
                 "dqlite-control",
                 "dqlite-health",
+                "dqlite-http",
                 "dqlite-log",
                 "dqlite-proto",
                 "dqlite-raft",

@@ -177,6 +177,23 @@ impl Credential {
         (Facts::read(&self.certificate), self.rights)
     }
 
+    /// The certificate, if the key fits it. A certificate alone proves nothing, because it is
+    /// public. Its signature is not checked here.
+    #[cfg(feature = "tokio")]
+    pub(super) fn into_proved_peer(self) -> Result<(super::Peer, Rights), TlsError> {
+        use rustls::pki_types::PrivateKeyDer;
+        use rustls::sign::CertifiedKey;
+
+        let unfit = |_| TlsError::new("the key of the credential does not match its certificate");
+        let key = PrivateKeyDer::Pkcs8(self.key.into());
+        let key = super::identity::provider()
+            .key_provider
+            .load_private_key(key);
+        let certified = CertifiedKey::new(vec![self.certificate.into()], key.map_err(unfit)?);
+        certified.keys_match().map_err(unfit)?;
+        Ok((super::Peer::new(certified.cert), self.rights))
+    }
+
     /// The certificate of the issuer, in PEM.
     pub(super) fn authority(&self) -> String {
         pem("CERTIFICATE", &self.authority)

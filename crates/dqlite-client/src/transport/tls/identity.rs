@@ -247,6 +247,25 @@ impl Identity {
         verified.map(drop).map_err(explain)
     }
 
+    /// Checks a limited credential that has arrived as text, without a handshake.
+    #[cfg(feature = "tokio")]
+    #[doc(hidden)]
+    pub fn verify_token(
+        &self,
+        token: &str,
+        revoked: Arc<dyn Revocations>,
+    ) -> Result<(super::Peer, Rights), TlsError> {
+        let Some(credential) = super::credential::Credential::parse(token)? else {
+            return Err(TlsError::new(
+                "it must be a limited credential; `dqlite secret issue` makes one",
+            ));
+        };
+
+        let (peer, rights) = credential.into_proved_peer()?;
+        self.verify_client(&peer, revoked)?;
+        Ok((peer, rights))
+    }
+
     #[cfg(feature = "tokio")]
     fn client_verifier(&self, certificate: ClientCertificate) -> RecordingVerifier<ClientVerifier> {
         let (ordinary, revoked) = match certificate {

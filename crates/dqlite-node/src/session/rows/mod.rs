@@ -24,6 +24,8 @@ pub(super) struct RowFormat {
     pub(super) max_bytes: usize,
     /// False if the client gets text only up to its first NUL.
     pub(super) has_sized_text: bool,
+    /// True if each message begins with the declared types, which only SQL over HTTP reads.
+    pub(super) has_declared_types: bool,
 }
 
 /// The tags of the integers and texts of a column. The tags follow from the declared type.
@@ -65,6 +67,15 @@ pub(super) fn encode_rows(
 
     writer.end(statement)?;
     Ok(count)
+}
+
+/// Encodes the columns of a statement into `out`, as a result without rows.
+pub(super) fn encode_columns(
+    statement: &Statement<'_>,
+    out: &mut Vec<u8>,
+    format: RowFormat,
+) -> Result<(), Failure> {
+    RowsWriter::new(out, format).end(statement)
 }
 
 impl<'a> RowsWriter<'a> {
@@ -132,11 +143,19 @@ impl<'a> RowsWriter<'a> {
         // The first word becomes the header when the size of the message is known.
         self.message = Some(self.out.len());
         put_u64(self.out, 0);
-        put_u64(self.out, statement.column_count() as u64);
 
         self.columns.clear();
         // Rusqlite panics if a name or a declared type is not UTF-8.
         let put = expected_panic::catch(|| {
+            if self.format.has_declared_types {
+                let mut types = String::new();
+                for column in statement.columns() {
+                    types.extend([column.decl_type().unwrap_or_default(), "\0"]);
+                }
+                put_blob(self.out, types.as_bytes());
+            }
+
+            put_u64(self.out, statement.column_count() as u64);
             for column in statement.columns() {
                 put_text(self.out, column.name().as_bytes());
                 self.columns

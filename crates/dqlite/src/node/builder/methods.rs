@@ -80,6 +80,11 @@ impl NodeBuilder {
         fn admin_address(address: &str) => option(admin_address);
         fn admin_token(token: &str) => option(admin_token);
         fn admin_token_file(path: impl AsRef<Path>) => path(admin_token_file);
+        fn http_address(address: &str) => option(http_address);
+        fn http_database(name: &str) => option(http_database);
+        fn http_cert(path: impl AsRef<Path>) => path(http_cert);
+        fn http_key(path: impl AsRef<Path>) => path(http_key);
+        fn http_behind_proxy(is_behind: bool) => option(http_behind_proxy);
         fn archive(place: impl AsRef<Path>) => path(archive);
         fn archive_keep(time: Duration) => seconds(archive_keep);
         fn archive_key_file(path: impl AsRef<Path>) => path(archive_key_file);
@@ -133,6 +138,11 @@ impl NodeBuilder {
     #[doc = describe_node_option!(tls_admin)]
     pub fn tls_admin<T: Into<String>>(self, names: impl IntoIterator<Item = T>) -> Self {
         self.list("tls_admin", names)
+    }
+
+    #[doc = describe_node_option!(http_hosts)]
+    pub fn http_hosts<T: Into<String>>(self, names: impl IntoIterator<Item = T>) -> Self {
+        self.list("http_hosts", names)
     }
 
     #[doc = describe_node_option!(tls_revoked)]
@@ -259,6 +269,12 @@ mod tests {
             .restart_limit(1, SECOND)
             .admin_address("127.0.0.1:2")
             .admin_token("correct horse battery")
+            .http_address("127.0.0.1:3")
+            .http_database("app")
+            .http_cert("/h.pem")
+            .http_key("/h.key")
+            .http_behind_proxy(true)
+            .http_hosts(["db.example"])
             .archive("s3://bucket/prefix")
             .archive_keep(60 * SECOND)
             .archive_key_file("/k")

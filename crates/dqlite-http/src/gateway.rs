@@ -1,0 +1,130 @@
+//! Brings a request to the leader, and decides what its client hears if that fails.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dqlite_proto::Bytes;
+use hyper::StatusCode;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+use crate::error::Refusal;
+use crate::host::{Host, Leader};
+use crate::limits::{LEADER_TIMEOUT, SMALL_BYTES};
+use crate::metrics::Metrics;
+use crate::relay::{Relay, Unanswered};
+use crate::reply::Reply;
+use crate::request::{Body, Endpoint};
+use crate::run::{Call, Streams};
+use crate::summary::{self, Summary};
+use crate::tokens::Tokens;
+
+const RETRY_DELAY: Duration = Duration::from_millis(25);
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) struct Gateway {
+    pub(crate) host: Arc<dyn Host>,
+    pub(crate) tokens: Tokens,
+    pub(crate) streams: Arc<Streams>,
+    pub(crate) metrics: Arc<Metrics>,
+    relay: Arc<Relay>,
+}
+
+/// A reply, and whether its request has gone to another node.
+pub(crate) struct Routed {
+    pub(crate) reply: Reply,
+    pub(crate) is_relayed: bool,
+}
+
+impl Gateway {
+    pub(crate) fn new(host: Arc<dyn Host>, max_streams: usize, metrics: Arc<Metrics>) -> Self {
+        let streams = Streams::new(Arc::clone(&host), max_streams, Arc::clone(&metrics));
+        let responses = streams.responses.clone();
+        let relay = Relay::new(
+            Arc::clone(&host),
+            max_streams,
+            responses,
+            Arc::clone(&metrics),
+        );
+        Self {
+            host,
+            tokens: Tokens::default(),
+            streams: Arc::new(streams),
+            metrics,
+            relay: Arc::new(relay),
+        }
+    }
+
+    /// Ends idle streams, sessions and links, until the runtime stops.
+    pub(crate) async fn expire(self: Arc<Self>) {
+        loop {
+            sleep(EXPIRY_INTERVAL).await;
+            self.streams.expire();
+            self.relay.close_idle();
+        }
+    }
+
+    /// `bytes` is the body of the call as it has arrived.
+    pub(crate) async fn route(&self, call: &Arc<Call>, bytes: &[u8]) -> Routed {
+        let mut deadline = Instant::now() + LEADER_TIMEOUT;
+        let (mut is_relayed, mut was_lost) = (false, false);
+
+        let reply = loop {
+            let answered = match self.host.leader() {
+                Leader::Here => self
+                    .streams
+                    .run(call, None)
+                    .await
+                    .map_err(Unanswered::Refused),
+                Leader::At(leader) => {
+                    is_relayed = true;
+                    self.relay.send(leader, call, bytes).await
+                }
+                Leader::Unknown => Err(Unanswered::Refused(Refusal::unavailable(
+                    "this node has known no leader for 10 s",
+                ))),
+            };
+
+            match answered {
+                Ok(reply) => break reply,
+                Err(Unanswered::Refused(it)) if it.is_passing() && Instant::now() < deadline => {}
+                Err(Unanswered::Refused(refusal)) => break self.refuse(call, refusal).await,
+                Err(Unanswered::Lost(why)) if Summary::of(&call.body).may_commit => {
+                    self.metrics.count_unknown_outcome();
+                    break Reply::whole(StatusCode::OK, summary::unknown_outcome(&call.body, &why));
+                }
+                // A query runs once more. If it has crashed the leader, it must not crash them all.
+                Err(Unanswered::Lost(_)) if call.body.baton.is_none() && !was_lost => {
+                    (was_lost, deadline) = (true, Instant::now() + LEADER_TIMEOUT);
+                }
+                Err(Unanswered::Lost(why)) => {
+                    break self.refuse(call, Refusal::unavailable(why)).await;
+                }
+            }
+            sleep(RETRY_DELAY).await;
+        };
+        Routed { reply, is_relayed }
+    }
+
+    /// Answers a request that has had no effect.
+    ///
+    /// A client forgets its stream after a 503, and would commit the rest of its transaction
+    /// statement by statement. So a request with a baton gets a 200, from a lost stream.
+    pub(crate) async fn refuse(&self, call: &Arc<Call>, refusal: Refusal) -> Reply {
+        if call.body.baton.is_none() || !refusal.is_passing() {
+            return Reply::refused(&refusal);
+        }
+        let answered = self.streams.run(call, Some(refusal)).await;
+        answered.unwrap_or_else(|refusal| Reply::refused(&refusal))
+    }
+}
+
+/// Decodes a body. A large one takes long, and must not delay the other requests of its thread.
+pub(crate) async fn decode(endpoint: Endpoint, bytes: &Bytes) -> Result<Body, Refusal> {
+    if bytes.len() <= SMALL_BYTES {
+        return Body::decode(endpoint, bytes);
+    }
+    let bytes = bytes.clone();
+    let decoded = spawn_blocking(move || Body::decode(endpoint, &bytes)).await;
+    decoded.map_err(Refusal::unavailable)?
+}

@@ -1,0 +1,66 @@
+//! What this crate needs from the node in which it runs.
+
+use std::fmt::Debug;
+use std::io;
+use std::sync::Arc;
+
+use dqlite_client::tls::{Peer, Revocations, Tls};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// A node. No method may block.
+pub trait Host: Debug + Send + Sync + 'static {
+    /// The leader, as far as the node knows.
+    fn leader(&self) -> Leader;
+
+    /// Returns true if a balancer should send requests to the node.
+    fn is_ready(&self) -> bool;
+
+    /// The certificates of the cluster. Without them, requests need no token.
+    fn tls(&self) -> Option<&Tls>;
+
+    /// The names that the node refuses now.
+    fn revoked(&self) -> Arc<dyn Revocations>;
+
+    /// Connects to the node, with the rights of a verified credential.
+    ///
+    /// The connection speaks the wire protocol, with three additions. The body of each ROWS begins
+    /// with a blob of the declared types, each of which ends with a NUL. A RESULT with the status
+    /// of the transaction ends each request that succeeds. And PREPARE keeps no statement: its
+    /// reply is ROWS without rows, and a RESULT that counts one row if the statement may write.
+    fn connect(
+        &self,
+        credential: Option<Peer>,
+        client: ClientAddress,
+    ) -> io::Result<Box<dyn Transport>>;
+}
+
+/// Where the leader is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Leader {
+    /// This node leads.
+    Here,
+    /// The node with this address leads.
+    At(String),
+    /// The node knows no leader.
+    Unknown,
+}
+
+/// A connection, with or without TLS.
+pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Transport for S {}
+
+/// The address of the HTTP client that uses a session, or has last used it. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct ClientAddress(Arc<Mutex<String>>);
+
+impl ClientAddress {
+    /// The address now.
+    pub fn get(&self) -> String {
+        self.0.lock().clone()
+    }
+
+    pub(crate) fn set(&self, address: &str) {
+        address.clone_into(&mut self.0.lock());
+    }
+}

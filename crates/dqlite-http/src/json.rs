@@ -1,0 +1,202 @@
+//! Appends the parts of a response to a buffer. PURE.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD_NO_PAD;
+use dqlite_proto::ValueRef;
+use serde::Serialize;
+
+use crate::baton::Baton;
+use crate::error::Error;
+use crate::request::Request;
+
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Column {
+    pub(crate) name: String,
+    pub(crate) decltype: Option<String>,
+}
+
+/// What a statement has changed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Counts {
+    pub(crate) affected_rows: u64,
+    pub(crate) last_insert_rowid: Option<i64>,
+}
+
+/// The result of `describe`.
+#[derive(Debug, Serialize)]
+pub(crate) struct Description<'a> {
+    pub(crate) params: Vec<Parameter<'a>>,
+    pub(crate) cols: Vec<Column>,
+    pub(crate) is_explain: bool,
+    pub(crate) is_readonly: bool,
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Parameter<'a> {
+    pub(crate) name: Option<&'a str>,
+}
+
+/// Appends the comma before an item of an array, unless the item is the first.
+pub(crate) fn separate(out: &mut Vec<u8>) {
+    if out.last() != Some(&b'[') {
+        out.push(b',');
+    }
+}
+
+pub(crate) fn begin_results(out: &mut Vec<u8>) {
+    raw(out, r#"{"results":["#);
+}
+
+pub(crate) fn end_results(out: &mut Vec<u8>, baton: Option<&Baton>) {
+    put(out, r#"],"baton":"#, &baton);
+    raw(out, ",\"base_url\":null}\n");
+}
+
+pub(crate) fn begin_response(out: &mut Vec<u8>, request: &Request) {
+    put(out, r#"{"type":"ok","response":{"type":"#, request.name());
+}
+
+pub(crate) fn end_response(out: &mut Vec<u8>) {
+    raw(out, "}}");
+}
+
+pub(crate) fn failed_request(out: &mut Vec<u8>, error: &Error) {
+    put(out, r#"{"type":"error","error":"#, error);
+    raw(out, "}");
+}
+
+pub(crate) fn autocommit(out: &mut Vec<u8>, is_autocommit: bool) {
+    put(out, r#","is_autocommit":"#, &is_autocommit);
+}
+
+pub(crate) fn description(out: &mut Vec<u8>, description: &Description<'_>) {
+    put(out, r#","result":"#, description);
+}
+
+pub(crate) fn begin_execute(out: &mut Vec<u8>) {
+    raw(out, r#","result":"#);
+}
+
+pub(crate) fn begin_batch(out: &mut Vec<u8>) {
+    raw(out, r#","result":{"step_results":["#);
+}
+
+pub(crate) fn no_step_result(out: &mut Vec<u8>) {
+    separate(out);
+    raw(out, "null");
+}
+
+pub(crate) fn end_batch(out: &mut Vec<u8>, errors: &[Option<impl Serialize>]) {
+    put(out, r#"],"step_errors":"#, errors);
+    raw(out, "}");
+}
+
+pub(crate) fn begin_result(out: &mut Vec<u8>, columns: &[Column]) {
+    put(out, r#"{"cols":"#, columns);
+    raw(out, r#","rows":["#);
+}
+
+/// `rows` is the number of rows that the statement has returned.
+pub(crate) fn end_result(out: &mut Vec<u8>, counts: Counts, rows: u64, took: Duration) {
+    raw(out, "]");
+    put_counts(out, counts);
+    put(out, r#","rows_read":"#, &rows);
+    put(out, r#","rows_written":"#, &counts.affected_rows);
+    put(out, r#","query_duration_ms":"#, &(took.as_secs_f64() * 1e3));
+    raw(out, "}");
+}
+
+pub(crate) fn row(out: &mut Vec<u8>, values: &[ValueRef<'_>]) {
+    raw(out, "[");
+    for value in values {
+        separate(out);
+        put_value(out, *value);
+    }
+    raw(out, "]");
+}
+
+pub(crate) fn cursor_head(out: &mut Vec<u8>, baton: Option<&Baton>) {
+    put(out, r#"{"baton":"#, &baton);
+    raw(out, ",\"base_url\":null}\n");
+}
+
+pub(crate) fn step_begin(out: &mut Vec<u8>, step: usize, columns: &[Column]) {
+    put(out, r#"{"type":"step_begin","step":"#, &step);
+    put(out, r#","cols":"#, columns);
+    raw(out, "}\n");
+}
+
+pub(crate) fn step_row(out: &mut Vec<u8>, values: &[ValueRef<'_>]) {
+    raw(out, r#"{"type":"row","row":"#);
+    row(out, values);
+    raw(out, "}\n");
+}
+
+pub(crate) fn step_end(out: &mut Vec<u8>, counts: Counts) {
+    raw(out, r#"{"type":"step_end""#);
+    put_counts(out, counts);
+    raw(out, "}\n");
+}
+
+pub(crate) fn step_error(out: &mut Vec<u8>, step: usize, error: &Error) {
+    put(out, r#"{"type":"step_error","step":"#, &step);
+    put(out, r#","error":"#, error);
+    raw(out, "}\n");
+}
+
+/// The last entry of a cursor that has failed as a whole.
+pub(crate) fn cursor_error(out: &mut Vec<u8>, error: &Error) {
+    failed_request(out, error);
+    raw(out, "\n");
+}
+
+/// The last entry of a complete cursor. Its name has no meaning any more.
+pub(crate) fn cursor_end(out: &mut Vec<u8>) {
+    raw(
+        out,
+        r#"{"type":"replication_index","replication_index":null}"#,
+    );
+    raw(out, "\n");
+}
+
+fn put_counts(out: &mut Vec<u8>, counts: Counts) {
+    let rowid = counts.last_insert_rowid.map(|it| it.to_string());
+    put(out, r#","affected_row_count":"#, &counts.affected_rows);
+    put(out, r#","last_insert_rowid":"#, &rowid);
+}
+
+/// Clients get what is stored, without the tags that the wire has for times and booleans.
+fn put_value(out: &mut Vec<u8>, value: ValueRef<'_>) {
+    let mut integer = |number: i64| {
+        put(out, r#"{"type":"integer","value":""#, &number);
+        raw(out, "\"");
+    };
+    match value {
+        ValueRef::Integer(number) | ValueRef::UnixTime(number) => integer(number),
+        ValueRef::Boolean(number) => integer(number.cast_signed()),
+        ValueRef::Null => raw(out, r#"{"type":"null""#),
+        // An infinity becomes null.
+        ValueRef::Float(number) => put(out, r#"{"type":"float","value":"#, &number),
+        ValueRef::Text(text) | ValueRef::Iso8601(text) => {
+            let text = String::from_utf8_lossy(text);
+            put(out, r#"{"type":"text","value":"#, &text);
+        }
+        ValueRef::Blob(blob) => {
+            raw(out, r#"{"type":"blob","base64":""#);
+            raw(out, &BASE64_STANDARD_NO_PAD.encode(blob));
+            raw(out, "\"");
+        }
+    }
+    raw(out, "}");
+}
+
+fn put(out: &mut Vec<u8>, before: &str, value: &(impl Serialize + ?Sized)) {
+    raw(out, before);
+    serde_json::to_writer(out, value).expect("a vector takes all bytes");
+}
+
+fn raw(out: &mut Vec<u8>, text: &str) {
+    out.extend_from_slice(text.as_bytes());
+}

@@ -1,0 +1,314 @@
+//! Sends whole requests to the leader, and frames the leader's answers.
+//!
+//! The reply to a PIPELINE is ROWS. Each message has one row: the HTTP status, and a part of the
+//! body. A FAILURE means that nothing has run.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dqlite_client::tls::stream;
+use dqlite_proto::encoding::Reader;
+use dqlite_proto::{
+    AnyRequest, Code, Columns, Params, RequestKind, Response, ResponseKind, RowsFrame, ValueRef,
+};
+use hyper::StatusCode;
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::error::{Error, Refusal};
+use crate::host::{Host, Leader, Transport};
+use crate::json;
+use crate::limits::{LEADER_TIMEOUT, MAX_RESPONSE_BYTES, REQUEST_TIMEOUT};
+use crate::link::{self, Link};
+use crate::metrics::Metrics;
+use crate::reply::{Budget, Part, PartSender, Parts, Reply};
+use crate::run::Call;
+use crate::summary::Summary;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A leader that has handed over still answers the requests that it has begun.
+const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The leader ends a request by itself. This is for a connection that has silently broken.
+const ANSWER_TIMEOUT: Duration = REQUEST_TIMEOUT.saturating_add(LEADER_TIMEOUT);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The errors of the steps that have not run follow a response that has reached its limit.
+const MAX_PART_BYTES: usize = 2 * MAX_RESPONSE_BYTES;
+
+pub(crate) struct Relay {
+    host: Arc<dyn Host>,
+    /// Each link with the address of its node, and the time of its last use.
+    idle: Mutex<Vec<(Link, String, Instant)>>,
+    /// Each request takes one of the leader's connections. Requests with a baton have places of
+    /// their own, or the writers that wait for a transaction would keep its COMMIT out.
+    places: [Arc<Semaphore>; 2],
+    responses: Budget,
+    metrics: Arc<Metrics>,
+}
+
+/// Why a request has no answer.
+pub(crate) enum Unanswered {
+    Refused(Refusal),
+    /// The request was sent, and the leader may have run it.
+    Lost(String),
+}
+
+/// A request that was sent.
+struct Exchange {
+    link: Link,
+    leader: String,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Relay {
+    pub(crate) fn new(
+        host: Arc<dyn Host>,
+        max_streams: usize,
+        responses: Budget,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        Self {
+            host,
+            idle: Mutex::default(),
+            places: [(); 2].map(|()| Arc::new(Semaphore::new(max_streams.div_ceil(4)))),
+            responses,
+            metrics,
+        }
+    }
+
+    pub(crate) fn close_idle(&self) {
+        self.idle
+            .lock()
+            .retain(|(_, _, since)| since.elapsed() < IDLE_TIMEOUT);
+    }
+
+    /// Dropping the future or the reply closes the connection, and the leader ends the stream.
+    pub(crate) async fn send(
+        self: &Arc<Self>,
+        leader: String,
+        call: &Arc<Call>,
+        body: &[u8],
+    ) -> Result<Reply, Unanswered> {
+        let mut exchange = self
+            .begin(leader, call, body)
+            .await
+            .map_err(Unanswered::Refused)?;
+        let (status, first) = self.receive(&mut exchange).await?;
+
+        let rest = if first.is_last {
+            self.give_back(exchange);
+            None
+        } else {
+            let (relay, call) = (Arc::clone(self), Arc::clone(call));
+            Some(Parts::spawn(|sender| async move {
+                relay.pass_on(exchange, &call, sender).await;
+            }))
+        };
+        Ok(Reply {
+            status,
+            first: first.bytes,
+            rest,
+        })
+    }
+
+    async fn begin(&self, leader: String, call: &Call, body: &[u8]) -> Result<Exchange, Refusal> {
+        let places = Arc::clone(&self.places[usize::from(call.body.baton.is_some())]);
+        let Ok(Ok(place)) = timeout(LEADER_TIMEOUT, places.acquire_owned()).await else {
+            return Err(Refusal::unavailable("this node relays too many requests"));
+        };
+        // The leader may have changed during the wait.
+        if !matches!(self.host.leader(), Leader::At(now) if now == leader) {
+            return Err(Refusal::unavailable("the leader has changed"));
+        }
+
+        let failed = |why| Refusal::unavailable(format_args!("the leader {leader}: {why}"));
+        let connected = timeout(CONNECT_TIMEOUT, self.link_to(&leader)).await;
+        let connected = connected.unwrap_or_else(|late| Err(late.into()));
+        let mut link = connected.map_err(failed)?;
+
+        let request = encode_request(call, body).map_err(Refusal::malformed)?;
+        let sent = self.while_leading(&leader, link.send(&request)).await;
+        sent.map_err(failed)?;
+        Ok(Exchange {
+            link,
+            leader,
+            _place: place,
+        })
+    }
+
+    /// Passes the further parts of a cursor on.
+    async fn pass_on(&self, mut exchange: Exchange, call: &Call, sender: PartSender) {
+        let why = loop {
+            let part = match self.receive(&mut exchange).await {
+                Ok((_, part)) => part,
+                Err(Unanswered::Lost(why)) => break why,
+                Err(Unanswered::Refused(refusal)) => break refusal.error.message().to_owned(),
+            };
+            if part.is_last {
+                self.give_back(exchange);
+                let _gone = sender.send(Ok(part)).await;
+                return;
+            }
+            let Ok(Ok(())) = timeout(REQUEST_TIMEOUT, sender.send(Ok(part))).await else {
+                return;
+            };
+        };
+        drop(exchange);
+
+        let error = if Summary::of(&call.body).may_commit {
+            self.metrics.count_unknown_outcome();
+            Error::unknown_outcome(why)
+        } else {
+            Error::session_lost(why)
+        };
+        let mut bytes = Vec::new();
+        json::cursor_error(&mut bytes, &error);
+        let (bytes, is_last) = (bytes.into(), true);
+        let _gone = sender.send(Ok(Part { bytes, is_last })).await;
+    }
+
+    async fn receive(&self, exchange: &mut Exchange) -> Result<(StatusCode, Part), Unanswered> {
+        let Exchange { link, leader, .. } = exchange;
+        let lost = |why| Unanswered::Lost(format!("no answer from the leader {leader}: {why}"));
+
+        let mut share = self.responses.share();
+        let receiving = async {
+            let size = link.next_size().await?.min(MAX_PART_BYTES);
+            while !share.grow_to(size) {
+                sleep(CHECK_INTERVAL).await;
+            }
+            link.receive(MAX_PART_BYTES).await
+        };
+        let message = self.while_leading(leader, receiving).await.map_err(lost)?;
+
+        if message.kind != ResponseKind::ROWS {
+            let failure = message.failure().map_err(lost)?;
+            return Err(Unanswered::Refused(match failure.code {
+                Code::BUSY => Refusal::passed_on(failure.message),
+                _ => Refusal::unavailable(format_args!("the leader {leader}: {}", failure.message)),
+            }));
+        }
+        let malformed = || lost(io::ErrorKind::InvalidData.into());
+        let (status, Part { bytes, is_last }) = decode_part(&message.body).ok_or_else(malformed)?;
+        let bytes = share.attach(bytes);
+        Ok((status, Part { bytes, is_last }))
+    }
+
+    /// Gives up on a leader that is frozen or cut off, once the cluster has gone on without it.
+    async fn while_leading<T>(
+        &self,
+        leader: &str,
+        work: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
+        let watch = async {
+            let (begun, mut confirmed) = (Instant::now(), Instant::now());
+            while begun.elapsed() < ANSWER_TIMEOUT {
+                sleep(CHECK_INTERVAL).await;
+                let limit = match self.host.leader() {
+                    Leader::At(address) if address == leader => {
+                        confirmed = Instant::now();
+                        continue;
+                    }
+                    Leader::At(_) | Leader::Here => FORMER_LEADER_TIMEOUT,
+                    Leader::Unknown => LEADER_TIMEOUT,
+                };
+                if confirmed.elapsed() >= limit {
+                    return io::Error::other("it no longer leads");
+                }
+            }
+            io::ErrorKind::TimedOut.into()
+        };
+        tokio::select! {
+            biased;
+            done = work => done,
+            reason = watch => Err(reason),
+        }
+    }
+
+    /// A link that the leader has closed must not get a request, whose outcome would be unknown.
+    fn take(&self, leader: &str) -> Option<Link> {
+        let mut idle = self.idle.lock();
+        while let Some((mut link, address, _)) = idle.pop() {
+            if address == leader && link.is_usable() {
+                return Some(link);
+            }
+        }
+        None
+    }
+
+    fn give_back(&self, exchange: Exchange) {
+        let entry = (exchange.link, exchange.leader, Instant::now());
+        self.idle.lock().push(entry);
+    }
+
+    async fn link_to(&self, leader: &str) -> io::Result<Link> {
+        if let Some(link) = self.take(leader) {
+            return Ok(link);
+        }
+
+        let socket = TcpStream::connect(leader).await?;
+        socket.set_nodelay(true)?;
+        let transport: Box<dyn Transport> = match self.host.tls() {
+            Some(tls) => {
+                let host = leader.rsplit_once(':').map_or(leader, |(host, _)| host);
+                let (identity, host) = (tls.identity(), host.trim_matches(['[', ']']));
+                let shaken = stream::connect(&identity, host, socket).await;
+                Box::new(shaken.map_err(io::Error::other)?)
+            }
+            None => Box::new(socket),
+        };
+
+        let (link, welcome) = Link::open(transport).await?;
+        let mut welcome = Reader::new(&welcome);
+        let extensions = welcome
+            .u64()
+            .and_then(|_| welcome.blob())
+            .unwrap_or_default();
+        if !extensions.contains(&RequestKind::PIPELINE.0) {
+            return Err(io::Error::other(
+                "its version has no SQL over HTTP; upgrade it",
+            ));
+        }
+        Ok(link)
+    }
+}
+
+fn encode_request(call: &Call, body: &[u8]) -> Result<Vec<u8>, String> {
+    let mut params = Params::new();
+    let pushed = params.push(ValueRef::Blob(body));
+    pushed.map_err(|violation| violation.to_string())?;
+
+    let request = AnyRequest::Pipeline {
+        endpoint: call.body.endpoint as u64,
+        database: &call.client.key.database,
+        token: &call.client.key.token,
+        peer: &call.client.address,
+        body: params.as_ref(),
+    };
+    link::encode(&request, 1)
+}
+
+pub(crate) fn encode_part(status: StatusCode, part: &Part) -> Response {
+    let columns = Arc::new(Columns::new(&["status", "body"]));
+    let row = vec![
+        ValueRef::Integer(status.as_u16().into()),
+        ValueRef::Blob(&part.bytes),
+    ];
+    Response::Rows(RowsFrame::build(columns, &[row], part.is_last))
+}
+
+fn decode_part(body: &dqlite_proto::Bytes) -> Option<(StatusCode, Part)> {
+    let frame = RowsFrame::decode(body, None, None).ok()?;
+    let mut row = Vec::new();
+    frame.rows().next_into(&mut row).ok()?;
+    let [ValueRef::Integer(status), ValueRef::Blob(bytes)] = row[..] else {
+        return None;
+    };
+
+    let status = StatusCode::from_u16(status.try_into().ok()?).ok()?;
+    let (bytes, is_last) = (body.slice_ref(bytes), frame.is_done());
+    Some((status, Part { bytes, is_last }))
+}

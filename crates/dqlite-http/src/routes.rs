@@ -1,0 +1,234 @@
+//! The answer to each path.
+
+use std::sync::Arc;
+
+use hyper::body::Incoming;
+use hyper::header::AUTHORIZATION;
+use hyper::{HeaderMap, Method, Request, StatusCode};
+
+use crate::access::Access;
+use crate::baton::Baton;
+use crate::connections::{Busy, Place};
+use crate::error::Refusal;
+use crate::gateway::{self, Gateway, Routed};
+use crate::limits::MAX_ALL_BODIES_BYTES;
+use crate::reply::{Budget, Reply};
+use crate::request::Endpoint;
+use crate::run::Call;
+use crate::summary;
+use crate::tokens::{Client, Verified};
+use crate::upload::{self, Refused};
+
+pub(crate) struct Routes {
+    pub(crate) access: Access,
+    gateway: Arc<Gateway>,
+    bodies: Budget,
+}
+
+/// The connection of a request.
+pub(crate) struct Origin {
+    pub(crate) place: Arc<Place>,
+    pub(crate) address: String,
+    pub(crate) is_encrypted: bool,
+}
+
+/// What a path asks for. A database is still percent-encoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Route<'a> {
+    Ready,
+    /// A client asks whether the node speaks its version.
+    Version,
+    Sql(Endpoint, Option<&'a str>),
+    Unknown,
+}
+
+impl Routes {
+    pub(crate) fn new(access: Access, gateway: Arc<Gateway>) -> Self {
+        Self {
+            access,
+            gateway,
+            bodies: Budget::new(MAX_ALL_BODIES_BYTES),
+        }
+    }
+
+    pub(crate) async fn answer(
+        &self,
+        request: Request<Incoming>,
+        origin: &Origin,
+    ) -> (Reply, Option<Busy>) {
+        let (head, body) = request.into_parts();
+        let route = Route::of(head.uri.path());
+
+        let (mut is_relayed, mut busy) = (false, None);
+        let reply = match self.admit(route, &head.method, &head.headers, origin) {
+            Ok(Some((endpoint, client))) => {
+                let routed = self.sql(endpoint, client, body, origin, &mut busy).await;
+                is_relayed = routed.is_relayed;
+                routed.reply
+            }
+            Ok(None) => Reply::whole(StatusCode::OK, "{}\n"),
+            Err(refusal) => Reply::refused(&refusal),
+        };
+
+        let metrics = &self.gateway.metrics;
+        metrics.count_request(route.name(), reply.status, is_relayed);
+        (reply, busy)
+    }
+
+    /// Checks all but the body. Returns `None` for a probe that succeeds.
+    fn admit(
+        &self,
+        route: Route<'_>,
+        method: &Method,
+        headers: &HeaderMap,
+        origin: &Origin,
+    ) -> Result<Option<(Endpoint, Client)>, Refusal> {
+        let host = &*self.gateway.host;
+
+        // A balancer probes with any name, and often without TLS. It learns only the verdict.
+        if route != Route::Ready {
+            if !origin.is_encrypted && !self.access.allows_plain {
+                return Err(Refusal::forbidden(
+                    "this port needs https://; only /readyz does not",
+                ));
+            }
+            if host.tls().is_none() {
+                self.access.refuse_web_pages(headers)?;
+            }
+        }
+
+        let is_get = [Method::GET, Method::HEAD].contains(method);
+        match route {
+            Route::Ready if is_get && !host.is_ready() => {
+                Err(Refusal::unavailable("the node is not ready"))
+            }
+            Route::Ready | Route::Version if is_get => Ok(None),
+            Route::Sql(endpoint, database) if method == Method::POST => {
+                let token = self.gateway.tokens.check(host, bearer(headers))?;
+                let database = self.database(database, token.as_deref())?;
+                let client = Client::new(token.as_deref(), &database, &origin.address)?;
+                Ok(Some((endpoint, client)))
+            }
+            Route::Unknown => Err(Refusal::new(
+                StatusCode::NOT_FOUND,
+                "DQLITE_NOT_FOUND",
+                "not found; there are /DATABASE/v2/pipeline, /DATABASE/v3/pipeline, \
+                 /DATABASE/v3/cursor and /readyz, and no WebSocket",
+            )),
+            _ => Err(Refusal::new(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "DQLITE_BAD_REQUEST",
+                "pipelines and cursors need POST, and the other paths GET",
+            )),
+        }
+    }
+
+    fn database(&self, in_path: Option<&str>, token: Option<&Verified>) -> Result<String, Refusal> {
+        if let Some(encoded) = in_path {
+            let invalid = || Refusal::malformed("the name of the database is not valid in a URL");
+            return percent_decode(encoded).ok_or_else(invalid);
+        }
+
+        let default = token.and_then(Verified::only_database);
+        match default.or(self.access.database.as_deref()) {
+            Some(name) => Ok(name.to_owned()),
+            None => Err(Refusal::new(
+                StatusCode::NOT_FOUND,
+                "DQLITE_NO_DATABASE",
+                "the URL names no database; end it with /DATABASE/, including the final slash",
+            )),
+        }
+    }
+
+    async fn sql(
+        &self,
+        endpoint: Endpoint,
+        client: Client,
+        body: Incoming,
+        origin: &Origin,
+        busy: &mut Option<Busy>,
+    ) -> Routed {
+        let here = |reply| Routed {
+            reply,
+            is_relayed: false,
+        };
+        let bytes = match upload::receive(body, &self.bodies).await {
+            Ok(bytes) => bytes,
+            Err(Refused { refusal, start }) => {
+                return here(refuse_body(endpoint, &start, &refusal));
+            }
+        };
+        let call = match gateway::decode(endpoint, &bytes).await {
+            Ok(body) => Arc::new(Call { client, body }),
+            Err(refusal) => return here(refuse_body(endpoint, &bytes, &refusal)),
+        };
+
+        *busy = origin.place.begin_request();
+        if busy.is_none() {
+            let refusal = Refusal::unavailable("this node runs max_connections requests already");
+            return here(self.gateway.refuse(&call, refusal).await);
+        }
+        self.gateway.route(&call, &bytes).await
+    }
+}
+
+impl<'a> Route<'a> {
+    fn of(path: &'a str) -> Self {
+        // Clients that append to a URL with a final slash send two of them.
+        let segments: Vec<_> = path
+            .split('/')
+            .filter(|it| !it.is_empty())
+            .take(4)
+            .collect();
+        match segments[..] {
+            ["readyz"] => Self::Ready,
+            ["v2" | "v3"] | [_, "v2" | "v3"] => Self::Version,
+            ["v2" | "v3", "pipeline"] => Self::Sql(Endpoint::Pipeline, None),
+            ["v3", "cursor"] => Self::Sql(Endpoint::Cursor, None),
+            [database, "v2" | "v3", "pipeline"] => Self::Sql(Endpoint::Pipeline, Some(database)),
+            [database, "v3", "cursor"] => Self::Sql(Endpoint::Cursor, Some(database)),
+            _ => Self::Unknown,
+        }
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Sql(Endpoint::Pipeline, _) => "pipeline",
+            Self::Sql(Endpoint::Cursor, _) => "cursor",
+            Self::Ready => "readyz",
+            Self::Version | Self::Unknown => "other",
+        }
+    }
+}
+
+fn refuse_body(endpoint: Endpoint, start: &[u8], refusal: &Refusal) -> Reply {
+    match Baton::find_in(start) {
+        Some(baton) if baton.contents().may_have_transaction() => {
+            let body = summary::refused_in_transaction(endpoint, &baton, &refusal.error);
+            Reply::whole(StatusCode::OK, body)
+        }
+        _ => Reply::refused(refusal),
+    }
+}
+
+/// The token of a request; empty if it has none.
+fn bearer(headers: &HeaderMap) -> &str {
+    let header = headers.get(AUTHORIZATION).and_then(|it| it.to_str().ok());
+    match header.and_then(|it| it.split_once(' ')) {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim(),
+        _ => "",
+    }
+}
+
+fn percent_decode(text: &str) -> Option<String> {
+    let (mut decoded, mut bytes) = (Vec::new(), text.bytes());
+    while let Some(byte) = bytes.next() {
+        if byte == b'%' {
+            let mut digit = || char::from(bytes.next()?).to_digit(16);
+            decoded.push(u8::try_from(digit()? * 16 + digit()?).ok()?);
+        } else {
+            decoded.push(byte);
+        }
+    }
+    String::from_utf8(decoded).ok()
+}

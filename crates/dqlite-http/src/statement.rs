@@ -1,0 +1,301 @@
+//! What the text of a statement says about it, and the values of its parameters. PURE.
+
+use std::collections::HashMap;
+
+use dqlite_proto::sql::{self, StatementKind, Token, TokenKind, Tokens};
+use dqlite_proto::{Params, Value};
+
+use crate::error::Error;
+use crate::request::Stmt;
+
+/// SQLite's limit.
+const MAX_PARAMETERS: usize = 32_766;
+
+/// The argument of these pragmas names what they read.
+const QUERY_PRAGMAS: [&str; 10] = [
+    "foreign_key_check",
+    "foreign_key_list",
+    "index_info",
+    "index_list",
+    "index_xinfo",
+    "integrity_check",
+    "quick_check",
+    "table_info",
+    "table_list",
+    "table_xinfo",
+];
+
+/// With a value, these pragmas change the database or nothing. All others may change the session.
+const DATABASE_PRAGMAS: [&str; 7] = [
+    "application_id",
+    "incremental_vacuum",
+    "journal_mode",
+    "optimize",
+    "synchronous",
+    "user_version",
+    "wal_checkpoint",
+];
+
+/// One statement.
+#[derive(Debug)]
+pub(crate) struct Statement<'a> {
+    pub(crate) text: &'a str,
+    lexed: sql::Statement<'a>,
+}
+
+/// What a statement can do to the database and to its transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    Read,
+    /// Any other statement. Outside a transaction it commits.
+    Write,
+    Begin,
+    /// Outside a transaction it begins one.
+    Savepoint,
+    /// It commits if its savepoint has begun the transaction.
+    Release,
+    RollbackTo,
+    Commit,
+    Rollback,
+}
+
+/// What a statement leaves in its session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Setting {
+    ForeignKeys(bool),
+    /// Another pragma, an attached database, or a temporary object.
+    Other,
+}
+
+impl Effect {
+    pub(crate) const fn may_commit(self, in_transaction: bool) -> bool {
+        match self {
+            Self::Commit | Self::Release => true,
+            Self::Write => !in_transaction,
+            _ => false,
+        }
+    }
+
+    pub(crate) const fn may_begin(self) -> bool {
+        matches!(self, Self::Begin | Self::Savepoint)
+    }
+}
+
+impl<'a> Statement<'a> {
+    pub(crate) fn all(text: &'a str) -> impl Iterator<Item = Self> {
+        sql::statements(text).map(move |lexed| Self {
+            // Tokens end at ASCII characters, or with the text.
+            text: &text[lexed.start..lexed.end()],
+            lexed,
+        })
+    }
+
+    /// The statement of a text that must have exactly one.
+    pub(crate) fn only(text: &'a str) -> Result<Self, Error> {
+        let mut all = Self::all(text);
+        match (all.next(), all.next()) {
+            (Some(statement), None) => Ok(statement),
+            (None, _) => Err(Error::new("SQL_PARSE_ERROR", "the text has no statement")),
+            (Some(_), Some(_)) => Err(Error::new(
+                "SQL_MANY_STATEMENTS",
+                "the text has more than one statement; send a batch or a sequence",
+            )),
+        }
+    }
+
+    pub(crate) const fn kind(&self) -> StatementKind {
+        self.lexed.kind
+    }
+
+    pub(crate) const fn returns_rows(&self) -> bool {
+        self.lexed.returns_rows()
+    }
+
+    pub(crate) fn effect(&self) -> Effect {
+        match self.kind() {
+            StatementKind::Begin => Effect::Begin,
+            StatementKind::Savepoint => Effect::Savepoint,
+            StatementKind::Release => Effect::Release,
+            StatementKind::RollbackTo => Effect::RollbackTo,
+            StatementKind::Commit => Effect::Commit,
+            StatementKind::Rollback => Effect::Rollback,
+            _ if self.is_pragma_of(&QUERY_PRAGMAS) || !self.lexed.may_write() => Effect::Read,
+            _ => Effect::Write,
+        }
+    }
+
+    /// Returns true for libSQL's `BEGIN TRANSACTION READONLY`. To SQLite, the last word is a name.
+    pub(crate) fn begins_read_only(&self) -> bool {
+        self.kind() == StatementKind::Begin && self.words().any(|it| it.is("readonly"))
+    }
+
+    /// Returns true if SQLite may change something by only preparing the statement.
+    pub(crate) fn acts_when_prepared(&self) -> bool {
+        match self.lexed.pragma {
+            Some(pragma) => pragma.has_value && !self.is_pragma_of(&QUERY_PRAGMAS),
+            None => self.kind() == StatementKind::Explain && self.words().any(|it| it.is("pragma")),
+        }
+    }
+
+    /// In doubt this reports a setting. A missed one would reach the next stream of the session.
+    pub(crate) fn setting(&self) -> Option<Setting> {
+        let has_setting = match self.kind() {
+            StatementKind::Attach => true,
+            StatementKind::Create => self.creates_temporary_object(),
+            _ => self.acts_when_prepared() && !self.is_pragma_of(&DATABASE_PRAGMAS),
+        };
+        if !has_setting {
+            return None;
+        }
+        if !self.is_pragma_of(&["foreign_keys"]) {
+            return Some(Setting::Other);
+        }
+
+        // SQLite reads `-1`, and each word that it does not know, as off.
+        let is_value = |token: &Token<'_>| token.text != b"=" && token.kind != TokenKind::Open;
+        let mut rest = self.words().skip_while(is_value).skip(1);
+        let is_on = |value: Token<'_>| ["on", "1", "true", "yes"].iter().any(|it| is(&value, it));
+        Some(Setting::ForeignKeys(rest.next().is_some_and(is_on)))
+    }
+
+    /// The name of each parameter with its prefix, in SQLite's order. A `?` has none.
+    pub(crate) fn parameter_names(&self) -> Result<Vec<Option<&'a str>>, Error> {
+        let parameters = &self.lexed.parameters;
+        let count = parameters.count as usize;
+        if count > MAX_PARAMETERS {
+            let text = format!("a statement may have {MAX_PARAMETERS} parameters at most");
+            return Err(Error::input(text));
+        }
+
+        let mut names = vec![None; count];
+        for (name, number) in &parameters.names {
+            names[*number as usize - 1] = str::from_utf8(name).ok();
+        }
+        Ok(names)
+    }
+
+    /// Orders the arguments as SQLite numbers the parameters. In `SELECT $2, $1`, the first value
+    /// goes to `$2`.
+    pub(crate) fn bind(&self, stmt: &Stmt) -> Result<Params, Error> {
+        let names = self.parameter_names()?;
+        let values = match (stmt.args.len(), stmt.named_args.len()) {
+            (given, 0) if given == names.len() => stmt.args.iter().map(|it| &it.0).collect(),
+            (given, 0) => {
+                let count = names.len();
+                let text = format!("the statement has {count} parameters, and {given} arguments");
+                return Err(Error::input(text));
+            }
+            (0, _) => by_name(&names, stmt)?,
+            _ => {
+                return Err(Error::input(
+                    "give arguments by position or by name, not both",
+                ));
+            }
+        };
+
+        let mut params = Params::new();
+        for value in values {
+            let pushed = params.push_any(value.as_ref());
+            pushed.map_err(|violation| Error::input(violation.to_string()))?;
+        }
+        Ok(params)
+    }
+
+    fn is_pragma_of(&self, names: &[&str]) -> bool {
+        let pragma = self.lexed.pragma;
+        pragma.is_some_and(|pragma| names.iter().any(|name| pragma.is(name)))
+    }
+
+    /// Finds `CREATE TEMP TABLE t` and `CREATE TABLE temp.t`, but no column of that name.
+    fn creates_temporary_object(&self) -> bool {
+        let mut head = self
+            .words()
+            .take_while(|it| it.kind != TokenKind::Open && !it.is("as"));
+        head.any(|it| is(&it, "temp") || is(&it, "temporary"))
+    }
+
+    fn words(&self) -> impl Iterator<Item = Token<'a>> {
+        Tokens::new(self.lexed.text).filter(|it| it.kind != TokenKind::Comment)
+    }
+}
+
+/// Returns true if a token is this word, with or without quotes.
+fn is(token: &Token<'_>, word: &str) -> bool {
+    let text = match (token.kind, token.text) {
+        (TokenKind::Quoted | TokenKind::Text, [_, inner @ .., _]) => inner,
+        (_, text) => text,
+    };
+    text.eq_ignore_ascii_case(word.as_bytes())
+}
+
+/// An argument may lack the prefix of its parameter, or have another one. `?2` has the name `2`.
+fn by_name<'s>(names: &[Option<&str>], stmt: &'s Stmt) -> Result<Vec<&'s Value>, Error> {
+    fn bare(name: &str) -> &str {
+        name.strip_prefix([':', '@', '$', '?']).unwrap_or(name)
+    }
+
+    let arguments = &stmt.named_args;
+    let (mut exact, mut similar) = (HashMap::new(), HashMap::new());
+    for (index, argument) in arguments.iter().enumerate() {
+        exact.insert(argument.name.as_str(), index);
+        similar.insert(bare(&argument.name), index);
+    }
+
+    let mut values = Vec::new();
+    let mut is_used = vec![false; arguments.len()];
+    for (number, name) in (1..).zip(names) {
+        let name = name.map_or_else(|| format!("?{number}"), str::to_owned);
+        let found = exact
+            .get(name.as_str())
+            .or_else(|| similar.get(bare(&name)));
+        let Some(&index) = found else {
+            return Err(Error::input(format!(
+                "the parameter {name} has no argument"
+            )));
+        };
+        is_used[index] = true;
+        values.push(&arguments[index].value.0);
+    }
+
+    match is_used.iter().position(|is_used| !is_used) {
+        Some(index) => {
+            let name = &arguments[index].name;
+            Err(Error::input(format!(
+                "the argument {name} has no parameter"
+            )))
+        }
+        None => Ok(values),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn settings_and_temporary_objects_are_found_in_all_spellings() {
+        use Setting::{ForeignKeys, Other};
+
+        for (text, expected) in [
+            ("PRAGMA foreign_keys", None),
+            ("PRAGMA foreign_keys = ON;", Some(ForeignKeys(true))),
+            (
+                "pragma main.\"foreign_keys\"('yes')",
+                Some(ForeignKeys(true)),
+            ),
+            ("PRAGMA foreign_keys=off -- on", Some(ForeignKeys(false))),
+            ("PRAGMA foreign_keys = -1", Some(ForeignKeys(false))),
+            ("PRAGMA query_only(1)", Some(Other)),
+            ("EXPLAIN PRAGMA query_only = 1", Some(Other)),
+            ("PRAGMA table_info(t)", None),
+            ("PRAGMA user_version = 3", None),
+            ("ATTACH ':memory:' AS m", Some(Other)),
+            ("CREATE /**/ TEMPORARY VIEW v AS SELECT 1", Some(Other)),
+            ("CREATE TABLE IF NOT EXISTS [temp].t (a)", Some(Other)),
+            ("CREATE TABLE weather (temp)", None),
+        ] {
+            let statement = Statement::only(text).unwrap();
+            assert_eq!(statement.setting(), expected, "{text}");
+        }
+    }
+}

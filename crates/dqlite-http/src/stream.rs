@@ -1,0 +1,501 @@
+//! A stream: one SQLite connection as its client sees it. It has a session only while it needs one.
+//!
+//! These rules keep a transaction from committing in part, and an outcome from being misreported.
+//!
+//! | event | then |
+//! |---|---|
+//! | the session of a transaction is gone | statements fail until ROLLBACK, COMMIT or BEGIN |
+//! | a failure has rolled the transaction back | the same, by the node; it counts as open |
+//! | BEGIN fails | the same until the request ends, because its client has not seen the error |
+//! | a session with settings is gone | the next statement fails, and the rest of its request |
+//! | a session ends during a statement | the rest of the request fails |
+//! | the reply to a statement that may commit is missing | its outcome is unknown |
+//!
+//! ROLLBACK always succeeds. A driver would report its error in place of that of the COMMIT.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use dqlite_proto::outcome::{self, RequestContext};
+use dqlite_proto::sql::StatementKind;
+use dqlite_proto::{AnyRequest, Code, Failure, Outcome, Params, ParamsRef, TransactionStatus};
+
+use crate::baton::{Baton, Contents};
+use crate::error::{Error, Refusal};
+use crate::json::{Counts, Description, Parameter};
+use crate::limits::{MAX_STORED_BYTES, MAX_STORED_TEXTS};
+use crate::link;
+use crate::metrics::{Loss, Metrics};
+use crate::output::Output;
+use crate::pool::Pool;
+use crate::session::{Done, Failed, Session};
+use crate::statement::{Effect, Setting, Statement};
+use crate::tokens::Client;
+
+const GONE: &str = "its stream has expired or was ended, or the leader has changed";
+/// SQLite notices a changed schema only when a statement runs, and not when one is prepared.
+const READ_SCHEMA: &str = "SELECT 1 FROM sqlite_schema LIMIT 0";
+
+/// What lasts from one request to the next.
+#[derive(Default)]
+pub(crate) struct Stream {
+    session: Option<Session>,
+    transaction: Transaction,
+    settings: Settings,
+    texts: HashMap<i32, Arc<str>>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Transaction {
+    #[default]
+    None,
+    /// The session has the transaction, which may be aborted.
+    Open {
+        is_read_only: bool,
+    },
+    Lost,
+    NotBegun,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Settings {
+    #[default]
+    Default,
+    ForeignKeysOff,
+    /// The session must not serve another stream.
+    Changed,
+    /// The session is gone, and the client has not been told.
+    Lost,
+}
+
+/// A stream during one HTTP request.
+pub(crate) struct Turn<'a> {
+    pub(crate) stream: Stream,
+    pub(crate) out: Output,
+    client: &'a Client,
+    /// The error says why the request gets no session.
+    pool: Result<&'a Pool, Refusal>,
+    metrics: &'a Metrics,
+    /// The error of all further statements.
+    halted: Option<Error>,
+    /// Why a statement has found no session.
+    refusal: Option<Refusal>,
+    may_have_committed: bool,
+}
+
+impl Stream {
+    /// The stream of a baton that this node does not know.
+    pub(crate) fn lost(baton: &Baton) -> Self {
+        let mut stream = Self::default();
+        if baton.contents().may_have_transaction() {
+            stream.transaction = Transaction::Lost;
+        }
+        if baton.contents().may_have_settings() {
+            stream.settings = Settings::Lost;
+        }
+        stream
+    }
+
+    pub(crate) const fn is_autocommit(&self) -> bool {
+        matches!(self.transaction, Transaction::None | Transaction::NotBegun)
+    }
+
+    /// Returns true if the stream may hold the write lock.
+    pub(crate) const fn has_open_transaction(&self) -> bool {
+        matches!(self.transaction, Transaction::Open { .. })
+    }
+
+    pub(crate) const fn has_session(&self) -> bool {
+        self.session.is_some()
+    }
+
+    /// Returns true if the baton alone describes the stream.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.session.is_none() && self.texts.is_empty()
+    }
+
+    /// What its next baton says; `None` if the stream needs none, and so cannot expire.
+    pub(crate) fn contents(&self) -> Option<Contents> {
+        let contents = Contents::of(!self.is_autocommit(), self.settings != Settings::Default);
+        contents.or_else(|| (!self.texts.is_empty()).then_some(Contents::Settings))
+    }
+
+    pub(crate) fn store_text(&mut self, id: i32, text: &str) -> Result<(), Error> {
+        // After a failure, the id must not run the text that the client has replaced.
+        self.close_text(id);
+        let bytes: usize = self.texts.values().map(|it| it.len()).sum();
+        if self.texts.len() >= MAX_STORED_TEXTS || bytes + text.len() > MAX_STORED_BYTES {
+            return Err(Error::input(format!(
+                "a stream may store {MAX_STORED_TEXTS} texts, with 1 MiB in all; close some"
+            )));
+        }
+        self.texts.insert(id, text.into());
+        Ok(())
+    }
+
+    pub(crate) fn close_text(&mut self, id: i32) {
+        self.texts.remove(&id);
+    }
+
+    /// Returns true if another session could not replace that of the stream.
+    const fn needs_session(&self) -> bool {
+        self.has_open_transaction()
+            || matches!(self.settings, Settings::ForeignKeysOff | Settings::Changed)
+    }
+
+    /// A PRAGMA acts when it is prepared, so it counts even if it fails.
+    fn note_setting(&mut self, setting: Setting) {
+        match setting {
+            Setting::Other => self.settings = Settings::Changed,
+            Setting::ForeignKeys(false) if self.settings == Settings::Default => {
+                self.settings = Settings::ForeignKeysOff;
+            }
+            Setting::ForeignKeys(_) => {}
+        }
+    }
+
+    fn follow(&mut self, status: TransactionStatus) {
+        self.transaction = match (status, self.transaction) {
+            (TransactionStatus::Idle, _) => Transaction::None,
+            (_, open @ Transaction::Open { .. }) => open,
+            _ => Transaction::Open {
+                is_read_only: false,
+            },
+        };
+    }
+}
+
+impl<'a> Turn<'a> {
+    pub(crate) const fn new(
+        stream: Stream,
+        out: Output,
+        client: &'a Client,
+        pool: Result<&'a Pool, Refusal>,
+        metrics: &'a Metrics,
+    ) -> Self {
+        Self {
+            stream,
+            out,
+            client,
+            pool,
+            metrics,
+            halted: None,
+            refusal: None,
+            may_have_committed: false,
+        }
+    }
+
+    /// The refusal with which the whole request can be answered, because it has had no effect.
+    pub(crate) fn refusal(&self) -> Option<Refusal> {
+        let can_start_again = !self.may_have_committed && self.pool.is_ok();
+        self.refusal.clone().filter(|_| can_start_again)
+    }
+
+    /// Ends the request. The session goes back to the pool, unless it has state of the stream.
+    pub(crate) fn end(mut self) -> (Stream, Output) {
+        if self.stream.transaction == Transaction::NotBegun {
+            self.stream.transaction = Transaction::None;
+        }
+        if !self.stream.needs_session()
+            && let (Some(session), Ok(pool)) = (self.stream.session.take(), self.pool)
+        {
+            pool.give_back(&self.client.key, session);
+        }
+        (self.stream, self.out)
+    }
+
+    /// Lets all further statements fail, and rolls the transaction back. Returns the first error.
+    pub(crate) fn halt(&mut self, error: Error) -> Error {
+        let stream = &mut self.stream;
+        if stream.needs_session() {
+            self.metrics.count_loss(Loss::Ended);
+        }
+
+        stream.session = None;
+        if stream.has_open_transaction() {
+            stream.transaction = Transaction::Lost;
+        }
+        if stream.settings != Settings::Default {
+            stream.settings = Settings::Lost;
+        }
+        self.halted.get_or_insert(error).clone()
+    }
+
+    pub(crate) fn stored_text(&mut self, id: i32) -> Result<Arc<str>, Error> {
+        // Each step may name the same long text, and the lexer would take hours for all of them.
+        if let Err(why) = self.out.check_limits() {
+            return Err(self.give_up(why));
+        }
+        if let Some(text) = self.stream.texts.get(&id) {
+            return Ok(Arc::clone(text));
+        }
+
+        let admitted = self.admit(Effect::Read);
+        self.report(admitted)?;
+        Err(Error::input(format!(
+            "no text is stored with the sql_id {id}"
+        )))
+    }
+
+    /// Keeps the later statements of this request from committing one by one.
+    pub(crate) fn note_failed_begin(&mut self) {
+        if self.stream.transaction == Transaction::None {
+            self.stream.transaction = Transaction::NotBegun;
+        }
+    }
+
+    /// Runs a statement, and gives its rows to the output.
+    pub(crate) async fn execute(
+        &mut self,
+        statement: &Statement<'_>,
+        params: &Params,
+    ) -> Result<Counts, Error> {
+        let effect = statement.effect();
+        if effect == Effect::Rollback && !self.stream.has_open_transaction() {
+            self.stream.transaction = Transaction::None;
+            return Ok(Counts::default());
+        }
+
+        let mut result = self.execute_admitted(statement, params).await;
+
+        // No statement of a transaction can follow its end, even if the end has failed.
+        if matches!(effect, Effect::Commit | Effect::Rollback)
+            && !self.stream.has_open_transaction()
+        {
+            self.stream.transaction = Transaction::None;
+            if effect == Effect::Rollback {
+                result = Ok(Counts::default());
+            }
+        }
+        self.report(result)
+    }
+
+    pub(crate) async fn describe<'s>(
+        &mut self,
+        statement: &Statement<'s>,
+    ) -> Result<Description<'s>, Error> {
+        let names = statement.parameter_names()?;
+        let mut description = Description {
+            params: names.into_iter().map(|name| Parameter { name }).collect(),
+            cols: Vec::new(),
+            is_explain: statement.kind() == StatementKind::Explain,
+            is_readonly: statement.kind().controls_transaction(),
+        };
+        // Some clients describe each statement, also the ROLLBACK of a lost transaction.
+        if statement.kind().controls_transaction() || statement.acts_when_prepared() {
+            return Ok(description);
+        }
+
+        let described = async {
+            self.admit(Effect::Read)?;
+            let (sql, params) = (READ_SCHEMA, ParamsRef::NONE);
+            self.call(&AnyRequest::QuerySql { sql, params }, 0, None, false)
+                .await?;
+            let sql = statement.text;
+            self.call(&AnyRequest::Prepare { sql }, 0, None, false)
+                .await
+        };
+        let described = described.await;
+        let done = self.report(described)?;
+        (description.cols, description.is_readonly) = (done.columns, done.rows_affected == 0);
+        Ok(description)
+    }
+
+    async fn execute_admitted(
+        &mut self,
+        statement: &Statement<'_>,
+        params: &Params,
+    ) -> Result<Counts, Error> {
+        let (effect, setting) = (statement.effect(), statement.setting());
+        self.admit(effect)?;
+
+        let in_transaction = self.stream.has_open_transaction();
+        let (sql, count, params) = (statement.text, params.len(), params.as_ref());
+        let request = if statement.returns_rows() {
+            AnyRequest::QuerySql { sql, params }
+        } else {
+            AnyRequest::ExecSql { sql, params }
+        };
+        let may_commit = effect.may_commit(in_transaction);
+        let done = self.call(&request, count, setting, may_commit).await?;
+
+        let stream = &mut self.stream;
+        if effect == Effect::Begin && stream.has_open_transaction() {
+            let is_read_only = statement.begins_read_only();
+            stream.transaction = Transaction::Open { is_read_only };
+        }
+        // SQLite ignores this PRAGMA inside a transaction.
+        if setting == Some(Setting::ForeignKeys(true))
+            && stream.settings == Settings::ForeignKeysOff
+            && !in_transaction
+        {
+            stream.settings = Settings::Default;
+        }
+
+        let (rows, rowid) = statement
+            .kind()
+            .own_numbers(done.rows_affected, done.last_insert_id);
+        Ok(Counts {
+            affected_rows: rows.unwrap_or(0),
+            last_insert_rowid: rowid,
+        })
+    }
+
+    /// Refuses a statement that must not run in the present state.
+    fn admit(&mut self, effect: Effect) -> Result<(), Error> {
+        if let Some(error) = &self.halted {
+            return Err(error.clone());
+        }
+        if self.stream.settings == Settings::Lost {
+            return Err(self.halt(Error::session_lost(GONE)));
+        }
+        if let Err(why) = self.out.check_limits() {
+            return Err(self.give_up(why));
+        }
+
+        match self.stream.transaction {
+            Transaction::Lost | Transaction::NotBegun if effect == Effect::Begin => {
+                self.stream.transaction = Transaction::None;
+                Ok(())
+            }
+            Transaction::Lost => Err(Error::session_lost(GONE)),
+            Transaction::NotBegun => Err(Error::new(
+                "SQLITE_ABORT",
+                "this statement had no effect: its transaction has failed to begin",
+            )),
+            Transaction::Open { is_read_only: true } if effect == Effect::Write => Err(Error::new(
+                "SQLITE_READONLY",
+                "attempt to write in a read-only transaction",
+            )),
+            Transaction::None | Transaction::Open { .. } => Ok(()),
+        }
+    }
+
+    /// Notes that the client learns of a lost session by this result.
+    fn report<T>(&mut self, result: Result<T, Error>) -> Result<T, Error> {
+        if self.stream.settings == Settings::Lost
+            && result.as_ref().is_err_and(Error::is_session_lost)
+        {
+            self.stream.settings = Settings::Default;
+        }
+        result
+    }
+
+    /// Sends a request to the session of the stream, or else to one of the pool.
+    async fn call(
+        &mut self,
+        request: &AnyRequest<'_>,
+        params: usize,
+        setting: Option<Setting>,
+        may_commit: bool,
+    ) -> Result<Done, Error> {
+        let request = link::encode(request, params).map_err(Error::input)?;
+        let is_replaceable = !self.stream.needs_session();
+
+        let mut result = self.send(&request, true).await?;
+        // An idle session ends with the leadership, or with its database. A new session tells
+        // whether this node still leads.
+        if is_replaceable && !self.out.has_columns() && was_outdated(&result) {
+            self.stream.session = None;
+            result = self.send(&request, false).await?;
+        }
+
+        if let (Some(setting), Ok(_) | Err(Failed::Statement(..))) = (setting, &result) {
+            self.stream.note_setting(setting);
+        }
+        self.conclude(result, may_commit)
+    }
+
+    async fn send(
+        &mut self,
+        request: &[u8],
+        may_reuse: bool,
+    ) -> Result<Result<Done, Failed>, Error> {
+        let mut session = match self.stream.session.take() {
+            Some(session) => session,
+            None => match self.find_session(may_reuse).await {
+                Ok(session) => session,
+                Err(refusal) => {
+                    self.refusal = Some(refusal.clone());
+                    return Err(self.halt(refusal.error));
+                }
+            },
+        };
+
+        session.client.set(&self.client.address);
+        let result = session.call(request, &mut self.out).await;
+        self.stream.session = Some(session);
+        Ok(result)
+    }
+
+    async fn find_session(&mut self, may_reuse: bool) -> Result<Session, Refusal> {
+        assert!(
+            !self.stream.needs_session(),
+            "a lost session goes unnoticed"
+        );
+        let pool = self.pool.clone()?;
+        if may_reuse && let Some(session) = pool.take(&self.client.key) {
+            return Ok(session);
+        }
+        pool.open(self.client).await
+    }
+
+    /// Moves the stream to its state after a request, and states the outcome of a failure.
+    fn conclude(&mut self, result: Result<Done, Failed>, may_commit: bool) -> Result<Done, Error> {
+        let (why, is_unknown) = match result {
+            Ok(done) => {
+                self.may_have_committed |= may_commit;
+                self.stream.follow(done.status);
+                return Ok(done);
+            }
+            Err(Failed::Statement(failure, status)) if !(may_commit && is_unknown(&failure)) => {
+                // `OR FAIL` commits the rows before the one that fails.
+                self.may_have_committed |= may_commit;
+                self.stream.follow(status);
+                return Err(Error::of(failure));
+            }
+            Err(Failed::Statement(failure, _) | Failed::Session(failure)) => {
+                let is_unknown = is_unknown(&failure);
+                (failure.message, is_unknown)
+            }
+            Err(Failed::NotSent) => (GONE.to_owned(), false),
+            Err(Failed::NoAnswer(why)) => (why, true),
+        };
+
+        if !(may_commit && is_unknown) {
+            return Err(self.give_up(&why));
+        }
+        self.may_have_committed = true;
+        self.metrics.count_unknown_outcome();
+        self.give_up(&why);
+        Err(Error::unknown_outcome(why))
+    }
+
+    /// Halts the request. Returns the error for a statement that has had no effect.
+    fn give_up(&mut self, why: &str) -> Error {
+        if self.stream.needs_session() {
+            self.halt(Error::session_lost(why))
+        } else {
+            self.halt(Error::unavailable(why))
+        }
+    }
+}
+
+/// Returns true if a session has refused a request because it had ended before.
+fn was_outdated(result: &Result<Done, Failed>) -> bool {
+    match result {
+        Err(Failed::NotSent) => true,
+        Err(Failed::Session(failure)) => [Code::NOT_LEADER, Code::CANTOPEN].contains(&failure.code),
+        _ => false,
+    }
+}
+
+/// Returns true if a commit may have happened in spite of this failure.
+fn is_unknown(failure: &Failure) -> bool {
+    let commit = RequestContext {
+        effect: outcome::Effect::Commit,
+        in_transaction: false,
+        one_query: false,
+    };
+    outcome::of_failure(failure, commit).outcome == Outcome::Unknown
+}

@@ -1,0 +1,268 @@
+//! What a body can do, judged by its text alone, and the answers that need no stream.
+
+use std::collections::HashMap;
+
+use crate::baton::{Baton, Contents};
+use crate::error::Error;
+use crate::json;
+use crate::request::{Body, Endpoint, Request, Sql};
+use crate::statement::{Effect, Setting, Statement};
+
+/// The effects of a body. Each fact errs on the safe side, because conditions may skip any step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Summary {
+    pub(crate) may_commit: bool,
+    /// The client may believe afterwards that a transaction is open.
+    pub(crate) may_end_in_transaction: bool,
+    /// The strongest kind of statement.
+    pub(crate) reach: Reach,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reach {
+    /// Queries that leave nothing in their session.
+    Queries,
+    Changes,
+    /// Statements that may begin or end a transaction.
+    Transactions,
+}
+
+/// What [`Summary::of`] keeps of a statement.
+#[derive(Clone, Copy)]
+struct Facts {
+    effect: Effect,
+    has_setting: bool,
+}
+
+impl Summary {
+    pub(crate) fn of(body: &Body) -> Self {
+        let contents = body.baton.as_ref().map(Baton::contents);
+        let mut walk = Walk {
+            summary: Self {
+                may_commit: false,
+                may_end_in_transaction: contents.is_some_and(Contents::may_have_transaction),
+                reach: Reach::Queries,
+            },
+            is_surely_in_transaction: contents.is_some_and(Contents::has_transaction),
+            stored: HashMap::new(),
+        };
+
+        for request in &body.requests {
+            match request {
+                Request::StoreSql(id, text) => {
+                    let mut all = facts(text);
+                    let only = all.next().filter(|_| all.next().is_none());
+                    walk.stored.insert(*id, only);
+                }
+                // A sequence ends at its first error, so any of its statements may be skipped.
+                Request::Sequence(sql) => walk.text(sql, false),
+                _ => {}
+            }
+            for step in request.steps() {
+                walk.text(&step.stmt.sql, step.condition.is_none());
+            }
+        }
+        walk.summary
+    }
+}
+
+struct Walk {
+    summary: Summary,
+    /// An aborted transaction counts too, because it refuses writes.
+    is_surely_in_transaction: bool,
+    /// `None` for a text that could be anything.
+    stored: HashMap<i32, Option<Facts>>,
+}
+
+impl Walk {
+    fn text(&mut self, sql: &Sql, is_certain: bool) {
+        match sql {
+            Sql::Text(text) => facts(text).for_each(|it| self.statement(it, is_certain)),
+            Sql::Stored(id) => {
+                if let Some(&Some(facts)) = self.stored.get(id) {
+                    self.statement(facts, is_certain);
+                } else {
+                    // Only the leader has the texts of earlier requests.
+                    self.summary = Summary {
+                        may_commit: true,
+                        may_end_in_transaction: true,
+                        reach: Reach::Transactions,
+                    };
+                }
+            }
+        }
+    }
+
+    fn statement(&mut self, facts: Facts, is_certain: bool) {
+        let (summary, effect) = (&mut self.summary, facts.effect);
+        summary.may_commit |= effect.may_commit(self.is_surely_in_transaction);
+        summary.reach = summary.reach.max(match effect {
+            Effect::Read if !facts.has_setting => Reach::Queries,
+            Effect::Read | Effect::Write => Reach::Changes,
+            _ => Reach::Transactions,
+        });
+
+        match effect {
+            Effect::Begin | Effect::Savepoint => summary.may_end_in_transaction = true,
+            Effect::Commit => summary.may_end_in_transaction = false,
+            Effect::Rollback => {
+                summary.may_end_in_transaction &= !is_certain;
+                self.is_surely_in_transaction = false;
+            }
+            _ => {}
+        }
+    }
+}
+
+fn facts(text: &str) -> impl Iterator<Item = Facts> {
+    Statement::all(text).map(|statement| Facts {
+        effect: statement.effect(),
+        has_setting: statement.setting().is_some(),
+    })
+}
+
+/// Returns true if a stream begins, switches foreign keys off, and ends.
+///
+/// Its client believes that they stay off. To rebuild a table, `drizzle-kit push` then drops it on
+/// another stream, and the cascade deletes the rows of its child tables.
+pub(crate) fn only_disables_foreign_keys(body: &Body) -> bool {
+    let sql = match (&body.baton, body.requests.as_slice()) {
+        (None, [Request::Sequence(sql), Request::Close]) => sql,
+        (None, [request, Request::Close] | [Request::StoreSql(..), request, Request::Close]) => {
+            match request.steps() {
+                [step] => &step.stmt.sql,
+                _ => return false,
+            }
+        }
+        _ => return false,
+    };
+    let ((Sql::Text(text), _) | (Sql::Stored(_), Request::StoreSql(_, text))) =
+        (sql, &body.requests[0])
+    else {
+        return false;
+    };
+    Statement::only(text).is_ok_and(|it| it.setting() == Some(Setting::ForeignKeys(false)))
+}
+
+/// The answer to a body that may have committed, and whose own answer is lost.
+///
+/// No node knows its baton. So a client that goes on with its transaction finds it aborted.
+pub(crate) fn unknown_outcome(body: &Body, why: &str) -> Vec<u8> {
+    let error = Error::unknown_outcome(why);
+    let in_transaction = Summary::of(body).may_end_in_transaction;
+    let contents = body.baton.as_ref().map(Baton::contents);
+    let contents = Contents::of(
+        in_transaction,
+        contents.is_some_and(Contents::may_have_settings),
+    );
+    let baton = contents.filter(|_| !body.closes()).map(Baton::new);
+
+    let mut out = Vec::new();
+    if body.endpoint == Endpoint::Cursor {
+        json::cursor_head(&mut out, baton.as_ref());
+        for step in 0..body.requests[0].steps().len() {
+            json::step_error(&mut out, step, &error);
+        }
+        json::cursor_end(&mut out);
+        return out;
+    }
+
+    json::begin_results(&mut out);
+    for request in &body.requests {
+        json::separate(&mut out);
+        match request {
+            Request::Batch(steps) => {
+                json::begin_response(&mut out, request);
+                json::begin_batch(&mut out);
+                for _ in steps {
+                    json::no_step_result(&mut out);
+                }
+                json::end_batch(&mut out, &vec![Some(&error); steps.len()]);
+                json::end_response(&mut out);
+            }
+            Request::Execute(_) | Request::Sequence(_) | Request::Describe(_) => {
+                json::failed_request(&mut out, &error);
+            }
+            _ => {
+                json::begin_response(&mut out, request);
+                if matches!(request, Request::GetAutocommit) {
+                    json::autocommit(&mut out, !in_transaction);
+                }
+                json::end_response(&mut out);
+            }
+        }
+    }
+    json::end_results(&mut out, baton.as_ref());
+    out
+}
+
+/// The answer to a body that cannot be decoded, in a transaction. Its baton stays valid.
+///
+/// After a 400, Turso's drivers would forget the transaction. A program that catches the error of
+/// one bad value would then commit its later statements one by one.
+pub(crate) fn refused_in_transaction(endpoint: Endpoint, baton: &Baton, error: &Error) -> Vec<u8> {
+    let mut out = Vec::new();
+    match endpoint {
+        Endpoint::Cursor => {
+            json::cursor_head(&mut out, Some(baton));
+            json::cursor_error(&mut out, error);
+        }
+        Endpoint::Pipeline => {
+            json::begin_results(&mut out);
+            json::failed_request(&mut out, error);
+            json::end_results(&mut out, Some(baton));
+        }
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// A `?` before a statement gives it a condition, and `#` stands for a stored text.
+    fn summary(baton: Option<&str>, statements: &str) -> Summary {
+        let step = |text: &str| match text.strip_prefix('?') {
+            Some(sql) => json!({"stmt": {"sql": sql}, "condition": {"type": "is_autocommit"}}),
+            None if text == "#" => json!({"stmt": {"sql_id": 1}}),
+            None => json!({"stmt": {"sql": text}}),
+        };
+        let steps: Vec<_> = statements.split("; ").map(step).collect();
+        let body = json!({"baton": baton, "batch": {"steps": steps}}).to_string();
+        Summary::of(&Body::decode(Endpoint::Cursor, body.as_bytes()).unwrap())
+    }
+
+    #[test]
+    fn commits_and_open_transactions_are_assumed_in_doubt() {
+        let (open, undecided) = (Some("t.x"), Some("c.x"));
+        for (baton, statements, may_commit, may_end_in_transaction) in [
+            (None, "SELECT 1; PRAGMA table_info(t)", false, false),
+            (None, "WITH a AS (SELECT 1) DELETE FROM t", true, false),
+            (None, "PRAGMA user_version = 1", true, false),
+            (None, "BEGIN; SELECT 1", false, true),
+            (
+                None,
+                "BEGIN; DELETE FROM t; ?COMMIT; ?ROLLBACK",
+                true,
+                false,
+            ),
+            (None, "BEGIN; DELETE FROM t; ?ROLLBACK", true, true),
+            (open, "DELETE FROM t", false, true),
+            (open, "ROLLBACK", false, false),
+            (open, "?ROLLBACK; DELETE FROM t", true, true),
+            (open, "RELEASE a", true, true),
+            (open, "END", true, false),
+            (open, "#", true, true),
+            (undecided, "DELETE FROM t", true, true),
+        ] {
+            let found = summary(baton, statements);
+            assert_eq!(
+                (found.may_commit, found.may_end_in_transaction),
+                (may_commit, may_end_in_transaction),
+                "{baton:?} {statements}"
+            );
+        }
+    }
+}

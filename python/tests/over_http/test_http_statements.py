@@ -1,0 +1,184 @@
+"""Statements over HTTP: values, arguments, batches, descriptions and cursors."""
+
+from __future__ import annotations
+
+import pytest
+
+pytestmark = pytest.mark.cluster
+
+CLOSE = {"type": "close"}
+NUMBERS = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n WHERE i < {}) "
+
+
+def integer(number):
+    return {"type": "integer", "value": str(number)}
+
+
+def test_values_come_back_as_they_were_sent(stream):
+    values = [
+        {"type": "null"},
+        integer(-(2**63)),
+        {"type": "float", "value": 2.2250738585072011e-308},
+        {"type": "float", "value": 0.1 + 0.2},
+        {"type": "text", "value": 'é\0"\n😀'},
+        {"type": "blob", "base64": "AP8"},
+    ]
+    assert stream.result("SELECT ?, ?, ?, ?, ?, ?", args=values)["rows"] == [values]
+    assert stream.baton is None
+
+
+def test_result_has_declared_types_stored_values_and_counts(stream):
+    stream.result("CREATE TABLE u (id INTEGER PRIMARY KEY, a VARCHAR(20), b BOOLEAN, c DATETIME)")
+    result = stream.result("INSERT INTO u VALUES (7, 'x', -2, 5) RETURNING id")
+    assert (result["affected_row_count"], result["last_insert_rowid"]) == (1, "7")
+
+    result = stream.result("SELECT a, b, c, 1 AS d FROM u")
+    assert [it["decltype"] for it in result["cols"]] == ["VARCHAR(20)", "BOOLEAN", "DATETIME", None]
+    assert result["rows"][0][1:3] == [integer(-2), integer(5)]
+    assert (result["affected_row_count"], result["last_insert_rowid"]) == (0, None)
+    assert stream.result("SELECT a FROM u", want_rows=False)["rows"] == []
+
+
+def test_arguments_are_bound_as_sqlite_binds_them(stream):
+    one, two = integer(1), integer(2)
+    assert stream.column("SELECT $2 || $1", args=[one, two]) == ["12"]
+    named = [{"name": "b", "value": two}, {"name": ":a", "value": one}]
+    assert stream.column("SELECT :a || @b || $b", named_args=named) == ["122"]
+    assert stream.column(f"SELECT 1 IN (?{', ?' * 299})", args=[one] * 300) == ["1"]
+
+    for sql, fields in [
+        ("SELECT ?", {}),
+        ("SELECT 1", {"args": [one]}),
+        ("SELECT :a", {"named_args": named}),
+        ("SELECT :a, :b, :c", {"named_args": named}),
+        ("SELECT ?4000000000", {}),
+        ("SELECT '\0'", {}),
+    ]:
+        assert stream.codes(stream.execute(sql, **fields)) == ["SQL_INPUT_ERROR"], sql
+
+
+def test_errors_have_the_codes_of_sqlite(stream):
+    stream.result("INSERT INTO t VALUES (1)")
+    assert stream.send("INSERT INTO t VALUES (1)")[0]["error"] == {
+        "message": "UNIQUE constraint failed: t.x",
+        "code": "SQLITE_CONSTRAINT",
+        "extended_code": "SQLITE_CONSTRAINT_UNIQUE",
+    }
+    codes = stream.codes("SELECT nothing()", "-- nothing", "SELECT 1; SELECT 2", "SELECT 1;")
+    assert codes == ["SQLITE_ERROR", "SQL_PARSE_ERROR", "SQL_MANY_STATEMENTS", "ok"]
+
+
+def test_conditions_choose_the_steps_of_a_batch(stream):
+    def step(sql, **condition):
+        return {"stmt": {"sql": sql}, "condition": condition or None}
+
+    steps = [
+        step("SELECT 0"),
+        step(NUMBERS.format(50_000) + "SELECT abs(-9223372036854725808 - i) FROM n"),
+        step("SELECT 2", type="ok", step=1),
+        step(
+            "SELECT 3", type="and", conds=[{"type": "error", "step": 1}, {"type": "is_autocommit"}]
+        ),
+        step("SELECT 4", type="not", cond={"type": "or", "conds": []}),
+    ]
+    (result,) = stream.send({"type": "batch", "batch": {"steps": steps}})
+    result = result["response"]["result"]
+    assert [it is not None for it in result["step_results"]] == [True, False, False, True, True]
+    assert [it and it["message"] for it in result["step_errors"]][:3] == [
+        None,
+        "integer overflow",
+        None,
+    ]
+
+
+def test_sequence_ends_at_its_first_error(stream):
+    sql = "INSERT INTO t VALUES (1); SELECT * FROM t; INSERT INTO t VALUES (1); DELETE FROM t"
+    assert stream.codes({"type": "sequence", "sql": sql}) == ["SQLITE_CONSTRAINT"]
+    assert stream.column("SELECT x FROM t") == ["1"]
+
+
+def test_stored_texts_last_as_long_as_their_stream(stream):
+    stored = {"type": "execute", "stmt": {"sql_id": 3}}
+    assert stream.codes({"type": "store_sql", "sql_id": 3, "sql": "SELECT 1"}) == ["ok"]
+    assert stream.codes(stored, {"type": "close_sql", "sql_id": 3}) == ["ok", "ok"]
+    assert stream.baton is None
+    assert stream.codes(stored) == ["SQL_INPUT_ERROR"]
+
+    many = [{"type": "store_sql", "sql_id": n, "sql": "SELECT 1"} for n in range(1025)]
+    assert stream.codes(*many, CLOSE)[-3:] == ["ok", "SQL_INPUT_ERROR", "ok"]
+
+
+def test_describe_runs_nothing_and_sees_the_present_schema(stream, cluster):
+    def describe(sql):
+        return stream.send({"type": "describe", "sql": sql})[0]["response"]["result"]
+
+    assert describe("INSERT INTO t VALUES (:a + ?) RETURNING x AS y") == {
+        "params": [{"name": ":a"}, {"name": None}],
+        "cols": [{"name": "y", "decltype": "INTEGER"}],
+        "is_explain": False,
+        "is_readonly": False,
+    }
+    assert describe("PRAGMA table_info(t)")["cols"][1]["name"] == "name"
+    describe("PRAGMA foreign_keys = off")
+    describe("EXPLAIN PRAGMA foreign_keys = off")
+    assert stream.column("PRAGMA foreign_keys") == ["1"]
+
+    with cluster.client().connect(stream.database) as conn:
+        conn.execute("ALTER TABLE t ADD z TEXT")
+    described = describe("SELECT * FROM t")
+    assert ([it["name"] for it in described["cols"]], described["is_readonly"]) == (
+        ["x", "z"],
+        True,
+    )
+    assert stream.column("SELECT count(*) FROM t") == ["0"]
+
+
+@pytest.mark.parametrize("count", [2, 20_000])
+def test_cursor_gives_a_baton_only_for_state(stream, count):
+    query = NUMBERS.format(count) + "SELECT i FROM n"
+    begin, *rows, end, error, last = stream.cursor(query, "SELECT nothing()")
+    assert [int(it["row"][0]["value"]) for it in rows] == list(range(1, count + 1))
+    assert [it["type"] for it in (begin, end, error, last)] == [
+        "step_begin",
+        "step_end",
+        "step_error",
+        "replication_index",
+    ]
+    assert stream.baton is None
+
+    stream.cursor(query, "BEGIN", "INSERT INTO t VALUES (1)")
+    assert stream.codes("COMMIT") == ["ok"]
+    assert stream.column("SELECT x FROM t") == ["1"]
+
+
+@pytest.mark.parametrize(
+    ("change", "query", "changed"),
+    [
+        ("PRAGMA foreign_keys = off", "PRAGMA foreign_keys", "0"),
+        ("PRAGMA query_only = on", "PRAGMA query_only", "1"),
+        ("CREATE TABLE temp.u (a)", "SELECT count(*) FROM temp.sqlite_schema", "1"),
+        ("ATTACH ':memory:' AS m", "SELECT sum(name = 'm') FROM pragma_database_list", "1"),
+    ],
+)
+def test_settings_stay_with_their_stream(stream, change, query, changed):
+    stream.result(change)
+    assert stream.column(query) == [changed]
+    stream.send(CLOSE)
+    assert stream.column(query) != [changed]
+
+
+def test_lone_pragma_cannot_pretend_to_switch_foreign_keys_off(stream):
+    assert stream.codes("PRAGMA foreign_keys=OFF;", CLOSE) == ["SQL_INPUT_ERROR", "ok"]
+    assert stream.codes("PRAGMA foreign_keys=off", "PRAGMA foreign_keys=on") == ["ok", "ok"]
+    assert stream.baton is None
+
+
+def test_response_that_is_too_large_fails_its_statement(cluster, database):
+    stream = cluster.stream(database)
+    (result,) = stream.send("SELECT zeroblob(70000000)")
+    assert "had no effect: the response would exceed 64 MiB" in result["error"]["message"]
+
+    stream.result("CREATE TABLE t (x)")
+    returning = "INSERT INTO t VALUES (1) RETURNING zeroblob(70000000)"
+    assert stream.codes(returning) == ["DQLITE_OUTCOME_UNKNOWN"]
+    assert stream.column("SELECT x FROM t") == ["1"]

@@ -1,0 +1,221 @@
+"""A transaction over HTTP never commits in part, and its outcome is never misreported."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import subprocess
+import sys
+
+import pytest
+
+import dqlite
+
+pytestmark = pytest.mark.cluster
+
+LOST, UNKNOWN = "DQLITE_SESSION_LOST", "DQLITE_OUTCOME_UNKNOWN"
+ONE, TWO, THREE = (f"INSERT INTO t VALUES ({number})" for number in (1, 2, 3))
+ENDLESS = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n) SELECT {} FROM n"
+
+
+def sessions(cluster, database, state=None):
+    with cluster.client() as client:
+        found = [it for it in client.sessions() if it.database == database]
+    return [it for it in found if it.application == "http" and state in {None, it.state}]
+
+
+def kill_sessions(cluster, database):
+    for session in sessions(cluster, database):
+        command = [sys.executable, "-m", "dqlite", "kill", session.node, str(session.id)]
+        subprocess.run(command, check=True, capture_output=True)
+
+
+@pytest.fixture
+def own_cluster(cluster_type, tmp_path):
+    with cluster_type(tmp_path) as cluster:
+        cluster.stream("app").result("CREATE TABLE t (x INTEGER UNIQUE)")
+        yield cluster
+
+
+def test_any_node_takes_any_baton(stream, cluster):
+    for node, sql in zip(cluster.nodes * 2, ["BEGIN", ONE, TWO, "COMMIT"], strict=False):
+        stream.address = cluster.http[node.address]
+        stream.result(sql)
+    assert stream.baton is None
+    assert stream.column("SELECT x FROM t") == ["1", "2"]
+
+
+@pytest.mark.parametrize("begin", ["BEGIN", "BEGIN CONCURRENT", "SAVEPOINT a"])
+def test_killed_transaction_refuses_statements_until_it_is_ended(stream, cluster, begin):
+    stream.send(begin, ONE)
+    (session,) = sessions(cluster, stream.database, "idle in transaction")
+    assert session.peer.startswith("127.0.0.1:")
+    kill_sessions(cluster, stream.database)
+
+    for sql in TWO, "RELEASE a", "ROLLBACK TO a", "SELECT 1":
+        assert stream.codes(sql) == [LOST]
+        assert not stream.is_autocommit()
+    assert stream.codes("COMMIT") == [LOST]
+    assert stream.codes("ROLLBACK", THREE) == ["ok", "ok"]
+    assert stream.column("SELECT x FROM t") == ["3"]
+
+
+def test_baton_works_once_and_only_for_its_database(stream, cluster):
+    stream.send("BEGIN", ONE)
+    stranger, used = cluster.stream("other"), stream.baton
+    stranger.baton = used
+    assert stranger.codes("COMMIT") == [LOST]
+
+    stream.result(TWO)
+    current, stream.baton = stream.baton, used
+    assert stream.codes(THREE, "COMMIT") == [LOST, LOST]
+    stream.baton = current
+    stream.result("COMMIT")
+    assert stream.column("SELECT x FROM t") == ["1", "2"]
+
+
+def test_foreign_baton_fails_one_request(stream):
+    stream.baton = "anything"
+    assert stream.is_autocommit()
+    assert stream.codes(ONE, TWO) == [LOST, LOST]
+    assert stream.codes(THREE) == ["ok"]
+
+
+def test_lost_settings_are_reported_even_after_a_rollback(stream, cluster):
+    stream.send("PRAGMA foreign_keys = off", "BEGIN")
+    kill_sessions(cluster, stream.database)
+    assert stream.codes("ROLLBACK") == ["ok"]
+    assert stream.codes("BEGIN", "DROP TABLE t", "COMMIT") == [LOST] * 3
+    assert stream.codes(ONE) == ["ok"]
+
+
+def test_transaction_stays_open_after_or_rollback(stream):
+    stream.send("BEGIN", ONE)
+    assert stream.codes("INSERT OR ROLLBACK INTO t VALUES (1)") == ["SQLITE_CONSTRAINT"]
+    assert not stream.is_autocommit()
+    assert stream.codes(TWO, "ROLLBACK") == ["SQLITE_ERROR", "ok"]
+    assert stream.column("SELECT x FROM t") == []
+
+
+def test_statements_behind_a_failed_begin_do_not_commit_alone(stream):
+    codes = stream.codes("BEGIN NONSENSE", ONE, "COMMIT", TWO)
+    assert codes == ["SQLITE_ERROR", "SQLITE_ABORT", "SQLITE_ABORT", "ok"]
+    assert stream.codes("BEGIN NONSENSE") == ["SQLITE_ERROR"]
+    assert stream.column("SELECT x FROM t") == ["2"]
+
+
+def test_read_only_transaction_refuses_writes(stream):
+    codes = stream.codes("BEGIN TRANSACTION READONLY", "PRAGMA table_info(t)", ONE, "COMMIT", TWO)
+    assert codes == ["ok", "ok", "SQLITE_READONLY", "ok", "ok"]
+
+
+def test_malformed_request_does_not_make_a_driver_forget_its_transaction(stream):
+    stream.send("BEGIN", ONE)
+    not_a_number = {"type": "float", "value": None}
+    bad = stream.execute("INSERT INTO t VALUES (?)", args=[not_a_number])
+    assert stream.codes(bad) == ["DQLITE_BAD_REQUEST"]
+    assert stream.codes(TWO, "ROLLBACK") == ["ok", "ok"]
+    assert stream.column("SELECT x FROM t") == []
+
+
+@pytest.mark.parametrize(("path", "columns"), [("pipeline", "max(i)"), ("cursor", "i")])
+def test_closed_connection_ends_its_statement(stream, cluster, until, path, columns):
+    stream.send("BEGIN", ONE)
+    request = stream.execute(ENDLESS.format(columns))
+    body = {"baton": stream.baton, "requests": [request], "batch": {"steps": [request]}}
+    with contextlib.closing(stream.connect()) as connection:
+        connection.request("POST", f"/{stream.database}/v3/{path}", json.dumps(body))
+        until(lambda: sessions(cluster, stream.database, "active"))
+
+    until(lambda: not sessions(cluster, stream.database))
+    assert stream.codes("COMMIT") == [LOST]
+    assert stream.column("SELECT x FROM t") == []
+
+
+def test_writer_outlasts_an_abandoned_transaction(cluster, database):
+    abandoned, writer = cluster.stream(database), cluster.stream(database)
+    abandoned.send("CREATE TABLE t (x)", "BEGIN", ONE)
+    writer.result(TWO)
+
+    assert abandoned.codes(THREE, "COMMIT") == [LOST, LOST]
+    assert writer.column("SELECT x FROM t") == ["2"]
+    metrics = cluster.metrics(cluster.leader())
+    assert metrics['dqlite_http_streams_lost_total{reason="idle_in_transaction"}'] >= 1
+
+
+def test_dropped_database_does_not_fail_the_next_stream(stream, cluster):
+    with cluster.client() as client:
+        client.drop_database(stream.database)
+    assert stream.codes("CREATE TABLE t (x)") == ["ok"]
+
+
+def test_new_leader_fails_only_transactions(own_cluster):
+    leader = own_cluster.leader()
+    streams = [own_cluster.stream("app", node) for node in own_cluster.nodes]
+    for number, stream in enumerate(streams):
+        stream.result(f"INSERT INTO t VALUES ({10 + number})")
+    transaction = own_cluster.stream("app")
+    transaction.send("BEGIN", ONE)
+
+    own_cluster.flip_leader()
+    assert transaction.codes(TWO, "ROLLBACK") == [LOST, "ok"]
+    for number, stream in enumerate(streams):
+        stream.result(f"INSERT INTO t VALUES ({20 + number})")
+
+    transaction = own_cluster.stream("app", leader)
+    transaction.send("BEGIN", ONE)
+    own_cluster.kill()
+    assert transaction.codes(TWO) == [LOST]
+    assert transaction.codes("COMMIT", THREE) == [LOST, "ok"]
+    assert transaction.column("SELECT x FROM t WHERE x < 10") == ["3"]
+
+
+def test_frozen_leader_leaves_only_commits_unknown(own_cluster, threads):
+    follower = own_cluster.follower()
+    streams = [own_cluster.stream("app", follower) for _ in range(4)]
+    writer, committer, inserter, reader = streams
+    committer.send("BEGIN CONCURRENT", ONE)
+    inserter.send("BEGIN CONCURRENT", TWO)
+
+    # Requests that wait together leave as many idle connections to the leader.
+    with dqlite.connect(own_cluster.url("app")) as conn, conn.transaction():
+        conn.execute("DELETE FROM t")
+        waiting = [own_cluster.stream("app", follower) for _ in streams]
+        waiting = [threads.submit(it.result, "DELETE FROM t") for it in waiting]
+        while len(sessions(own_cluster, "app", "active")) < len(streams):
+            assert not any(it.done() for it in waiting)
+    for request in waiting:
+        request.result()
+
+    own_cluster.pause()
+    requests = [THREE, "COMMIT", THREE, "SELECT 1"]
+    answers = threads.map(lambda stream, sql: stream.codes(sql), streams, requests)
+    assert list(answers) == [[UNKNOWN], [UNKNOWN], [LOST], ["ok"]]
+    assert (writer.baton, committer.baton, reader.baton) == (None, None, None)
+    assert inserter.codes("COMMIT") == [LOST]
+    assert own_cluster.metrics(follower)["dqlite_http_unknown_outcomes_total"] == 2
+
+
+def test_without_a_leader_only_requests_without_a_baton_get_503(own_cluster, threads, until):
+    survivor = own_cluster.follower()
+    fresh, transaction = own_cluster.stream("app", survivor), own_cluster.stream("app", survivor)
+    transaction.send("BEGIN", ONE)
+    for node in own_cluster.nodes:
+        if node is not survivor:
+            own_cluster.pause(node)
+    until(lambda: fresh.post(None, "/readyz", method="GET")[0] == 503)
+
+    refused = threads.submit(fresh.post, {"requests": [fresh.execute(TWO)]})
+    assert transaction.codes(TWO) == [LOST]
+    assert transaction.baton is not None
+    status, body = refused.result()
+    assert (status, json.loads(body)["code"]) == (503, "DQLITE_UNAVAILABLE")
+
+
+def test_spare_follows_the_leader_without_waiting_for_its_round(cluster_type, tmp_path, until):
+    with cluster_type(tmp_path, 4, standbys=0, roles_interval=3600) as cluster:
+        spare = until(lambda: [node for node in cluster.nodes if node.role == "spare"])
+        stream = cluster.stream("app", spare[0])
+        stream.result("CREATE TABLE t (x)")
+        cluster.flip_leader()
+        stream.result(ONE)
