@@ -11,7 +11,7 @@ test-all: test-tools build-tests build $(EMBEDDED) ## every test and check of al
 	for commit in $(RELEASED_BEFORE); do \
 	  env -u DQLITE_RELEASED_EXECUTABLE -u DQLITE_RELEASED_ENGINE $(MAKE) test-upgrade verify-api RELEASED=$$commit; \
 	done
-	$(MAKE) test-sqlalchemy test-sqlite3 test-applications test-lowest ALL=1
+	$(MAKE) test-sqlalchemy test-sqlite3 test-applications test-lowest test-hrana ALL=1
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
 	$(MAKE) test-valgrind test-io-errors chaos drill-exact poison simulate simulate-cluster plant-faults
 	$(MAKE) test-wheel test-install test-systems test-arm64 $(if $(MUSL_ROOT),test-musl) test-wine
@@ -103,6 +103,20 @@ test-sqlite3: build $(SUITES)/sqlite3 ## CPython's own tests of sqlite3, on conn
 test-applications: build $(SUITES)/applications/.installed ## libraries for sqlite3, which write while their leaders are killed
 	PYTHONPATH=$(CURDIR)/python $(STAGE) applications tools/loopback-only \
 	  $(SUITES)/applications/bin/pytest -p no:cacheprovider python/suites/applications
+
+.PHONY: test-hrana
+HRANA := $(SUITES)/hrana$(if $(ALL),-all)
+test-hrana: build $(HRANA)/.installed ## @libsql/client and Drizzle on SQL over HTTP, behind a balancer; ALL=1 with all clients
+	HRANA_PACKAGES=$(HRANA) PYTHONPATH=$(HRANA)/python $(STAGE) "clients of SQL over HTTP" tools/loopback-only \
+	  $(BIN)/pytest -p no:cacheprovider $(if $(ALL),,-m "not full") python/suites/hrana
+
+$(HRANA)/.installed: $(addprefix python/suites/hrana/,package.json package-lock.json requirements.txt) | $(BIN)/.test-tools
+	command -v npm >/dev/null || $(STAGE) Node.js $(APT_INSTALL) nodejs npm
+	rm -rf $(@D)
+	install -D -m 644 -t $(@D) $^
+	$(STAGE) "download of the JavaScript clients" npm ci --prefix $(@D) --ignore-scripts --no-audit --no-fund $(if $(ALL),,--omit=dev)
+	$(if $(ALL),$(STAGE) "download of the Python clients" $(BIN)/pip install --target $(@D)/python --requirement $(@D)/requirements.txt)
+	touch $@
 
 # pandas needs a newer SQLAlchemy.
 .PHONY: test-lowest
