@@ -46,11 +46,22 @@ class Cluster:
 class Nodes(Cluster):
     """Three nodes of this project with default options, each behind a relay if `delayed`."""
 
-    def __init__(self, stack: ExitStack, bench: Bench, executable: Path, *, delayed: bool) -> None:
+    def __init__(
+        self,
+        stack: ExitStack,
+        bench: Bench,
+        executable: Path,
+        *,
+        delayed: bool,
+        serves_http: bool = False,
+    ) -> None:
         super().__init__(free_addresses(3))
         self.nodes: list[dqlite.Node] = []
+        self.http_addresses: dict[str, str] = {}
         for address in self.addresses:
             options: dict[str, Any] = {"cluster": self.addresses, "executable": str(executable)}
+            if serves_http:
+                options["http_address"] = self.http_addresses[address] = free_addresses(1)[0]
             if delayed:
                 options["bind_address"] = free_addresses(1)[0]
                 relay(stack, bench, address, options["bind_address"])

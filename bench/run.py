@@ -21,6 +21,7 @@ import applications
 import chart
 import distant
 import large
+import over_http
 import postgres
 import reads
 import scale
@@ -33,6 +34,7 @@ PARTS = {
     "distant": distant.distant,
     "applications": applications.applications,
     "reads": reads.reads,
+    "http": over_http.http,
     "commit": large.commit,
     "python": reads.python,
     "start": large.start,

@@ -19,6 +19,7 @@ pub mod chaos;
 pub mod cluster;
 pub mod crash_inputs;
 pub mod fake_server;
+pub mod http_client;
 pub mod libdqlite;
 pub mod needs;
 pub mod ports;

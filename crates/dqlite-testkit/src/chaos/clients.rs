@@ -25,6 +25,8 @@ pub enum ClientKind {
     Django,
     /// One asynchronous connection that cancels every second write.
     Cancelling,
+    /// SQL over HTTP, on all nodes in turn.
+    Http,
 }
 
 impl ClientKind {
@@ -69,6 +71,7 @@ impl fmt::Display for ClientKind {
             Self::SqlAlchemy => "sqlalchemy",
             Self::Django => "django",
             Self::Cancelling => "cancelling",
+            Self::Http => "http",
         })
     }
 }

@@ -4,7 +4,7 @@
 //!  faults: list from a seed ──► cluster, network, disks
 //!                                   ▲
 //!  clients: pool, asynchronous, ────┘
-//!  blocking, Python ──► journals ──► checks, report
+//!  blocking, Python, HTTP ──► journals ──► checks, report
 //! ```
 //!
 //! The program `chaos` runs it.
@@ -18,6 +18,7 @@ pub mod deferred;
 pub mod disks;
 pub mod faults;
 mod feed;
+mod http;
 mod injector;
 pub mod network;
 pub mod read_levels;
@@ -28,6 +29,7 @@ pub mod workloads;
 use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, Write as _};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread::{self, ScopedJoinHandle};
@@ -97,13 +99,17 @@ pub struct Machines {
 /// Runs the workloads during the faults. The run ends early when the sender of `stop` is dropped.
 pub fn run(settings: &Settings, machines: &Machines, stop: &Receiver<()>) -> Result<Report, Error> {
     let network = machines.network.as_ref();
-    let addresses = (0..settings.nodes)
-        .map(|index| match network {
-            Some(network) => Ok(network.address(index)),
+    let all = |address_of: fn(&Network, usize) -> String| {
+        let address = |index| match network {
+            Some(network) => Ok(address_of(network, index)),
             None => ports::free_address(),
-        })
-        .collect::<io::Result<Vec<_>>>()?;
-    let cluster = describe(settings, &addresses)?;
+        };
+        (0..settings.nodes)
+            .map(address)
+            .collect::<io::Result<Vec<_>>>()
+    };
+    let (addresses, http_addresses) = (all(Network::address)?, all(Network::http_address)?);
+    let cluster = describe(settings, &addresses, &http_addresses)?;
     let mut disks = Vec::new();
     if let Some(maker) = &machines.disks
         && settings.faults.iter().any(|fault| fault.needs_disk())
@@ -130,10 +136,19 @@ pub fn run(settings: &Settings, machines: &Machines, stop: &Receiver<()>) -> Res
         injector.start(index)?;
     }
     injector.wait_until_complete(&[])?;
-    run_clients(settings, &injector, &shared, stop)
+    let http_addresses = http_addresses.iter().map(|address| address.parse());
+    let http_addresses = http_addresses.collect::<Result<Vec<_>, _>>()?;
+    let mut report = run_clients(settings, &injector, &http_addresses, &shared, stop)?;
+    let config = Config::parse(&addresses.join(","))?.with_database(DATABASE);
+    report.violations.extend(http::check(&config)?);
+    Ok(report)
 }
 
-fn describe(settings: &Settings, addresses: &[String]) -> Result<Cluster, Error> {
+fn describe(
+    settings: &Settings,
+    addresses: &[String],
+    http_addresses: &[String],
+) -> Result<Cluster, Error> {
     let (voters, index) = (u32::try_from(settings.nodes)?, Cell::new(0));
     Ok(Cluster::describe_at(
         &settings.executable,
@@ -143,7 +158,8 @@ fn describe(settings: &Settings, addresses: &[String]) -> Result<Cluster, Error>
             let index = index.replace(index.get() + 1);
             builder = builder
                 .page_file_threshold_bytes(PAGE_FILE_THRESHOLDS[index % PAGE_FILE_THRESHOLDS.len()])
-                .page_cache_bytes(PAGE_CACHE_BYTES);
+                .page_cache_bytes(PAGE_CACHE_BYTES)
+                .http_address(&http_addresses[index]);
             if let Some(id) = faults::node_id(index) {
                 builder = builder.node_id(id);
             }
@@ -159,6 +175,7 @@ fn describe(settings: &Settings, addresses: &[String]) -> Result<Cluster, Error>
 fn run_clients(
     settings: &Settings,
     injector: &Injector<'_>,
+    http_nodes: &[SocketAddr],
     shared: &Shared,
     stop: &Receiver<()>,
 ) -> Result<Report, Error> {
@@ -166,10 +183,7 @@ fn run_clients(
     // Clients that share a configuration also share what they know about the leader.
     let config = || Config::parse(&addresses.join(",")).map(|new| new.with_database(DATABASE));
     let concurrent_config = || config().map(|it| it.with_database(concurrent::DATABASE));
-    for prepare in [workloads::prepare, deferred::prepare, coordination::prepare] {
-        prepare(&config()?)?;
-    }
-    concurrent::prepare(&concurrent_config()?)?;
+    create_tables(&config()?, &concurrent_config()?)?;
     let mut follower = Follower::start(&config()?)?;
     let runtime = tokio::runtime::Runtime::new()?;
     let mut python_clients = start_python_clients(settings, &addresses)?;
@@ -191,6 +205,8 @@ fn run_clients(
         }
         let cancelling = || Ok(runtime.block_on(cancellation::run(&config()?, shared))?);
         working.push(scope.spawn(cancelling));
+        let relayed = || Ok(http::run(http_nodes, shared));
+        working.extend([(); http::CLIENTS].map(|()| scope.spawn(relayed)));
         for client in python_clients {
             working.push(scope.spawn(|| Ok(client.run(shared)?)));
         }
@@ -232,6 +248,13 @@ fn run_clients(
     report.concurrent = concurrent::Summary::of(&random);
     report.calls += readers.iter().map(|(_, seen)| seen.len()).sum::<usize>();
     Ok(report)
+}
+
+fn create_tables(config: &Config, concurrent_config: &Config) -> Result<(), Error> {
+    for prepare in [workloads::prepare, deferred::prepare, coordination::prepare] {
+        prepare(config)?;
+    }
+    Ok(concurrent::prepare(concurrent_config)?)
 }
 
 fn join_all<'scope, T>(

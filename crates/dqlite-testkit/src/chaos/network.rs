@@ -17,6 +17,7 @@ use std::process::Command;
 use nix::sched::{CloneFlags, setns, unshare};
 
 const PORT: u16 = 9001;
+const HTTP_PORT: u16 = 8080;
 /// No interface has this hardware address.
 const NOBODY: &str = "02:00:00:00:00:00";
 
@@ -52,6 +53,11 @@ impl Network {
     /// The address for a node.
     pub fn address(&self, index: usize) -> String {
         format!("{}:{PORT}", host(index))
+    }
+
+    /// The address at which a node serves SQL over HTTP.
+    pub fn http_address(&self, index: usize) -> String {
+        format!("{}:{HTTP_PORT}", host(index))
     }
 
     /// Runs a function in the network of a node. Threads and processes that it starts stay there.

@@ -140,6 +140,15 @@ impl Journal {
         self.items.push((item, effect));
     }
 
+    /// Notes one call that adds all these items.
+    pub(super) fn note_items(&mut self, items: &[i64], effect: Effect, now: Duration) {
+        self.calls += 1;
+        if effect == Effect::Applied {
+            self.acknowledged.push(now);
+        }
+        self.items.extend(items.iter().map(|item| (*item, effect)));
+    }
+
     fn note<T>(&mut self, result: &Result<T>) {
         self.calls += 1;
         if let Err(error) = result {
@@ -148,7 +157,7 @@ impl Journal {
         }
     }
 
-    fn note_error(&mut self, kind: String, text: &str) {
+    pub(super) fn note_error(&mut self, kind: String, text: &str) {
         let first = || (0, text.to_owned());
         self.errors.entry(kind).or_insert_with(first).0 += 1;
     }

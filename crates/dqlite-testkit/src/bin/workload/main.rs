@@ -14,6 +14,7 @@
 
 mod echo;
 mod floor;
+mod http;
 mod relay;
 mod work;
 
@@ -58,8 +59,8 @@ enum Command {
 struct Run {
     /// What each client does again and again.
     work: Work,
-    /// A URL of dqlite; for SQLite a database file, for `floor` a directory, and for the
-    /// echoes an address.
+    /// A URL of dqlite; for SQLite a database file, for `floor` a directory, for the
+    /// echoes an address, and for HTTP `ADDRESS/DATABASE`.
     target: String,
     /// The number of clients; each has its own connection and thread.
     #[arg(long, default_value_t = 1)]

@@ -15,14 +15,16 @@ use crate::echo::{
     Request::{Begin, Commit, Statement},
 };
 use crate::floor::Leader;
+use crate::http;
 
 /// The table `point` has a row for each number up to this one.
 pub(crate) const KEYS: i64 = 100_000;
 /// All names in it begin with this.
 const NAME: &[u8] = b"name ";
-const POINT: &str = "SELECT id, name FROM point WHERE id = ?";
+pub(crate) const POINT: &str = "SELECT id, name FROM point WHERE id = ?";
 const ROWS: &str = "SELECT id, name FROM point";
-const ORDER: &str = "INSERT INTO orders (customer) VALUES (?)";
+pub(crate) const INSERT: &str = "INSERT INTO t (v) VALUES (?)";
+pub(crate) const ORDER: &str = "INSERT INTO orders (customer) VALUES (?)";
 
 /// Does one piece of work with a key.
 pub(crate) type Operation = Box<dyn FnMut(i64) -> Result<()> + Send>;
@@ -59,6 +61,12 @@ pub(crate) enum Work {
     Echo,
     /// The round trips and the lock of `transaction`, without SQL and replication.
     EchoTransaction,
+    /// As `insert`, over HTTP.
+    HttpInsert,
+    /// As `batch`, over HTTP.
+    HttpBatch,
+    /// As `point`, over HTTP.
+    HttpPoint,
 }
 
 impl Work {
@@ -79,6 +87,9 @@ impl Work {
         match self {
             Self::Echo => bare(&[Statement]),
             Self::EchoTransaction => bare(&[Begin, Statement, Statement, Commit]),
+            Self::HttpInsert => http::insert(target),
+            Self::HttpBatch => http::batch(target),
+            Self::HttpPoint => http::point(target),
             Self::Insert => remote(insert),
             Self::Transaction => remote(|it, key| order(it.transaction()?, key)),
             Self::Deferred => {
@@ -122,7 +133,7 @@ pub(crate) fn is_busy(error: &(dyn Error + 'static)) -> bool {
 }
 
 fn insert(connection: &mut Connection, key: i64) -> Result<()> {
-    connection.execute("INSERT INTO t (v) VALUES (?)", (key,))?;
+    connection.execute(INSERT, (key,))?;
     Ok(())
 }
 
@@ -152,7 +163,7 @@ fn job(connection: &mut Connection, queue: &mut Queue, writes: bool) -> Result<(
     }
     let key: i64 = job.payload()?;
     let mut transaction = job.transaction(connection)?;
-    transaction.execute("INSERT INTO t (v) VALUES (?)", (key,))?;
+    transaction.execute(INSERT, (key,))?;
     Ok(transaction.commit()?)
 }
 
