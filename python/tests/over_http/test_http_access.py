@@ -182,7 +182,7 @@ def test_token_has_the_rights_of_its_credential(addresses, stream_type, tmp_path
         assert reading.codes("COMMIT") == ["DQLITE_SESSION_LOST"]
         with dqlite.Client(cluster, secret=SECRET) as client:
             (session,) = [it for it in client.sessions() if it.holds_lock]
-        assert session.credential.startswith("writer")
+        assert session.credential.startswith("CN=writer-")
 
         leader.set(tls_revoked=["writer"])
         until(lambda: writing.post(SELECT)[0] == 401)

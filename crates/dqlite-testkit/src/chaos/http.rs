@@ -47,7 +47,7 @@ pub(super) fn run(nodes: &[SocketAddr], shared: &Shared) -> Journal {
     };
 
     while !shared.is_over() {
-        (client.current, client.baton) = (client.current + 1, Value::Null);
+        client.current += 1;
         let item = shared.unique();
         let pair = [PAIRS + item, -PAIRS - item];
         let adds = pair.map(|item| stmt(ADD, &[item]));
@@ -65,6 +65,7 @@ pub(super) fn run(nodes: &[SocketAddr], shared: &Shared) -> Journal {
                 journal.note_error(kind, &failure.message);
             }
         }
+        client.close_stream();
         thread::sleep(PAUSE);
     }
     journal
@@ -80,7 +81,7 @@ pub(super) fn check(config: &Config) -> Result<Option<String>> {
 
 impl Client<'_> {
     /// Sends each statement of a transaction alone, and goes on after a lost session, as a careless
-    /// program does. A concurrent transaction holds no lock if a fault makes the client abandon it.
+    /// program does. The transaction is concurrent, so it rarely holds the lock during a fault.
     fn interact(&mut self, stmts: &[Value]) -> Result<(), Failure> {
         let uncommitted = |failure| Failure {
             effect: Effect::None,
@@ -97,12 +98,19 @@ impl Client<'_> {
             }
         }
 
-        let committed = self.send(&execute(&stmt("COMMIT", &[])));
-        // A COMMIT that has not got the lock leaves its transaction open.
-        if !self.baton.is_null() {
-            let _lost = self.send(&json!({ "type": "close" }));
+        self.send(&execute(&stmt("COMMIT", &[])))
+    }
+
+    /// An abandoned transaction could keep all other clients from the write lock for 10 s.
+    fn close_stream(&mut self) {
+        for _ in self.nodes {
+            if self.baton.is_null() {
+                return;
+            }
+            self.current += 1;
+            let _unreachable = self.send(&json!({ "type": "close" }));
         }
-        committed
+        self.baton = Value::Null;
     }
 
     fn send(&mut self, request: &Value) -> Result<(), Failure> {
