@@ -99,7 +99,7 @@ ci-sqlx:
 	nice -n 19 $(MAKE) --assume-old=$(INSTALLED) verify-sqlx
 
 ci-suites:
-	$(MAKE) --assume-old=build-tests chaos test-s3-mock test-django test-sqlalchemy test-sqlite3
+	$(MAKE) --assume-old=build-tests chaos test-s3-mock test-hrana test-django test-sqlalchemy test-sqlite3
 	$(MAKE) --assume-old=wheel test-wheel verify-python docs WHEEL_PROFILE=dev
 
 .PHONY: verify

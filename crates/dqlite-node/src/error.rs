@@ -272,10 +272,10 @@ impl HostError {
         Self::Start(with_advice_for_read_error(reason))
     }
 
-    /// An error of the operating system about `admin_address`.
-    pub(crate) fn bind_admin(place: &str, reason: &io::Error) -> Self {
+    /// An error of the operating system about the address in an option.
+    pub(crate) fn bind_option(option: &str, place: &str, reason: &io::Error) -> Self {
         Self::Bind {
-            place: format!("{place} (admin_address)"),
+            place: format!("{place} ({option})"),
             reason: reason.to_string(),
             taken: reason.kind() == io::ErrorKind::AddrInUse,
         }

@@ -19,7 +19,7 @@ use nix::sys::socket::sockopt::PeerCredentials;
 
 use super::permission::{Level, Permission};
 use super::{
-    Backend, Shared, capture, databases, dump, membership_changes, revoke, status_request,
+    Backend, Shared, capture, databases, dump, http, membership_changes, revoke, status_request,
 };
 use crate::archive::page_source::PageSource;
 use crate::channel::{Channel, Closed, Request};
@@ -34,7 +34,7 @@ const ALL_DATABASES: &str = "*";
 
 /// One connected client.
 pub(super) struct Client<'a> {
-    pub(super) shared: &'a Shared,
+    pub(super) shared: &'a Arc<Shared>,
     pub(super) channel: Arc<Channel>,
     pub(super) permission: Permission,
     pub(super) certificate: Option<Holder>,
@@ -99,6 +99,7 @@ impl<'a> Client<'a> {
             progress: connection
                 .map(Connection::progress_probe)
                 .unwrap_or_default(),
+            http_client: self.channel.http_client(),
         };
         self.shared.state.sessions.add(info, handles)
     }
@@ -148,6 +149,9 @@ impl<'a> Client<'a> {
             (AnyRequest::Sessions, _) => activity::encode(&sessions.list()),
             (AnyRequest::Statements, _) => activity::encode(&sessions.statements.list()),
             (AnyRequest::EndSession { id, kill }, _) => self.end_session(id, kill != 0),
+            (request @ AnyRequest::Pipeline { .. }, _) => {
+                return http::answer(self.shared, &self.channel, &request);
+            }
             (_, None) => Response::Failure(no_cluster()),
             (AnyRequest::Dump { name }, Some(replica)) => {
                 return dump::send(

@@ -48,7 +48,7 @@ pub(super) fn spawn(
 }
 
 fn serve(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     mut socket: Socket,
     place: Place,
     certificate: Option<&Peer>,
@@ -70,7 +70,10 @@ fn serve(
     if let Some(holder) = &holder
         && shared.state.credentials.note(holder)
     {
-        let peer = peer_of(&channel.controls().1);
+        let peer = match channel.http_client() {
+            Some(client) => client.get(),
+            None => peer_of(&channel.controls().1),
+        };
         let name = holder.facts.shown_name();
         tracing::info!("first connection of {name:?}, from {peer}");
     }

@@ -13,6 +13,7 @@ pub(crate) mod failures;
 pub(crate) mod feed;
 mod functions;
 mod history;
+mod http;
 mod lock_holder;
 mod plans;
 mod rows;
@@ -95,8 +96,12 @@ impl SessionSettings {
             channel.limit_statements(None);
         }
 
+        let busy_timeout = match channel.http_client() {
+            Some(_) => self.busy_timeout.max(dqlite_http::LOCK_TIMEOUT),
+            None => self.busy_timeout,
+        };
         let interrupt = Arc::clone(channel);
-        let opened = Connection::open(&replica.store, name, access, self.busy_timeout, interrupt);
+        let opened = Connection::open(&replica.store, name, access, busy_timeout, interrupt);
         let connection = opened.map_err(|error| failures::of_store(error, replica))?;
         feed::prepare(&connection).map_err(failures::of_sqlite)?;
         Ok(connection)
@@ -244,6 +249,9 @@ impl<'a> Session<'a> {
                 self.reply(&Response::Empty)
             }
             RequestKind::FINALIZE => self.finalize(id),
+            RequestKind::PREPARE if self.executor.serves_http() => {
+                self.describe(self.sql(&mut body)?)
+            }
             RequestKind::PREPARE => self.prepare(self.sql(&mut body)?, schema),
             RequestKind::EXEC | RequestKind::QUERY => {
                 self.run_prepared(kind, id, self.params(schema, body)?)
@@ -377,6 +385,9 @@ impl<'a> Session<'a> {
         }
 
         self.count_query();
+        if executor.serves_http() {
+            return self.reply(&executor.result());
+        }
         Ok(())
     }
 
@@ -430,7 +441,13 @@ impl<'a> Session<'a> {
 
     #[expect(clippy::unnecessary_wraps, reason = "it ends functions that can fail")]
     fn reply(&self, response: &Response) -> Result<(), Failure> {
-        self.executor.channel.reply(response);
+        let executor = &self.executor;
+        if executor.serves_http() {
+            let status = executor.transaction_status();
+            executor.channel.reply_with_status(response, status);
+        } else {
+            executor.channel.reply(response);
+        }
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use dqlite_http::ClientAddress;
 use dqlite_proto::activity::SessionInfo;
 use dqlite_store::{LockProbe, ProgressProbe};
 use parking_lot::{Condvar, Mutex};
@@ -46,6 +47,8 @@ pub(crate) struct Handles {
     /// `None` if the session only reads.
     pub(crate) lock: Option<LockProbe>,
     pub(crate) progress: ProgressProbe,
+    /// A session of SQL over HTTP serves one client after another.
+    pub(crate) http_client: Option<ClientAddress>,
 }
 
 /// A session that keeps writers waiting.
@@ -204,6 +207,9 @@ impl Session {
             (false, None) => "idle",
         };
         state.clone_into(&mut info.state);
+        if let Some(client) = &self.handles.http_client {
+            info.peer = client.get();
+        }
         if let Some(statement) = work.statement {
             info.statement = Some(statement.text.to_string());
         }

@@ -264,6 +264,20 @@ requests! {
             /// Its folder or URL.
             place: &'a str,
         }
+        /// Relays a request of SQL over HTTP to the leader. Each message of the reply has one row:
+        /// the HTTP status, and a part of the body. After a FAILURE, nothing has run.
+        39 PIPELINE Pipeline -> ROWS, Setting {
+            /// 0: a pipeline. 1: a cursor.
+            endpoint: u64 = 0,
+            /// Name of the database.
+            database: &'a str,
+            /// The bearer token.
+            token: &'a str = "",
+            /// The address of the HTTP client.
+            peer: &'a str = "",
+            /// One blob.
+            body: ParamsRef<'a>,
+        }
     }
     also {
         /// The short form of ASSIGN that means voter.

@@ -41,7 +41,7 @@ use super::feed::Feed;
 use super::functions::Functions;
 use super::history::{Observed, Reply, Run};
 use super::plans::Plans;
-use super::rows::RowFormat;
+use super::rows::{RowFormat, encode_columns};
 use super::transaction::Transaction;
 use super::vacuum;
 use super::verbs::{Write, changes_triggers, for_sqlite, is_inspection, kind, may_free_memory};
@@ -114,6 +114,7 @@ impl<'a> Executor<'a> {
             format: RowFormat {
                 max_bytes: max_reply_bytes,
                 has_sized_text: channel.has_sized_text(),
+                has_declared_types: channel.http_client().is_some(),
             },
             buffer: RefCell::default(),
             digest_key: RandomState::new(),
@@ -133,6 +134,21 @@ impl<'a> Executor<'a> {
 
     pub(super) fn is_local(&self) -> bool {
         self.connection.access() == Access::ReadOnly
+    }
+
+    /// Returns true if the client is a stream of SQL over HTTP.
+    pub(super) const fn serves_http(&self) -> bool {
+        self.format.has_declared_types
+    }
+
+    /// Sends the columns of a statement as a result without rows.
+    pub(super) fn send_columns(&self, statement: &Statement<'_>) -> Result<(), Failure> {
+        let mut message = Vec::new();
+        encode_columns(statement, &mut message, self.format)?;
+
+        // A broken connection shows at the next request.
+        let _ = self.channel.send(&message);
+        Ok(())
     }
 
     /// The reply to a statement without rows.
