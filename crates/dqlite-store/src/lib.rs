@@ -94,7 +94,7 @@ pub use crate::page::pool::{
 pub use crate::sqlite::authorizer::{Action, ClientAuthorizer, is_reading_pragma};
 pub use crate::sqlite::functions::{add_functions, built_in_function, is_own_function};
 #[cfg(target_os = "linux")]
-pub use crate::sqlite::limits::temporary_file::{create_temporary_file, set_data_directory};
+pub use crate::sqlite::limits::temporary_file::{create_transaction_file, set_data_directory};
 pub use crate::sqlite::limits::{THREAD_STACK_BYTES, Violation, has_violation};
 pub use crate::sqlite::uses::Use;
 pub use crate::sqlite::vfs::change_counts::{ChangeCounts, Counts};
@@ -106,7 +106,7 @@ pub use crate::sqlite::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};
 pub use crate::sqlite::view::pending::PendingCommit;
 pub use crate::sqlite::view::revocable_lock::LockOutcome;
 pub use crate::state::State;
-pub use crate::store::{Access, INTERNAL_DATABASE, Settings, Statistics, Store};
+pub use crate::store::{Access, INTERNAL_DATABASE, Settings, Statistics, Store, is_draft};
 pub use crate::whole::exclusive::{IfExists, PendingDrop, TargetDatabase, Transfer};
 pub use crate::whole::rewrite::Rewrite;
 pub use crate::whole::upload::Upload;

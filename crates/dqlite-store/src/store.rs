@@ -485,8 +485,8 @@ impl Shared {
     }
 }
 
-/// Returns true for the name of a draft.
-pub(crate) fn is_draft(name: &[u8]) -> bool {
+/// Returns true for the name of a hidden database that collects the pages of a large change.
+pub fn is_draft(name: &[u8]) -> bool {
     name.starts_with(FIRST_DRAFT)
 }
 

@@ -75,6 +75,7 @@ def test_changes_of_a_whole_table_give_the_results_of_sqlite(node):
             "ALTER TABLE rebuilt RENAME TO item",
             "COMMIT",
             "DELETE FROM item WHERE id % 2",
+            "PRAGMA temp_store = MEMORY",
             "VACUUM",
         ]:
             plain.execute(sql)
@@ -84,6 +85,7 @@ def test_changes_of_a_whole_table_give_the_results_of_sqlite(node):
         assert tuple(conn.execute(summary).fetchone()) == plain.execute(summary).fetchone()
         assert conn.fetchval("PRAGMA integrity_check") == "ok"
         assert conn.fetchval("PRAGMA freelist_count") == 0
+        assert conn.fetchval("PRAGMA temp_store") == 2
 
 
 def test_rollback_changes_nothing_and_frees_the_temporary_file(node):
@@ -98,6 +100,33 @@ def test_rollback_changes_nothing_and_frees_the_temporary_file(node):
         assert not temporary_files(node)
         assert conn.fetchval(UPDATED) == 0
         assert conn.fetchval("PRAGMA integrity_check") == "ok"
+
+
+@pytest.mark.parametrize("rows", [2, ROWS])
+def test_failed_statement_with_an_r_tree_keeps_no_lock_and_no_old_state(node, rows):
+    with node.connect("app", timeout=300) as conn, node.connect("app") as other:
+        fill(conn)
+        conn.executescript("""
+            CREATE TABLE copy (id, body NOT NULL);
+            CREATE VIRTUAL TABLE box USING rtree (id, low, high);
+            CREATE TRIGGER boxed AFTER INSERT ON copy WHEN new.id % 100 = 1
+            BEGIN INSERT INTO box VALUES (new.id, 0, 1); END;
+        """)
+        with pytest.raises(dqlite.IntegrityError):
+            conn.execute("INSERT INTO copy SELECT id, iif(id < ?, body, NULL) FROM item", (rows,))
+
+        other.execute("INSERT INTO copy VALUES (0, 'other')")
+        assert conn.fetchval("SELECT count(*) FROM copy") == 1
+
+
+def test_spill_lies_in_the_data_directory_whatever_tmpdir_says(tmp_path, addresses, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    directory = tmp_path / "node"
+    with dqlite.Node(addresses(1)[0], directory, **OPTIONS) as node, node.connect("app") as conn:
+        fill(conn)
+        conn.execute("BEGIN")
+        conn.execute(UPDATE, timeout=300)
+        assert {Path(file).parent for file in temporary_files(node)} == {directory}
 
 
 def test_member_that_is_down_prevents_nothing_and_catches_up(cluster, until):

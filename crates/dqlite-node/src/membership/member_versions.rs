@@ -23,16 +23,16 @@ pub(crate) async fn run(node: Arc<NodeContext>) {
     node.replica.resources.members.note_answer(node.id, true);
 
     let mut next_questions = BTreeMap::new();
-    let mut synchronized = None;
+    let mut updated_in = None;
     loop {
         let has_asked = ask_members(&node, &mut next_questions).await;
 
         // Small data needs no reference, so its log gets no entry for the record.
         let status = node.replica.raft.status();
         let is_leader = status.state == State::Leader && node.replica.affiliation.is_sound();
-        let is_due = has_asked || synchronized != Some(status.term);
+        let is_due = has_asked || updated_in != Some(status.term);
         if is_leader && is_due && node.replica.store.page_file().is_used() {
-            synchronized = synchronize(&node).await.then_some(status.term);
+            updated_in = update_record(&node).await.then_some(status.term);
         }
 
         sleep(until_next(INTERVAL)).await;
@@ -69,19 +69,18 @@ async fn ask_members(node: &NodeContext, next_questions: &mut BTreeMap<u64, Inst
 }
 
 /// Returns false if it must be repeated. A full or failing disk is reported elsewhere.
-async fn synchronize(node: &Arc<NodeContext>) -> bool {
-    let node = Arc::clone(node);
-    let synchronize = move || {
-        let replica = &node.replica;
-        let may_write = replica.disk.recent_problem().is_none();
-        let result = replica
-            .resources
-            .members
-            .synchronize(&replica.store, may_write);
+async fn update_record(node: &NodeContext) -> bool {
+    let replica = Arc::clone(&node.replica);
+    if replica.disk.recent_problem().is_some() {
+        return false;
+    }
+
+    let update = move || {
+        let result = replica.resources.members.update_record(&replica.store);
         if let Err(reason) = &result {
             tracing::debug!("record which members know references: {reason}");
         }
-        may_write && result.is_ok()
+        result.is_ok()
     };
-    spawn_blocking(synchronize).await.unwrap_or(false)
+    spawn_blocking(update).await.unwrap_or(false)
 }

@@ -5,7 +5,8 @@
 //! earlier leader, which has recorded it in the internal database.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock, Weak};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlite_proto::RequestKind;
@@ -32,6 +33,7 @@ pub(crate) struct KnownMembers {
     raft: Raft,
     /// The id of this node, and its way to the others. A node without a network has none.
     asker: OnceLock<(u64, Ask)>,
+    store: OnceLock<Weak<Store>>,
     knowledge: Mutex<Knowledge>,
 }
 
@@ -39,7 +41,6 @@ pub(crate) struct KnownMembers {
 #[derive(Default)]
 struct Knowledge {
     answers: BTreeMap<u64, bool>,
-    recorded: BTreeSet<u64>,
     silent: BTreeMap<u64, Instant>,
 }
 
@@ -48,8 +49,14 @@ impl KnownMembers {
         Self {
             raft,
             asker: OnceLock::new(),
+            store: OnceLock::new(),
             knowledge: Mutex::default(),
         }
+    }
+
+    /// Names the store that has the record.
+    pub(super) fn read_from(&self, store: &Arc<Store>) {
+        self.store.get_or_init(|| Arc::downgrade(store));
     }
 
     pub(crate) fn ask_with(&self, own_id: u64, ask: Ask) {
@@ -78,15 +85,18 @@ impl KnownMembers {
         knowledge.silent.remove(&id);
     }
 
-    /// Reads the record. With `may_write`, it then commits what this node knows better.
-    pub(crate) fn synchronize(&self, store: &Store, may_write: bool) -> Result<(), Error> {
+    /// Commits the answers that the record lacks. Only a leader can.
+    pub(crate) fn update_record(&self, store: &Store) -> Result<(), Error> {
         let recorded = read_record(store)?;
-        self.knowledge.lock().recorded.clone_from(&recorded);
 
-        let members = self.raft.view().members;
-        let ids = members.iter().map(|member| member.id);
-        let known: BTreeSet<u64> = ids.filter(|id| self.is_known(*id)).collect();
-        if may_write && known != recorded {
+        let mut known = BTreeSet::new();
+        for Member { id, .. } in self.raft.view().members {
+            if self.last_answer(id).unwrap_or(recorded.contains(&id)) {
+                known.insert(id);
+            }
+        }
+
+        if known != recorded {
             write_record(store, &known)?;
         }
         Ok(())
@@ -95,7 +105,9 @@ impl KnownMembers {
     /// A known member is asked as well, because it may have been downgraded.
     fn check_member(&self, member: &Member, ask: &Ask) -> Result<(), String> {
         let Member { id, address, .. } = member;
-        let is_known = self.is_known(*id);
+        let is_known = self
+            .last_answer(*id)
+            .unwrap_or_else(|| self.is_recorded(*id));
         let silent_since = self.knowledge.lock().silent.get(id).copied();
         if is_known && silent_since.is_some_and(|time| time.elapsed() < SILENCE_MEMORY) {
             return Ok(());
@@ -124,13 +136,21 @@ impl KnownMembers {
         Ok(())
     }
 
-    /// Returns true if the member knew references when it was last seen.
-    fn is_known(&self, id: u64) -> bool {
-        let knowledge = self.knowledge.lock();
-        match knowledge.answers.get(&id) {
-            Some(answer) => *answer,
-            None => knowledge.recorded.contains(&id),
-        }
+    fn last_answer(&self, id: u64) -> Option<bool> {
+        self.knowledge.lock().answers.get(&id).copied()
+    }
+
+    fn is_recorded(&self, id: u64) -> bool {
+        let Some(store) = self.store.get().and_then(Weak::upgrade) else {
+            return false;
+        };
+
+        // The caller is in the middle of a statement, whose limits belong to its thread.
+        let recorded = thread::scope(|scope| {
+            let reader = thread::Builder::new().spawn_scoped(scope, || read_record(&store));
+            reader.ok()?.join().ok()?.ok()
+        });
+        recorded.is_some_and(|ids| ids.contains(&id))
     }
 }
 

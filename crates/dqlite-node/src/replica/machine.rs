@@ -84,8 +84,10 @@ impl Machine {
             spill_bytes: sizes.spill_bytes,
             draft_window_bytes: sizes.draft_window_bytes,
         };
+        let store = Arc::new(Store::new(settings, host.clone(), page_file));
+        host.members.read_from(&store);
         Self {
-            store: Arc::new(Store::new(settings, host.clone(), page_file)),
+            store,
             host,
             directory,
             compresses_snapshots: compresses_snapshots(config),
@@ -294,7 +296,7 @@ impl dqlite_store::Host for StoreHost {
     }
 
     fn create_spill_file(&self) -> io::Result<File> {
-        dqlite_store::create_temporary_file()
+        dqlite_store::create_transaction_file()
     }
 
     fn check_own_room_for_draft(&self, bytes: u64, grows: bool) -> Result<(), Error> {

@@ -37,10 +37,22 @@ pub fn to_format_1(path: &Path) -> Result<Option<u64>, HostError> {
     }
     if let Some(index) = last_reference(&loaded) {
         return Err(fail(io::Error::other(format!(
-            "entry {index} of the log is a large copy, restore or VACUUM, which older versions \
+            "entry {index} of the log is a large copy, restore or transaction, which older versions \
              cannot apply; nothing was converted. Start the node, stop it after its next \
              snapshot, a few seconds later, and convert again"
         ))));
+    }
+
+    // No older version would ever delete the draft, and each would keep it in memory.
+    let stored = loaded
+        .snapshot
+        .as_ref()
+        .and_then(|it| it.state.stored.as_ref());
+    if stored.is_some_and(|it| it.databases().any(|(name, _)| dqlite_store::is_draft(name))) {
+        return Err(fail(io::Error::other(
+            "the snapshot has an unfinished large transaction or restore; nothing was converted. \
+             Start the node, stop it a few seconds after that has ended, and convert again",
+        )));
     }
 
     let converted = convert(&*directory, loaded.snapshot);

@@ -201,7 +201,11 @@ fn draft_that_does_not_fit_is_refused_before_its_first_entry() {
     let entries = node.log().len();
     node.raft.draft_room_bytes.store(0, Ordering::SeqCst);
 
-    let error = client.run(UPDATE).unwrap_err();
+    client.script("CREATE TEMP TABLE moved AS SELECT 1");
+    client.script(&format!("BEGIN; {UPDATE}; DELETE FROM moved"));
+    let error = client.run("COMMIT").unwrap_err();
+    assert_eq!(client.value("SELECT count(*) FROM moved"), "1");
+
     let least_bytes = 30 * PAGE_BYTES as u64;
     assert!(
         matches!(error, Error::LacksRoomForDraft { needed_bytes, .. } if needed_bytes >= least_bytes)

@@ -325,7 +325,11 @@ impl<'a> Executor<'a> {
         let sql = call.sql;
         let may_write = !statement.readonly();
         let stepped = self.feed.run(&self.functions, sql, || {
-            let observed = self.step_under_lock(statement, call)?;
+            let observed = if call.write == Write::Other && vacuum::is_vacuum(sql) {
+                self.with_temporary_files(|| self.step_under_lock(statement, call))?
+            } else {
+                self.step_under_lock(statement, call)?
+            };
             if !may_write && observed.rows == Some(Reply::Nothing) {
                 let vacuum = || vacuum::apply_auto_vacuum(self.connection.sqlite(), sql);
                 let vacuumed = self.functions.without_calls(vacuum);
@@ -349,6 +353,26 @@ impl<'a> Executor<'a> {
                 .without_calls(|| self.connection.trim_temporary_database());
         }
         stepped
+    }
+
+    /// Runs a VACUUM of large data with its copy in a file, whatever `PRAGMA temp_store` says.
+    fn with_temporary_files<T>(
+        &self,
+        vacuum: impl FnOnce() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        if !self.replica.store.page_file().is_used() || !self.connection.has_only_main() {
+            return vacuum();
+        }
+
+        let sqlite = self.connection.sqlite();
+        let switch = || vacuum::use_temporary_files(sqlite);
+        let has_switched = self.functions.without_calls(switch) == Ok(true);
+        let result = vacuum();
+        if has_switched {
+            // After a failure, the session only uses files where it has asked for memory.
+            let _ = self.functions.without_calls(|| vacuum::use_memory(sqlite));
+        }
+        result
     }
 
     /// Moves a transaction without the write lock to its state after a statement. Returns the
@@ -406,10 +430,7 @@ impl<'a> Executor<'a> {
         // The store's error comes first. SQLite knows only that a call on its file has failed,
         // while the store knows why, and whether the commit may have happened.
         if let Err(error) = self.connection.finish_statement(keeps_changes) {
-            return Err(match (&error, self.channel.cancellation()) {
-                (Error::Interrupted, Some(why)) => failures::cancelled(why),
-                _ => failures::of_store(error, self.replica),
-            });
+            return Err(self.explain_store_error(error, result.is_ok()));
         }
         let failure = match result {
             Ok(value) => return Ok(value),
@@ -435,6 +456,21 @@ impl<'a> Executor<'a> {
             }
             _ => Err(failure),
         }
+    }
+
+    fn explain_store_error(&self, error: Error, has_succeeded_in_sqlite: bool) -> Failure {
+        let failure = match (&error, self.channel.cancellation()) {
+            (Error::Interrupted, Some(why)) => failures::cancelled(why),
+            _ => failures::of_store(error, self.replica),
+        };
+
+        // A large commit can fail after SQLite has committed the temporary tables. A client that
+        // went on with those would see a part of its transaction.
+        let is_refusal = [Code::FULL, Code::INTERRUPT, Code::IOERR].contains(&failure.code);
+        if is_refusal && has_succeeded_in_sqlite && !self.connection.has_only_main() {
+            return Failure::ending_session(failure.message);
+        }
+        failure
     }
 
     /// Ends SQLite's transaction, if there is one, whatever the client has asked for meanwhile.

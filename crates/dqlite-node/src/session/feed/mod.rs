@@ -147,6 +147,10 @@ impl<'a> Feed<'a> {
             result = self.with_counts(counts, step);
         }
 
+        if result.is_err() {
+            functions.without_calls(|| self.connection.release_after_failure());
+        }
+
         // A failed statement is logged too, because `OR FAIL` keeps its earlier rows.
         if verb != Verb::Other || self.changed.borrow().is_some() {
             let logged = || self.log(verb, result.is_ok()).map_err(|it| self.abort(it));

@@ -72,7 +72,7 @@ impl OverflowFile {
     fn move_to_file_before(&mut self, bytes: usize) -> io::Result<()> {
         if let Self::Memory(content, _) = self
             && bytes / STEP_BYTES > content.len() / STEP_BYTES
-            && let Some(mut file) = TemporaryFile::create()
+            && let Some(mut file) = TemporaryFile::create_for_journal()
             && file.has_ample_room()
         {
             file.write(content, 0)?;

@@ -33,11 +33,22 @@ pub fn set_data_directory(path: &Path) {
     DATA_DIRECTORY.get_or_init(|| path.to_owned());
 }
 
-/// Creates a file without a name and without a quota, in the first place that is writable.
+/// Creates a file without a name and without a quota, for what a transaction keeps outside memory.
+///
+/// It lies in the data directory, whose room the node checks for the transaction. In a small
+/// `TMPDIR`, a transaction would fail that fits into memory.
+pub fn create_transaction_file() -> io::Result<File> {
+    match DATA_DIRECTORY.get() {
+        Some(directory) => tempfile::tempfile_in(directory),
+        None => tempfile::tempfile(),
+    }
+}
+
+/// Creates a file without a name in the first place that is writable.
 ///
 /// The data directory precedes the places of the system, because its disk is sized for the data. A
 /// sort must also work when that disk is full, so it precedes them only while it has much room.
-pub fn create_temporary_file() -> io::Result<File> {
+fn create_file() -> io::Result<File> {
     let named = VARIABLES.into_iter().filter_map(env::var_os);
     let named = named.filter(|value| !value.is_empty()).map(PathBuf::from);
     let mut directories: Vec<PathBuf> = named.collect();
@@ -71,8 +82,14 @@ pub(crate) struct TemporaryFile {
 
 impl TemporaryFile {
     pub(crate) fn create() -> Option<Self> {
-        let file = create_temporary_file().ok()?;
+        Self::with_quota(create_file().ok()?)
+    }
 
+    pub(crate) fn create_for_journal() -> Option<Self> {
+        Self::with_quota(create_transaction_file().ok()?)
+    }
+
+    fn with_quota(file: File) -> Option<Self> {
         // A sort that filled the disk of the log would stop the commits of all databases.
         let device = file.metadata().ok()?.dev();
         let log_directory = DATA_DIRECTORY.get().and_then(|path| path.metadata().ok());

@@ -263,6 +263,8 @@ unsafe extern "C" fn control(
     // SAFETY: an open file, and the argument that SQLite documents for each operation.
     unsafe {
         match operation {
+            // SQLite has written all pages, and can still roll back.
+            ffi::SQLITE_FCNTL_SYNC => code(with_view(file, View::prepare_commit)),
             // SQLite has written all pages of the transaction, and still has its lock.
             ffi::SQLITE_FCNTL_COMMIT_PHASETWO => code(with_view(file, View::commit)),
             ffi::SQLITE_FCNTL_PRAGMA => pragma(file, &mut *argument.cast()),

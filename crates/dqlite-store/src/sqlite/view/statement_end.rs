@@ -33,6 +33,19 @@ use crate::whole::exclusive::Exclusive;
 use crate::whole::large_commit::LargeCommit;
 
 impl View {
+    /// Refuses a large transaction that cannot fit, while SQLite can still roll back its temporary
+    /// tables, too. A program may have moved the rows from there.
+    pub(crate) fn prepare_commit(&mut self) -> Result<(), Refusal> {
+        match &self.activity {
+            Activity::Writing(transaction, _) if transaction.has_spilled() => {
+                let (bytes, grows) = (transaction.statement_bytes(), transaction.added_pages() > 0);
+                let checked = self.store.host.check_room_for_draft(bytes, grows);
+                checked.map_err(|error| self.fail(error))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Stages the transaction, which SQLite has committed.
     ///
     /// Nothing is published yet, because the statement can still fail or write more.
