@@ -50,14 +50,11 @@ def _is_held_by_caller(member: SessionMember) -> bool:
 
 
 def _is_out_of_reach(member: SessionMember) -> bool:
-    """Return whether `close` must not wait for a borrowed connection.
+    """Return whether a borrowed connection probably cannot return while the caller waits.
 
     Between two calls, nothing tells whether a thread has passed its connection on. Ordinary code
     knows that, and waits only if it has. A signal handler or a finalizer can come at any step, such
     as between `acquire` and its ``with`` block, and the interrupted code then returns nothing.
-
-    `acquire` does not go by this guess. It has a timeout, and a handler may itself pass connections
-    to other threads.
     """
     if _is_held_by_caller(member):
         return True
@@ -85,6 +82,11 @@ def _seems_held_by_caller(member: SessionMember) -> bool:
     return member.entered_by == me or threads == {me}
 
 
+def _cannot_return(member: SessionMember) -> bool:
+    """Return whether both guesses agree. A handler may itself pass connections to other threads."""
+    return _seems_held_by_caller(member) and _is_out_of_reach(member)
+
+
 def _is_skipped_by_close(member: SessionMember, timeout: float | None) -> bool:
     """Return whether `close` does not wait for a borrowed connection."""
     # Without a timeout, a wait for the caller's own connection would never end. A wrong guess
@@ -93,7 +95,7 @@ def _is_skipped_by_close(member: SessionMember, timeout: float | None) -> bool:
         return _seems_held_by_caller(member) or _is_out_of_reach(member)
 
     # With one, a wrong guess would close the connection of another thread too early.
-    return _seems_held_by_caller(member) and _is_out_of_reach(member)
+    return _cannot_return(member)
 
 
 class SessionPool(PoolState[BlockingExecutor, _Waiter]):
@@ -243,7 +245,7 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
 
     def _are_all_held_by_caller(self) -> bool:
         members = self._lent()
-        return len(members) == self.size and all(map(_is_held_by_caller, members))
+        return len(members) == self.size and all(map(_cannot_return, members))
 
     def _waits_for_itself(self) -> exceptions.PoolTimeoutError:
         self.counters.timeouts += 1

@@ -38,6 +38,8 @@ _STORED_COLUMNS: Final = """SELECT t.name, c.name
 """The LIMIT keeps SQLite from opening a virtual table, whose module it may lack."""
 
 _ORDINARY_COLUMNS: Final = "SELECT name FROM pragma_table_xinfo(?) WHERE hidden = 0"
+_MAX_COMPARED_COLUMNS: Final = 100
+"""Each takes two columns of a result, which has at most 2,000."""
 
 _CLIENT_MARK: Final = re.compile(r"/\*dqlite:client (\w+)\*/")
 """A node puts this into an index or a generated column that calls a replaced built-in function."""
@@ -172,40 +174,47 @@ async def _check_stored_columns(core: Executor, source: sqlite3.Connection) -> N
     encodings = await core.perform(core.projections.all, "PRAGMA encoding", ())
     (source_encoding,) = source.execute("PRAGMA encoding").fetchone()
 
-    for table, column in source.execute(_STORED_COLUMNS).fetchall():
-        # The ordinary columns tell whose value it is. The copy may have other rowids.
-        ordinary = source.execute(_ORDINARY_COLUMNS, (table,))
-        values = ", ".join(map(_comparable, [column, *(name for (name,) in ordinary)]))
-        query = f"SELECT {values} FROM {_native.quote_identifier(table)}"  # noqa: S608
+    stored: dict[str, list[str]] = {}
+    for table, column in source.execute(_STORED_COLUMNS):
+        stored.setdefault(table, []).append(column)
+
+    for table, columns in stored.items():
+        ordinary = [name for (name,) in source.execute(_ORDINARY_COLUMNS, (table,))]
+        query = _query_of_stored(table, columns, ordinary)
 
         copied = await core.perform(core.projections.all, query, ())
         if _count(copied, encodings[0][0]) != _count(source.execute(query), source_encoding):
             text = (
-                f"cannot copy the stored column {column} of {table}: the target computes other "
-                "values than the source has; the target is unchanged. Define the functions of that "
-                "column on the target connection as on the source"
+                f"cannot copy the stored column {' or '.join(columns)} of {table}: the target "
+                "computes other values than the source has; the target is unchanged. Define the "
+                "functions of that column on the target connection as on the source"
             )
             raise exceptions.NotSupportedError(text, outcome="not_sent")
 
 
-def _comparable(column: str) -> str:
-    """Return SQL that tells 1 from 1.0, and gives a text as hex digits: it may be no Unicode."""
-    value = _native.quote_identifier(column)
-    return (
-        f"CASE typeof({value}) WHEN 'text' THEN 't' || hex({value}) "
-        f"WHEN 'integer' THEN 'i' || {value} ELSE {value} END"
-    )
+def _query_of_stored(table: str, stored: list[str], ordinary: list[str]) -> str:
+    """Return SQL for the type and the value of each column. A text may be no Unicode, so is a blob.
+
+    The first characters of the ordinary columns tell the row. The copy may have other rowids.
+    """
+    names = map(_native.quote_identifier, ordinary[:_MAX_COMPARED_COLUMNS])
+    starts = [f"iif(typeof({it}) IN ('text', 'blob'), substr({it}, 1, 64), {it})" for it in names]
+    values = [*map(_native.quote_identifier, stored), *starts]
+
+    pairs = [f"typeof({it}), iif(typeof({it}) = 'text', CAST({it} AS BLOB), {it})" for it in values]
+    return f"SELECT {', '.join(pairs)} FROM {_native.quote_identifier(table)}"  # noqa: S608
 
 
 def _count(rows: Iterable[Any], encoding: str) -> Counter[tuple[Any, ...]]:
-    """Count rows of `_comparable` values, whatever the encoding of their texts."""
-
-    def plain(value: Any) -> Any:
-        if isinstance(value, str) and value.startswith("t"):
-            return "t" + bytes.fromhex(value[1:]).decode(encoding, "backslashreplace")
-        return value
-
-    return Counter(tuple(map(plain, row)) for row in rows)
+    """Count the rows of `_query_of_stored`, whatever the encoding of their texts."""
+    counted: Counter[tuple[Any, ...]] = Counter()
+    for row in rows:
+        values = list(row)
+        for index in range(0, len(values), 2):
+            if values[index] == "text":
+                values[index + 1] = values[index + 1].decode(encoding, "backslashreplace")
+        counted[tuple(values)] += 1
+    return counted
 
 
 def _with_parameters(sql: str) -> tuple[str, tuple[str | bytes, ...]]:

@@ -105,7 +105,7 @@ class Connection(_standard.Connection, Served):
             raise exceptions.OperationalError(text, outcome="not_sent")
 
         # In this session, a temporary table would take the rows of its namesake in the file.
-        other = self._core.another(self._core.options._replace(max_rows=None))
+        other = self._core.another(self._core.options)
         try:
             other.callee.table = functions_for_copy(other.callee.table, file)
             finish(replace_content(other, file))

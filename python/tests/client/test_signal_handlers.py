@@ -367,6 +367,13 @@ def test_handler_with_a_timeout_waits_for_a_connection_that_was_passed_on(url, u
     assert result.result() == 1
 
 
+def test_handler_does_not_wait_in_acquire_for_the_connection_of_its_block(url):
+    seen = []
+    with dqlite.ConnectionPool(url, max_size=1, acquire_timeout=HOUR) as pool, pool.acquire():
+        in_signal_handler(outcome_of(pool.acquire, seen))
+    assert isinstance(seen[0], dqlite.PoolTimeoutError)
+
+
 def test_handler_waits_in_acquire_for_a_connection_that_it_has_passed_on(url, until, idle_thread):
     def pass_on_and_acquire():
         passed_on, is_acquiring = pool.acquire(), threading.Event()

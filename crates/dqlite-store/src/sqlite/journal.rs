@@ -50,7 +50,7 @@ impl Journal {
         offset: u64,
     ) -> Result<(), Refusal> {
         if offset == 0 && input.len() == HEADER_BYTES {
-            self.header = input.to_owned();
+            input.clone_into(&mut self.header);
             return Ok(());
         }
 
