@@ -228,7 +228,7 @@ async fn answer(turn: &mut Turn<'_>, request: &Request) -> Result<(), Error> {
         Request::StoreSql(id, text) => turn.stream.store_text(*id, text)?,
         Request::CloseSql(id) => turn.stream.close_text(*id),
         Request::GetAutocommit => {
-            json::autocommit(&mut turn.out.bytes, turn.stream.is_autocommit())
+            json::autocommit(&mut turn.out.bytes, turn.stream.is_autocommit());
         }
         Request::Close => {}
     }

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+import dqlite
 from dqlite import transfer
 from dqlite._node.diagnostics import executable
 
@@ -90,3 +91,11 @@ def test_checks_report_the_bytes_that_they_have_read(url, tmp_path, compress):
         assert max(it.done for it in seen if it.phase == "checking") > size * 0.9
     assert saving[-1].done == saving[-1].total == size
     assert saved.sha256 == hashlib.sha256((tmp_path / "new").read_bytes()).hexdigest()
+
+
+def test_pages_that_lack_the_memory_for_one_entry_go_through_a_draft(tmp_path, addresses, csv):
+    (address,) = addresses(1)
+    with dqlite.Node(address, tmp_path / "node", memory_limit_bytes=16 << 20) as node:
+        assert load(csv, f"dqlite://{address}/app")["method"] == "pages"
+        with node.connect("app") as conn:
+            assert conn.fetchval("SELECT count(*) FROM t") == len(ROWS)

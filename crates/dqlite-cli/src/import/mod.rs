@@ -235,6 +235,7 @@ impl CheckedFile<'_> {
                 config,
                 image,
                 options,
+                prefers_rows_to_failure: self.loaded.is_some(),
             };
             if let Some(copied) = pages.run(progress)? {
                 return Ok(copied);

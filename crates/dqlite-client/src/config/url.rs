@@ -54,14 +54,12 @@ impl Config {
                 "max_staleness" => {
                     config = config.with_max_staleness(duration(&value).map_err(wrong)?);
                 }
-                "leader_fallback" => {
-                    config = config.with_leader_fallback(value == "1" || value == "true");
-                }
+                "leader_fallback" => config = config.with_leader_fallback(is_true(&value)),
                 "address" if scheme == "dqlite+unix" => {
                     let path = absolute(rest).map_err(wrong)?;
                     config.hosts = vec![Address::unix(path, Some(Address::parse(&value)?))];
                 }
-                "save" if scheme == "file" => save = value == "1" || value == "true",
+                "save" if scheme == "file" => save = is_true(&value),
                 #[cfg(feature = "tls")]
                 _ if secret.take(key, &value) => {}
                 #[cfg(feature = "tls")]
@@ -122,6 +120,10 @@ impl Config {
             None => self,
         })
     }
+}
+
+fn is_true(value: &str) -> bool {
+    value == "1" || value == "true"
 }
 
 #[cfg(feature = "yaml")]

@@ -238,6 +238,14 @@ impl StateMachine for Machine {
     }
 }
 
+impl StoreHost {
+    /// Returns true if pages of this size, which are not in memory yet, cannot form one entry.
+    pub(crate) fn lacks_memory_for_entry(&self, bytes: u64) -> bool {
+        let needed_bytes = bytes.saturating_mul(COPIES + 1);
+        bytes > self.sizes.spill_bytes && !self.memory.has_room(needed_bytes, Need::Growth)
+    }
+}
+
 impl dqlite_store::Host for StoreHost {
     fn entry_ready(&self) {
         self.raft.wake();

@@ -115,7 +115,7 @@ impl Leader<'_> {
         check_disks(self.replica)?;
         let state = self.replica.store.stored_state(source);
         let bytes = state.ok_or(Error::NoDatabase)?.bytes();
-        let transfer = Transfer::choose(bytes, || check_members(self.replica))?;
+        let transfer = self.choose_transfer(bytes)?;
         target.copy(source, existing, transfer)?;
         tracing::info!("the database {name:?} is now a copy of {source:?}");
         Ok(Response::Empty)
@@ -125,7 +125,7 @@ impl Leader<'_> {
         let target = self.target(name)?;
         check_disks(self.replica)?;
         self.check_disk_space(bytes)?;
-        let transfer = Transfer::choose(bytes, || check_members(self.replica))?;
+        let transfer = self.choose_transfer(bytes)?;
         let mut upload = Upload::begin(target, bytes, existing, transfer)?;
         let (mut request, mut checksum) = (Request::default(), crc32fast::Hasher::new());
         let limit = self.shared.max_request_bytes - 2 * PAGE_BYTES;
@@ -149,6 +149,17 @@ impl Leader<'_> {
         upload.finish()?;
         tracing::info!("the database {name:?} was restored from a file of {bytes} bytes");
         Ok(wants(0))
+    }
+
+    fn choose_transfer(&self, bytes: u64) -> Result<Transfer, Failure> {
+        let Replica {
+            store, resources, ..
+        } = self.replica;
+
+        // Only with the page file does a reference need less memory than an entry.
+        let is_paged = store.is_paged(store.bytes().saturating_add(bytes));
+        let lacks_memory = is_paged && resources.lacks_memory_for_entry(bytes);
+        Transfer::choose(bytes, lacks_memory, || check_members(self.replica))
     }
 
     /// Waits until this node may write.

@@ -45,10 +45,14 @@ pub enum Transfer {
 }
 
 impl Transfer {
-    /// Chooses by the size. Fails with the reason why a member cannot apply a reference, if no
-    /// entry is large enough.
-    pub fn choose<E>(bytes: u64, check_members: impl FnOnce() -> Result<(), E>) -> Result<Self, E> {
-        if bytes <= PREFERRED_MAX_ENTRY_BYTES {
+    /// Chooses by the size, and by whether an entry of that size would lack memory. Fails with the
+    /// reason why a member cannot apply a reference, if no entry is large enough.
+    pub fn choose<E>(
+        bytes: u64,
+        lacks_memory: bool,
+        check_members: impl FnOnce() -> Result<(), E>,
+    ) -> Result<Self, E> {
+        if bytes <= PREFERRED_MAX_ENTRY_BYTES && !lacks_memory {
             return Ok(Self::Entry);
         }
 

@@ -244,9 +244,12 @@ fn restore_refuses_files_that_nodes_cannot_open() {
 
 #[test]
 fn only_large_databases_need_the_consent_of_all_members() {
-    let choose = |mebibytes: u64, members| Transfer::choose(mebibytes << 20, || members);
+    let choose = |mebibytes: u64, members| Transfer::choose(mebibytes << 20, false, || members);
     assert_eq!(choose(64, Ok(())), Ok(Transfer::Entry));
     assert_eq!(choose(65, Ok(())), Ok(Transfer::Reference));
     assert_eq!(choose(390, Err("old")), Ok(Transfer::Entry));
     assert_eq!(choose(400, Err("old")), Err("old"));
+
+    let without_memory = Transfer::choose(1 << 20, true, || Ok::<_, ()>(()));
+    assert_eq!(without_memory, Ok(Transfer::Reference));
 }

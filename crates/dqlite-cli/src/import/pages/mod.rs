@@ -28,13 +28,16 @@ pub(crate) use self::image::Image;
 /// Refusals after which rows can be copied: no administration rights, an older or silent member, a
 /// small `max_frame_bytes`, and a target that is not empty, which the row copy judges more closely.
 const DECLINES: [Code; 4] = [Code::AUTH, Code::NOTFOUND, Code::TOOBIG, Code::CONSTRAINT];
-const NOT_A_PART: &str = ". The database has its former content or the whole file, never a part";
+const NOT_A_PART: &str = ". The database has its former content or the whole file, never a part; \
+    look which before you repeat the command";
 
 /// An upload in progress.
 pub(crate) struct PageCopy<'a> {
     pub(crate) config: &'a Config,
     pub(crate) image: &'a Image<'a>,
     pub(crate) options: CopyOptions,
+    /// True for a table of a text file, whose rows also fit where its pages lack memory or space.
+    pub(crate) prefers_rows_to_failure: bool,
 }
 
 /// The end of one upload.
@@ -106,6 +109,7 @@ impl PageCopy<'_> {
                 Attempt::Failed(Failure::from(cause).context("cannot read the file"))
             }
             (_, Some(code)) if DECLINES.contains(&code) => Attempt::Declined(error),
+            (_, Some(Code::FULL)) if self.prefers_rows_to_failure => Attempt::Declined(error),
             _ if error.outcome() == Outcome::Unknown => Attempt::Unknown(error.into()),
             _ => Attempt::Failed(error.into()),
         })

@@ -6,7 +6,7 @@
 )]
 
 use dqlite::proto::{Value, ValueRef};
-use dqlite::{Node, Outcome};
+use dqlite::{Node, NodeBuilder, Outcome};
 use dqlite_client::blocking::Connection;
 use dqlite_client::{Address, Config};
 use dqlite_testkit::ports;
@@ -23,12 +23,14 @@ struct Served {
 
 impl Served {
     fn start() -> Self {
+        Self::start_with(|builder| builder)
+    }
+
+    fn start_with(configure: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Self {
         let directory = TempDir::new().unwrap();
         let address = ports::free_address().unwrap();
-        let node = Node::builder(address.clone(), directory.path().join("node"))
-            .executable(EXECUTABLE)
-            .start()
-            .unwrap();
+        let builder = Node::builder(address.clone(), directory.path().join("node"));
+        let node = configure(builder).executable(EXECUTABLE).start().unwrap();
         let config = Config::new([Address::parse(&address).unwrap()]);
         let connection = Connection::open(&config).unwrap();
         Self {
