@@ -155,8 +155,8 @@ pub(crate) fn failure(
         .error();
 
     if let Some(holder) = holder {
-        // The error is complete without its note.
-        let _ = error.value(py).call_method1("add_note", (escape(holder),));
+        // The error is complete without its note. Python 3.10 has no `add_note`.
+        let _ = error.value(py).setattr("__notes__", vec![escape(holder)]);
     }
     error
 }

@@ -13,7 +13,7 @@ TOUCH = "UPDATE t SET state = state WHERE id <= ?"
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    """A statement may record 16 MiB here, and a transaction 32 MiB."""
+    """A statement may record 26 MiB here, and a transaction 32 MiB."""
     (address,) = free_addresses(1)
     with dqlite.Node(address, tmp_path_factory.mktemp("node"), memory_limit_bytes=64 << 20) as node:
         yield node
@@ -24,7 +24,7 @@ def db(node):
     with node.connect("app") as conn:
         conn.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, state UNIQUE, body)")
         conn.execute("CREATE TABLE other (n)")
-        for number in range(1, 11):
+        for number in range(1, 15):
             conn.execute("INSERT INTO t VALUES (?1, ?1, zeroblob(1 << 20))", number)
         conn.track_changes("t")
         conn.track_changes("other")
@@ -40,21 +40,43 @@ def test_only_the_large_statement_loses_its_rows(db):
     cursor = db.change_cursor()
     with db.transaction():
         db.execute("INSERT INTO other VALUES (1)")
-        assert db.execute(TOUCH, 10).rowcount == 10
-        assert db.fetchval("SELECT changes()") == 10
+        assert db.execute(TOUCH, 14).rowcount == 14
+        assert db.fetchval("SELECT changes()") == 14
         db.execute(TOUCH, 1)
-    db.execute(TOUCH, 10)
+    db.execute(TOUCH, 14)
 
     assert reports(db, cursor) == [(["other", "t"], ["t"]), ([], ["t"])]
+
+
+def test_statement_within_its_limit_gives_all_rows_in_order(db):
+    cursor = db.change_cursor()
+    db.execute(TOUCH, 12)
+
+    (transaction,) = db.changes(cursor)
+    assert [change.new["id"] for change in transaction.changes] == list(range(1, 13))
+    assert not transaction.altered
+
+
+def test_narrow_rows_count_with_their_size_in_the_feed(node):
+    count = 360_000
+    with node.connect("narrow", timeout=300) as conn:
+        conn.execute("CREATE TABLE event (id INTEGER PRIMARY KEY)")
+        conn.track_changes("event")
+        cursor = conn.change_cursor()
+        numbers = "WITH RECURSIVE c(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c LIMIT ?)"
+        conn.execute(f"{numbers} INSERT INTO event SELECT i FROM c", count)
+
+        (transaction,) = conn.changes(cursor)
+        assert (len(transaction.changes), list(transaction.altered)) == (count, [])
 
 
 def test_report_is_repeated_after_a_rollback_to_a_savepoint(db):
     cursor = db.change_cursor()
     with db.transaction():
         db.execute("SAVEPOINT before")
-        db.execute(TOUCH, 10)
+        db.execute(TOUCH, 14)
         db.execute("ROLLBACK TO before")
-        db.execute(TOUCH, 10)
+        db.execute(TOUCH, 14)
 
     assert reports(db, cursor) == [([], ["t"])]
 
@@ -63,7 +85,7 @@ def test_report_is_repeated_after_a_rollback_to_a_savepoint(db):
 def test_failed_statement_is_reported_if_it_is_kept(db, resolution, expected):
     cursor = db.change_cursor()
     with pytest.raises(dqlite.IntegrityError):
-        db.execute(f"UPDATE OR {resolution} t SET state = iif(id = 10, -1, -id)")
+        db.execute(f"UPDATE OR {resolution} t SET state = iif(id = 14, -1, -id)")
 
     assert reports(db, cursor) == expected
 

@@ -88,6 +88,23 @@ def test_changes_of_a_whole_table_give_the_results_of_sqlite(node):
         assert conn.fetchval("PRAGMA temp_store") == 2
 
 
+@pytest.mark.parametrize("has_temporary_table", [False, True])
+def test_vacuum_after_a_rename_needs_no_memory_and_keeps_temporary_tables(
+    node, has_temporary_table
+):
+    with node.connect("app", timeout=300) as conn:
+        fill(conn)
+        conn.execute("PRAGMA temp_store = MEMORY")
+        conn.execute("ALTER TABLE item RENAME TO renamed")
+        if has_temporary_table:
+            conn.execute("DELETE FROM renamed WHERE id > 10")
+            conn.execute("CREATE TEMP TABLE note (x)")
+        conn.execute("VACUUM")
+
+        assert conn.fetchval("SELECT count(*) FROM sqlite_temp_schema") == has_temporary_table
+        assert conn.fetchval("PRAGMA temp_store") == 2
+
+
 def test_rollback_changes_nothing_and_frees_the_temporary_file(node):
     with node.connect("app", timeout=300) as conn, node.connect("app") as reader:
         fill(conn)

@@ -261,9 +261,33 @@ impl Connection {
         }
     }
 
-    /// Returns true if the connection has neither temporary tables nor an attached database.
+    /// Returns true if the connection has opened no temporary database, and has attached none.
+    /// SQLite also opens the temporary database without need, as for `ALTER TABLE … RENAME`.
     pub fn has_only_main(&self) -> bool {
         vfs::has_only_main(&self.sqlite)
+    }
+
+    /// Returns true if the connection has temporary objects or an attached database. This may run
+    /// a query.
+    pub fn has_objects_outside_main(&self) -> bool {
+        self.uses_more_than_main("SELECT count(*) FROM sqlite_temp_schema")
+    }
+
+    /// Like [`Self::has_objects_outside_main`], but dropped temporary objects count too: the last
+    /// transaction may have dropped them.
+    pub fn may_have_written_outside_main(&self) -> bool {
+        self.uses_more_than_main("PRAGMA temp.schema_version")
+    }
+
+    /// The query gives 0 for an unused temporary database. A failure counts as use.
+    fn uses_more_than_main(&self, query: &str) -> bool {
+        if self.has_only_main() {
+            return false;
+        }
+
+        // The indexes 0 and 1 are those of `main` and `temp`.
+        let has_attached = self.sqlite.db_name(2).is_ok();
+        has_attached || self.sqlite.query_row(query, [], |row| row.get::<_, i64>(0)) != Ok(0)
     }
 
     /// Waits for the write lock on behalf of the next write, so that queries before it see the

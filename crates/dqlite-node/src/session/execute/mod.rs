@@ -360,10 +360,13 @@ impl<'a> Executor<'a> {
         &self,
         vacuum: impl FnOnce() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        if !self.replica.store.page_file().is_used() || !self.connection.has_only_main() {
+        let has_objects = || self.connection.has_objects_outside_main();
+        if !self.replica.store.page_file().is_used() || self.functions.without_calls(has_objects) {
             return vacuum();
         }
 
+        // The switch closes an open temporary database and resets the schemas. The prepared VACUUM
+        // refers to neither, and reads the schema again.
         let sqlite = self.connection.sqlite();
         let switch = || vacuum::use_temporary_files(sqlite);
         let has_switched = self.functions.without_calls(switch) == Ok(true);
@@ -467,7 +470,8 @@ impl<'a> Executor<'a> {
         // A large commit can fail after SQLite has committed the temporary tables. A client that
         // went on with those would see a part of its transaction.
         let is_refusal = [Code::FULL, Code::INTERRUPT, Code::IOERR].contains(&failure.code);
-        if is_refusal && has_succeeded_in_sqlite && !self.connection.has_only_main() {
+        let has_written = || self.connection.may_have_written_outside_main();
+        if is_refusal && has_succeeded_in_sqlite && self.functions.without_calls(has_written) {
             return Failure::ending_session(failure.message);
         }
         failure

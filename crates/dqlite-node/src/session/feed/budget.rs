@@ -2,7 +2,6 @@
 //!
 //! The rows of a statement wait in the node's memory, and a reader holds those of a transaction.
 
-const MAX_STATEMENT_BYTES: usize = 128 << 20;
 const MAX_TRANSACTION_BYTES: usize = 400 << 20;
 
 /// The limits of a node. The default is that of a node without a memory limit.
@@ -14,10 +13,10 @@ pub(super) struct Budget {
 /// What one statement may collect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Allowance {
-    /// The bytes of the old and new rows.
+    /// The bytes of the old and new rows, as the log has them.
     pub(super) row_bytes: usize,
-    /// The same with the collector's own lists, which are larger than narrow rows.
-    pub(super) memory_bytes: usize,
+    /// The memory for rows that are not encoded yet, with the collector's lists of them.
+    pub(super) listed_bytes: usize,
 }
 
 impl Budget {
@@ -26,11 +25,14 @@ impl Budget {
         let limit = self.memory_limit.and_then(|it| it.try_into().ok());
         let limit = limit.unwrap_or(usize::MAX);
         let of_transaction = MAX_TRANSACTION_BYTES.min(limit / 2);
+        // No commit in one entry that grows its database is larger: three times its pages must fit
+        // into five quarters of the limit. The cache and the log need most of the rest.
+        let of_statement = limit / 12 * 5;
 
         Allowance {
-            row_bytes: MAX_STATEMENT_BYTES.min(of_transaction.saturating_sub(recorded_bytes)),
-            // The rows exist twice while they are encoded.
-            memory_bytes: limit / 4,
+            row_bytes: of_statement.min(of_transaction.saturating_sub(recorded_bytes)),
+            // These rows exist twice while they are encoded.
+            listed_bytes: limit / 5,
         }
     }
 }
@@ -41,19 +43,19 @@ mod tests {
 
     #[test]
     fn allowance_follows_the_memory_limit_and_the_earlier_statements() {
-        for (limit, recorded, rows, memory) in [
-            (64, 0, 32, 16),
-            (64, 30, 2, 16),
-            (64, 33, 0, 16),
-            (2048, 0, 128, 512),
-            (2048, 300, 100, 512),
+        for (limit, recorded, rows, listed) in [
+            (60, 0, 25, 12),
+            (60, 28, 2, 12),
+            (60, 31, 0, 12),
+            (2000, 0, 400, 400),
+            (2000, 300, 100, 400),
         ] {
             let budget = Budget {
                 memory_limit: Some(limit << 20),
             };
             let expected = Allowance {
                 row_bytes: rows << 20,
-                memory_bytes: memory << 20,
+                listed_bytes: listed << 20,
             };
             assert_eq!(budget.allowance(recorded << 20), expected);
         }

@@ -17,6 +17,9 @@ use super::tracking::{Key, Table, Tracking};
 use crate::session::bind::{from_sqlite, to_sqlite};
 use crate::session::failures::of_sqlite;
 
+/// A statement that has outgrown its lists is encoded in parts of this size.
+const PART_BYTES: usize = 1 << 20;
+
 pub(super) struct Collector {
     tables: Vec<Arc<Table>>,
     dropped: Dropped,
@@ -48,6 +51,10 @@ enum Dropped {
 
 #[derive(Default)]
 pub(super) struct ChangedRows {
+    /// The earlier rows of a large statement, as the log has them. They are in no run.
+    encoded: Vec<u8>,
+    /// The tables of `encoded`.
+    encoded_tables: BTreeSet<String>,
     runs: Vec<Run>,
     /// The old and new rows of all runs.
     images: Vec<Image>,
@@ -115,6 +122,9 @@ impl Collector {
                     self.collected = Err(failure);
                 } else if rows.exceed(self.allowance) {
                     self.collected = Ok(Collected::Tables(rows.table_names()));
+                } else if rows.lists_are_full(self.allowance) {
+                    rows.encoded_tables = rows.table_names();
+                    rows.encode_runs();
                 }
             }
             Ok(Collected::Tables(names)) if !names.contains(&table.name) => {
@@ -131,17 +141,28 @@ impl Collector {
 }
 
 impl ChangedRows {
-    pub(super) fn encode(self, data: &mut Vec<u8>) {
-        for run in self.runs {
-            let (table, rows) = (&run.table, &self.bytes[run.bytes]);
-            format::put_changes(data, (&table.name, &table.names), &run.operations, rows);
-        }
+    pub(super) fn encode(mut self) -> Vec<u8> {
+        self.encode_runs();
+        self.encoded
+    }
+
+    /// Returns true if the lists still have all rows, as [`Self::are_kept`] needs.
+    pub(super) const fn are_listed(&self) -> bool {
+        self.encoded.is_empty()
+    }
+
+    pub(super) fn table_names(&self) -> BTreeSet<String> {
+        let mut names: BTreeSet<_> = self.runs.iter().map(|run| &run.table.name).collect();
+        names.extend(&self.encoded_tables);
+        names.into_iter().cloned().collect()
     }
 
     /// Returns true if a failed statement has left its changes in the transaction, as with
     /// `OR FAIL`. SQLite keeps all or none, and does not say which. So this looks for one version
     /// of a row that the statement has added or removed.
     pub(super) fn are_kept(&self, sqlite: &Connection) -> Result<bool, Failure> {
+        debug_assert!(self.are_listed());
+
         // A version that the statement has added and removed again has the balance 0, and proves
         // nothing. An update from 1 to 2 and back leaves the same table whether it is kept or not.
         let mut balances = HashMap::new();
@@ -167,16 +188,32 @@ impl ChangedRows {
         Ok(is_there == was_added)
     }
 
-    fn exceed(&self, allowance: Allowance) -> bool {
+    const fn exceed(&self, allowance: Allowance) -> bool {
         // A trigger can begin a run with each row, and the log has the column names of each run.
-        let lists = self.runs.len() * size_of::<Run>() + self.images.len() * size_of::<Image>();
-        self.bytes.len() > allowance.row_bytes
-            || self.bytes.len() + self.name_bytes + lists > allowance.memory_bytes
+        self.encoded.len() + self.bytes.len() + self.name_bytes > allowance.row_bytes
     }
 
-    fn table_names(&self) -> BTreeSet<String> {
-        let names: BTreeSet<_> = self.runs.iter().map(|run| &run.table.name).collect();
-        names.into_iter().cloned().collect()
+    const fn lists_are_full(&self, allowance: Allowance) -> bool {
+        let lists = self.runs.len() * size_of::<Run>() + self.images.len() * size_of::<Image>();
+        let limit = if self.are_listed() {
+            allowance.listed_bytes
+        } else {
+            PART_BYTES
+        };
+        self.bytes.len() + self.name_bytes + lists > limit
+    }
+
+    /// Encodes the runs and frees their lists, which are larger than narrow rows.
+    fn encode_runs(&mut self) {
+        self.images = Vec::new();
+        self.name_bytes = 0;
+        let bytes = mem::take(&mut self.bytes);
+
+        for run in mem::take(&mut self.runs) {
+            let (table, rows) = (&run.table, &bytes[run.bytes]);
+            let data = &mut self.encoded;
+            format::put_changes(data, (&table.name, &table.names), &run.operations, rows);
+        }
     }
 
     fn add(&mut self, table: &Arc<Table>, change: &Preupdate<'_>) -> Result<(), Failure> {
@@ -190,7 +227,7 @@ impl ChangedRows {
         // A change continues the last run if that run is of the same table.
         let last = self.runs.pop_if(|run| Arc::ptr_eq(&run.table, table));
         if last.is_none() {
-            let columns: usize = table.names.names().iter().map(|it| it.len()).sum();
+            let columns: usize = table.names.names().iter().map(String::len).sum();
             self.name_bytes += table.name.len() + columns;
         }
         let mut run = last.unwrap_or_else(|| Run {

@@ -214,12 +214,13 @@ impl<'a> Feed<'a> {
         // The writes may be those of earlier statements, or the node's own to `sqlite_sequence`.
         let mut data = Vec::new();
         match collected? {
-            Collected::Rows(rows) => {
+            Collected::Rows(rows) if has_succeeded || rows.are_listed() => {
                 if has_succeeded || rows.are_kept(sqlite)? {
-                    rows.encode(&mut data);
+                    data = rows.encode();
                 }
             }
             // Nothing shows whether a failed statement was kept, and a needless report is harmless.
+            Collected::Rows(rows) => self.report_unrecorded(rows.table_names(), &mut data),
             Collected::Tables(names) => self.report_unrecorded(names, &mut data),
         }
         self.follow_schema(verb, &mut data).map_err(of_sqlite)?;
