@@ -8,11 +8,14 @@
 //!
 //! The node keeps its vote and its other databases throughout. It never gives up a block, so an
 //! error that passes leaves no trace, however long it has lasted.
+//!
+//! A draft is repaired only in place, and is never reported: nobody can restore or drop it, and its
+//! damage shows in the database that gets its pages. It has a record for the sake of offers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use dqlite_store::{BlockRequest, Damage, MAX_REQUESTED_BLOCKS, Repair, Snapshot, Store};
+use dqlite_store::{BlockRequest, Damage, MAX_REQUESTED_BLOCKS, Repair, Snapshot, Store, is_draft};
 use parking_lot::Mutex;
 
 /// An error of the system counts as damage when so many rounds in a row have met it.
@@ -188,6 +191,7 @@ fn repair_database(
     members: &mut dyn Members,
     round: &mut Round,
 ) -> Option<Record> {
+    let is_visible = !is_draft(all_damage[0].database());
     let counts_errors = record.failed_rounds + 1 >= PASSING_ROUNDS;
     let mut repaired = None;
     let mut first_loss = None;
@@ -222,7 +226,7 @@ fn repair_database(
     }
 
     // Damage that was reported before gets its own message when it ends.
-    if record.text.is_none() {
+    if is_visible && record.text.is_none() {
         round.repaired.extend(repaired.map(ToString::to_string));
     }
     if !is_pending {
@@ -230,7 +234,8 @@ fn repair_database(
     }
 
     // A round that leaves the peers alone keeps its place among the pages.
-    if !record.asks_peers() && (record.text.is_some() || first_loss.is_none()) {
+    let rests = !record.asks_peers() && (record.text.is_some() || first_loss.is_none());
+    if rests || !is_visible {
         record.failed_rounds += 1;
         round.is_stuck = true;
         return Some(record);
@@ -253,16 +258,20 @@ fn repair_database(
         && let Some((damage, reason)) = first_loss
     {
         record.text = Some(damage.to_string());
-        let obstacle = match rewritten {
-            Ok(true) => "the node fetches the pages from the other members".to_owned(),
-            Ok(false) => "no other member has supplied the pages".to_owned(),
-            Err(obstacle) => format!("the leader has not supplied the pages: {obstacle}"),
-        };
+        let obstacle = describe_rewrite(&rewritten);
         round
             .damaged
             .push(format!("{damage} is damaged ({reason}); {obstacle}"));
     }
     Some(record)
+}
+
+fn describe_rewrite(rewritten: &io::Result<bool>) -> String {
+    match rewritten {
+        Ok(true) => "the node fetches the pages from the other members".to_owned(),
+        Ok(false) => "no other member has supplied the pages".to_owned(),
+        Err(obstacle) => format!("the leader has not supplied the pages: {obstacle}"),
+    }
 }
 
 /// Tries to write each block again in its place. Returns the results in the order of the damage.

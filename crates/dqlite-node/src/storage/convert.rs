@@ -37,8 +37,8 @@ pub fn to_format_1(path: &Path) -> Result<Option<u64>, HostError> {
     }
     if let Some(index) = last_reference(&loaded) {
         return Err(fail(io::Error::other(format!(
-            "entry {index} of the log is a large copy, restore or transaction, which older versions \
-             cannot apply; nothing was converted. Start the node, stop it after its next \
+            "entry {index} of the log is a large copy, restore or transaction, which older \
+             versions cannot apply; nothing was converted. Start the node, stop it after its next \
              snapshot, a few seconds later, and convert again"
         ))));
     }
@@ -78,13 +78,15 @@ fn last_reference<T>(loaded: &Loaded<T>) -> Option<u64> {
 
 /// Adds the next step to the reason why the snapshot of format 1 could not be written.
 fn with_advice(reason: &io::Error) -> io::Error {
+    let repair = "start the node, so that another member repairs that database, or restore or drop \
+                  it. Stop the node after its next snapshot, a few seconds later";
     let advice = if is_lack_of_space(reason) {
         "free space for a compressed copy of the data, or start the node and drop a database"
+            .to_owned()
     } else if reason.kind() == io::ErrorKind::InvalidData {
-        "start the node, so that another member repairs that database, or restore or drop it. \
-         Stop the node after its next snapshot, a few seconds later"
+        repair.to_owned()
     } else {
-        "check the disk"
+        format!("check the disk. If a read error in a database lasts, {repair}")
     };
     let text = format!("{reason}; nothing was converted: {advice}, and convert again");
     io::Error::new(reason.kind(), text)

@@ -76,7 +76,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Returns true for damage within the page file. The problem then names a database.
+    /// Returns true for damage within the page file. The problem then tells whose pages they are.
     pub fn is_about_pages(&self) -> bool {
         self.subject == names::PAGES
     }
@@ -198,6 +198,8 @@ impl Inspection {
         let advice = "check the disk; a running node repairs this from a second copy or another \
                       member; without one, restore or drop the database";
         for (name, state) in stored.databases() {
+            let is_draft = dqlite_store::is_draft(name);
+            let max_listed = if is_draft { 0 } else { MAX_LISTED_PAGES };
             let mut count = 0;
             for checked_pages in (0..state.page_count()).step_by(CHECKED_PAGES as usize) {
                 let database = name.to_owned();
@@ -208,13 +210,19 @@ impl Inspection {
                 let pages = CHECKED_PAGES.min(state.page_count() - checked_pages);
 
                 let (damage, _) = stored.check(&position, pages);
-                for reason in damage.iter().take(MAX_LISTED_PAGES.saturating_sub(count)) {
+                for reason in damage.iter().take(max_listed.saturating_sub(count)) {
                     self.find(Severity::Damage, names::PAGES, reason.to_string(), advice);
                 }
                 count += damage.len();
             }
 
-            if count > MAX_LISTED_PAGES {
+            if is_draft && count > 0 {
+                // An entry behind the snapshot may commit the draft, so its damage can cost data.
+                let problem = "pages of a large transaction or restore are damaged".to_owned();
+                let advice = "check the disk, and start the node: it names the database if these \
+                              pages were committed";
+                self.find(Severity::Damage, names::PAGES, problem, advice);
+            } else if count > MAX_LISTED_PAGES {
                 let name = String::from_utf8_lossy(name);
                 let more = count - MAX_LISTED_PAGES;
                 let problem = format!("the database {name:?}: {more} more blocks are damaged");
@@ -223,7 +231,8 @@ impl Inspection {
         }
         self.damaged_slots.extend(stored.failed_slots());
 
-        for name in stored.with_indirect_links() {
+        let names = stored.with_indirect_links().into_iter();
+        for name in names.filter(|name| !dqlite_store::is_draft(name)) {
             let name = String::from_utf8_lossy(name);
             let problem = format!("a checkpoint could not read a table of the database {name:?}");
             let advice = "run the node until it has rewritten those pages; a downgrade before that \

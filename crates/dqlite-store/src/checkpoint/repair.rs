@@ -21,15 +21,19 @@ use crate::store::Store;
 /// A check reads the slots of so many pages together.
 const CHECKED_PAGES: u32 = 1024;
 
+/// An inner node that cannot be reached or read, and the reason.
+type Obstacle = (TreePosition, io::Error);
+
 /// A damaged block of a database's committed state.
 pub struct Damage {
     database: Vec<u8>,
     position: TreePosition,
-    /// `None` for a first page that the state has lost, whatever its slots have.
+    /// `None` for a first page that the state has lost, whatever its slots have. Also `None` for an
+    /// inner node whose read error hides noted blocks.
     block: Option<Block>,
     /// No sweep frees the block's slots before the repair has written them.
     state: State,
-    /// Why no part of the page file could be read when the damage was taken.
+    /// Why the page file, or that inner node, could not be read when the damage was taken.
     file_error: Option<String>,
 }
 
@@ -46,7 +50,8 @@ pub enum Repair {
     Lost(io::Error),
     /// The system reports an error for the block, which may pass.
     Unreadable(io::Error),
-    /// The system reports an error for the whole file, so new slots would not help.
+    /// The system reports an error for the whole file, or for the way to the block. So new slots
+    /// for the block would not help.
     FileUnreadable(io::Error),
 }
 
@@ -175,12 +180,48 @@ impl Store {
 
             // Copies of a database share blocks, so one block can damage several.
             let Some(tree) = state.base() else { continue };
-            let mut blocks: Vec<Block> = noted.iter().flat_map(|it| successors(tree, it)).collect();
+            let (mut blocks, obstacle) = self.noted_in(tree, &noted);
             blocks.sort_unstable_by_key(|block| (block.position.first_page(), *block));
             blocks.dedup();
             found.extend(blocks.into_iter().map(|it| damage(it.position, Some(it))));
+
+            // Without this entry, the database would count as repaired until the error passes.
+            if let Some((position, reason)) = obstacle {
+                found.push(Damage {
+                    file_error: Some(reason.to_string()),
+                    ..damage(position, None)
+                });
+            }
         }
         found
+    }
+
+    /// The blocks of a tree that have noted damage, and the first read error that hides any. The
+    /// hidden blocks stay noted.
+    fn noted_in(&self, tree: &Tree, noted: &BTreeSet<Block>) -> (Vec<Block>, Option<Obstacle>) {
+        let mut blocks = Vec::new();
+        let mut obstacles: Vec<Obstacle> = Vec::new();
+
+        for block in noted.iter().filter(|it| tree.contains(it.position)) {
+            // A read of a bad sector can take seconds, so the siblings do not repeat it.
+            let position = block.position;
+            let hides = |(node, _): &Obstacle| *node != position && node.covers(position);
+            if obstacles.iter().any(hides) {
+                self.page_file.note_damage(block);
+                continue;
+            }
+
+            match successors(tree, block) {
+                Ok(found) => blocks.extend(found),
+                // The failed read has noted the lost node, whose repair covers all below it.
+                Err((_, reason)) if reason.kind() == ErrorKind::InvalidData => {}
+                Err(obstacle) => {
+                    self.page_file.note_damage(block);
+                    obstacles.push(obstacle);
+                }
+            }
+        }
+        (blocks, obstacles.into_iter().next())
     }
 
     /// Asks for a checkpoint, because the roots have damage that the committed states lack.
@@ -279,15 +320,17 @@ fn lost_or_unreadable(reason: io::Error) -> Repair {
 
 /// The blocks of a tree that have the damage of a noted one: that block, or the indirect links
 /// that a checkpoint has put in its place.
-fn successors(tree: &Tree, noted: &Block) -> Vec<Block> {
-    match tree.linked_block(noted.position) {
-        Ok(block) if block == *noted => vec![block],
-        Ok(_) if noted.position.level > 0 => {
-            let mut children = tree.children(noted.position).unwrap_or_default();
+fn successors(tree: &Tree, noted: &Block) -> Result<Vec<Block>, Obstacle> {
+    let position = noted.position;
+    match tree.linked_block(position) {
+        Ok(block) if block == *noted => Ok(vec![block]),
+        Ok(_) if position.level > 0 => {
+            let mut children = tree.children(position).map_err(|it| (position, it))?;
             children.retain(|child| child.holder().is_some());
-            children
+            Ok(children)
         }
-        _ => Vec::new(),
+        Ok(_) => Ok(Vec::new()),
+        Err(reason) => Err((position.ancestor(position.level + 1), reason)),
     }
 }
 

@@ -4,14 +4,22 @@
 //! sweep after a start would free its slot, and the next checkpoint would lose a page there.
 //!
 //! The file has a u32 for each slot, and is only a hint: a sweep reads each such slot again before
-//! it frees the slot. So wrong numbers do no harm, and no error of this file fails a sweep.
+//! it frees the slot. So wrong numbers do no harm, and no error of this file fails a sweep. While
+//! the file cannot be read, it stays as it is, and a sweep reads all slots that it frees.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering;
 
-use super::blocks::{Blocks, check_access};
+use dqlite_log::replace_file;
+
+use super::blocks::{Blocks, check_access, offset};
 use super::file::{PageFile, Swept};
+use super::space::Slots;
+use crate::page::pool::PAGE_BYTES;
 use crate::sync::lock;
+
+/// Without the list, a sweep reads so many adjacent slots in one call.
+const SLOTS_PER_READ: u32 = 64;
 
 impl PageFile {
     /// The name of the file with the slots in which a read has failed.
@@ -27,14 +35,35 @@ impl PageFile {
         self.write_failed_slots(blocks, &mut swept);
     }
 
-    /// Adds the slots of the former process, at the first call.
-    pub(super) fn recall_failed_slots(&self, blocks: &Blocks, swept: &mut Swept) {
+    /// Takes the slots that cannot be read out of the garbage of a sweep, and saves them.
+    pub(super) fn spare_failed_slots(
+        &self,
+        blocks: &Blocks,
+        swept: &mut Swept,
+        garbage: &mut Slots,
+    ) {
+        self.recall_failed_slots(blocks, swept);
+        if swept.saved_slots.is_none() {
+            find_failed_slots(blocks, garbage);
+        }
+
+        blocks.keep_bad_sectors(garbage);
+        self.write_failed_slots(blocks, swept);
+    }
+
+    /// Adds the slots of the former process, once. After an error, the next call tries again.
+    fn recall_failed_slots(&self, blocks: &Blocks, swept: &mut Swept) {
         if swept.saved_slots.is_some() {
             return;
         }
 
         let end = self.slots.load(Ordering::Relaxed);
-        let saved = self.read_failed_slots(end).unwrap_or_default();
+        let saved = match self.read_failed_slots(end) {
+            Ok(saved) => saved,
+            Err(reason) if reason.kind() == ErrorKind::NotFound => Vec::new(),
+            Err(_) => return,
+        };
+
         let mut failed = lock(&blocks.failed_slots);
         for bytes in saved.as_chunks().0 {
             // The set has a bit for each slot, so a damaged number could take 512 MiB.
@@ -47,10 +76,15 @@ impl PageFile {
     }
 
     /// After an error, as on a full disk, the next call tries again.
-    pub(super) fn write_failed_slots(&self, blocks: &Blocks, swept: &mut Swept) {
+    fn write_failed_slots(&self, blocks: &Blocks, swept: &mut Swept) {
+        // A file that was not read yet may have slots that this process does not know.
+        let Some(saved) = &swept.saved_slots else {
+            return;
+        };
+
         let failed = lock(&blocks.failed_slots).clone();
         let bytes: Vec<u8> = failed.iter().flat_map(u32::to_le_bytes).collect();
-        if swept.saved_slots.as_ref() == Some(&bytes) {
+        if *saved == bytes {
             return;
         }
 
@@ -74,8 +108,27 @@ impl PageFile {
             return self.directory.remove(Self::FAILED_SLOTS);
         }
 
-        let file = self.directory.create(Self::FAILED_SLOTS)?;
-        file.write_at(bytes, 0)?;
-        file.sync()
+        replace_file(&*self.directory, Self::FAILED_SLOTS, bytes)
+    }
+}
+
+/// Reads all these slots, and notes those of each read that fails.
+fn find_failed_slots(blocks: &Blocks, slots: &Slots) {
+    let mut bytes = Vec::new();
+    for run in slots.runs() {
+        for first in run.clone().step_by(SLOTS_PER_READ as usize) {
+            let count = (run.end - first).min(SLOTS_PER_READ);
+            bytes.resize(count as usize * PAGE_BYTES, 0);
+            if blocks.uncached.read_at(&mut bytes, offset(first)).is_ok() {
+                continue;
+            }
+
+            // The error may pass, so another sweep follows.
+            blocks.has_garbage.store(true, Ordering::Relaxed);
+            let mut failed = lock(&blocks.failed_slots);
+            for slot in first..first + count {
+                failed.insert(slot);
+            }
+        }
     }
 }

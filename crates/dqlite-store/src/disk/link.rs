@@ -218,7 +218,7 @@ impl TreePosition {
     }
 
     /// Returns true if `other` is this position, or lies below it.
-    pub(super) fn covers(self, other: Self) -> bool {
+    pub(crate) fn covers(self, other: Self) -> bool {
         other.level <= self.level && other.ancestor(self.level) == self
     }
 

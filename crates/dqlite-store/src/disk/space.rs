@@ -132,7 +132,7 @@ impl Slots {
     }
 
     /// The ranges of adjacent slots, in ascending order.
-    fn runs(&self) -> Vec<Range<u32>> {
+    pub(super) fn runs(&self) -> Vec<Range<u32>> {
         let mut runs: Vec<Range<u32>> = Vec::new();
         for slot in self.iter() {
             match runs.last_mut() {

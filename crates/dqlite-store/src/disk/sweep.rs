@@ -109,9 +109,7 @@ impl PageFile {
             blocks.has_garbage.store(true, Ordering::Relaxed);
         }
         let (mut garbage, kept) = found?;
-        self.recall_failed_slots(&blocks, &mut swept);
-        blocks.keep_bad_sectors(&mut garbage);
-        self.write_failed_slots(&blocks, &mut swept);
+        self.spare_failed_slots(&blocks, &mut swept, &mut garbage);
         debug_assert!(
             self.spares_all_tops(&garbage),
             "a sweep keeps each tree, also one that was written meanwhile"

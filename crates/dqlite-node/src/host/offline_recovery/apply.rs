@@ -5,12 +5,14 @@ use std::io::{self, Read as _};
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{mem, thread};
 
 use dqlite_log::names::PAGES;
+use dqlite_log::{Directory, SystemDirectory};
 use dqlite_proto::{NodeInfo, Role};
-use dqlite_store::{PAGE_BYTES, PageFile};
+use dqlite_store::{INTERNAL_DATABASE, PAGE_BYTES, PageFile, is_draft};
 use rustix::fs::{AtFlags, CWD, SeekFrom, StatxAttributes, StatxFlags, seek, statx};
 use rustix::io::Errno;
 
@@ -21,6 +23,7 @@ use crate::storage::damaged_data::LOST_TABLE;
 use crate::storage::data_dir::{DataDir, is_bootstrap};
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::inspection::{Inspection, claim, free, give_to_owner};
+use crate::storage::raft_log;
 use crate::time::unix_ms;
 
 /// Raft prepares segments of 24 MiB.
@@ -29,6 +32,8 @@ const SPARE_BYTES: u64 = 32 << 20;
 const PASSING_ERROR_TIME: Duration = Duration::from_secs(5);
 /// A failed block is read again at most so often.
 const MAX_RETRIES: u32 = 12;
+/// The disk counts as failed if it delivers none of so many blocks that the copy has.
+const PROBED_BLOCKS: usize = 64;
 
 /// The blocks that could not be read, and the reasons.
 type FailedBlocks = Vec<(Range<u64>, io::Error)>;
@@ -160,29 +165,53 @@ fn copy_data(source: &Inspection, copy: &Path) -> io::Result<()> {
         return Err(io::Error::new(io::ErrorKind::StorageFull, text));
     }
 
-    let mut read_error = None;
+    let mut read_errors = Vec::new();
     for entry in fs::read_dir(&source.path)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if !is_transient(&name) && entry.file_type()?.is_file() {
             let skipped = copy_file(&entry.path(), &copy.join(entry.file_name()))?;
-            read_error = read_error.or(skipped.map(|reason| (entry.path(), reason)));
+            read_errors.extend(skipped.map(|reason| (entry.path(), reason)));
         }
     }
 
     // A bad sector does no harm if nothing needs it, or if the operator has accepted its loss. Any
     // other error may pass, and must not cost intact data.
-    if let Some((file, reason)) = read_error
+    if let Some((file, reason)) = read_errors.first()
         && has_lost_more(&Inspection::read(copy)?, source)
     {
-        let text = format!(
-            "read {}: {reason}; the copy would lack data that was readable before. Check the \
-             disk, and recover again",
-            file.display()
-        );
-        return Err(io::Error::new(reason.kind(), text));
+        let effect = "the copy would lack data that was readable before";
+        return Err(refusal(file, reason, effect));
+    }
+
+    // A probe cannot see each outage: without direct I/O, the cache of the system answers it.
+    if let Some((file, reason)) = read_errors.iter().find(|(file, _)| file.ends_with(PAGES))
+        && has_lost_every_database(copy)?
+    {
+        return Err(refusal(file, reason, "the copy would lose every database"));
     }
     Ok(())
+}
+
+fn refusal(file: &Path, reason: &io::Error, effect: &str) -> io::Error {
+    let file = file.display();
+    let text = format!("read {file}: {reason}; {effect}. Check the disk, and recover again");
+    io::Error::new(reason.kind(), text)
+}
+
+/// Returns true if each of the users' databases has lost its first page or an inner node.
+fn has_lost_every_database(copy: &Path) -> io::Result<bool> {
+    let directory: Arc<dyn Directory> = Arc::new(SystemDirectory::at(copy)?);
+    let newest = raft_log::load(&directory)?.snapshot;
+    let Some(stored) = newest.and_then(|it| it.state.stored) else {
+        return Ok(false);
+    };
+
+    let lost = stored.with_lost_blocks();
+    let names = stored.databases().map(|(name, _)| name);
+    let of_users = names.filter(|name| !is_draft(name) && *name != INTERNAL_DATABASE.as_bytes());
+    let names: Vec<&[u8]> = of_users.collect();
+    Ok(!names.is_empty() && names.iter().all(|name| lost.contains(*name)))
 }
 
 /// A count of the damaged blocks would not do, because a lost inner node hides all damage below it.
@@ -194,12 +223,13 @@ fn has_lost_more(copy: &Inspection, source: &Inspection) -> bool {
 /// Leaves zeros in place of the blocks that cannot be read. Returns the error of such a block.
 fn copy_file(from: &Path, to: &Path) -> io::Result<Option<io::Error>> {
     let mut options = OpenOptions::new();
-    let mut file = options.write(true).create_new(true).mode(0o600).open(to)?;
+    options.read(true).write(true).create_new(true).mode(0o600);
+    let mut file = options.open(to)?;
     let mut source = File::open(from)?;
     file.set_len(source.metadata()?.len())?;
 
     // The holes of the page file stay holes.
-    let (mut end, mut data_bytes, mut failed) = (0, 0, Vec::new());
+    let (mut end, mut data, mut failed) = (0, Vec::new(), Vec::new());
     loop {
         let start = match seek(&source, SeekFrom::Data(end)) {
             Err(Errno::NXIO) => break,
@@ -208,7 +238,7 @@ fn copy_file(from: &Path, to: &Path) -> io::Result<Option<io::Error>> {
         end = seek(&source, SeekFrom::Hole(start))?;
         seek(&source, SeekFrom::Start(start))?;
         seek(&file, SeekFrom::Start(start))?;
-        data_bytes += end - start;
+        data.push(start..end);
 
         if io::copy(&mut (&mut source).take(end - start), &mut file).is_err() {
             failed.extend(copy_readable_blocks(&source, &file, start..end)?);
@@ -216,24 +246,44 @@ fn copy_file(from: &Path, to: &Path) -> io::Result<Option<io::Error>> {
     }
 
     let copy_block = |block| copy_readable_blocks(&source, &file, block);
-    let failed = retry(failed, PASSING_ERROR_TIME, copy_block)?;
-    file.sync_all()?;
-
-    let failed_bytes: u64 = failed.iter().map(|(it, _)| it.end - it.start).sum();
-    let Some((_, reason)) = failed.into_iter().next() else {
-        return Ok(None);
-    };
+    let mut failed = retry(failed, PASSING_ERROR_TIME, copy_block)?;
 
     // Bad sectors do not take a whole file. The inspection may have met the same outage, and the
     // copy would then pass for complete with zeros in place of all databases.
-    if failed_bytes == data_bytes && from.ends_with(PAGES) {
-        let text = format!(
-            "read {}: {reason}; no part of the file can be read. Check the disk, and recover again",
-            from.display()
-        );
-        return Err(io::Error::new(reason.kind(), text));
+    if let Some((_, reason)) = failed.first()
+        && from.ends_with(PAGES)
+    {
+        if !disk_delivers_pages(from, &file, &data)? {
+            let effect = "no part of the file can be read from the disk";
+            return Err(refusal(from, reason, effect));
+        }
+
+        // The outage may have ended between the last attempt and the probe.
+        failed = retry(failed, Duration::ZERO, copy_block)?;
     }
-    Ok(Some(reason))
+
+    file.sync_all()?;
+    Ok(failed.into_iter().next().map(|(_, reason)| reason))
+}
+
+/// Returns true if the disk itself delivers a block that the copy has got of the page file. During
+/// an outage, the copy still gets the blocks that the system has in its cache.
+fn disk_delivers_pages(source: &Path, copy: &File, data: &[Range<u64>]) -> io::Result<bool> {
+    let directory = source.parent().expect("the file is in a directory");
+    let uncached = SystemDirectory::at(directory)?.open_uncached(PAGES)?;
+
+    // The system reads a hole without the disk, so zeros prove nothing.
+    let has_data = |start: &u64| {
+        let mut block = [0; PAGE_BYTES];
+        copy.read_exact_at(&mut block, *start).is_ok() && block != [0; PAGE_BYTES]
+    };
+    let starts = data.iter().flat_map(|bytes| {
+        let first = bytes.start.next_multiple_of(PAGE_BYTES as u64);
+        (first..bytes.end).step_by(PAGE_BYTES)
+    });
+
+    let mut probed = starts.filter(has_data).take(PROBED_BLOCKS);
+    Ok(probed.any(|start| uncached.read_at(&mut [0; PAGE_BYTES], start).is_ok()))
 }
 
 /// Copies the failed blocks again after a pause. Returns those that still fail.
