@@ -12,6 +12,7 @@ use serde_json::json;
 const OUTCOME_UNKNOWN: &str = "DQLITE_OUTCOME_UNKNOWN";
 const SESSION_LOST: &str = "DQLITE_SESSION_LOST";
 const UNAVAILABLE: &str = "DQLITE_UNAVAILABLE";
+const REQUEST_HAD_NO_EFFECT: &str = "this request had no effect: ";
 /// A message may quote the client's input, and is cut to this length.
 const MAX_MESSAGE_BYTES: usize = 2 << 10;
 
@@ -74,7 +75,23 @@ impl Error {
     }
 
     pub(crate) fn unavailable(why: impl Display) -> Self {
-        Self::new(UNAVAILABLE, format!("this request had no effect: {why}"))
+        Self::new(UNAVAILABLE, format!("this statement had no effect: {why}"))
+    }
+
+    /// The error of a script that has stopped with this error, after it may have committed.
+    ///
+    /// `None` if this error can stay, because it does not tell the client to start again.
+    pub(crate) fn after_commit(&self, statements: usize) -> Option<Self> {
+        if ![SESSION_LOST, UNAVAILABLE].contains(&self.code) {
+            return None;
+        }
+        let text = format!(
+            "outcome unknown: the script may have committed in part, so do not simply repeat it; \
+             it has stopped at its statement {} ({})",
+            statements + 1,
+            self.message
+        );
+        Some(Self::new(OUTCOME_UNKNOWN, text))
     }
 
     pub(crate) fn is_session_lost(&self) -> bool {
@@ -102,15 +119,21 @@ impl Refusal {
     }
 
     pub(crate) fn unavailable(why: impl Display) -> Self {
-        Self {
-            status: StatusCode::SERVICE_UNAVAILABLE,
-            error: Error::unavailable(why),
-        }
+        let text = format!("{REQUEST_HAD_NO_EFFECT}{why}");
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE, text)
     }
 
     /// The same as [`unavailable`](Self::unavailable), for the message that the leader has made.
     pub(crate) fn passed_on(message: String) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, UNAVAILABLE, message)
+    }
+
+    /// The error for one statement. Earlier statements of its request may have committed.
+    pub(crate) fn of_statement(&self) -> Error {
+        match self.error.message.strip_prefix(REQUEST_HAD_NO_EFFECT) {
+            Some(why) => Error::unavailable(why),
+            None => self.error.clone(),
+        }
     }
 
     /// Returns true if the same request may succeed in a moment, or on another node.

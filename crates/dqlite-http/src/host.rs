@@ -8,6 +8,10 @@ use dqlite_client::tls::{Peer, Revocations, Tls};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+/// The first request of a stream on a session has this in place of the id of a statement. The
+/// session then sets `last_insert_rowid()`, `changes()` and `total_changes()` to 0.
+pub const NEW_STREAM: u32 = 1;
+
 /// A node. No method may block.
 pub trait Host: Debug + Send + Sync + 'static {
     /// The leader, as far as the node knows.
@@ -24,10 +28,11 @@ pub trait Host: Debug + Send + Sync + 'static {
 
     /// Connects to the node, with the rights of a verified credential.
     ///
-    /// The connection speaks the wire protocol, with three additions. The body of each ROWS begins
+    /// The connection speaks the wire protocol, with four additions. The body of each ROWS begins
     /// with a blob of the declared types, each of which ends with a NUL. A RESULT with the status
-    /// of the transaction ends each request that succeeds. And PREPARE keeps no statement: its
+    /// of the transaction ends each request that succeeds. PREPARE keeps no statement: its
     /// reply is ROWS without rows, and a RESULT that counts one row if the statement may write.
+    /// The last addition is [`NEW_STREAM`].
     fn connect(
         &self,
         credential: Option<Peer>,

@@ -1,15 +1,24 @@
 //! Appends the parts of a response to a buffer. PURE.
 
+use std::io;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
 use dqlite_proto::ValueRef;
 use serde::Serialize;
+use serde_json::ser::{Formatter, Serializer};
 
 use crate::baton::Baton;
 use crate::error::Error;
 use crate::request::Request;
+
+/// Shorter values are not measured before they are encoded.
+const LONG_VALUE_BYTES: usize = 4 << 10;
+
+/// Escapes the line breaks that JSON allows in a string. Python's `splitlines` breaks the entry of
+/// a cursor there, and `turso-serverless` then drops the row.
+struct OneLine;
 
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Column {
@@ -36,6 +45,28 @@ pub(crate) struct Description<'a> {
 #[derive(Debug, Serialize)]
 pub(crate) struct Parameter<'a> {
     pub(crate) name: Option<&'a str>,
+}
+
+impl Formatter for OneLine {
+    fn write_string_fragment<W>(&mut self, writer: &mut W, fragment: &str) -> io::Result<()>
+    where
+        W: ?Sized + io::Write,
+    {
+        let bytes = fragment.as_bytes();
+        if fragment.is_ascii() {
+            return writer.write_all(bytes);
+        }
+
+        let mut start = 0;
+        for (at, character) in fragment.char_indices() {
+            if matches!(character, '\u{85}' | '\u{2028}' | '\u{2029}') {
+                writer.write_all(&bytes[start..at])?;
+                write!(writer, "\\u{:04x}", u32::from(character))?;
+                start = at + character.len_utf8();
+            }
+        }
+        writer.write_all(&bytes[start..])
+    }
 }
 
 /// Appends the comma before an item of an array, unless the item is the first.
@@ -117,6 +148,27 @@ pub(crate) fn row(out: &mut Vec<u8>, values: &[ValueRef<'_>]) {
     raw(out, "]");
 }
 
+/// The bytes that the long values of a row take at least.
+pub(crate) fn size_of_long_values(values: &[ValueRef<'_>]) -> usize {
+    let escaped = |byte: &u8| -> usize {
+        match *byte {
+            b'"' | b'\\' | b'\x08' | b'\t' | b'\n' | b'\x0c' | b'\r' => 2,
+            other if other < b' ' => 6,
+            _ => 1,
+        }
+    };
+    let size = |value: &ValueRef<'_>| -> usize {
+        match *value {
+            ValueRef::Text(text) | ValueRef::Iso8601(text) if text.len() > LONG_VALUE_BYTES => {
+                text.iter().map(escaped).sum()
+            }
+            ValueRef::Blob(blob) if blob.len() > LONG_VALUE_BYTES => blob.len() / 3 * 4,
+            _ => 0,
+        }
+    };
+    values.iter().map(size).sum()
+}
+
 pub(crate) fn cursor_head(out: &mut Vec<u8>, baton: Option<&Baton>) {
     put(out, r#"{"baton":"#, &baton);
     raw(out, ",\"base_url\":null}\n");
@@ -194,7 +246,8 @@ fn put_value(out: &mut Vec<u8>, value: ValueRef<'_>) {
 
 fn put(out: &mut Vec<u8>, before: &str, value: &(impl Serialize + ?Sized)) {
     raw(out, before);
-    serde_json::to_writer(out, value).expect("a vector takes all bytes");
+    let written = value.serialize(&mut Serializer::with_formatter(out, OneLine));
+    written.expect("a vector takes all bytes");
 }
 
 fn raw(out: &mut Vec<u8>, text: &str) {

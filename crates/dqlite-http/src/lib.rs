@@ -46,8 +46,8 @@ mod upload;
 pub use access::{Access, is_own_host};
 #[doc(hidden)]
 pub use fuzzing::check_body;
-pub use host::{ClientAddress, Host, Leader, Transport};
-pub use limits::LOCK_TIMEOUT;
+pub use host::{ClientAddress, Host, Leader, NEW_STREAM, Transport};
+pub use limits::{LOCK_TIMEOUT, MAX_PIPELINE_BYTES};
 pub use listener::Listener;
 pub use metrics::Metrics;
 pub use service::{Follower, Service};

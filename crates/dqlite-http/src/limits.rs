@@ -15,6 +15,8 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) const MAX_BODY_BYTES: usize = 16 << 20;
+/// The size of a relayed request: its body, and room for its other fields.
+pub const MAX_PIPELINE_BYTES: u64 = (MAX_BODY_BYTES + SMALL_BYTES) as u64;
 pub(crate) const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// What the bodies and the responses of all requests may have together.
 pub(crate) const MAX_ALL_BODIES_BYTES: usize = 2 * MAX_BODY_BYTES;

@@ -16,7 +16,7 @@ use dqlite_proto::{
 };
 use tokio::io::{AsyncRead as _, AsyncReadExt as _, AsyncWriteExt as _, ReadBuf};
 
-use crate::host::Transport;
+use crate::host::{NEW_STREAM, Transport};
 use crate::limits::SMALL_BYTES;
 
 const READ_BYTES: usize = 8 << 10;
@@ -114,6 +114,11 @@ impl Message {
         }
         reply_matching::failure(&self.body, MAX_FAILURE_BYTES).map_err(io::Error::other)
     }
+}
+
+/// Puts [`NEW_STREAM`] into the second half of the first word of an encoded request's body.
+pub(crate) fn mark_new_stream(request: &mut [u8]) {
+    request[WORD + WORD / 2..2 * WORD].copy_from_slice(&NEW_STREAM.to_le_bytes());
 }
 
 /// Encodes a request that has so many parameters.

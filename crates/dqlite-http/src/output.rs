@@ -94,7 +94,12 @@ impl Output {
 
     /// Fails if the request must not go on.
     pub(crate) fn check_limits(&mut self) -> Result<(), &'static str> {
-        let size = self.bytes.len() + self.pending_bytes;
+        self.check_room(0)
+    }
+
+    /// Fails if the request must not go on with so many more bytes.
+    fn check_room(&mut self, more: usize) -> Result<(), &'static str> {
+        let size = self.bytes.len() + self.pending_bytes + more;
         if Instant::now() >= self.deadline {
             Err(TOO_LATE)
         } else if size > MAX_RESPONSE_BYTES {
@@ -133,6 +138,12 @@ impl Output {
 
         let (mut rows, mut values) = (frame.rows(), Vec::new());
         while rows.next_into(&mut values).map_err(|error| error.what)? {
+            // A text of control characters grows sixfold.
+            let size = json::size_of_long_values(&values);
+            if size > 0 {
+                self.check_room(size)?;
+            }
+
             self.statement.rows += 1;
             if self.cursor.is_some() {
                 json::step_row(&mut self.bytes, &values);

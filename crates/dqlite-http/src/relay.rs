@@ -42,9 +42,11 @@ pub(crate) struct Relay {
     host: Arc<dyn Host>,
     /// Each link with the address of its node, and the time of its last use.
     idle: Mutex<Vec<(Link, String, Instant)>>,
-    /// Each request takes one of the leader's connections. Requests with a baton have places of
-    /// their own, or the writers that wait for a transaction would keep its COMMIT out.
-    places: [Arc<Semaphore>; 2],
+    /// Each request takes one of the leader's connections. These are for requests outside
+    /// transactions.
+    places: Arc<Semaphore>,
+    /// One for each stream, or the writers that wait for a transaction would keep its COMMIT out.
+    transaction_places: Arc<Semaphore>,
     responses: Budget,
     metrics: Arc<Metrics>,
 }
@@ -73,7 +75,8 @@ impl Relay {
         Self {
             host,
             idle: Mutex::default(),
-            places: [(); 2].map(|()| Arc::new(Semaphore::new(max_streams.div_ceil(4)))),
+            places: Arc::new(Semaphore::new(max_streams.div_ceil(4))),
+            transaction_places: Arc::new(Semaphore::new(max_streams)),
             responses,
             metrics,
         }
@@ -115,7 +118,10 @@ impl Relay {
     }
 
     async fn begin(&self, leader: String, call: &Call, body: &[u8]) -> Result<Exchange, Refusal> {
-        let places = Arc::clone(&self.places[usize::from(call.body.baton.is_some())]);
+        let places = Arc::clone(match &call.body.baton {
+            Some(baton) if baton.contents().may_have_transaction() => &self.transaction_places,
+            _ => &self.places,
+        });
         let Ok(Ok(place)) = timeout(LEADER_TIMEOUT, places.acquire_owned()).await else {
             return Err(Refusal::unavailable("this node relays too many requests"));
         };

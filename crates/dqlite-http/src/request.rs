@@ -11,6 +11,7 @@ use base64::prelude::BASE64_STANDARD_NO_PAD;
 use dqlite_proto::Value;
 use dqlite_proto::sql::{TokenKind, Tokens};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use crate::baton::Baton;
@@ -213,6 +214,12 @@ impl Condition {
     }
 }
 
+/// The number of requests in a pipeline that may be invalid; `None` if its JSON does not tell.
+pub(crate) fn count_requests(bytes: &[u8]) -> Option<usize> {
+    let outline: RawOutline = serde_json::from_slice(bytes).ok()?;
+    Some(outline.requests.len())
+}
+
 fn name_comparisons(text: &str) -> usize {
     if !text.contains([':', '@', '$', '#']) {
         return 0;
@@ -234,6 +241,11 @@ fn name_comparisons(text: &str) -> usize {
 struct RawPipeline {
     baton: Option<Baton>,
     requests: Vec<Request>,
+}
+
+#[derive(Deserialize)]
+struct RawOutline {
+    requests: Vec<IgnoredAny>,
 }
 
 #[derive(Deserialize)]

@@ -204,7 +204,7 @@ impl<'a> Route<'a> {
 fn refuse_body(endpoint: Endpoint, start: &[u8], refusal: &Refusal) -> Reply {
     match Baton::find_in(start) {
         Some(baton) if baton.contents().may_have_transaction() => {
-            let body = summary::refused_in_transaction(endpoint, &baton, &refusal.error);
+            let body = summary::refused_in_transaction(endpoint, start, &baton, &refusal.error);
             Reply::whole(StatusCode::OK, body)
         }
         _ => Reply::refused(refusal),

@@ -209,16 +209,10 @@ async fn answer(turn: &mut Turn<'_>, request: &Request) -> Result<(), Error> {
         Request::Sequence(sql) => {
             let mut stored = None;
             let text = text_of(turn, sql, &mut stored).await?;
-            for statement in Statement::all(text) {
-                turn.out.begin_statement(0, Wanted::Nothing);
-                let result = turn.execute(&statement, &Params::new()).await;
-                if result.is_err() && statement.effect().may_begin() {
-                    turn.note_failed_begin();
-                }
-                result?;
-            }
+            sequence(turn, text).await?;
         }
         Request::Describe(sql) => {
+            turn.check_limits()?;
             let mut stored = None;
             let statement = Statement::only(text_of(turn, sql, &mut stored).await?)?;
             turn.out.begin_statement(0, Wanted::Nothing);
@@ -231,6 +225,31 @@ async fn answer(turn: &mut Turn<'_>, request: &Request) -> Result<(), Error> {
             json::autocommit(&mut turn.out.bytes, turn.stream.is_autocommit());
         }
         Request::Close => {}
+    }
+    Ok(())
+}
+
+/// Runs a script up to its first error.
+async fn sequence(turn: &mut Turn<'_>, text: &str) -> Result<(), Error> {
+    let mut may_have_committed = false;
+
+    for (number, statement) in Statement::all(text).enumerate() {
+        let effect = statement.effect();
+        let may_commit = effect.may_commit(!turn.stream.is_autocommit());
+        turn.out.begin_statement(0, Wanted::Nothing);
+
+        if let Err(error) = turn.execute(&statement, &Params::new()).await {
+            if effect.may_begin() {
+                turn.note_failed_begin();
+            }
+            // The script has only one result, and its client would run all of it again.
+            if may_have_committed && let Some(unknown) = error.after_commit(number) {
+                turn.metrics.count_unknown_outcome();
+                return Err(unknown);
+            }
+            return Err(error);
+        }
+        may_have_committed |= may_commit;
     }
     Ok(())
 }

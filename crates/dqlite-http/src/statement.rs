@@ -141,8 +141,11 @@ impl<'a> Statement<'a> {
     pub(crate) fn setting(&self) -> Option<Setting> {
         let has_setting = match self.kind() {
             StatementKind::Attach => true,
-            StatementKind::Create => self.creates_temporary_object(),
-            _ => self.acts_when_prepared() && !self.is_pragma_of(&DATABASE_PRAGMAS),
+            StatementKind::Create => self.names_temporary_object(),
+            _ if self.is_pragma_of(&DATABASE_PRAGMAS) => {
+                self.acts_when_prepared() && self.names_temporary_object()
+            }
+            _ => self.acts_when_prepared(),
         };
         if !has_setting {
             return None;
@@ -206,8 +209,9 @@ impl<'a> Statement<'a> {
         pragma.is_some_and(|pragma| names.iter().any(|name| pragma.is(name)))
     }
 
-    /// Finds `CREATE TEMP TABLE t` and `CREATE TABLE temp.t`, but no column of that name.
-    fn creates_temporary_object(&self) -> bool {
+    /// Finds `CREATE TEMP TABLE t`, `CREATE TABLE temp.t` and `PRAGMA temp.user_version`, but no
+    /// column of that name.
+    fn names_temporary_object(&self) -> bool {
         let mut head = self
             .words()
             .take_while(|it| it.kind != TokenKind::Open && !it.is("as"));
@@ -289,6 +293,7 @@ mod tests {
             ("EXPLAIN PRAGMA query_only = 1", Some(Other)),
             ("PRAGMA table_info(t)", None),
             ("PRAGMA user_version = 3", None),
+            ("PRAGMA temp.user_version = 3", Some(Other)),
             ("ATTACH ':memory:' AS m", Some(Other)),
             ("CREATE /**/ TEMPORARY VIEW v AS SELECT 1", Some(Other)),
             ("CREATE TABLE IF NOT EXISTS [temp].t (a)", Some(Other)),

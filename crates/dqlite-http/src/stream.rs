@@ -8,7 +8,7 @@
 //! | a failure has rolled the transaction back | the same, by the node; it counts as open |
 //! | BEGIN fails | the same until the request ends, because its client has not seen the error |
 //! | a session with settings is gone | the next statement fails, and the rest of its request |
-//! | a session ends during a statement | the rest of the request fails |
+//! | a session ends during a request | the rest of the request fails |
 //! | the reply to a statement that may commit is missing | its outcome is unknown |
 //!
 //! ROLLBACK always succeeds. A driver would report its error in place of that of the COMMIT.
@@ -19,6 +19,7 @@ use std::sync::Arc;
 use dqlite_proto::outcome::{self, RequestContext};
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{AnyRequest, Code, Failure, Outcome, Params, ParamsRef, TransactionStatus};
+use tokio::task::yield_now;
 
 use crate::baton::{Baton, Contents};
 use crate::error::{Error, Refusal};
@@ -75,7 +76,7 @@ pub(crate) struct Turn<'a> {
     client: &'a Client,
     /// The error says why the request gets no session.
     pool: Result<&'a Pool, Refusal>,
-    metrics: &'a Metrics,
+    pub(crate) metrics: &'a Metrics,
     /// The error of all further statements.
     halted: Option<Error>,
     /// Why a statement has found no session.
@@ -156,6 +157,8 @@ impl Stream {
 
     fn follow(&mut self, status: TransactionStatus) {
         self.transaction = match (status, self.transaction) {
+            // A BEGIN has failed. The writes behind it must not commit one by one.
+            (TransactionStatus::Idle, ended @ (Transaction::Lost | Transaction::NotBegun)) => ended,
             (TransactionStatus::Idle, _) => Transaction::None,
             (_, open @ Transaction::Open { .. }) => open,
             _ => Transaction::Open {
@@ -221,11 +224,15 @@ impl<'a> Turn<'a> {
         self.halted.get_or_insert(error).clone()
     }
 
+    /// Halts the request if it has taken too long, or its response is too large.
+    pub(crate) fn check_limits(&mut self) -> Result<(), Error> {
+        let checked = self.out.check_limits();
+        checked.map_err(|why| self.give_up(why))
+    }
+
     pub(crate) fn stored_text(&mut self, id: i32) -> Result<Arc<str>, Error> {
         // Each step may name the same long text, and the lexer would take hours for all of them.
-        if let Err(why) = self.out.check_limits() {
-            return Err(self.give_up(why));
-        }
+        self.check_limits()?;
         if let Some(text) = self.stream.texts.get(&id) {
             return Ok(Arc::clone(text));
         }
@@ -283,6 +290,8 @@ impl<'a> Turn<'a> {
         };
         // Some clients describe each statement, also the ROLLBACK of a lost transaction.
         if statement.kind().controls_transaction() || statement.acts_when_prepared() {
+            // Nothing else waits here, and `BEGIN ?32766` has a long description.
+            yield_now().await;
             return Ok(description);
         }
 
@@ -337,7 +346,8 @@ impl<'a> Turn<'a> {
             .own_numbers(done.rows_affected, done.last_insert_id);
         Ok(Counts {
             affected_rows: rows.unwrap_or(0),
-            last_insert_rowid: rowid,
+            // A stream begins with 0, and an upsert that updates leaves it so.
+            last_insert_rowid: rowid.filter(|it| *it != 0),
         })
     }
 
@@ -349,15 +359,10 @@ impl<'a> Turn<'a> {
         if self.stream.settings == Settings::Lost {
             return Err(self.halt(Error::session_lost(GONE)));
         }
-        if let Err(why) = self.out.check_limits() {
-            return Err(self.give_up(why));
-        }
+        self.check_limits()?;
 
         match self.stream.transaction {
-            Transaction::Lost | Transaction::NotBegun if effect == Effect::Begin => {
-                self.stream.transaction = Transaction::None;
-                Ok(())
-            }
+            Transaction::Lost | Transaction::NotBegun if effect == Effect::Begin => Ok(()),
             Transaction::Lost => Err(Error::session_lost(GONE)),
             Transaction::NotBegun => Err(Error::new(
                 "SQLITE_ABORT",
@@ -389,13 +394,17 @@ impl<'a> Turn<'a> {
         setting: Option<Setting>,
         may_commit: bool,
     ) -> Result<Done, Error> {
-        let request = link::encode(request, params).map_err(Error::input)?;
-        let is_replaceable = !self.stream.needs_session();
+        let mut request = link::encode(request, params).map_err(Error::input)?;
+        let is_first_use = !self.stream.has_session();
+        if is_first_use {
+            link::mark_new_stream(&mut request);
+        }
 
         let mut result = self.send(&request, true).await?;
         // An idle session ends with the leadership, or with its database. A new session tells
-        // whether this node still leads.
-        if is_replaceable && !self.out.has_columns() && was_outdated(&result) {
+        // whether this node still leads. A session that ends later may have been killed, which
+        // must end the request.
+        if is_first_use && !self.out.has_columns() && was_outdated(&result) {
             self.stream.session = None;
             result = self.send(&request, false).await?;
         }
@@ -416,8 +425,9 @@ impl<'a> Turn<'a> {
             None => match self.find_session(may_reuse).await {
                 Ok(session) => session,
                 Err(refusal) => {
-                    self.refusal = Some(refusal.clone());
-                    return Err(self.halt(refusal.error));
+                    let error = refusal.of_statement();
+                    self.refusal = Some(refusal);
+                    return Err(self.halt(error));
                 }
             },
         };

@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use crate::baton::{Baton, Contents};
 use crate::error::Error;
 use crate::json;
-use crate::request::{Body, Endpoint, Request, Sql};
+use crate::limits::SMALL_BYTES;
+use crate::request::{Body, Endpoint, Request, Sql, count_requests};
 use crate::statement::{Effect, Setting, Statement};
 
 /// The effects of a body. Each fact errs on the safe side, because conditions may skip any step.
@@ -200,7 +201,12 @@ pub(crate) fn unknown_outcome(body: &Body, why: &str) -> Vec<u8> {
 ///
 /// After a 400, Turso's drivers would forget the transaction. A program that catches the error of
 /// one bad value would then commit its later statements one by one.
-pub(crate) fn refused_in_transaction(endpoint: Endpoint, baton: &Baton, error: &Error) -> Vec<u8> {
+pub(crate) fn refused_in_transaction(
+    endpoint: Endpoint,
+    body: &[u8],
+    baton: &Baton,
+    error: &Error,
+) -> Vec<u8> {
     let mut out = Vec::new();
     match endpoint {
         Endpoint::Cursor => {
@@ -209,7 +215,15 @@ pub(crate) fn refused_in_transaction(endpoint: Endpoint, baton: &Baton, error: &
         }
         Endpoint::Pipeline => {
             json::begin_results(&mut out);
-            json::failed_request(&mut out, error);
+            // A client that misses a result hides the error behind one of its own.
+            for _ in 0..count_requests(body).unwrap_or(1).max(1) {
+                json::separate(&mut out);
+                json::failed_request(&mut out, error);
+                // No budget counts this response.
+                if out.len() > SMALL_BYTES {
+                    break;
+                }
+            }
             json::end_results(&mut out, Some(baton));
         }
     }

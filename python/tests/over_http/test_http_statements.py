@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 pytestmark = pytest.mark.cluster
@@ -37,6 +39,38 @@ def test_result_has_declared_types_stored_values_and_counts(stream):
     assert result["rows"][0][1:3] == [integer(-2), integer(5)]
     assert (result["affected_row_count"], result["last_insert_rowid"]) == (0, None)
     assert stream.result("SELECT a FROM u", want_rows=False)["rows"] == []
+
+
+def test_stream_sees_no_rowid_and_no_counts_of_another(stream):
+    stream.result("INSERT INTO t (rowid, x) VALUES (777, 1)")
+    result = stream.result("INSERT INTO t VALUES (1) ON CONFLICT DO UPDATE SET x = 2")
+    assert (result["affected_row_count"], result["last_insert_rowid"]) == (1, None)
+
+    counts = "SELECT last_insert_rowid(), changes(), total_changes()"
+    _, own = stream.send("INSERT INTO t VALUES (3)", counts)
+    assert own["response"]["result"]["rows"] == [[integer(778), integer(1), integer(1)]]
+    assert stream.result(counts)["rows"] == [[integer(0)] * 3]
+
+
+def test_entry_of_a_cursor_is_one_line_for_python(stream):
+    text = "a\x85é\u2028c\u2029"
+    steps = [{"stmt": {"sql": f"SELECT '{text}'"}}]
+    _, body = stream.post({"batch": {"steps": steps}}, "v3/cursor")
+    _, begin, row, *_ = map(json.loads, body.decode().splitlines())
+    assert (begin["cols"][0]["name"], row["row"][0]["value"]) == (f"'{text}'", text)
+
+
+def test_descriptions_count_for_the_size_of_a_response(cluster, database):
+    stream = cluster.stream(database, cluster.wait_for_leader())
+    describe = {"type": "describe", "sql": "BEGIN ?32766"}
+    codes = stream.codes("SELECT zeroblob(50000000)", *[describe] * 3)
+    assert codes == ["ok", "ok", "DQLITE_UNAVAILABLE", "DQLITE_UNAVAILABLE"]
+
+
+def test_follower_relays_a_body_above_max_frame_bytes(cluster_type, tmp_path):
+    with cluster_type(tmp_path, max_frame_bytes=65536) as cluster:
+        query = f"SELECT length('{'x' * 40000}') AS n"
+        assert cluster.stream("app").codes(query, query) == ["ok", "ok"]
 
 
 def test_arguments_are_bound_as_sqlite_binds_them(stream):

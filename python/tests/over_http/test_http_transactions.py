@@ -104,6 +104,48 @@ def test_statements_behind_a_failed_begin_do_not_commit_alone(stream):
     assert stream.column("SELECT x FROM t") == ["2"]
 
 
+def test_failed_begin_does_not_end_a_lost_transaction(stream):
+    stream.baton = "t.expired"
+    assert stream.codes("BEGIN NONSENSE") == ["SQLITE_ERROR"]
+    assert stream.codes(ONE) == [LOST]
+    assert stream.codes("BEGIN", TWO, "COMMIT") == ["ok"] * 3
+    assert stream.column("SELECT x FROM t") == ["2"]
+
+
+def test_kill_ends_the_rest_of_a_request(stream, cluster, threads, until):
+    codes = threads.submit(stream.codes, ENDLESS.format("max(i)"), "SELECT 1", ONE)
+    until(lambda: sessions(cluster, stream.database, "active"))
+    kill_sessions(cluster, stream.database)
+    assert "ok" not in codes.result()
+    assert stream.column("SELECT x FROM t") == []
+
+
+def test_script_that_has_committed_is_not_said_to_have_had_no_effect(stream):
+    script = {"type": "sequence", "sql": f"{ONE}; SELECT zeroblob(70000000); {TWO}"}
+    assert stream.codes(script) == [UNKNOWN]
+    assert stream.column("SELECT x FROM t") == ["1"]
+
+
+def test_malformed_body_in_a_transaction_has_an_error_for_each_request(stream):
+    stream.send("BEGIN", ONE)
+    bad = stream.execute("SELECT ?", args=[{"type": "text", "value": "\ud83d"}])
+    assert stream.codes(TWO, bad, THREE) == ["DQLITE_BAD_REQUEST"] * 3
+    assert stream.codes("ROLLBACK") == ["ok"]
+
+
+def test_waiting_transactions_do_not_keep_a_commit_out(cluster_type, tmp_path, threads, until):
+    with cluster_type(tmp_path, max_connections=32) as cluster:
+        holder, *waiters = (cluster.stream("app") for _ in range(5))
+        holder.send("CREATE TABLE t (x)", "BEGIN IMMEDIATE")
+        for waiter in waiters:
+            waiter.send("BEGIN")
+        waiting = [threads.submit(it.codes, ONE, "COMMIT") for it in waiters]
+        until(lambda: len(sessions(cluster, "app", "active")) == len(waiters))
+
+        assert holder.codes("COMMIT") == ["ok"]
+        assert [it.result() for it in waiting] == [["ok", "ok"]] * len(waiters)
+
+
 def test_read_only_transaction_refuses_writes(stream):
     codes = stream.codes("BEGIN TRANSACTION READONLY", "PRAGMA table_info(t)", ONE, "COMMIT", TWO)
     assert codes == ["ok", "ok", "SQLITE_READONLY", "ok", "ok"]

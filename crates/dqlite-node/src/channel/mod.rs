@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use dqlite_http::ClientAddress;
+use dqlite_http::{ClientAddress, MAX_PIPELINE_BYTES};
 use dqlite_proto::{Code, Failure, RequestKind, Response, TransactionStatus};
 use parking_lot::Mutex;
 
@@ -67,6 +67,15 @@ impl ChannelSettings {
             is_draining: AtomicBool::new(false),
             last_active: LastActive::default(),
             holders: Holders::default(),
+        }
+    }
+
+    /// A follower relays an HTTP body whole. Each of its statements is a request of its own later.
+    fn max_bytes_of(&self, kind: u8) -> u64 {
+        if RequestKind(kind) == RequestKind::PIPELINE {
+            self.max_request_bytes.max(MAX_PIPELINE_BYTES)
+        } else {
+            self.max_request_bytes
         }
     }
 
@@ -313,7 +322,7 @@ impl State {
                 Code::DQLITE_PARSE,
                 "empty message",
             ),
-            Some(header) if header.body_bytes() > self.settings.max_request_bytes => {
+            Some(header) if header.body_bytes() > self.settings.max_bytes_of(header.kind) => {
                 (RefusalReason::FrameSize, Code::ERROR, "request too large")
             }
             _ => return Ok(()),

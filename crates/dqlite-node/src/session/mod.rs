@@ -232,7 +232,12 @@ impl<'a> Session<'a> {
         // The first word has the ids of the database and of the statement. A session has one
         // database, whose id is 0. Requests without a statement use the whole word for that id.
         let database = self.checked(body.u32())?;
-        let id = self.checked(body.u32())?;
+        let mut id = self.checked(body.u32())?;
+        if self.executor.serves_http() && id == dqlite_http::NEW_STREAM {
+            self.begin_stream();
+            id = 0;
+        }
+
         let has_statement = matches!(
             kind,
             RequestKind::EXEC | RequestKind::QUERY | RequestKind::FINALIZE
