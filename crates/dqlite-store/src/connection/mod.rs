@@ -193,9 +193,9 @@ impl Connection {
 
     /// Makes SQLite release its locks if a failed statement has left them outside a transaction.
     ///
-    /// An R-tree has a blob open until after the rollback, so SQLite keeps its read transaction. The
-    /// next query would read the old state. After an I/O error in the rollback, SQLite would even
-    /// keep the write lock.
+    /// An R-tree has a blob open until after the rollback, so SQLite keeps its read transaction.
+    /// The next query would read the old state. After an I/O error in the rollback, SQLite would
+    /// even keep the write lock.
     pub fn release_after_failure(&self) {
         let state = self.sqlite.transaction_state(Some(rusqlite::MAIN_DB));
         if self.sqlite.is_autocommit() && state != Ok(rusqlite::TransactionState::None) {
