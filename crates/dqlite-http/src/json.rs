@@ -20,6 +20,9 @@ const LONG_VALUE_BYTES: usize = 4 << 10;
 /// a cursor there, and `turso-serverless` then drops the row.
 struct OneLine;
 
+/// Counts bytes instead of keeping them.
+struct Size(usize);
+
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Column {
     pub(crate) name: String,
@@ -66,6 +69,17 @@ impl Formatter for OneLine {
             }
         }
         writer.write_all(&bytes[start..])
+    }
+}
+
+impl io::Write for Size {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -146,6 +160,14 @@ pub(crate) fn row(out: &mut Vec<u8>, values: &[ValueRef<'_>]) {
         put_value(out, *value);
     }
     raw(out, "]");
+}
+
+/// The bytes that columns take. `SELECT *, *` repeats a name, and its escapes grow it sixfold.
+pub(crate) fn size_of_columns(columns: &[Column]) -> usize {
+    let mut size = Size(0);
+    let counted = columns.serialize(&mut Serializer::with_formatter(&mut size, OneLine));
+    counted.expect("counting does not fail");
+    size.0
 }
 
 /// The bytes that the long values of a row take at least.

@@ -50,4 +50,5 @@ pub use host::{ClientAddress, Host, Leader, NEW_STREAM, Transport};
 pub use limits::{LOCK_TIMEOUT, MAX_PIPELINE_BYTES};
 pub use listener::Listener;
 pub use metrics::Metrics;
+pub use relay::refuse_link;
 pub use service::{Follower, Service};

@@ -98,7 +98,7 @@ impl Output {
     }
 
     /// Fails if the request must not go on with so many more bytes.
-    fn check_room(&mut self, more: usize) -> Result<(), &'static str> {
+    pub(crate) fn check_room(&mut self, more: usize) -> Result<(), &'static str> {
         let size = self.bytes.len() + self.pending_bytes + more;
         if Instant::now() >= self.deadline {
             Err(TOO_LATE)
@@ -120,10 +120,19 @@ impl Output {
         self.statement.has_columns
     }
 
-    pub(crate) fn add_columns(&mut self, columns: &[Column]) {
-        if self.statement.wanted == Wanted::Nothing || self.has_columns() {
-            return;
+    pub(crate) fn add_columns(&mut self, columns: &[Column]) -> Result<(), &'static str> {
+        if self.lacks_columns() {
+            self.check_room(json::size_of_columns(columns))?;
+            self.put_columns(columns);
         }
+        Ok(())
+    }
+
+    fn lacks_columns(&self) -> bool {
+        self.statement.wanted != Wanted::Nothing && !self.has_columns()
+    }
+
+    fn put_columns(&mut self, columns: &[Column]) {
         self.statement.has_columns = true;
         match self.cursor {
             Some(_) => json::step_begin(&mut self.bytes, self.statement.step, columns),
@@ -158,7 +167,9 @@ impl Output {
     }
 
     pub(crate) fn end_statement(&mut self, counts: Counts) {
-        self.add_columns(&[]);
+        if self.lacks_columns() {
+            self.put_columns(&[]);
+        }
         let Current { rows, started, .. } = self.statement;
         match self.cursor {
             Some(_) => json::step_end(&mut self.bytes, counts),
@@ -178,7 +189,8 @@ impl Output {
         self.bytes.extend(entries);
     }
 
-    async fn send_part(&mut self) -> Result<(), &'static str> {
+    /// Sends the entries of a cursor, once there are enough of them.
+    pub(crate) async fn send_part(&mut self) -> Result<(), &'static str> {
         let Some(cursor) = self
             .cursor
             .as_mut()

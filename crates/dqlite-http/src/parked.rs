@@ -81,7 +81,9 @@ impl Parked {
 }
 
 fn loss(stream: &Stream, idle: Duration, lacks_sessions: bool) -> Option<Loss> {
-    if idle < IDLE_TRANSACTION_TIMEOUT {
+    // A long cursor has sent its baton early, and may have left no state. Without its entry, that
+    // baton would abort a transaction that has ended. The limit for streams bounds these entries.
+    if idle < IDLE_TRANSACTION_TIMEOUT || stream.contents().is_none() {
         None
     } else if stream.has_open_transaction() {
         Some(Loss::IdleInTransaction)

@@ -1,8 +1,10 @@
 //! Sends whole requests to the leader, and frames the leader's answers.
 //!
 //! The reply to a PIPELINE is ROWS. Each message has one row: the HTTP status, and a part of the
-//! body. A FAILURE means that nothing has run.
+//! body. A request may be sent again only after the status [`REFUSED`] or [`NO_PLACE`], whose body
+//! is the reason. A FAILURE proves nothing: a node also sends one when it closes a connection.
 
+use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +12,7 @@ use std::time::Duration;
 use dqlite_client::tls::stream;
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::{
-    AnyRequest, Code, Columns, Params, RequestKind, Response, ResponseKind, RowsFrame, ValueRef,
+    AnyRequest, Columns, Params, RequestKind, Response, ResponseKind, RowsFrame, ValueRef,
 };
 use hyper::StatusCode;
 use parking_lot::Mutex;
@@ -28,8 +30,16 @@ use crate::reply::{Budget, Part, PartSender, Parts, Reply};
 use crate::run::Call;
 use crate::summary::Summary;
 
+/// The leader has refused the request, which has had no effect.
+const REFUSED: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
+/// The same, and the link must be closed, because the leader has no place for it.
+const NO_PLACE: StatusCode = StatusCode::TOO_MANY_REQUESTS;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Until its first request, a link may take a place of the leader's reserve for operators.
+const MAX_CONNECTING: usize = 4;
+/// Shorter than [`LEADER_TIMEOUT`], because another follower may wait for the place of the link.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A leader that has handed over still answers the requests that it has begun.
 const FORMER_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The leader ends a request by itself. This is for a connection that has silently broken.
@@ -47,6 +57,7 @@ pub(crate) struct Relay {
     places: Arc<Semaphore>,
     /// One for each stream, or the writers that wait for a transaction would keep its COMMIT out.
     transaction_places: Arc<Semaphore>,
+    connecting: Semaphore,
     responses: Budget,
     metrics: Arc<Metrics>,
 }
@@ -77,6 +88,7 @@ impl Relay {
             idle: Mutex::default(),
             places: Arc::new(Semaphore::new(max_streams.div_ceil(4))),
             transaction_places: Arc::new(Semaphore::new(max_streams)),
+            connecting: Semaphore::new(MAX_CONNECTING),
             responses,
             metrics,
         }
@@ -99,7 +111,16 @@ impl Relay {
             .begin(leader, call, body)
             .await
             .map_err(Unanswered::Refused)?;
-        let (status, first) = self.receive(&mut exchange).await?;
+        let received = self.receive(&mut exchange).await;
+        let (status, first) = received.map_err(Unanswered::Lost)?;
+
+        if [REFUSED, NO_PLACE].contains(&status) {
+            if status == REFUSED {
+                self.give_back(exchange);
+            }
+            let message = String::from_utf8_lossy(&first.bytes).into_owned();
+            return Err(Unanswered::Refused(Refusal::passed_on(message)));
+        }
 
         let rest = if first.is_last {
             self.give_back(exchange);
@@ -150,8 +171,7 @@ impl Relay {
         let why = loop {
             let part = match self.receive(&mut exchange).await {
                 Ok((_, part)) => part,
-                Err(Unanswered::Lost(why)) => break why,
-                Err(Unanswered::Refused(refusal)) => break refusal.error.message().to_owned(),
+                Err(why) => break why,
             };
             if part.is_last {
                 self.give_back(exchange);
@@ -176,9 +196,10 @@ impl Relay {
         let _gone = sender.send(Ok(Part { bytes, is_last })).await;
     }
 
-    async fn receive(&self, exchange: &mut Exchange) -> Result<(StatusCode, Part), Unanswered> {
+    /// After an error, the leader may have run the request.
+    async fn receive(&self, exchange: &mut Exchange) -> Result<(StatusCode, Part), String> {
         let Exchange { link, leader, .. } = exchange;
-        let lost = |why| Unanswered::Lost(format!("no answer from the leader {leader}: {why}"));
+        let lost = |why: io::Error| format!("no answer from the leader {leader}: {why}");
 
         let mut share = self.responses.share();
         let receiving = async {
@@ -192,10 +213,7 @@ impl Relay {
 
         if message.kind != ResponseKind::ROWS {
             let failure = message.failure().map_err(lost)?;
-            return Err(Unanswered::Refused(match failure.code {
-                Code::BUSY => Refusal::passed_on(failure.message),
-                _ => Refusal::unavailable(format_args!("the leader {leader}: {}", failure.message)),
-            }));
+            return Err(lost(io::Error::other(failure.message)));
         }
         let malformed = || lost(io::ErrorKind::InvalidData.into());
         let (status, Part { bytes, is_last }) = decode_part(&message.body).ok_or_else(malformed)?;
@@ -255,6 +273,11 @@ impl Relay {
             return Ok(link);
         }
 
+        let _turn = self.connecting.acquire().await.map_err(io::Error::other)?;
+        if let Some(link) = self.take(leader) {
+            return Ok(link);
+        }
+
         let socket = TcpStream::connect(leader).await?;
         socket.set_nodelay(true)?;
         let transport: Box<dyn Transport> = match self.host.tls() {
@@ -295,6 +318,23 @@ fn encode_request(call: &Call, body: &[u8]) -> Result<Vec<u8>, String> {
         body: params.as_ref(),
     };
     link::encode(&request, 1)
+}
+
+/// The reply to a PIPELINE that does not run, because the node cannot serve its connection.
+///
+/// The follower closes the connection, and may send the request again.
+pub fn refuse_link(why: impl Display) -> Response {
+    encode_reason(NO_PLACE, &Refusal::unavailable(why))
+}
+
+/// The reply to a PIPELINE that has had no effect, and may succeed in a moment.
+pub(crate) fn encode_refusal(refusal: &Refusal) -> Response {
+    encode_reason(REFUSED, refusal)
+}
+
+fn encode_reason(status: StatusCode, refusal: &Refusal) -> Response {
+    let (bytes, is_last) = (refusal.error.message().to_owned().into(), true);
+    encode_part(status, &Part { bytes, is_last })
 }
 
 pub(crate) fn encode_part(status: StatusCode, part: &Part) -> Response {

@@ -115,8 +115,9 @@ impl Streams {
             return Err(refusal);
         }
 
-        let (stream, mut out) = turn.end();
-        let baton = if call.body.closes() {
+        let closes = call.body.closes();
+        let (stream, mut out) = turn.end(closes);
+        let baton = if closes {
             None
         } else {
             self.keep(call, stream)
@@ -143,6 +144,9 @@ impl Streams {
 
         let mut succeeded = Vec::new();
         for (number, step) in call.body.requests[0].steps().iter().enumerate() {
+            // Steps without rows fill the output, too. The last step needs no early baton.
+            turn.send_part().await;
+
             let result = run_step(&mut turn, step, &succeeded).await;
             succeeded.push(matches!(result, Some(Ok(()))));
             if let Some(Err(error)) = result {
@@ -154,7 +158,7 @@ impl Streams {
         }
 
         // The stream waits for its baton before the client learns that the cursor has ended.
-        let (stream, mut out) = turn.end();
+        let (stream, mut out) = turn.end(false);
         match out.head() {
             Head::Unsent => out.prepend_head(self.keep(call, stream).as_ref()),
             Head::Sent(Some(baton)) => self.parked.add(baton, &call.client.key, stream),

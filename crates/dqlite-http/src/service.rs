@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io, net, thread};
 
-use dqlite_proto::{AnyRequest, Code, Failure, Response, ValueRef};
+use dqlite_proto::{AnyRequest, Response, ValueRef};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
@@ -16,7 +16,7 @@ use crate::host::{Host, Leader};
 use crate::limits::MAX_BODY_BYTES;
 use crate::listener::Listener;
 use crate::metrics::Metrics;
-use crate::relay::encode_part;
+use crate::relay::{encode_part, encode_refusal};
 use crate::reply::{Part, Reply};
 use crate::request::{Body, Endpoint};
 use crate::run::Call;
@@ -91,8 +91,7 @@ impl Service {
             None => return false,
             Some(Ok(reply)) => reply,
             Some(Err(refusal)) if refusal.is_passing() => {
-                let (code, message) = (Code::BUSY, refusal.error.message().to_owned());
-                return follower.send(&Response::Failure(Failure { code, message }));
+                return follower.send(&encode_refusal(&refusal));
             }
             Some(Err(refusal)) => Reply::refused(&refusal),
         };

@@ -100,7 +100,9 @@ impl Session {
             match (message.kind, message.status) {
                 (ResponseKind::ROWS, _) => {
                     let (types, frame) = decode_rows(&message.body)?;
-                    out.add_columns(columns.get_or_insert_with(|| describe(&frame, types)));
+                    let columns = columns.get_or_insert_with(|| describe(&frame, types));
+                    let added = out.add_columns(columns);
+                    added.map_err(|why| Failed::NoAnswer(why.to_owned()))?;
                     let added = out.add_rows(&frame).await;
                     added.map_err(|why| Failed::NoAnswer(why.to_owned()))?;
                 }

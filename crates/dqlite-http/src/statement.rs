@@ -36,6 +36,9 @@ const DATABASE_PRAGMAS: [&str; 7] = [
     "wal_checkpoint",
 ];
 
+/// `ANALYZE` of these names creates `temp.sqlite_stat1`, even without a temporary object.
+const TEMPORARY_SCHEMA: [&str; 3] = ["temp", "sqlite_temp_master", "sqlite_temp_schema"];
+
 /// One statement.
 #[derive(Debug)]
 pub(crate) struct Statement<'a> {
@@ -141,6 +144,9 @@ impl<'a> Statement<'a> {
     pub(crate) fn setting(&self) -> Option<Setting> {
         let has_setting = match self.kind() {
             StatementKind::Attach => true,
+            StatementKind::Analyze => self
+                .words()
+                .any(|it| TEMPORARY_SCHEMA.iter().any(|name| is(&it, name))),
             StatementKind::Create => self.names_temporary_object(),
             _ if self.is_pragma_of(&DATABASE_PRAGMAS) => {
                 self.acts_when_prepared() && self.names_temporary_object()
@@ -298,6 +304,9 @@ mod tests {
             ("CREATE /**/ TEMPORARY VIEW v AS SELECT 1", Some(Other)),
             ("CREATE TABLE IF NOT EXISTS [temp].t (a)", Some(Other)),
             ("CREATE TABLE weather (temp)", None),
+            ("ANALYZE 'temp'", Some(Other)),
+            ("ANALYZE sqlite_temp_schema", Some(Other)),
+            ("ANALYZE main", None),
         ] {
             let statement = Statement::only(text).unwrap();
             assert_eq!(statement.setting(), expected, "{text}");

@@ -23,7 +23,7 @@ use tokio::task::yield_now;
 
 use crate::baton::{Baton, Contents};
 use crate::error::{Error, Refusal};
-use crate::json::{Counts, Description, Parameter};
+use crate::json::{self, Counts, Description, Parameter};
 use crate::limits::{MAX_STORED_BYTES, MAX_STORED_TEXTS};
 use crate::link;
 use crate::metrics::{Loss, Metrics};
@@ -44,6 +44,8 @@ pub(crate) struct Stream {
     transaction: Transaction,
     settings: Settings,
     texts: HashMap<i32, Arc<str>>,
+    /// The session may have a `last_insert_rowid()` or `changes()` of this stream.
+    has_written: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -195,13 +197,18 @@ impl<'a> Turn<'a> {
     }
 
     /// Ends the request. The session goes back to the pool, unless it has state of the stream.
-    pub(crate) fn end(mut self) -> (Stream, Output) {
+    pub(crate) fn end(mut self, closes: bool) -> (Stream, Output) {
         if self.stream.transaction == Transaction::NotBegun {
             self.stream.transaction = Transaction::None;
         }
+
+        // Stored texts give the stream a baton, so its client may ask for the rowid later.
+        let keeps_counts = self.stream.has_written && !self.stream.texts.is_empty() && !closes;
         if !self.stream.needs_session()
+            && !keeps_counts
             && let (Some(session), Ok(pool)) = (self.stream.session.take(), self.pool)
         {
+            self.stream.has_written = false;
             pool.give_back(&self.client.key, session);
         }
         (self.stream, self.out)
@@ -228,6 +235,17 @@ impl<'a> Turn<'a> {
     pub(crate) fn check_limits(&mut self) -> Result<(), Error> {
         let checked = self.out.check_limits();
         checked.map_err(|why| self.give_up(why))
+    }
+
+    /// Sends what a cursor has collected. Halts the request if its client does not read.
+    pub(crate) async fn send_part(&mut self) {
+        // Otherwise each further step would wait for the same client again.
+        if self.halted.is_some() {
+            return;
+        }
+        if let Err(why) = self.out.send_part().await {
+            self.give_up(why);
+        }
     }
 
     pub(crate) fn stored_text(&mut self, id: i32) -> Result<Arc<str>, Error> {
@@ -301,8 +319,12 @@ impl<'a> Turn<'a> {
             self.call(&AnyRequest::QuerySql { sql, params }, 0, None, false)
                 .await?;
             let sql = statement.text;
-            self.call(&AnyRequest::Prepare { sql }, 0, None, false)
-                .await
+            let done = self
+                .call(&AnyRequest::Prepare { sql }, 0, None, false)
+                .await?;
+
+            let checked = self.out.check_room(json::size_of_columns(&done.columns));
+            checked.map(|()| done).map_err(|why| self.give_up(why))
         };
         let described = described.await;
         let done = self.report(described)?;
@@ -326,6 +348,7 @@ impl<'a> Turn<'a> {
             AnyRequest::ExecSql { sql, params }
         };
         let may_commit = effect.may_commit(in_transaction);
+        self.stream.has_written |= effect == Effect::Write;
         let done = self.call(&request, count, setting, may_commit).await?;
 
         let stream = &mut self.stream;

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 
 import pytest
@@ -50,6 +51,34 @@ def test_stream_sees_no_rowid_and_no_counts_of_another(stream):
     _, own = stream.send("INSERT INTO t VALUES (3)", counts)
     assert own["response"]["result"]["rows"] == [[integer(778), integer(1), integer(1)]]
     assert stream.result(counts)["rows"] == [[integer(0)] * 3]
+
+
+def test_stream_with_only_stored_sql_keeps_its_rowid_and_counts(stream):
+    store = {"type": "store_sql", "sql_id": 1, "sql": "SELECT 1"}
+    stream.send(store, "INSERT INTO t (rowid, x) VALUES (777, 1)")
+    counts = stream.result("SELECT last_insert_rowid(), changes()")
+    assert counts["rows"] == [[integer(777), integer(1)]]
+
+
+@pytest.mark.parametrize("kind", ["describe", "execute"])
+def test_names_of_columns_count_for_the_size_of_a_response(cluster, database, kind):
+    stream = cluster.stream(database, cluster.wait_for_leader())
+    name = "\x01" * 20_000
+    sql = f'SELECT {", ".join("*" * 600)} FROM (SELECT 1 AS "{name}")'
+    request = {"type": kind, "sql": sql, "stmt": {"sql": sql, "want_rows": False}}
+    assert stream.codes(request) == ["DQLITE_UNAVAILABLE"]
+
+
+def test_cursor_sends_steps_without_rows_as_they_come(stream):
+    steps = [{"stmt": {"sql": f'SELECT 1 AS "{"x" * 70_000}"', "want_rows": False}}]
+    steps.append({"stmt": {"sql": NUMBERS.format(10**15) + "SELECT max(i) FROM n"}})
+    with contextlib.closing(stream.connect()) as connection:
+        connection.timeout = 15
+        body = json.dumps({"batch": {"steps": steps}})
+        connection.request("POST", f"/{stream.database}/v3/cursor", body)
+        with connection.getresponse() as response:
+            _, begin = (json.loads(response.readline()) for _ in range(2))
+    assert (begin["type"], begin["step"]) == ("step_begin", 0)
 
 
 def test_entry_of_a_cursor_is_one_line_for_python(stream):
@@ -191,6 +220,7 @@ def test_cursor_gives_a_baton_only_for_state(stream, count):
         ("PRAGMA foreign_keys = off", "PRAGMA foreign_keys", "0"),
         ("PRAGMA query_only = on", "PRAGMA query_only", "1"),
         ("CREATE TABLE temp.u (a)", "SELECT count(*) FROM temp.sqlite_schema", "1"),
+        ("ANALYZE temp", "SELECT count(*) > 0 FROM temp.sqlite_schema", "1"),
         ("ATTACH ':memory:' AS m", "SELECT sum(name = 'm') FROM pragma_database_list", "1"),
     ],
 )

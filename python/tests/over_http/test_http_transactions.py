@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import json
+import selectors
+import socket
 import subprocess
 import sys
 
@@ -144,6 +146,32 @@ def test_waiting_transactions_do_not_keep_a_commit_out(cluster_type, tmp_path, t
 
         assert holder.codes("COMMIT") == ["ok"]
         assert [it.result() for it in waiting] == [["ok", "ok"]] * len(waiters)
+
+
+def test_burst_of_connections_does_not_repeat_a_relayed_write(
+    cluster_type, tmp_path, threads, until
+):
+    with cluster_type(tmp_path, max_connections=16) as cluster, contextlib.ExitStack() as stack:
+        leader = cluster.wait_for_leader()
+        relayed, holder = cluster.stream("app"), cluster.stream("app", leader)
+        holder.result("CREATE TABLE t (x)")
+        slow = ENDLESS.format("i") + " LIMIT 1 OFFSET 5000000"
+        codes = threads.submit(relayed.codes, ONE, slow)
+        until(lambda: holder.column("SELECT x FROM t"))
+
+        # These are more than all places. The leader dismisses a visitor for each further one.
+        host, _, port = leader.address.rpartition(":")
+        burst = [socket.create_connection((host, int(port)), 60) for _ in range(160)]
+        for connection in burst:
+            stack.enter_context(connection)
+        with selectors.DefaultSelector() as dismissed:
+            for connection in burst:
+                dismissed.register(connection, selectors.EVENT_READ)
+            assert dismissed.select(60)
+        stack.close()
+
+        assert codes.result() == ["ok", "ok"]
+        assert holder.column("SELECT x FROM t") == ["1"]
 
 
 def test_read_only_transaction_refuses_writes(stream):

@@ -88,7 +88,8 @@ fn serve(
     };
     let introduced = client.serve(&place);
     if introduced.is_err() && place.is(Origin::Dismissed) {
-        // With this code, a client repeats an unanswered request on a new connection.
+        // With this code, a client repeats an unanswered request on a new connection. No PIPELINE
+        // has begun here, because a relay is never dismissed.
         let reason = format!("closed by the node: {}", too_many_connections(shared));
         client.fail(failure(Code::NOT_LEADER, reason));
     }
@@ -141,6 +142,7 @@ impl Client<'_> {
             match request.kind() {
                 RequestKind::OPEN | RequestKind::DUMP if !place.become_client() => self.turn_away(),
                 RequestKind::OPEN => self.open(request)?,
+                RequestKind::PIPELINE => self.answer_relay(place, request)?,
                 RequestKind::CLIENT if request.body == SIZED_TEXT_CLIENT.to_le_bytes() => {
                     self.channel.allow_sized_text();
                     self.answer(request)?;
@@ -153,6 +155,18 @@ impl Client<'_> {
             state = ClientState::NoDatabase;
         }
         Err(Closed)
+    }
+
+    /// Answers a PIPELINE. A client without the right to send one must not take a relay's place.
+    fn answer_relay(&self, place: &Place, request: &Request) -> Result<(), Closed> {
+        if self.permission.check_kind(request.kind()).is_err() || place.become_relay() {
+            return self.answer(request);
+        }
+
+        self.shared.counters().refuse(RefusalReason::Connections);
+        let why = "the leader has too many connections that relay SQL over HTTP";
+        self.channel.reply(&dqlite_http::refuse_link(why));
+        Ok(())
     }
 
     /// Refuses a client beyond the limit. The code makes every driver try again on a new

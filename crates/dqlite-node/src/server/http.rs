@@ -9,7 +9,7 @@ use dqlite_client::tls::{Files, Peer, Revocations, Tls};
 use dqlite_control::State;
 use dqlite_http::{Access, ClientAddress, Follower, Host, Leader, Listener, Service, Transport};
 use dqlite_proto::database_name::check_database;
-use dqlite_proto::{AnyRequest, Code, Response};
+use dqlite_proto::{AnyRequest, Response};
 use parking_lot::Mutex;
 
 use super::Shared;
@@ -17,7 +17,6 @@ use crate::channel::{Channel, Closed};
 use crate::config::{Complaint, ExtraConfig, NodeConfig, address};
 use crate::error::HostError;
 use crate::resources::disk_health::assessment::Problem;
-use crate::session::failures::failure;
 use crate::status::node_state::NodeState;
 use crate::tls::{Security, is_loopback, min_version};
 
@@ -69,7 +68,7 @@ pub(super) fn answer(
         Ok(_) => Err(Closed),
         Err(reason) => {
             let text = format!("start SQL over HTTP: {reason}");
-            channel.reply(&Response::Failure(failure(Code::ERROR, text)));
+            channel.reply(&dqlite_http::refuse_link(text));
             Ok(())
         }
     }

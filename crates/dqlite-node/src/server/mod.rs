@@ -61,6 +61,8 @@ const FDS_EACH_FOR_HTTP: u64 = 2;
 /// The connections beyond `max_connections`, depending on the descriptors.
 const MIN_RESERVE: u64 = 16;
 const MAX_RESERVE: u64 = 128;
+/// So many relays count among [`FDS_KEPT`] if the clients leave no descriptors.
+const MIN_RELAYS: u64 = 16;
 
 /// What answers the requests.
 #[derive(Clone, Debug)]
@@ -300,8 +302,18 @@ fn capacity(config: &NodeConfig, extra: &ExtraConfig, state: &NodeState) -> Capa
         let text = format!("max_connections = {asked}: the limit of descriptors allows {room}");
         state.warn("max_connections", text);
     }
+
+    // Relays get the descriptors that are left on a leader. Half of its clients may be streams,
+    // each with a second socket, and it needs no sockets to another leader.
+    let clients = u64::from(room.min(asked));
+    let each_on_leader = FDS_EACH + u64::from(extra.http_address.is_some());
+    let taken = FDS_KEPT + reserve + clients * each_on_leader + clients.div_ceil(2);
+    let left = descriptors.saturating_sub(taken);
+    let relays = left.min(2 * clients).max(MIN_RELAYS);
+
     Capacity {
         clients: room.min(asked) as usize,
         reserve: usize::try_from(reserve).unwrap_or_default(),
+        relays: usize::try_from(relays).unwrap_or(usize::MAX),
     }
 }

@@ -4,6 +4,9 @@
 //! limited by `max_connections`. Beyond that limit there is a reserve for visitors, so operators
 //! and other nodes get in, and a client can be told why it is refused. [`to_dismiss`] keeps the
 //! reserve free.
+//!
+//! A connection on which a follower relays SQL over HTTP has a place outside both, and is never
+//! dismissed: its request may have committed, and nobody could tell its client.
 
 use std::collections::HashMap;
 use std::net::Shutdown;
@@ -29,6 +32,8 @@ pub(super) enum Origin {
     Dismissed,
     /// A program that has opened or dumped a database.
     Client,
+    /// A follower that has sent a PIPELINE.
+    Relay,
     /// A loop of this node.
     Own,
     /// The failure detector of another node. It is told when this node stops.
@@ -43,6 +48,8 @@ pub(super) struct Capacity {
     pub(super) clients: usize,
     /// Further places, for visitors only.
     pub(super) reserve: usize,
+    /// Further places, for relays only.
+    pub(super) relays: usize,
 }
 
 #[derive(Debug)]
@@ -59,7 +66,7 @@ struct Connections {
 struct Table {
     entries: HashMap<u64, Entry>,
     /// The number of connections of each origin.
-    counts: [usize; 6],
+    counts: [usize; 7],
     last_number: u64,
     is_closed: bool,
 }
@@ -111,7 +118,9 @@ impl Registry {
 
     /// `None` if there are too many connections of this origin, or if the node stops.
     pub(super) fn admit(&self, origin: Origin) -> Option<Place> {
-        let Capacity { clients, reserve } = self.0.capacity;
+        let Capacity {
+            clients, reserve, ..
+        } = self.0.capacity;
         let mut table = self.0.table.lock();
         let has_room = match origin {
             Origin::Visitor => table.accepted() < clients + reserve,
@@ -164,7 +173,7 @@ impl Registry {
         self.0.table.lock().accepted()
     }
 
-    /// Ends the input of clients, visitors and links, and waits until they have ended.
+    /// Ends the input of clients, visitors, relays and links, and waits until they have ended.
     pub(super) async fn drain(&self, timeout: Duration) {
         let drains = |entry: &Entry| !matches!(entry.origin, Origin::Own | Origin::Peer);
         self.shut_down(Shutdown::Read, drains);
@@ -245,6 +254,16 @@ impl Place {
         }
     }
 
+    /// Makes a visitor a relay. Returns false if there is no place for it, or if it is dismissed.
+    pub(super) fn become_relay(&self) -> bool {
+        let mut table = self.connections.table.lock();
+        let has_room = table.counts[Origin::Relay as usize] < self.connections.capacity.relays;
+        match table.origin(self.number) {
+            Some(Origin::Visitor) if has_room => table.change(self.number, Origin::Relay).is_some(),
+            origin => matches!(origin, Some(Origin::Relay | Origin::Client | Origin::Own)),
+        }
+    }
+
     /// Runs the answer to a request. The connection is not idle meanwhile.
     pub(super) fn while_busy<T>(&self, answer: impl FnOnce() -> T) -> T {
         self.set_idle_since(None);
@@ -306,6 +325,7 @@ mod tests {
         let registry = Registry::new(Capacity {
             clients: 1,
             reserve: 1,
+            relays: 0,
         });
         let [first, second] = [(); 2].map(|()| registry.admit(Origin::Visitor).unwrap());
         assert!(registry.admit(Origin::Visitor).is_none());
@@ -314,6 +334,22 @@ mod tests {
         assert!(!first.become_client());
         drop(second);
         assert!(first.become_client());
+    }
+
+    #[test]
+    fn relays_have_their_own_places() {
+        let registry = Registry::new(Capacity {
+            clients: 0,
+            reserve: 1,
+            relays: 1,
+        });
+        let first = registry.admit(Origin::Visitor).unwrap();
+        assert!(first.become_relay() && first.become_relay());
+
+        let second = registry.admit(Origin::Visitor).unwrap();
+        assert!(!second.become_relay());
+        drop(first);
+        assert!(second.become_relay());
     }
 
     #[test]
