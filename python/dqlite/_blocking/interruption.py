@@ -13,14 +13,10 @@ _FINALIZE: Final = vars(weakref.finalize)["__call__"].__code__
 
 def is_interrupting() -> bool:
     """Return whether the caller runs inside a signal handler or a finalizer."""
-    # A handler may have deleted its arguments, and so is also known by its code.
-    handlers = map(signal.getsignal, signal.valid_signals())
-    known = {_FINALIZE, *(getattr(handler, "__code__", None) for handler in handlers)}
-
     frame = inspect.currentframe()
     while frame := frame and frame.f_back:
         code = frame.f_code
-        if code.co_name == "__del__" or code in known or _is_signal_handler(frame):
+        if code.co_name == "__del__" or code is _FINALIZE or _is_signal_handler(frame):
             return True
     return False
 
@@ -36,6 +32,13 @@ def _is_signal_handler(frame: FrameType) -> bool:
         return False
 
     found = inspect.getargvalues(frame)
+    if any(name not in found.locals for name in found.args):
+        # The function has deleted an argument. Only then does its code count: programs also call
+        # their handlers as ordinary functions.
+        handlers = map(signal.getsignal, signal.valid_signals())
+        if any(getattr(handler, "__code__", None) is code for handler in handlers):
+            return True
+
     arguments = [found.locals.get(name) for name in found.args]
     more = found.locals.get(found.varargs or "")
     if type(more) is tuple:

@@ -41,6 +41,8 @@ _ORDINARY_COLUMNS: Final = "SELECT name FROM pragma_table_xinfo(?) WHERE hidden 
 _MAX_COMPARED_COLUMNS: Final = 100
 """Each takes two columns of a result, which has at most 2,000."""
 
+_TEXT_AS_BYTES: Final = re.compile(r"CAST\(X'[0-9A-Fa-f]*' AS TEXT\)")
+
 _CLIENT_MARK: Final = re.compile(r"/\*dqlite:client (\w+)\*/")
 """A node puts this into an index or a generated column that calls a replaced built-in function."""
 
@@ -144,15 +146,28 @@ async def replace_content(core: Executor, file: Path) -> None:
         await core.perform(RUN, "PRAGMA user_version = 0", ())
         await core.perform(RUN, "PRAGMA application_id = 0", ())
 
+        ((encoding,),) = await core.perform(core.projections.all, "PRAGMA encoding", ())
+
         # The dump's own COMMIT is left out: only its end tells whether the dump is complete.
         with closing(dump_of_shell(file)) as statements:
             for sql in _with_joined_rows(statements):
+                _check_texts(sql, encoding)
                 if _native.statement_kind(sql) not in {"begin", "commit", "rollback"}:
                     await core.perform(RUN, *_with_parameters(sql))
 
         with closing(CONNECTION(file)) as source:
             await _check_functions(core, source)
-            await _check_stored_columns(core, source)
+            await _check_stored_columns(core, source, encoding)
+
+
+def _check_texts(sql: str, encoding: str) -> None:
+    """Raise if a statement of the dump has the bytes of a text, which the target would misread."""
+    if encoding != "UTF-8" and _TEXT_AS_BYTES.search(sql):
+        text = (
+            f"cannot copy a text with NUL or invalid UTF-8 into a database in {encoding}; the "
+            "target is unchanged. Use a target in UTF-8"
+        )
+        raise exceptions.NotSupportedError(text, outcome="not_sent")
 
 
 async def _check_functions(core: Executor, source: sqlite3.Connection) -> None:
@@ -169,9 +184,8 @@ async def _check_functions(core: Executor, source: sqlite3.Connection) -> None:
         _refuse_replaced(min(added))
 
 
-async def _check_stored_columns(core: Executor, source: sqlite3.Connection) -> None:
+async def _check_stored_columns(core: Executor, source: sqlite3.Connection, encoding: str) -> None:
     """Raise if the node has computed other values for a generated column than the source has."""
-    encodings = await core.perform(core.projections.all, "PRAGMA encoding", ())
     (source_encoding,) = source.execute("PRAGMA encoding").fetchone()
 
     stored: dict[str, list[str]] = {}
@@ -183,7 +197,7 @@ async def _check_stored_columns(core: Executor, source: sqlite3.Connection) -> N
         query = _query_of_stored(table, columns, ordinary)
 
         copied = await core.perform(core.projections.all, query, ())
-        if _count(copied, encodings[0][0]) != _count(source.execute(query), source_encoding):
+        if _count(copied, encoding) != _count(source.execute(query), source_encoding):
             text = (
                 f"cannot copy the stored column {' or '.join(columns)} of {table}: the target "
                 "computes other values than the source has; the target is unchanged. Define the "

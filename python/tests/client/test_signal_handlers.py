@@ -374,6 +374,21 @@ def test_handler_does_not_wait_in_acquire_for_the_connection_of_its_block(url):
     assert isinstance(seen[0], dqlite.PoolTimeoutError)
 
 
+def test_ordinary_call_of_a_handler_waits_for_a_passed_connection(url, until, idle_thread):
+    def shut_down(_number=None, _frame=None):
+        pool.close()
+
+    pool = dqlite.ConnectionPool(url)
+    passed_on = pool.acquire()
+    idle_thread.submit(until, lambda: pool.closed)
+    idle_thread.submit(pool.release, passed_on)
+
+    before = signal.signal(signal.SIGUSR1, shut_down)
+    shut_down()
+    signal.signal(signal.SIGUSR1, before)
+    assert pool.get_size() == 0
+
+
 def test_handler_waits_in_acquire_for_a_connection_that_it_has_passed_on(url, until, idle_thread):
     def pass_on_and_acquire():
         passed_on, is_acquiring = pool.acquire(), threading.Event()

@@ -143,6 +143,18 @@ def test_stored_column_that_would_change_is_refused(source, target, name):
     assert target.execute("SELECT count(*) FROM gone").fetchone() == (1,)
 
 
+def test_text_with_nul_is_refused_by_a_target_in_utf16(url):
+    with (
+        redirect_sqlite3({"wide.db": f"{url}-wide"}),
+        closing(sqlite3.connect("wide.db")) as target,
+        closing(sqlite3.connect(":memory:")) as source,
+    ):
+        target.executescript("PRAGMA encoding = 'UTF-16le'; CREATE TABLE old (a)")
+        source.executescript("CREATE TABLE t AS SELECT 'a' || char(0) || 'b' AS a")
+        with pytest.raises(sqlite3.NotSupportedError, match="UTF-16"):
+            source.backup(target)
+
+
 def test_stored_values_that_would_move_to_other_rows_are_refused(source, target):
     source.create_function("parity", 1, lambda a: a % 2, deterministic=True)
     target.create_function("parity", 1, lambda a: 1 - a % 2, deterministic=True)

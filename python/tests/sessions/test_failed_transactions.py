@@ -68,7 +68,9 @@ each_fault = pytest.mark.parametrize(
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
     folder = tmp_path_factory.mktemp("server")
-    with dqlite.Node(free_addresses(1)[0], folder, memory_limit_bytes=100 << 20) as node:
+    # With the page file, the endless insert would go on until the disk is full.
+    options = {"memory_limit_bytes": 100 << 20, "page_file_threshold_bytes": 500 << 20}
+    with dqlite.Node(free_addresses(1)[0], folder, **options) as node:
         yield node
 
 

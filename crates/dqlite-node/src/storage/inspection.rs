@@ -231,10 +231,13 @@ impl Inspection {
         }
         self.damaged_slots.extend(stored.failed_slots());
 
-        let names = stored.with_indirect_links().into_iter();
-        for name in names.filter(|name| !dqlite_store::is_draft(name)) {
-            let name = String::from_utf8_lossy(name);
-            let problem = format!("a checkpoint could not read a table of the database {name:?}");
+        for name in stored.with_indirect_links() {
+            let subject = if dqlite_store::is_draft(name) {
+                "a large transaction or restore".to_owned()
+            } else {
+                format!("the database {:?}", String::from_utf8_lossy(name))
+            };
+            let problem = format!("a checkpoint could not read a table of {subject}");
             let advice = "run the node until it has rewritten those pages; a downgrade before that \
                           loses them";
             self.find(Severity::Warning, "links", problem, advice);

@@ -265,7 +265,8 @@ requests! {
             place: &'a str,
         }
         /// Relays a request of SQL over HTTP to the leader. Each message of the reply has one row:
-        /// the HTTP status, and a part of the body. After a FAILURE, nothing has run.
+        /// the HTTP status, and a part of the body. Only after the status 503 or 429 has the
+        /// request surely had no effect.
         39 PIPELINE Pipeline -> ROWS, Setting {
             /// 0: a pipeline. 1: a cursor.
             endpoint: u64 = 0,

@@ -69,6 +69,15 @@ impl<'a> Upload<'a> {
             header::check_file(&pages[0], self.page_count).map_err(Error::BadFile)?;
         }
 
+        // A larger piece could lack memory.
+        let piece_pages = self.draft.as_ref().map_or(pages.len(), Draft::piece_pages);
+        for piece in pages.chunks(piece_pages) {
+            self.push_piece(piece)?;
+        }
+        Ok(())
+    }
+
+    fn push_piece(&mut self, pages: &[[u8; PAGE_BYTES]]) -> Result<(), Error> {
         let mut piece = Vec::new();
         for page in pages.iter().map(new_page) {
             self.received_pages += 1;

@@ -207,9 +207,10 @@ fn draft_that_does_not_fit_is_refused_before_its_first_entry() {
     assert_eq!(client.value("SELECT count(*) FROM moved"), "1");
 
     let least_bytes = 30 * PAGE_BYTES as u64;
-    assert!(
-        matches!(error, Error::LacksRoomForDraft { needed_bytes, .. } if needed_bytes >= least_bytes)
-    );
+    let Error::LacksRoomForDraft { needed_bytes, .. } = error else {
+        panic!("{error}");
+    };
+    assert!(needed_bytes >= least_bytes);
     assert_eq!(node.log().len(), entries);
     assert_eq!(client.value(UPDATED), "0");
     client.script("PRAGMA user_version = 1");

@@ -5,8 +5,8 @@
     reason = "helpers of tests fail by panicking, too"
 )]
 
+use dqlite::Node;
 use dqlite::proto::{Value, ValueRef};
-use dqlite::{Node, NodeBuilder, Outcome};
 use dqlite_client::blocking::Connection;
 use dqlite_client::{Address, Config};
 use dqlite_testkit::ports;
@@ -23,14 +23,12 @@ struct Served {
 
 impl Served {
     fn start() -> Self {
-        Self::start_with(|builder| builder)
-    }
-
-    fn start_with(configure: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Self {
         let directory = TempDir::new().unwrap();
         let address = ports::free_address().unwrap();
-        let builder = Node::builder(address.clone(), directory.path().join("node"));
-        let node = configure(builder).executable(EXECUTABLE).start().unwrap();
+        let node = Node::builder(address.clone(), directory.path().join("node"))
+            .executable(EXECUTABLE)
+            .start()
+            .unwrap();
         let config = Config::new([Address::parse(&address).unwrap()]);
         let connection = Connection::open(&config).unwrap();
         Self {
@@ -142,23 +140,20 @@ fn wide_rows_fit_into_reply() {
 }
 
 #[test]
-fn transaction_that_grows_inside_sqlite_is_limited_without_a_page_file() {
-    let mut served = Served::start_with(|builder| builder.page_file_threshold_bytes(1 << 40));
+fn transaction_that_grows_inside_sqlite_may_exceed_an_entry() {
+    let mut served = Served::start();
     served.run("CREATE TABLE t (a)");
     let mut transaction = served.connection.transaction().unwrap();
-    let error = transaction
+    transaction
         .execute(
             "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 430)
              INSERT INTO t SELECT zeroblob(1000000) FROM n",
             (),
         )
-        .unwrap_err();
-    assert!(error.to_string().contains("400 MiB at most"), "{error}");
-    assert!(error.to_string().contains("bulk_load"), "{error}");
-    assert_eq!(error.outcome(), Outcome::Refused);
-    transaction
-        .execute("INSERT INTO t VALUES (2)", ())
-        .unwrap_err();
+        .unwrap();
+    let bytes = transaction.query_scalar::<i64>("SELECT sum(length(a)) FROM t", ());
+    assert_eq!(bytes.unwrap(), 430_000_000);
+
     transaction.rollback().unwrap();
     served.run("INSERT INTO t VALUES (1)");
     assert_eq!(served.cells("SELECT count(*) FROM t"), [Value::Integer(1)]);
