@@ -1,8 +1,8 @@
 //! SQL over HTTP: the Hrana protocol in JSON, versions 2 and 3.
 //!
 //! ```text
-//! client ─► listener ─► routes ─► gateway ─┬─ this node leads ─► run ─► stream ─► session
-//!                                          └─ relay ─ PIPELINE ─► the leader's gateway ─► run
+//! client ─► `listener` ─► `routes` ─► `gateway` ─┬─ this node leads ─► `run` ─► `stream`
+//!                                                └─ `relay` ─► the leader's `gateway` ─► `run`
 //! ```
 //!
 //! Streams live only on the leader, so any node takes any baton. A stream runs its statements on an

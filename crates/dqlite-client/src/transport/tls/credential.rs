@@ -177,21 +177,10 @@ impl Credential {
         (Facts::read(&self.certificate), self.rights)
     }
 
-    /// The certificate, if the key fits it. A certificate alone proves nothing, because it is
-    /// public. Its signature is not checked here.
+    /// The certificate, the key and the rights. Nothing is checked yet.
     #[cfg(feature = "tokio")]
-    pub(super) fn into_proved_peer(self) -> Result<(super::Peer, Rights), TlsError> {
-        use rustls::pki_types::PrivateKeyDer;
-        use rustls::sign::CertifiedKey;
-
-        let unfit = |_| TlsError::new("the key of the credential does not match its certificate");
-        let key = PrivateKeyDer::Pkcs8(self.key.into());
-        let key = super::identity::provider()
-            .key_provider
-            .load_private_key(key);
-        let certified = CertifiedKey::new(vec![self.certificate.into()], key.map_err(unfit)?);
-        certified.keys_match().map_err(unfit)?;
-        Ok((super::Peer::new(certified.cert), self.rights))
+    pub(super) fn into_parts(self) -> (Vec<u8>, Vec<u8>, Rights) {
+        (self.certificate, self.key, self.rights)
     }
 
     /// The certificate of the issuer, in PEM.

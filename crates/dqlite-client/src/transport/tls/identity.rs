@@ -261,7 +261,15 @@ impl Identity {
             ));
         };
 
-        let (peer, rights) = credential.into_proved_peer()?;
+        // A certificate alone proves nothing, because it is public.
+        let (certificate, key, rights) = credential.into_parts();
+        let unfit = |_| TlsError::new("the key of the credential does not match its certificate");
+        let key = PrivateKeyDer::Pkcs8(key.into());
+        let key = provider().key_provider.load_private_key(key);
+        let certified = CertifiedKey::new(vec![certificate.into()], key.map_err(unfit)?);
+        certified.keys_match().map_err(unfit)?;
+
+        let peer = super::Peer::new(certified.cert);
         self.verify_client(&peer, revoked)?;
         Ok((peer, rights))
     }

@@ -135,11 +135,17 @@ impl DiskSpace {
         }
 
         let small = self.sizes.small_entry_bytes();
+        let change_bytes = self.room().change_bytes;
         if self.waiters.load(Relaxed) > 0 {
-            return small;
+            // A snapshot keeps the segment of its last entry, and only the next snapshot frees that
+            // segment. With room for 7 KiB, the log never grows enough to cause the next snapshot.
+            // With no room at all, the snapshot would not fit.
+            let is_stuck = !self.page_file.is_used() && (1..small).contains(&change_bytes);
+            return if is_stuck { 0 } else { small };
         }
+
         // The log must go before it has used up the room for the next transaction.
-        (self.room().change_bytes / 2).max(small / 4)
+        (change_bytes / 2).max(small / 4)
     }
 
     /// Records the size of the data in the newest snapshot.
