@@ -161,11 +161,15 @@ async def replace_content(core: Executor, file: Path) -> None:
 
 
 def _check_texts(sql: str, encoding: str) -> None:
-    """Raise if a statement of the dump has the bytes of a text, which the target would misread."""
-    if encoding != "UTF-8" and _TEXT_AS_BYTES.search(sql):
+    """Raise if a statement of the dump has a text that the target would change."""
+    if encoding == "UTF-8":
+        return
+
+    # The dump has some texts as bytes in UTF-8. SQLite converts the two noncharacters to U+FFFD.
+    if _TEXT_AS_BYTES.search(sql) or "\ufffe" in sql or "\uffff" in sql:
         text = (
-            f"cannot copy a text with NUL or invalid UTF-8 into a database in {encoding}; the "
-            "target is unchanged. Use a target in UTF-8"
+            "cannot copy a text with NUL, U+FFFE, U+FFFF or invalid UTF-8 into a database in "
+            f"{encoding}; the target is unchanged. Use a target in UTF-8"
         )
         raise exceptions.NotSupportedError(text, outcome="not_sent")
 

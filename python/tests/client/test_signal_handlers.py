@@ -274,6 +274,17 @@ def in_signal_handler_without_arguments(work):
     signal.signal(signal.SIGUSR1, before)
 
 
+def in_signal_handler_that_walks_the_stack(work):
+    def handler(_number, frame):
+        while frame:
+            frame = frame.f_back
+        work()
+
+    before = signal.signal(signal.SIGUSR1, handler)
+    signal.raise_signal(signal.SIGUSR1)
+    signal.signal(signal.SIGUSR1, before)
+
+
 def in_del(work):
     class Finalized:
         def __del__(self):
@@ -290,6 +301,7 @@ INTERRUPTIONS = [
     in_signal_handler,
     in_signal_handler_with_varargs,
     in_signal_handler_without_arguments,
+    in_signal_handler_that_walks_the_stack,
     in_del,
     in_weakref_finalize,
 ]

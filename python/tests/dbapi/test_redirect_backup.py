@@ -143,14 +143,15 @@ def test_stored_column_that_would_change_is_refused(source, target, name):
     assert target.execute("SELECT count(*) FROM gone").fetchone() == (1,)
 
 
-def test_text_with_nul_is_refused_by_a_target_in_utf16(url):
+@pytest.mark.parametrize("code_point", [0, 0xFFFE, 0xFFFF])
+def test_text_that_would_change_is_refused_by_a_target_in_utf16(url, code_point):
     with (
         redirect_sqlite3({"wide.db": f"{url}-wide"}),
         closing(sqlite3.connect("wide.db")) as target,
         closing(sqlite3.connect(":memory:")) as source,
     ):
         target.executescript("PRAGMA encoding = 'UTF-16le'; CREATE TABLE old (a)")
-        source.executescript("CREATE TABLE t AS SELECT 'a' || char(0) || 'b' AS a")
+        source.executescript(f"CREATE TABLE t AS SELECT 'a' || char({code_point}) || 'b' AS a")
         with pytest.raises(sqlite3.NotSupportedError, match="UTF-16"):
             source.backup(target)
 
