@@ -146,6 +146,12 @@ impl Stream {
             || matches!(self.settings, Settings::ForeignKeysOff | Settings::Changed)
     }
 
+    /// Returns true if the client may still ask this session for `last_insert_rowid()`. Stored
+    /// texts give the stream a baton, so the client takes its next request for the same connection.
+    fn keeps_counts(&self) -> bool {
+        self.has_session() && self.has_written && !self.texts.is_empty()
+    }
+
     /// A PRAGMA acts when it is prepared, so it counts even if it fails.
     fn note_setting(&mut self, setting: Setting) {
         match setting {
@@ -202,8 +208,7 @@ impl<'a> Turn<'a> {
             self.stream.transaction = Transaction::None;
         }
 
-        // Stored texts give the stream a baton, so its client may ask for the rowid later.
-        let keeps_counts = self.stream.has_written && !self.stream.texts.is_empty() && !closes;
+        let keeps_counts = self.stream.keeps_counts() && !closes;
         if !self.stream.needs_session()
             && !keeps_counts
             && let (Some(session), Ok(pool)) = (self.stream.session.take(), self.pool)
@@ -217,11 +222,12 @@ impl<'a> Turn<'a> {
     /// Lets all further statements fail, and rolls the transaction back. Returns the first error.
     pub(crate) fn halt(&mut self, error: Error) -> Error {
         let stream = &mut self.stream;
-        if stream.needs_session() {
+        if stream.needs_session() || stream.keeps_counts() {
             self.metrics.count_loss(Loss::Ended);
         }
 
         stream.session = None;
+        stream.has_written = false;
         if stream.has_open_transaction() {
             stream.transaction = Transaction::Lost;
         }
@@ -506,7 +512,7 @@ impl<'a> Turn<'a> {
 
     /// Halts the request. Returns the error for a statement that has had no effect.
     fn give_up(&mut self, why: &str) -> Error {
-        if self.stream.needs_session() {
+        if self.stream.needs_session() || self.stream.keeps_counts() {
             self.halt(Error::session_lost(why))
         } else {
             self.halt(Error::unavailable(why))

@@ -91,6 +91,12 @@ def test_lost_settings_are_reported_even_after_a_rollback(stream, cluster):
     assert stream.codes(ONE) == ["ok"]
 
 
+def test_lost_rowid_of_a_stream_with_stored_sql_is_reported(stream, cluster):
+    stream.send({"type": "store_sql", "sql_id": 1, "sql": "SELECT 1"}, ONE)
+    kill_sessions(cluster, stream.database)
+    assert stream.codes("SELECT last_insert_rowid()") == [LOST]
+
+
 def test_transaction_stays_open_after_or_rollback(stream):
     stream.send("BEGIN", ONE)
     assert stream.codes("INSERT OR ROLLBACK INTO t VALUES (1)") == ["SQLITE_CONSTRAINT"]
