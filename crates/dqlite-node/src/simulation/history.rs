@@ -152,7 +152,7 @@ impl History {
     pub(super) fn expect_refusal(&mut self, database: &str, error: &Error) {
         match error {
             Error::LacksDiskSpace { .. } | Error::LacksRoomForDraft { .. } => {
-                self.counts.refusals += 1
+                self.counts.refusals += 1;
             }
             Error::Damaged(reason) => self.expect_damage(database, reason),
             _ => panic!("a statement in {database} has failed: {error}"),

@@ -204,9 +204,19 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
+    fn with_http_options() -> NodeBuilder {
+        NodeBuilder::new("h:1".into(), Path::new("/n"))
+            .http_address("127.0.0.1:3")
+            .http_database("app")
+            .http_cert("/h.pem")
+            .http_key("/h.key")
+            .http_behind_proxy(true)
+            .http_hosts(["db.example"])
+    }
+
     /// Returns a builder with a valid value of every option that can stand beside certificates.
     fn with_all_options() -> NodeBuilder {
-        NodeBuilder::new("h:1".into(), Path::new("/n"))
+        with_http_options()
             .cluster(["h:1", "i:1"])
             .initial_state(InitialState::New)
             .bind_address("*:1")
@@ -269,12 +279,6 @@ mod tests {
             .restart_limit(1, SECOND)
             .admin_address("127.0.0.1:2")
             .admin_token("correct horse battery")
-            .http_address("127.0.0.1:3")
-            .http_database("app")
-            .http_cert("/h.pem")
-            .http_key("/h.key")
-            .http_behind_proxy(true)
-            .http_hosts(["db.example"])
             .archive("s3://bucket/prefix")
             .archive_keep(60 * SECOND)
             .archive_key_file("/k")
