@@ -22,7 +22,7 @@ use crate::page::pool::Page;
 use crate::state::State;
 use crate::sync::lock;
 
-/// The name of a [draft](crate::whole::draft). Drafts that exist at the same time add a number. The
+/// The name of a draft; see `whole/draft.rs`. Drafts that exist at the same time add a number. The
 /// name is not UTF-8, so no client can open it.
 pub(crate) const FIRST_DRAFT: &[u8] = b"\xffdqlite-restore";
 

@@ -297,8 +297,9 @@ def _atomic_after_wait(alias: str) -> Generator[None]:
     deadline = time.monotonic() + _native.JOB_LOCK_TIMEOUT
     with ExitStack() as stack:
         while True:
+            block: Any = transaction.atomic(alias)
             try:
-                stack.enter_context(transaction.atomic(alias))
+                stack.enter_context(block)
                 break
             except OperationalError as error:
                 is_locked = isinstance(error.__cause__, exceptions.BusyError)
