@@ -28,9 +28,13 @@ SCHEMA = """
 ROWS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c LIMIT {})"
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dqlite.Node]:
-    """A node that refuses a second writer at once."""
+    """A node that refuses a second writer at once.
+
+    Each test has its own. All tests together have more than 1,000 statements, and a node with so
+    many forgets some of them, with their conflicts.
+    """
     (address,) = free_addresses(1)
     with dqlite.Node(address, tmp_path_factory.mktemp("node"), busy_timeout_ms=0) as node:
         yield node
