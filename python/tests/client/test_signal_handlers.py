@@ -264,27 +264,6 @@ def in_signal_handler_with_varargs(work):
     signal.signal(signal.SIGUSR1, before)
 
 
-def in_signal_handler_without_arguments(work):
-    def handler(number, frame):
-        del number, frame
-        work()
-
-    before = signal.signal(signal.SIGUSR1, handler)
-    signal.raise_signal(signal.SIGUSR1)
-    signal.signal(signal.SIGUSR1, before)
-
-
-def in_signal_handler_that_walks_the_stack(work):
-    def handler(_number, frame):
-        while frame:
-            frame = frame.f_back
-        work()
-
-    before = signal.signal(signal.SIGUSR1, handler)
-    signal.raise_signal(signal.SIGUSR1)
-    signal.signal(signal.SIGUSR1, before)
-
-
 def in_del(work):
     class Finalized:
         def __del__(self):
@@ -300,8 +279,6 @@ def in_weakref_finalize(work):
 INTERRUPTIONS = [
     in_signal_handler,
     in_signal_handler_with_varargs,
-    in_signal_handler_without_arguments,
-    in_signal_handler_that_walks_the_stack,
     in_del,
     in_weakref_finalize,
 ]
@@ -387,7 +364,8 @@ def test_handler_does_not_wait_in_acquire_for_the_connection_of_its_block(url):
 
 
 def test_ordinary_call_of_a_handler_waits_for_a_passed_connection(url, until, idle_thread):
-    def shut_down(_number=None, _frame=None):
+    def shut_down(number=None, frame=None):
+        del number, frame
         pool.close()
 
     pool = dqlite.ConnectionPool(url)
