@@ -21,6 +21,8 @@ use crate::shared_state::{Event, NodeFailure, SharedState, StopRequest};
 const UNAWAITED: u32 = 0;
 /// A node that has sent its first sign of life and then sends none for this long is stuck.
 const BEAT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A node sends a sign of life each second, so one is missing after this long.
+const BEAT_MISSING_AFTER: Duration = Duration::from_secs(2);
 /// The longest wait between two checks.
 const MAX_WAIT: Duration = Duration::from_secs(1);
 /// A longer time between two checks means that this process itself was suspended.
@@ -346,17 +348,23 @@ impl<'a> ProcessMonitor<'a> {
             Some(beat) => (beat, BEAT_TIMEOUT),
             None => (self.started, self.plan.start_timeout + BEAT_TIMEOUT),
         };
-        if self.phase != EndPhase::Running || now.duration_since(last) < timeout {
+        let silence = now.duration_since(last);
+        if self.phase != EndPhase::Running || silence < BEAT_MISSING_AFTER {
             return;
         }
+
+        // A pause must be seen while it lasts. If only the timeout looked for one, a process that
+        // continues after 9.99 s would be killed before it can send its next sign of life.
         if is_paused(self.process.pid()) {
             self.reset_beat_timeout(now);
             return;
         }
-        self.is_stuck = true;
-        let seconds = now.duration_since(last).as_secs();
-        self.report.reason = Some(format!("no sign of life for {seconds} s"));
-        self.terminate(now + TERM_TIMEOUT_WHEN_STUCK);
+
+        if silence >= timeout {
+            self.is_stuck = true;
+            self.report.reason = Some(format!("no sign of life for {} s", silence.as_secs()));
+            self.terminate(now + TERM_TIMEOUT_WHEN_STUCK);
+        }
     }
 
     /// Restarts the timeout, because this process or the node was suspended.

@@ -415,6 +415,24 @@ fn silent_process_is_restarted() {
 }
 
 #[test]
+fn time_in_which_a_process_was_paused_does_not_count_as_silence() {
+    let fake = Fake::new();
+    let node = fake.builder("wedges").start().unwrap();
+    let events = node.events();
+    let pid = node.pid().unwrap();
+
+    // The pause ends shortly before the timeout of 10 s.
+    signal(pid, Signal::SIGSTOP);
+    std::thread::sleep(Duration::from_secs(8));
+    let resumed = Instant::now();
+    signal(pid, Signal::SIGCONT);
+
+    // A busy machine can only make this time longer.
+    await_state(&events, State::Restarting);
+    assert!(resumed.elapsed() > Duration::from_secs(5));
+}
+
+#[test]
 fn suspended_process_can_be_stopped() {
     let fake = Fake::new();
     let node = fake
