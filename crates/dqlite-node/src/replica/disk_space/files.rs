@@ -1,0 +1,214 @@
+//! The reserve file, the fallback and the snapshot files. All methods here wait for the disk.
+
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use dqlite_log::names::{self, RESERVE, SPARE_PREFIX};
+use dqlite_log::{is_lack_of_space, snapshot};
+use dqlite_store::Store;
+
+use super::DiskSpace;
+
+/// The pause after the fallback could not be removed. Each attempt reads the newest snapshot.
+const FALLBACK_RETRY_DELAY: Duration = Duration::from_secs(5);
+
+impl DiskSpace {
+    /// Measures the free space. Returns how many more bytes the page file can take.
+    pub(crate) fn measure(&self) -> u64 {
+        self.disk.record_free_bytes(self.directory.free_bytes());
+        self.page_file_room()
+    }
+
+    /// Adjusts the reserve file and the fallback to the free space. Call this regularly.
+    pub(crate) fn maintain(&self) {
+        // A running snapshot does the same when it ends.
+        let Some(_files) = self.files.try_lock() else {
+            return;
+        };
+
+        let writes = self.raft.disk_writes();
+        let log_lacks_space = writes.failure.is_some_and(|failure| failure.lacks_space);
+        if log_lacks_space {
+            self.remove_reserve();
+        }
+        if log_lacks_space || self.is_short() {
+            // The last measurement may have failed, and a full disk causes no other.
+            self.measure_files();
+            self.remove_fallback();
+        }
+
+        // A failed snapshot needs all space for its next attempt.
+        if !log_lacks_space
+            && writes.failed_snapshot_bytes.is_none()
+            && let Err(reason) = self.resize_reserve()
+        {
+            tracing::debug!("reserve space for the next snapshot: {reason}");
+        }
+    }
+
+    /// Runs `write`, which writes a snapshot of so much data. It may use the reserve.
+    pub(in crate::replica) fn store_snapshot(
+        &self,
+        store: &Store,
+        data_bytes: u64,
+        write: &dyn Fn() -> io::Result<()>,
+    ) -> io::Result<()> {
+        let _files = self.files.lock();
+        self.write_with_reserve(store, write)?;
+
+        // A node that takes a snapshot has the entries, and no longer catches up.
+        store.forget_partial_copy();
+        self.record_snapshot(data_bytes);
+        *self.fallback_removable.lock() = Some(Instant::now());
+        self.measure_files();
+        Ok(())
+    }
+
+    /// Runs `write`, which stores the changed pages for a member that catches up. It may use the
+    /// reserve, because the next checkpoint then has those pages already.
+    pub(in crate::replica) fn store_offer<T>(
+        &self,
+        store: &Store,
+        write: impl Fn() -> io::Result<T>,
+    ) -> io::Result<T> {
+        let _files = self.files.lock();
+        self.write_with_reserve(store, write)
+    }
+
+    /// If the disk is full, frees space and tries once more. The caller holds the lock `files`, so
+    /// that `maintain` does not take the reserve back between the attempts.
+    fn write_with_reserve<T>(
+        &self,
+        store: &Store,
+        write: impl Fn() -> io::Result<T>,
+    ) -> io::Result<T> {
+        match write() {
+            Err(reason) if is_lack_of_space(&reason) && self.free_all(store) => write(),
+            written => written,
+        }
+    }
+
+    /// Measures how much data the leader's snapshot can write. It gets the space of the reserve
+    /// file and of the spare segments.
+    pub(in crate::replica) fn room_for_snapshot(&self, is_paged: bool) -> u64 {
+        let page_file_room = self.measure();
+        let room = if is_paged {
+            page_file_room
+        } else {
+            self.disk.free_bytes()
+        };
+
+        let mut removable = self.reserved_bytes.load(Relaxed);
+        for name in self.directory.list().unwrap_or_default() {
+            if name.starts_with(SPARE_PREFIX) {
+                let file = self.directory.open(&name);
+                removable += file.and_then(|file| file.size()).unwrap_or(0);
+            }
+        }
+
+        // The margin is for the description, the root and the inner nodes.
+        let room = room.saturating_add(removable);
+        room.saturating_sub(self.sizes.small_entry_bytes())
+    }
+
+    /// Makes room after the leader's snapshot has not fit. The reserve stays for the own log.
+    pub(in crate::replica) fn free_for_catching_up(&self, store: &Store) {
+        if let Some(_files) = self.files.try_lock() {
+            self.remove_fallback();
+        }
+        self.sweep(store);
+    }
+
+    /// Returns true if that has gained any space.
+    fn free_all(&self, store: &Store) -> bool {
+        let before = self.measure();
+
+        store.forget_partial_copy();
+        self.remove_reserve();
+        self.remove_fallback();
+        self.sweep(store);
+
+        self.measure() > before
+    }
+
+    fn sweep(&self, store: &Store) {
+        // The regular sweeps report their errors.
+        if self.page_file.has_garbage().unwrap_or(true) {
+            let _ = store.sweep();
+        }
+    }
+
+    fn remove_fallback(&self) {
+        let now = Instant::now();
+        let due = self.fallback_removable.lock().take_if(|time| *time <= now);
+        if due.is_none() {
+            return;
+        }
+
+        if let Err(reason) = snapshot::remove_fallback(&*self.directory) {
+            tracing::warn!("the older snapshot and its log stay on the full disk: {reason}");
+            *self.fallback_removable.lock() = Some(Instant::now() + FALLBACK_RETRY_DELAY);
+        }
+        self.measure_files();
+    }
+
+    fn remove_reserve(&self) {
+        if self.reserved_bytes.load(Relaxed) == 0 {
+            return;
+        }
+
+        if let Err(reason) = self.directory.remove(RESERVE) {
+            tracing::warn!("the reserved space cannot be used: {reason}");
+        }
+        self.measure_files();
+    }
+
+    fn resize_reserve(&self) -> io::Result<()> {
+        let figures = self.figures(&self.raft.status());
+        let wanted = figures.wanted_reserve(self.sizes);
+
+        // The file keeps its size from one snapshot to the next, so a busy node extends it only a
+        // few times. It shrinks only after a drop of data in format 1.
+        let usual_bytes = self.sizes.checkpoint_log_bytes() + 2 * self.sizes.segment_bytes;
+        if figures.reserved > wanted + usual_bytes {
+            let truncated = self.directory.edit(RESERVE)?.truncate(wanted);
+            self.measure_files();
+            return truncated;
+        }
+
+        // The spare segments come first. A part of the reserve still takes a smaller snapshot.
+        let spare_bytes = figures.free.saturating_sub(2 * self.sizes.segment_bytes);
+        let possible = figures.reserved.saturating_add(spare_bytes);
+        let step = self.sizes.small_entry_bytes();
+        let wanted = wanted.min(possible - possible % step);
+        if wanted <= figures.reserved || figures.free == u64::MAX {
+            return Ok(());
+        }
+
+        let file = if figures.reserved == 0 {
+            self.directory.create(RESERVE)?
+        } else {
+            self.directory.edit(RESERVE)?
+        };
+        let allocated = file.allocate(wanted);
+        self.measure_files();
+        allocated
+    }
+
+    /// A file that cannot be measured counts as empty, until the next call.
+    pub(super) fn measure_files(&self) {
+        let size = |name: &str| self.directory.open(name).and_then(|file| file.size());
+        self.reserved_bytes
+            .store(size(RESERVE).unwrap_or(0), Relaxed);
+
+        let mut snapshots = names::snapshots(&self.directory.list().unwrap_or_default());
+        for place in [&self.newest_snapshot_bytes, &self.older_snapshot_bytes] {
+            let bytes = snapshots
+                .pop_last()
+                .and_then(|name| size(&name.data()).ok());
+            place.store(bytes.unwrap_or(0), Relaxed);
+        }
+        self.measure();
+    }
+}
