@@ -220,11 +220,8 @@ impl StateMachine for Machine {
 
     fn compaction(&self) -> Compaction {
         let data_bytes = self.store.bytes();
-        let mut limits = self.host.sizes.compaction(data_bytes);
-        limits.after_bytes = limits
-            .after_bytes
-            .min(self.host.space.log_limit(data_bytes));
-        limits.fallback_bytes = 2 * limits.after_bytes;
+        let disk_limit_bytes = self.host.space.log_limit(data_bytes);
+        let mut limits = self.host.sizes.compaction(data_bytes, disk_limit_bytes);
 
         // An early checkpoint keeps its fallback like any other.
         if self.store.wants_checkpoint() {

@@ -15,9 +15,8 @@ const DEFAULT_THRESHOLD_BYTES: u64 = 128 * MIB;
 const UNLIMITED_CACHE_BYTES: u64 = 1 << 30;
 /// The data in memory, and later the cache, take this part of the memory limit.
 const DATA_PARTS: u64 = 4;
-/// A checkpoint is due after so much log, and as much stays behind it.
-const LOG_BYTES: u64 = 32 * MIB;
-/// Neither exceeds this part of the memory limit.
+const MAX_LOG_BYTES: u64 = 32 * MIB;
+/// The log between two checkpoints does not exceed this part of the memory limit.
 const LOG_PARTS: u64 = 16;
 const MAX_PAUSE_BYTES: u64 = 64 * MIB;
 /// The disk keeps so much for the log, in addition to the room for two checkpoints.
@@ -41,7 +40,12 @@ pub(crate) struct Sizes {
     /// See [`dqlite_store::Settings`] for these two.
     pub(crate) spill_bytes: u64,
     pub(crate) draft_window_bytes: u64,
-    log: Compaction,
+    /// A checkpoint is due after so much log, and as much stays behind it.
+    log_bytes: u64,
+    /// See [`Compaction`] for these three.
+    after_entries: u32,
+    keep_entries: u32,
+    pause_bytes: u64,
     strategy: TrailingStrategy,
 }
 
@@ -61,32 +65,35 @@ impl Sizes {
             snapshot_timeout: SNAPSHOT_TIMEOUT,
             threshold_bytes: extra.page_file_threshold_bytes.unwrap_or(default_threshold),
             cache_bytes: (extra.page_cache_bytes.or(data_bytes)).unwrap_or(UNLIMITED_CACHE_BYTES),
-            log: Compaction {
-                after_entries: config.snapshot_threshold,
-                after_bytes: log_bytes.min(LOG_BYTES),
-                keep_entries: config.snapshot_trailing,
-                keep_bytes: log_bytes.min(LOG_BYTES),
-                fallback_bytes: 2 * log_bytes.min(LOG_BYTES),
-                pause_bytes,
-            },
+            log_bytes: log_bytes.min(MAX_LOG_BYTES),
+            after_entries: config.snapshot_threshold,
+            keep_entries: config.snapshot_trailing,
+            pause_bytes,
             strategy: config.snapshot_trailing_strategy,
         }
     }
 
-    pub(super) fn compaction(self, data_bytes: u64) -> Compaction {
+    /// `disk_limit_bytes` is the amount of log after which the disk needs a checkpoint.
+    pub(super) fn compaction(self, data_bytes: u64, disk_limit_bytes: u64) -> Compaction {
+        let after_bytes = self.log_bytes.min(disk_limit_bytes);
         let keep_bytes = match self.strategy {
-            TrailingStrategy::Dynamic => self.log.keep_bytes.min(data_bytes),
-            TrailingStrategy::Static => self.log.keep_bytes,
+            TrailingStrategy::Dynamic => self.log_bytes.min(data_bytes),
+            TrailingStrategy::Static => self.log_bytes,
         };
+
         Compaction {
+            after_entries: self.after_entries,
+            after_bytes,
+            keep_entries: self.keep_entries,
             keep_bytes,
-            ..self.log
+            fallback_bytes: 2 * after_bytes,
+            pause_bytes: self.pause_bytes,
         }
     }
 
     /// A checkpoint is due after so much log.
     pub(super) const fn checkpoint_log_bytes(self) -> u64 {
-        self.log.after_bytes
+        self.log_bytes
     }
 
     /// An entry of this size fits into the segments that the log has prepared.
@@ -97,15 +104,14 @@ impl Sizes {
     /// The sizes of a simulated node, whose writers pause after a few pages.
     #[cfg(test)]
     pub(crate) const fn pausing_after(mut self, bytes: u64) -> Self {
-        self.log.pause_bytes = bytes;
+        self.pause_bytes = bytes;
         self
     }
 
     /// The sizes of a simulated node that makes a checkpoint after so much log, and keeps as much.
     #[cfg(test)]
     pub(crate) const fn with_log_of(mut self, bytes: u64) -> Self {
-        (self.log.after_bytes, self.log.keep_bytes) = (bytes, bytes);
-        self.log.fallback_bytes = 2 * bytes;
+        self.log_bytes = bytes;
         self
     }
 }
@@ -130,7 +136,7 @@ mod tests {
             (None, [128, 1024, 32, 64]),
         ] {
             let sizes = Sizes::new(&config, &extra, limit.map(|it| it * MIB));
-            let log = sizes.compaction(MIB);
+            let log = sizes.compaction(MIB, u64::MAX);
             let found = [
                 sizes.threshold_bytes,
                 sizes.cache_bytes,
@@ -142,7 +148,7 @@ mod tests {
                 strategy: TrailingStrategy::Dynamic,
                 ..sizes
             };
-            assert_eq!(dynamic.compaction(MIB).keep_bytes, MIB);
+            assert_eq!(dynamic.compaction(MIB, u64::MAX).keep_bytes, MIB);
         }
     }
 }
