@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use dqlite_client::driver::RunningMigration;
 use futures_util::future::BoxFuture;
 use sqlx_core::Result;
 use sqlx_core::connection::Connection as _;
@@ -221,6 +222,7 @@ impl Migrate for DqliteConnection {
 
     fn apply<'e>(&'e mut self, table: &'e str, migration: &'e Migration) -> Step<'e, Duration> {
         Box::pin(async move {
+            let _running = RunningMigration::on(self.session.connection());
             let (history, begun) = (History(table), Instant::now());
             if migration.no_tx {
                 history.apply_without_transaction(self, migration).await?;
@@ -233,6 +235,7 @@ impl Migrate for DqliteConnection {
 
     fn revert<'e>(&'e mut self, table: &'e str, migration: &'e Migration) -> Step<'e, Duration> {
         Box::pin(async move {
+            let _running = RunningMigration::on(self.session.connection());
             let (history, begun) = (History(table), Instant::now());
             if migration.no_tx {
                 run(self, migration).await?;

@@ -3,7 +3,7 @@
 //! Each migration and its history entry are one transaction, so migrations must not begin or end
 //! transactions. Several programs can run them at the same time: each migration is applied once,
 //! and the others wait for up to 10 minutes. A run also continues after a failover. Its report
-//! then lists only the migrations since it has last waited.
+//! then lists only the migrations since it has last waited. A run has no default timeout.
 //!
 //! ```
 //! use dqlite_client::Connection;
@@ -25,6 +25,7 @@ use refinery_core::{Migration, Report, Target};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use super::driver::RunningMigration;
 use super::may_pass;
 use crate::clock;
 use crate::connection::tokio::Connection;
@@ -73,6 +74,7 @@ impl AsyncMigrate for Connection {
         target: Target,
         table: &'a str,
     ) -> Result<Report, refinery_core::Error> {
+        let _running = RunningMigration::on(self);
         let deadline = clock::after(LOCK_TIMEOUT);
         loop {
             let before = history_length(self, table).await;

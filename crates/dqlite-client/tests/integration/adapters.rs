@@ -124,6 +124,35 @@ async fn several_programs_run_refinery_at_once() {
 }
 
 #[tokio::test]
+#[ignore = "waits for a minute"]
+async fn very_slow_refinery_migration_outlasts_only_the_default_timeout() {
+    let options = StockOptions {
+        busy_timeout_ms: 600_000,
+        ..StockOptions::default()
+    };
+    let node = StockNode::start(&options).unwrap();
+    let config = Config::new([Address::parse(&node.address).unwrap()]);
+    let mut holder = connect(&config).await.unwrap();
+    holder.execute("BEGIN IMMEDIATE", ()).await.unwrap();
+
+    let migrations = [Migration::unapplied("V1__table", "CREATE TABLE t (x)").unwrap()];
+    let migrate = async |config: Config| {
+        let mut connection = connect(&config).await.unwrap();
+        Runner::new(&migrations).run_async(&mut connection).await
+    };
+    let release = async {
+        tokio::time::sleep(Config::TIMEOUT + Duration::from_secs(10)).await;
+        holder.execute("COMMIT", ()).await.unwrap();
+    };
+    let with_own_timeout = config.clone().with_timeout(Duration::from_secs(1));
+    let (by_default, limited, ()) =
+        futures_util::join!(migrate(config.clone()), migrate(with_own_timeout), release);
+
+    assert_eq!(by_default.unwrap().applied_migrations().len(), 1);
+    limited.unwrap_err();
+}
+
+#[tokio::test]
 async fn watch_is_a_stream_of_results() {
     let (_node, config) = node();
     let mut connection = connect(&config).await.unwrap();

@@ -1,5 +1,9 @@
 //! Migrations, also of several programs at once.
 
+use std::time::Duration;
+
+use dqlite::Config;
+use dqlite::testing::TestNode;
 use futures_util::future::try_join_all;
 use sqlx::migrate::{MigrateError, Migration, MigrationType, Migrator};
 use sqlx::{AssertSqlSafe, Connection as _, SqlSafeStr as _, query_scalar};
@@ -60,6 +64,25 @@ async fn failed_migration_leaves_nothing() {
             0
         );
     }
+}
+
+#[tokio::test]
+#[ignore = "waits for a minute"]
+async fn very_slow_migration_outlasts_the_default_timeout() {
+    let node = TestNode::start_with(|it| it.busy_timeout(Duration::from_mins(10))).unwrap();
+    let pool = DqlitePool::connect(&url(&node)).await.unwrap();
+    migrator(&[]).run(&pool).await.unwrap();
+    let holder = pool.begin().await.unwrap();
+
+    let release = async {
+        tokio::time::sleep(Config::TIMEOUT + Duration::from_secs(10)).await;
+        holder.commit().await.unwrap();
+    };
+    let migrator = migrator(&["CREATE TABLE t (x)".to_owned()]);
+    let (migrated, ()) = tokio::join!(migrator.run(&pool), release);
+
+    migrated.unwrap();
+    assert_eq!(count(&pool, "t").await, 0);
 }
 
 #[tokio::test]

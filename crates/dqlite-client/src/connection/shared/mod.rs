@@ -14,7 +14,7 @@ mod transaction;
 mod wait;
 
 use std::mem;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use dqlite_proto::function::FunctionKind;
@@ -58,6 +58,8 @@ pub(crate) struct ConnectionCore<D> {
     within: Option<Duration>,
     /// A deadline for all calls.
     limit: Option<Instant>,
+    /// Alive while a migration runs. Calls have no default timeout meanwhile.
+    pub(crate) migration: Weak<()>,
     /// The last failed statement in this transaction.
     last_error: Option<(Outcome, Retry)>,
     /// The error that has ended the transaction, or may have ended it. The caller can ignore an
@@ -125,6 +127,7 @@ impl<D: Driver> ConnectionCore<D> {
             opened: clock::now(),
             within: None,
             limit: None,
+            migration: Weak::new(),
             last_error: None,
             first_error: None,
             has_begun: false,
@@ -151,6 +154,7 @@ impl<D: Driver> ConnectionCore<D> {
         let old = mem::replace(self, new);
         // These belong to the call that reconnects.
         (self.within, self.limit) = (old.within, old.limit);
+        self.migration = old.migration;
         self.last_error = old.last_error;
         self.rolls_back_if_dropped = old.rolls_back_if_dropped;
         Ok(())
@@ -178,7 +182,13 @@ impl<D: Driver> ConnectionCore<D> {
     }
 
     fn deadline(&mut self) -> Instant {
-        let time = self.within.take().unwrap_or(self.config.timeout);
+        let is_migrating = self.migration.strong_count() > 0;
+        let time = match self.within.take() {
+            Some(time) => time,
+            None if is_migrating && self.config.has_default_timeout() => Duration::MAX,
+            None => self.config.timeout,
+        };
+
         let deadline = clock::after(time);
         self.limit.map_or(deadline, |limit| limit.min(deadline))
     }
