@@ -241,7 +241,7 @@ fn is(token: &Token<'_>, word: &str) -> bool {
 /// An argument may lack the prefix of its parameter, or have another one. `?2` has the name `2`.
 fn by_name<'s>(names: &[Option<&str>], stmt: &'s Stmt) -> Result<Vec<&'s Value>, Error> {
     fn bare(name: &str) -> &str {
-        name.strip_prefix([':', '@', '$', '?']).unwrap_or(name)
+        name.strip_prefix([':', '@', '$', '#', '?']).unwrap_or(name)
     }
 
     let arguments = &stmt.named_args;

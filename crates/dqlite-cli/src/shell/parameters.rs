@@ -79,7 +79,7 @@ impl Params for Bound {
 }
 
 fn bare(name: &str) -> &str {
-    name.strip_prefix([':', '@', '$', '?']).unwrap_or(name)
+    name.strip_prefix([':', '@', '$', '#', '?']).unwrap_or(name)
 }
 
 /// Numbers, NULL, `'text'` and `x'00'` are literals. Everything else is text.

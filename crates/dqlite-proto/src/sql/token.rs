@@ -11,7 +11,7 @@ pub enum TokenKind {
     Text,
     /// A number.
     Number,
-    /// `?`, `?5`, `:name`, `@name` or `$name`.
+    /// `?`, `?5`, `:name`, `@name`, `$name` or `#name`.
     Parameter,
     /// `;`
     Semicolon,
@@ -25,7 +25,7 @@ pub enum TokenKind {
     Dot,
     /// `--` to the end of the line, or `/* … */`.
     Comment,
-    /// Anything else, byte by byte.
+    /// An invalid parameter, or any other byte.
     Operator,
 }
 
@@ -82,9 +82,10 @@ impl<'a> Iterator for Tokens<'a> {
     #[inline]
     fn next(&mut self) -> Option<Token<'a>> {
         loop {
-            self.take(run(self.rest, |byte| {
-                matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0c)
-            }));
+            // To SQLite, a vertical tab is a blank only behind another blank.
+            if self.rest.first() != Some(&VERTICAL_TAB) {
+                self.take(run(self.rest, is_blank));
+            }
             // SQLite takes a byte order mark for a blank wherever a token can begin.
             if !self.rest.starts_with(BYTE_ORDER_MARK) {
                 break;
@@ -113,10 +114,10 @@ impl<'a> Iterator for Tokens<'a> {
                     .map_or(0, |rest| run(rest, |b| b.is_ascii_digit()));
                 (TokenKind::Parameter, Some(digits.saturating_add(1)))
             }
-            b':' | b'@' | b'$' => match parameter(self.rest) {
-                Some(len) => (TokenKind::Parameter, Some(len)),
-                None => (TokenKind::Operator, Some(1)),
-            },
+            b':' | b'@' | b'$' | b'#' => {
+                let (kind, len) = parameter(self.rest);
+                (kind, Some(len))
+            }
             b';' => (TokenKind::Semicolon, Some(1)),
             b'(' => (TokenKind::Open, Some(1)),
             b')' => (TokenKind::Close, Some(1)),
@@ -140,6 +141,12 @@ impl<'a> Iterator for Tokens<'a> {
 }
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+const VERTICAL_TAB: u8 = 0x0b;
+
+#[inline]
+const fn is_blank(byte: u8) -> bool {
+    byte.is_ascii_whitespace() || byte == VERTICAL_TAB
+}
 
 /// Returns true for bytes that SQLite accepts in names. These include all bytes beyond ASCII.
 #[inline]
@@ -191,26 +198,35 @@ fn block_comment(bytes: &[u8]) -> Option<usize> {
     Some(end.saturating_add(4))
 }
 
-/// Length of `:name` and the like. As SQLite does, `::` may stand inside and a suffix in
-/// parentheses may follow.
-fn parameter(bytes: &[u8]) -> Option<usize> {
+/// The kind and the length of `:name` and the like. As in SQLite, `::` may stand inside, and a
+/// suffix in parentheses may follow.
+///
+/// An invalid name is one token, too. Byte by byte, `$a($a($a(` would take quadratic time.
+fn parameter(bytes: &[u8]) -> (TokenKind, usize) {
     let mut len = 1_usize;
-    let mut letters = 0_usize;
+    let mut has_letters = false;
     while let Some(byte) = bytes.get(len).copied() {
         let next = bytes.get(len.saturating_add(1)).copied();
         if is_word(byte) {
-            letters = letters.saturating_add(1);
+            has_letters = true;
         } else if byte == b':' && next == Some(b':') {
             len = len.saturating_add(1);
-        } else if byte == b'(' && letters > 0 {
-            let suffix = bytes.get(len..)?;
-            let end = run(suffix, |b| b != b')' && !b.is_ascii_whitespace());
-            let closed = suffix.get(end) == Some(&b')');
-            return closed.then(|| len.saturating_add(end).saturating_add(1));
+        } else if byte == b'(' && has_letters {
+            let suffix = bytes.get(len..).unwrap_or_default();
+            let end = len.saturating_add(run(suffix, |b| b != b')' && !is_blank(b)));
+            return match bytes.get(end) {
+                Some(b')') => (TokenKind::Parameter, end.saturating_add(1)),
+                _ => (TokenKind::Operator, end),
+            };
         } else {
             break;
         }
         len = len.saturating_add(1);
     }
-    (letters > 0).then_some(len)
+
+    if has_letters {
+        (TokenKind::Parameter, len)
+    } else {
+        (TokenKind::Operator, len)
+    }
 }

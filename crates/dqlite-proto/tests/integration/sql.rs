@@ -431,6 +431,21 @@ fn tokens_cover_the_text() {
 }
 
 #[test]
+fn invalid_parameter_is_scanned_once() {
+    for text in ["$a(".repeat(100), ":".repeat(101)] {
+        let tokens: Vec<_> = Tokens::new(text.as_bytes()).collect();
+        assert_eq!(tokens.len(), 1, "{text}");
+        assert_eq!(tokens[0].kind, TokenKind::Operator);
+    }
+}
+
+#[test]
+fn vertical_tab_is_a_blank_only_behind_another_blank() {
+    assert_eq!(Tokens::new(b"a \x0b\x0bb").count(), 2);
+    assert_eq!(Tokens::new(b"a\x0bb").count(), 3);
+}
+
+#[test]
 fn star_makes_columns_variable() {
     let fixed = |sql: &str| statements(sql).next().unwrap().has_fixed_columns();
     for sql in [
