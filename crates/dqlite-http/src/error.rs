@@ -64,6 +64,15 @@ impl Error {
         Self::new(OUTCOME_UNKNOWN, text)
     }
 
+    /// The error of a cursor whose end is missing, and whose client has its next baton already.
+    pub(crate) fn unknown_stream(why: impl Display) -> Self {
+        let text = format!(
+            "outcome unknown: the statement may have run, and its transaction may still be open; \
+             send ROLLBACK, and start again ({why})"
+        );
+        Self::new(OUTCOME_UNKNOWN, text)
+    }
+
     /// The text does not say that the transaction was rolled back. The client may repeat a COMMIT
     /// with its used baton, after the first one has succeeded.
     pub(crate) fn session_lost(why: impl Display) -> Self {

@@ -28,7 +28,7 @@ use crate::link::{self, Link};
 use crate::metrics::Metrics;
 use crate::reply::{Budget, Part, PartSender, Parts, Reply};
 use crate::run::Call;
-use crate::summary::Summary;
+use crate::summary::{Reach, Summary};
 
 /// The leader has refused the request, which has had no effect.
 const REFUSED: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
@@ -184,9 +184,15 @@ impl Relay {
         };
         drop(exchange);
 
-        let error = if Summary::of(&call.body).may_commit {
+        // The first part had the baton. If only the link has broken, the leader may have finished
+        // the cursor, and that baton still works: a COMMIT would succeed.
+        let summary = Summary::of(&call.body);
+        let error = if summary.may_commit {
             self.metrics.count_unknown_outcome();
             Error::unknown_outcome(why)
+        } else if call.body.baton.is_some() || summary.reach != Reach::Queries {
+            self.metrics.count_unknown_outcome();
+            Error::unknown_stream(why)
         } else {
             Error::session_lost(why)
         };

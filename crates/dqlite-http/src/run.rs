@@ -212,7 +212,9 @@ async fn answer(turn: &mut Turn<'_>, request: &Request) -> Result<(), Error> {
         Request::Batch(steps) => batch(turn, steps).await,
         Request::Sequence(sql) => {
             let mut stored = None;
-            let text = text_of(turn, sql, &mut stored).await?;
+            let text = text_of(turn, sql, &mut stored).await;
+            // A stored text that is missing may have had a BEGIN.
+            let text = text.inspect_err(|_| turn.note_failed_begin())?;
             sequence(turn, text).await?;
         }
         Request::Describe(sql) => {
@@ -237,13 +239,14 @@ async fn answer(turn: &mut Turn<'_>, request: &Request) -> Result<(), Error> {
 async fn sequence(turn: &mut Turn<'_>, text: &str) -> Result<(), Error> {
     let mut may_have_committed = false;
 
-    for (number, statement) in Statement::all(text).enumerate() {
+    let mut statements = Statement::all(text).enumerate();
+    while let Some((number, statement)) = statements.next() {
         let effect = statement.effect();
         let may_commit = effect.may_commit(!turn.stream.is_autocommit());
         turn.out.begin_statement(0, Wanted::Nothing);
 
         if let Err(error) = turn.execute(&statement, &Params::new()).await {
-            if effect.may_begin() {
+            if effect.may_begin() || statements.any(|(_, rest)| rest.effect().may_begin()) {
                 turn.note_failed_begin();
             }
             // The script has only one result, and its client would run all of it again.

@@ -127,19 +127,35 @@ fn facts(text: &str) -> impl Iterator<Item = Facts> {
 /// Its client believes that they stay off. To rebuild a table, `drizzle-kit push` then drops it on
 /// another stream, and the cascade deletes the rows of its child tables.
 pub(crate) fn only_disables_foreign_keys(body: &Body) -> bool {
-    let sql = match (&body.baton, body.requests.as_slice()) {
-        (None, [Request::Sequence(sql), Request::Close]) => sql,
-        (None, [request, Request::Close] | [Request::StoreSql(..), request, Request::Close]) => {
-            match request.steps() {
-                [step] => &step.stmt.sql,
-                _ => return false,
+    if body.baton.is_some() || !body.closes() {
+        return false;
+    }
+
+    // Drivers add requests that run nothing, such as `get_autocommit`.
+    let mut stored = HashMap::new();
+    let mut texts = Vec::new();
+    for request in &body.requests {
+        let script = match request {
+            Request::StoreSql(id, text) => {
+                stored.insert(*id, text);
+                continue;
             }
+            Request::Sequence(sql) => Some(sql),
+            _ => None,
+        };
+        let steps = request.steps().iter().map(|step| &step.stmt.sql);
+        for sql in script.into_iter().chain(steps) {
+            texts.push(match sql {
+                Sql::Text(text) => Some(text),
+                Sql::Stored(id) => stored.get(id).copied(),
+            });
         }
-        _ => return false,
-    };
-    let ((Sql::Text(text), _) | (Sql::Stored(_), Request::StoreSql(_, text))) =
-        (sql, &body.requests[0])
-    else {
+        if texts.len() > 1 {
+            return false;
+        }
+    }
+
+    let [Some(text)] = texts[..] else {
         return false;
     };
     Statement::only(text).is_ok_and(|it| it.setting() == Some(Setting::ForeignKeys(false)))

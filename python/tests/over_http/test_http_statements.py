@@ -107,6 +107,7 @@ def test_arguments_are_bound_as_sqlite_binds_them(stream):
     assert stream.column("SELECT $2 || $1", args=[one, two]) == ["12"]
     named = [{"name": "b", "value": two}, {"name": ":a", "value": one}]
     assert stream.column("SELECT :a || @b || $b", named_args=named) == ["122"]
+    assert stream.column("SELECT #a || ?", args=[one, two]) == ["12"]
     assert stream.column(f"SELECT 1 IN (?{', ?' * 299})", args=[one] * 300) == ["1"]
 
     for sql, fields in [
@@ -218,6 +219,7 @@ def test_cursor_gives_a_baton_only_for_state(stream, count):
     ("change", "query", "changed"),
     [
         ("PRAGMA foreign_keys = off", "PRAGMA foreign_keys", "0"),
+        ("PRAGMA \vforeign_keys = off", "PRAGMA foreign_keys", "0"),
         ("PRAGMA query_only = on", "PRAGMA query_only", "1"),
         ("CREATE TABLE temp.u (a)", "SELECT count(*) FROM temp.sqlite_schema", "1"),
         ("ANALYZE temp", "SELECT count(*) > 0 FROM temp.sqlite_schema", "1"),
@@ -235,6 +237,14 @@ def test_lone_pragma_cannot_pretend_to_switch_foreign_keys_off(stream):
     assert stream.codes("PRAGMA foreign_keys=OFF;", CLOSE) == ["SQL_INPUT_ERROR", "ok"]
     assert stream.codes("PRAGMA foreign_keys=off", "PRAGMA foreign_keys=on") == ["ok", "ok"]
     assert stream.baton is None
+
+
+def test_requests_that_run_nothing_do_not_hide_a_lone_pragma(stream):
+    describe = {"type": "describe", "sql": "SELECT 1"}
+    store = {"type": "store_sql", "sql_id": 1, "sql": "PRAGMA foreign_keys=off"}
+    execute = {"type": "execute", "stmt": {"sql_id": 1}}
+    codes = stream.codes(describe, store, execute, {"type": "get_autocommit"}, CLOSE)
+    assert codes[2] == "SQL_INPUT_ERROR"
 
 
 def test_response_that_is_too_large_fails_its_statement(cluster, database):

@@ -97,6 +97,13 @@ def test_lost_rowid_of_a_stream_with_stored_sql_is_reported(stream, cluster):
     assert stream.codes("SELECT last_insert_rowid()") == [LOST]
 
 
+def test_lost_rowid_is_reported_even_after_a_rollback(stream, cluster):
+    stream.send({"type": "store_sql", "sql_id": 1, "sql": "SELECT 1"}, ONE, "BEGIN")
+    kill_sessions(cluster, stream.database)
+    assert stream.codes("ROLLBACK") == ["ok"]
+    assert stream.codes("SELECT last_insert_rowid()") == [LOST]
+
+
 def test_transaction_stays_open_after_or_rollback(stream):
     stream.send("BEGIN", ONE)
     assert stream.codes("INSERT OR ROLLBACK INTO t VALUES (1)") == ["SQLITE_CONSTRAINT"]
@@ -110,6 +117,13 @@ def test_statements_behind_a_failed_begin_do_not_commit_alone(stream):
     assert codes == ["SQLITE_ERROR", "SQLITE_ABORT", "SQLITE_ABORT", "ok"]
     assert stream.codes("BEGIN NONSENSE") == ["SQLITE_ERROR"]
     assert stream.column("SELECT x FROM t") == ["2"]
+
+
+@pytest.mark.parametrize("script", [{"sql_id": 9}, {"sql": "CREATE TABLE t (x); BEGIN"}])
+def test_statements_behind_a_script_that_has_not_reached_begin_do_not_commit(stream, script):
+    codes = stream.codes({"type": "sequence", **script}, ONE, "ROLLBACK")
+    assert codes[1:] == ["SQLITE_ABORT", "ok"]
+    assert stream.column("SELECT x FROM t") == []
 
 
 def test_failed_begin_does_not_end_a_lost_transaction(stream):
@@ -244,6 +258,23 @@ def test_new_leader_fails_only_transactions(own_cluster):
     assert transaction.codes(TWO) == [LOST]
     assert transaction.codes("COMMIT", THREE) == [LOST, "ok"]
     assert transaction.column("SELECT x FROM t WHERE x < 10") == ["3"]
+
+
+def test_follower_does_not_call_the_transaction_of_a_broken_cursor_lost(own_cluster):
+    stream = own_cluster.stream("app")
+    stream.send("BEGIN", ONE)
+    body = {"baton": stream.baton, "batch": {"steps": [{"stmt": {"sql": ENDLESS.format("i")}}]}}
+
+    # The follower cannot tell this from a broken link to a leader that keeps the stream.
+    with contextlib.closing(stream.connect()) as connection:
+        connection.request("POST", "/app/v3/cursor", json.dumps(body))
+        response = connection.getresponse()
+        assert json.loads(response.readline())["baton"]
+        own_cluster.kill()
+        error = json.loads(response.read().splitlines()[-1])["error"]
+
+    assert error["code"] == UNKNOWN
+    assert "ROLLBACK" in error["message"]
 
 
 def test_frozen_leader_leaves_only_commits_unknown(own_cluster, threads):

@@ -1,19 +1,5 @@
-//! A stream: one SQLite connection as its client sees it. It has a session only while it needs one.
-//!
-//! These rules keep a transaction from committing in part, and an outcome from being misreported.
-//!
-//! | event | then |
-//! |---|---|
-//! | the session of a transaction is gone | statements fail until ROLLBACK, COMMIT or BEGIN |
-//! | a failure has rolled the transaction back | the same, by the node; it counts as open |
-//! | BEGIN fails | the same until the request ends, because its client has not seen the error |
-//! | a session with settings is gone | the next statement fails, and the rest of its request |
-//! | a session ends during a request | the rest of the request fails |
-//! | the reply to a statement that may commit is missing | its outcome is unknown |
-//!
-//! ROLLBACK always succeeds. A driver would report its error in place of that of the COMMIT.
+//! Runs the statements of one HTTP request on a stream, by the rules of the parent module.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use dqlite_proto::outcome::{self, RequestContext};
@@ -21,10 +7,9 @@ use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{AnyRequest, Code, Failure, Outcome, Params, ParamsRef, TransactionStatus};
 use tokio::task::yield_now;
 
-use crate::baton::{Baton, Contents};
+use super::{Settings, Stream, Transaction};
 use crate::error::{Error, Refusal};
 use crate::json::{self, Counts, Description, Parameter};
-use crate::limits::{MAX_STORED_BYTES, MAX_STORED_TEXTS};
 use crate::link;
 use crate::metrics::{Loss, Metrics};
 use crate::output::Output;
@@ -36,40 +21,6 @@ use crate::tokens::Client;
 const GONE: &str = "its stream has expired or was ended, or the leader has changed";
 /// SQLite notices a changed schema only when a statement runs, and not when one is prepared.
 const READ_SCHEMA: &str = "SELECT 1 FROM sqlite_schema LIMIT 0";
-
-/// What lasts from one request to the next.
-#[derive(Default)]
-pub(crate) struct Stream {
-    session: Option<Session>,
-    transaction: Transaction,
-    settings: Settings,
-    texts: HashMap<i32, Arc<str>>,
-    /// The session may have a `last_insert_rowid()` or `changes()` of this stream.
-    has_written: bool,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Transaction {
-    #[default]
-    None,
-    /// The session has the transaction, which may be aborted.
-    Open {
-        is_read_only: bool,
-    },
-    Lost,
-    NotBegun,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Settings {
-    #[default]
-    Default,
-    ForeignKeysOff,
-    /// The session must not serve another stream.
-    Changed,
-    /// The session is gone, and the client has not been told.
-    Lost,
-}
 
 /// A stream during one HTTP request.
 pub(crate) struct Turn<'a> {
@@ -84,96 +35,6 @@ pub(crate) struct Turn<'a> {
     /// Why a statement has found no session.
     refusal: Option<Refusal>,
     may_have_committed: bool,
-}
-
-impl Stream {
-    /// The stream of a baton that this node does not know.
-    pub(crate) fn lost(baton: &Baton) -> Self {
-        let mut stream = Self::default();
-        if baton.contents().may_have_transaction() {
-            stream.transaction = Transaction::Lost;
-        }
-        if baton.contents().may_have_settings() {
-            stream.settings = Settings::Lost;
-        }
-        stream
-    }
-
-    pub(crate) const fn is_autocommit(&self) -> bool {
-        matches!(self.transaction, Transaction::None | Transaction::NotBegun)
-    }
-
-    /// Returns true if the stream may hold the write lock.
-    pub(crate) const fn has_open_transaction(&self) -> bool {
-        matches!(self.transaction, Transaction::Open { .. })
-    }
-
-    pub(crate) const fn has_session(&self) -> bool {
-        self.session.is_some()
-    }
-
-    /// Returns true if the baton alone describes the stream.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.session.is_none() && self.texts.is_empty()
-    }
-
-    /// What its next baton says; `None` if the stream needs none, and so cannot expire.
-    pub(crate) fn contents(&self) -> Option<Contents> {
-        let contents = Contents::of(!self.is_autocommit(), self.settings != Settings::Default);
-        contents.or_else(|| (!self.texts.is_empty()).then_some(Contents::Settings))
-    }
-
-    pub(crate) fn store_text(&mut self, id: i32, text: &str) -> Result<(), Error> {
-        // After a failure, the id must not run the text that the client has replaced.
-        self.close_text(id);
-        let bytes: usize = self.texts.values().map(|it| it.len()).sum();
-        if self.texts.len() >= MAX_STORED_TEXTS || bytes + text.len() > MAX_STORED_BYTES {
-            return Err(Error::input(format!(
-                "a stream may store {MAX_STORED_TEXTS} texts, with 1 MiB in all; close some"
-            )));
-        }
-        self.texts.insert(id, text.into());
-        Ok(())
-    }
-
-    pub(crate) fn close_text(&mut self, id: i32) {
-        self.texts.remove(&id);
-    }
-
-    /// Returns true if another session could not replace that of the stream.
-    const fn needs_session(&self) -> bool {
-        self.has_open_transaction()
-            || matches!(self.settings, Settings::ForeignKeysOff | Settings::Changed)
-    }
-
-    /// Returns true if the client may still ask this session for `last_insert_rowid()`. Stored
-    /// texts give the stream a baton, so the client takes its next request for the same connection.
-    fn keeps_counts(&self) -> bool {
-        self.has_session() && self.has_written && !self.texts.is_empty()
-    }
-
-    /// A PRAGMA acts when it is prepared, so it counts even if it fails.
-    fn note_setting(&mut self, setting: Setting) {
-        match setting {
-            Setting::Other => self.settings = Settings::Changed,
-            Setting::ForeignKeys(false) if self.settings == Settings::Default => {
-                self.settings = Settings::ForeignKeysOff;
-            }
-            Setting::ForeignKeys(_) => {}
-        }
-    }
-
-    fn follow(&mut self, status: TransactionStatus) {
-        self.transaction = match (status, self.transaction) {
-            // A BEGIN has failed. The writes behind it must not commit one by one.
-            (TransactionStatus::Idle, ended @ (Transaction::Lost | Transaction::NotBegun)) => ended,
-            (TransactionStatus::Idle, _) => Transaction::None,
-            (_, open @ Transaction::Open { .. }) => open,
-            _ => Transaction::Open {
-                is_read_only: false,
-            },
-        };
-    }
 }
 
 impl<'a> Turn<'a> {
@@ -226,14 +87,14 @@ impl<'a> Turn<'a> {
             self.metrics.count_loss(Loss::Ended);
         }
 
-        stream.session = None;
-        stream.has_written = false;
         if stream.has_open_transaction() {
             stream.transaction = Transaction::Lost;
         }
-        if stream.settings != Settings::Default {
+        if stream.has_state_beyond_transaction() {
             stream.settings = Settings::Lost;
         }
+        stream.session = None;
+        stream.has_written = false;
         self.halted.get_or_insert(error).clone()
     }
 
