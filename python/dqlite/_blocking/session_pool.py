@@ -245,7 +245,11 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
 
     def _are_all_held_by_caller(self) -> bool:
         members = self._lent()
-        return len(members) == self.size and all(map(_cannot_return, members))
+
+        # The first guess is cheap, and fails unless this thread would wait for a long time.
+        if len(members) != self.size or not all(map(_seems_held_by_caller, members)):
+            return False
+        return all(map(_is_out_of_reach, members))
 
     def _waits_for_itself(self) -> exceptions.PoolTimeoutError:
         self.counters.timeouts += 1

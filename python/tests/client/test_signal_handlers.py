@@ -264,6 +264,16 @@ def in_signal_handler_with_varargs(work):
     signal.signal(signal.SIGUSR1, before)
 
 
+def in_signal_handler_that_deletes_its_arguments(work):
+    def handler(number, frame):
+        del number, frame
+        work()
+
+    before = signal.signal(signal.SIGUSR1, handler)
+    signal.raise_signal(signal.SIGUSR1)
+    signal.signal(signal.SIGUSR1, before)
+
+
 def in_del(work):
     class Finalized:
         def __del__(self):
@@ -279,6 +289,7 @@ def in_weakref_finalize(work):
 INTERRUPTIONS = [
     in_signal_handler,
     in_signal_handler_with_varargs,
+    in_signal_handler_that_deletes_its_arguments,
     in_del,
     in_weakref_finalize,
 ]
@@ -327,6 +338,55 @@ def test_handler_does_not_wait_for_a_connection_between_its_calls(url, interrupt
     assert own.fetchval("select 1") == 1
     pool.release(own)
     assert pool.get_size() == 0
+
+
+@pytest.mark.usefixtures("idle_thread")
+def test_exit_at_the_start_of_a_block_does_not_make_close_wait(url):
+    def profile(frame, event, _argument):
+        if event == "call" and frame.f_code.co_name == "__enter__":
+            in_signal_handler(sys.exit)
+
+    def work():
+        with dqlite.ConnectionPool(url) as pool:
+            borrowed.append(pool.acquire())
+            sys.setprofile(profile)  # its exception removes it
+            with borrowed[0]:
+                pass
+
+    borrowed = []
+    with pytest.raises(SystemExit):
+        work()
+    borrowed[0].release()
+
+
+def test_arguments_that_a_handler_has_stored_do_not_count_as_a_signal(url, until, idle_thread):
+    received = []
+    before = signal.signal(signal.SIGUSR1, lambda *arguments: received.append(arguments))
+    signal.raise_signal(signal.SIGUSR1)
+    signal.signal(signal.SIGUSR1, before)
+
+    def release_later():
+        until(lambda: pool.closed)
+        pool.release(passed)
+
+    pool = dqlite.ConnectionPool(url)
+    passed = pool.acquire()
+    idle_thread.submit(release_later)
+    pool.close()
+    assert pool.get_size() == 0
+
+
+def test_nested_acquire_keeps_no_variable_of_its_caller_alive(url):
+    def work(pool, timeout):
+        dropped = set()
+        reference = weakref.ref(dropped)
+        with pool.acquire(), contextlib.suppress(dqlite.PoolTimeoutError):
+            pool.acquire(timeout)
+        del dropped
+        return reference()
+
+    with dqlite.ConnectionPool(url, max_size=1) as pool:
+        assert work(pool, 0.01) is None
 
 
 def test_handler_does_not_wait_for_its_block_whose_connection_a_thread_has_used(url, idle_thread):
