@@ -6,6 +6,8 @@ import ipaddress
 from collections.abc import Callable, Iterable
 from typing import TypeAlias
 
+from dqlite._discovery.dial_bridge import check_redirect
+from dqlite.aio._executor import Executor
 from dqliteclient._validate import parse_address
 
 RedirectPolicy: TypeAlias = Callable[[str], bool]
@@ -48,3 +50,9 @@ def _parsed(address: str) -> tuple[str, int] | None:
         return parse_address(address)
     except ValueError:
         return None
+
+
+async def check_leader(policy: RedirectPolicy | None, executor: Executor) -> None:
+    """Ask the policy about the node of a new session, which may be a node of the store."""
+    if executor.session is not None:
+        check_redirect(policy, executor.session.address)

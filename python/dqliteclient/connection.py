@@ -6,6 +6,7 @@ import contextlib
 import os
 import warnings
 from collections.abc import AsyncGenerator, Sequence
+from functools import partial
 from types import TracebackType
 from typing import Any, NoReturn
 
@@ -16,7 +17,7 @@ from dqlite._discovery.leader_request import DialFunc
 from dqlite.aio._executor import Executor
 from dqliteclient._errors import connect_errors, is_no_transaction_error, no_raw_message
 from dqliteclient._guards import LoopAffinity, ResultLimits
-from dqliteclient._redirect_policy import RedirectPolicy
+from dqliteclient._redirect_policy import RedirectPolicy, check_leader
 from dqliteclient._statements import DICTS, LISTS, Statements
 from dqliteclient._validate import (
     DEFAULT_CLOSE_TIMEOUT_SECONDS,
@@ -95,20 +96,28 @@ class DqliteConnection:
         self._in_block = False
 
     @classmethod
-    def over(cls, core: Executor, *, timeout: float, limits: ResultLimits) -> DqliteConnection:
+    def over(
+        cls,
+        core: Executor,
+        *,
+        timeout: float,
+        limits: ResultLimits,
+        dial_func: DialFunc | None = None,
+    ) -> DqliteConnection:
         """Return a connection that uses a session of a pool, which has checked the arguments."""
         config = core.options.config
         connection = cls.__new__(cls)
         connection._set_up(  # noqa: SLF001 - of this class
             core.address or config.hosts[0], config.database, timeout=timeout, limits=limits
         )
-        connection._executor = core  # noqa: SLF001 - of this class
+        connection._executor, connection._dial_func = core, dial_func  # noqa: SLF001 - of this class
         limits.apply(core)
         return connection
 
     def give_back(self) -> None:
         """Detach from the session, which returns to its pool."""
         self._executor = None
+        self._close_bridge()  # of a session that `connect` has opened
 
     @property
     def address(self) -> str:
@@ -155,6 +164,7 @@ class DqliteConnection:
             redirect_policy=self.redirect_policy if self._bridge is None else reject_all,
         ).without_busy_retries()
         executor = Executor(checked)
+        executor.on_connect = partial(check_leader, self.redirect_policy)
         with connect_errors(self._address, self._attempt_timeout):
             await executor.open(self._attempt_timeout)
         self._limits.apply(executor)

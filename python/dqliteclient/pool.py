@@ -14,13 +14,14 @@ from typing import Any, Final, NoReturn
 from dqlite import exceptions as canonical
 from dqlite._connect_options import Options, options
 from dqlite._core.pool_state import PoolLimits
-from dqlite._discovery.dial_bridge import DialBridge, check_redirect, is_accepted, reject_all
+from dqlite._discovery.dial_bridge import DialBridge, is_accepted, reject_all
 from dqlite._discovery.leader_request import DialFunc
 from dqlite._exception_bridge import reclassify
 from dqlite.aio._executor import Executor
 from dqlite.aio._executor_pool import ExecutorPool
 from dqliteclient._errors import connect_errors, drop_raw_message, no_raw_message, package_errors
 from dqliteclient._guards import LoopAffinity, ResultLimits
+from dqliteclient._redirect_policy import check_leader
 from dqliteclient._statements import DICTS, LISTS, Statements
 from dqliteclient._validate import (
     DEFAULT_CLOSE_TIMEOUT_SECONDS,
@@ -122,7 +123,10 @@ class ConnectionPool:
     async def acquire(self) -> AsyncGenerator[DqliteConnection, None]:
         """Yield a connection for a block. A transaction that is still open is then rolled back."""
         executors, (executor, limits, timeout) = await self._borrow()
-        connection = DqliteConnection.over(executor, timeout=timeout, limits=limits)
+        connection = DqliteConnection.over(
+            executor, timeout=timeout, limits=limits, dial_func=self._cluster.dial_func
+        )
+        connection.redirect_policy = self._cluster.redirect_policy
         try:
             yield connection
         finally:
@@ -296,7 +300,7 @@ class ConnectionPool:
         executors = ExecutorPool(
             checked, PoolLimits(min_size, max_size, 0, _NO_LIMIT_S, _NO_LIMIT_S)
         )
-        executors.on_connect = partial(_check_leader, self._cluster.redirect_policy)
+        executors.on_connect = partial(check_leader, self._cluster.redirect_policy)
         with connect_errors(leader, self._cluster.attempt_timeout):
             await executors.open()
         return executors
@@ -336,12 +340,6 @@ class ConnectionPool:
 
     def _is_closed(self) -> DqliteConnectionError:
         return DqliteConnectionError(f"Pool is closed (id={id(self)})")
-
-
-async def _check_leader(policy: RedirectPolicy | None, executor: Executor) -> None:
-    """Ask the policy about the node of a new session, which may be a node of the store."""
-    if executor.session is not None:
-        check_redirect(policy, executor.session.address)
 
 
 def _timed_out(text: str) -> DqliteConnectionError:

@@ -112,6 +112,31 @@ async def test_pool_dials_a_new_leader_once_the_policy_accepts_it(flipping):
         assert await asyncio.gather(*(pool.fetchval("SELECT 1") for _ in range(4))) == [1] * 4
 
 
+@pytest.mark.parametrize("is_borrowed", [False, True])
+async def test_second_connect_uses_dial_func_and_policy(server, is_borrowed):
+    tunnel, allowed = Tunnel(), {server.address}
+    cluster = ClusterClient.from_addresses(
+        [server.address], dial_func=tunnel, redirect_policy=allowed.__contains__
+    )
+    async with contextlib.AsyncExitStack() as stack:
+        if is_borrowed:
+            pool = await stack.enter_async_context(ConnectionPool(cluster=cluster))
+            conn = await stack.enter_async_context(pool.acquire())
+        else:
+            conn = await stack.enter_async_context(await cluster.connect())
+        conn._executor.session.terminate()  # noqa: SLF001 - as if the node had closed it
+
+        allowed.clear()
+        with pytest.raises(ClusterPolicyError, match=f"{server.address} rejected"):
+            await conn.connect()
+
+        allowed.add(server.address)
+        tunnel.dialled.clear()
+        await conn.connect()
+        assert await conn.fetchval("SELECT 1") == 1
+        assert server.address in tunnel.dialled
+
+
 async def test_administration_uses_dial_func(trio):
     tunnel = Tunnel()
     cluster = ClusterClient.from_addresses(trio.addresses[:1], dial_func=tunnel)
