@@ -32,7 +32,7 @@ fn check_decoded(body: &Body) {
             succeeded.push(condition.is_none_or(|it| it.holds(&succeeded, true)));
         }
     }
-    summary::only_disables_foreign_keys(body);
+    summary::lone_preparation(body);
 
     // The answer must be JSON whatever the request was.
     let answer = summary::unknown_outcome(body, "a test");

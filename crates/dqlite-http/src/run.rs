@@ -25,8 +25,6 @@ use crate::tokens::Client;
 
 /// Statements that fail without a session never wait, so other tasks get a turn between long ones.
 const LONG_TEXT_BYTES: usize = 4 << 10;
-const LONE_PRAGMA: &str = "PRAGMA foreign_keys would end with this request; send it in one batch \
-                           with the statements that need it";
 
 /// The streams of this node.
 pub(crate) struct Streams {
@@ -94,8 +92,8 @@ impl Streams {
     async fn pipeline(&self, call: &Call, unreachable: Option<Refusal>) -> Result<Bytes, Refusal> {
         let stream = self.stream_of(call, unreachable.is_some());
         let mut turn = self.turn(call, stream, Output::new(&self.responses), unreachable);
-        if summary::only_disables_foreign_keys(&call.body) {
-            turn.halt(Error::input(LONE_PRAGMA));
+        if let Some(error) = summary::lone_preparation(&call.body) {
+            turn.halt(error);
         }
 
         json::begin_results(&mut turn.out.bytes);

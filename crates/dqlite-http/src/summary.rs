@@ -2,12 +2,19 @@
 
 use std::collections::HashMap;
 
+use dqlite_proto::sql::StatementKind;
+
 use crate::baton::{Baton, Contents};
 use crate::error::Error;
 use crate::json;
 use crate::limits::SMALL_BYTES;
 use crate::request::{Body, Endpoint, Request, Sql, count_requests};
 use crate::statement::{Effect, Setting, Statement};
+
+const LONE_PRAGMA: &str = "PRAGMA foreign_keys would end with this request; send it in one batch \
+                           with the statements that need it";
+const LONE_BEGIN: &str = "the transaction would end with this request, and later statements would \
+                          commit one by one; begin it with the client's call for transactions";
 
 /// The effects of a body. Each fact errs on the safe side, because conditions may skip any step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,18 +129,20 @@ fn facts(text: &str) -> impl Iterator<Item = Facts> {
     })
 }
 
-/// Returns true if a stream begins, switches foreign keys off, and ends.
+/// The error for a stream that begins, only prepares for later statements, and ends.
 ///
-/// Its client believes that they stay off. To rebuild a table, `drizzle-kit push` then drops it on
-/// another stream, and the cascade deletes the rows of its child tables.
-pub(crate) fn only_disables_foreign_keys(body: &Body) -> bool {
+/// Its client believes that the preparation lasts. To rebuild a table, `drizzle-kit push` switches
+/// foreign keys off, and drops the table on another stream. The cascade then deletes the rows of
+/// the child tables. After a lone SAVEPOINT, the writes of Python's `libsql` commit one by one.
+pub(crate) fn lone_preparation(body: &Body) -> Option<Error> {
     if body.baton.is_some() || !body.closes() {
-        return false;
+        return None;
     }
 
-    // Drivers add requests that run nothing, such as `get_autocommit`.
+    // Drivers add requests that run nothing, such as `get_autocommit`. Migrations add other
+    // settings, such as `legacy_alter_table`.
     let mut stored = HashMap::new();
-    let mut texts = Vec::new();
+    let (mut disables_foreign_keys, mut begins) = (false, false);
     for request in &body.requests {
         let script = match request {
             Request::StoreSql(id, text) => {
@@ -143,22 +152,33 @@ pub(crate) fn only_disables_foreign_keys(body: &Body) -> bool {
             Request::Sequence(sql) => Some(sql),
             _ => None,
         };
+
         let steps = request.steps().iter().map(|step| &step.stmt.sql);
         for sql in script.into_iter().chain(steps) {
-            texts.push(match sql {
-                Sql::Text(text) => Some(text),
-                Sql::Stored(id) => stored.get(id).copied(),
-            });
-        }
-        if texts.len() > 1 {
-            return false;
+            // A stored text is read only once, because each of many steps may name it.
+            let text = match sql {
+                Sql::Text(text) => text,
+                Sql::Stored(id) => stored.remove(id)?,
+            };
+
+            for statement in Statement::all(text) {
+                match statement.setting() {
+                    Some(Setting::ForeignKeys(are_on)) => disables_foreign_keys = !are_on,
+                    Some(Setting::Other) if statement.kind() == StatementKind::Pragma => {}
+                    None if statement.effect().may_begin() => begins = true,
+                    _ => return None,
+                }
+            }
         }
     }
 
-    let [Some(text)] = texts[..] else {
-        return false;
-    };
-    Statement::only(text).is_ok_and(|it| it.setting() == Some(Setting::ForeignKeys(false)))
+    if disables_foreign_keys {
+        Some(Error::input(LONE_PRAGMA))
+    } else if begins {
+        Some(Error::input(LONE_BEGIN))
+    } else {
+        None
+    }
 }
 
 /// The answer to a body that may have committed, and whose own answer is lost.

@@ -247,6 +247,14 @@ def test_requests_that_run_nothing_do_not_hide_a_lone_pragma(stream):
     assert codes[2] == "SQL_INPUT_ERROR"
 
 
+def test_other_settings_do_not_hide_a_lone_pragma(stream):
+    preamble = "PRAGMA foreign_keys=off; PRAGMA legacy_alter_table=on"
+    assert stream.codes({"type": "sequence", "sql": preamble}, CLOSE) == ["SQL_INPUT_ERROR", "ok"]
+
+    script = {"type": "sequence", "sql": f"{preamble}; DROP TABLE t"}
+    assert stream.codes(script, CLOSE) == ["ok", "ok"]
+
+
 def test_response_that_is_too_large_fails_its_statement(cluster, database):
     stream = cluster.stream(database)
     (result,) = stream.send("SELECT zeroblob(70000000)")

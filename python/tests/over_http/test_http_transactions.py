@@ -126,6 +126,13 @@ def test_statements_behind_a_script_that_has_not_reached_begin_do_not_commit(str
     assert stream.column("SELECT x FROM t") == []
 
 
+@pytest.mark.parametrize("begin", ["BEGIN", "SAVEPOINT a"])
+def test_stream_that_closes_at_once_cannot_pretend_to_begin_a_transaction(stream, begin):
+    refused, state, _ = stream.send(begin, {"type": "get_autocommit"}, {"type": "close"})
+    assert refused["error"]["code"] == "SQL_INPUT_ERROR"
+    assert state["response"]["is_autocommit"]
+
+
 def test_failed_begin_does_not_end_a_lost_transaction(stream):
     stream.baton = "t.expired"
     assert stream.codes("BEGIN NONSENSE") == ["SQLITE_ERROR"]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dqlite_proto::outcome::{self, RequestContext};
 use dqlite_proto::sql::StatementKind;
-use dqlite_proto::{AnyRequest, Code, Failure, Outcome, Params, ParamsRef, TransactionStatus};
+use dqlite_proto::{AnyRequest, Code, Failure, Outcome, Params, ParamsRef};
 use tokio::task::yield_now;
 
 use super::{Settings, Stream, Transaction};
