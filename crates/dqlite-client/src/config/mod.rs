@@ -51,7 +51,7 @@ pub struct Config {
     pub limits: Limits,
     /// The name that `dqlite sessions` shows for the connections, cut to 64 bytes.
     pub application_name: Option<String>,
-    /// True if a URL or the environment has named the timeout, even with the default value.
+    /// True if somebody has named the timeout, even with the default value.
     pub(crate) is_timeout_named: bool,
     pub(crate) security: Security,
     pub(crate) redirect_policy: Option<RedirectPolicy>,
@@ -149,6 +149,7 @@ impl Config {
     #[must_use]
     pub const fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
+        self.is_timeout_named = true;
         self
     }
 
