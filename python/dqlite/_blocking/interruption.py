@@ -5,9 +5,6 @@ from __future__ import annotations
 import gc
 import inspect
 import signal
-import sys
-import threading
-import traceback
 import weakref
 from types import FrameType
 from typing import Any, Final, cast
@@ -16,31 +13,25 @@ _FINALIZE: Final = vars(weakref.finalize)["__call__"].__code__
 
 
 def is_interrupting() -> bool:
-    """Return whether the caller runs inside a signal handler or a finalizer. This can be slow.
-
-    That includes the time in which a handler's exit passes, if the exit has kept a ``with`` block
-    from starting.
-    """
-    frames: list[FrameType] = []
+    """Return whether the caller runs inside a signal handler or a finalizer. This can be slow."""
+    below_handlers: list[FrameType] = []
     frame = inspect.currentframe()
     while frame := frame and frame.f_back:
         if frame.f_code.co_name == "__del__" or frame.f_code is _FINALIZE:
             return True
-        frames.append(frame)
+        if frame.f_back is not None and _could_be_handler(frame):
+            below_handlers.append(frame.f_back)
 
-    if threading.current_thread() is not threading.main_thread():
-        return False
-    return _has_exited_from_enter() or _has_signal_interrupted(frames)
+    return bool(below_handlers) and _has_signal_interrupted(below_handlers)
 
 
-def _has_exited_from_enter() -> bool:
-    """Return whether an exit comes out of an ``__enter__``, which then gets no ``__exit__``."""
-    error = sys.exc_info()[1]
-    if not isinstance(error, (SystemExit, KeyboardInterrupt)):
+def _could_be_handler(frame: FrameType) -> bool:
+    """Return whether a function is one of the program's, and takes two arguments."""
+    if str(frame.f_globals.get("__name__")).startswith("dqlite."):
         return False
 
-    frames = traceback.walk_tb(error.__traceback__)
-    return any(frame.f_code.co_name == "__enter__" for frame, _ in frames)
+    code = frame.f_code
+    return code.co_argcount >= 2 or bool(code.co_flags & inspect.CO_VARARGS)  # noqa: PLR2004
 
 
 def _has_signal_interrupted(frames: list[FrameType]) -> bool:

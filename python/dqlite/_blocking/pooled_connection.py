@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import selectors
+import sys
 import threading
+import traceback
 import warnings
 from collections.abc import Callable
 from time import monotonic
@@ -104,6 +106,16 @@ class Lender(SessionPool):
             raise
         lent.detach()
         self.take_back(member)
+
+    async def close(self, timeout: float | None) -> None:
+        """See `SessionPool.close`."""
+        # A signal handler can raise inside `__enter__`, which then gets no `__exit__`. The
+        # traceback keeps that connection borrowed while the exception leaves `with pool:`.
+        for frame, _ in traceback.walk_tb(sys.exc_info()[2]):
+            if frame.f_code is PooledConnection.__enter__.__code__:
+                frame.f_locals["self"].release()
+
+        await super().close(timeout)
 
     def _initialise(self, member: SessionMember) -> None:
         """Call `init` if the session is new."""

@@ -341,38 +341,40 @@ def test_handler_does_not_wait_for_a_connection_between_its_calls(url, interrupt
 
 
 @pytest.mark.usefixtures("idle_thread")
-def test_exit_at_the_start_of_a_block_does_not_make_close_wait(url):
+@pytest.mark.parametrize("error", [SystemExit, ValueError])
+def test_exception_at_the_start_of_a_block_does_not_make_close_wait(url, error):
     def profile(frame, event, _argument):
         if event == "call" and frame.f_code.co_name == "__enter__":
-            in_signal_handler(sys.exit)
+            raise error  # as a signal handler can; that also removes this function
 
     def work():
-        with dqlite.ConnectionPool(url) as pool:
-            borrowed.append(pool.acquire())
-            sys.setprofile(profile)  # its exception removes it
-            with borrowed[0]:
-                pass
+        with pool:
+            sys.setprofile(profile)
+            pool.fetchval("select 1")
 
-    borrowed = []
-    with pytest.raises(SystemExit):
+    pool = dqlite.ConnectionPool(url)
+    with pytest.raises(error):
         work()
-    borrowed[0].release()
+    assert pool.get_size() == 0
 
 
 def test_arguments_that_a_handler_has_stored_do_not_count_as_a_signal(url, until, idle_thread):
+    def release_later():
+        until(lambda: pool.closed)
+        pool.release(passed)
+
+    def shut_down(_number, _frame):
+        pool.close()
+
     received = []
     before = signal.signal(signal.SIGUSR1, lambda *arguments: received.append(arguments))
     signal.raise_signal(signal.SIGUSR1)
     signal.signal(signal.SIGUSR1, before)
 
-    def release_later():
-        until(lambda: pool.closed)
-        pool.release(passed)
-
     pool = dqlite.ConnectionPool(url)
     passed = pool.acquire()
     idle_thread.submit(release_later)
-    pool.close()
+    shut_down(*received[0])
     assert pool.get_size() == 0
 
 
