@@ -90,6 +90,8 @@ class DqliteConnection:
         """Decides about addresses that a node reports; `ClusterClient.connect` sets it."""
         self._bridge: DialBridge | None = None
         self._executor: Executor | None = None
+        self._borrowed: Executor | None = None
+        """The session of a pool, which `connect` may replace with one of its own."""
         self._affinity = LoopAffinity("Connection", type(self).__name__, os.getpid())
         self._closed = False
         self._busy = False
@@ -110,14 +112,18 @@ class DqliteConnection:
         connection._set_up(  # noqa: SLF001 - of this class
             core.address or config.hosts[0], config.database, timeout=timeout, limits=limits
         )
-        connection._executor, connection._dial_func = core, dial_func  # noqa: SLF001 - of this class
+        connection._executor = connection._borrowed = core  # noqa: SLF001 - of this class
+        connection._dial_func = dial_func  # noqa: SLF001 - of this class
         limits.apply(core)
         return connection
 
     def give_back(self) -> None:
         """Detach from the session, which returns to its pool."""
-        self._executor = None
-        self._close_bridge()  # of a session that `connect` has opened
+        # The pool does not know a session that `connect` has opened. It may hold the write lock.
+        if self._executor is not None and self._executor is not self._borrowed:
+            self._executor.close()
+        self._close_bridge()
+        self._executor = self._borrowed = None
 
     @property
     def address(self) -> str:

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import os
-import re
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote_to_bytes
 
 _NOT_FILES: Final = frozenset({"", ":memory:"})
-_TRUE: Final = re.compile(r"0*[1-9][0-9]*|on|true|yes", re.IGNORECASE)
 
 
 class NamedFile(NamedTuple):
@@ -44,14 +42,11 @@ def _path_and_mode(uri: str) -> tuple[str, str | None]:
     if path.startswith("/") and os.path.splitdrive(path[1:])[0]:
         path = path[1:]  # file:///C:/app.db, on Windows
 
-    parameters: dict[str, str] = {}
+    mode = None
     for parameter in query.split("&"):
         name, _, value = parameter.partition("=")
-        parameters[_decoded(name)] = _decoded(value)
-
-    mode = parameters.get("mode")
-    if mode != "memory" and _TRUE.fullmatch(parameters.get("immutable", "")):
-        mode = "ro"
+        if _decoded(name) == "mode":
+            mode = _decoded(value)
     return path, mode
 
 

@@ -277,15 +277,6 @@ def test_failure_leaves_the_old_database(source, target, conn):
     assert content(target) == content(source)
 
 
-def test_immutable_target_is_refused(source, target):
-    with (
-        closing(sqlite3.connect("file:app.db?immutable=1", uri=True)) as reader,
-        pytest.raises(sqlite3.OperationalError, match="readonly"),
-    ):
-        source.backup(reader)
-    assert target.execute("SELECT count(*) FROM gone").fetchone() == (1,)
-
-
 def test_target_that_is_read_only_or_in_a_transaction_is_refused(source, target):
     with (
         closing(sqlite3.connect("file:app.db?mode=ro", uri=True)) as reader,

@@ -137,6 +137,15 @@ async def test_second_connect_uses_dial_func_and_policy(server, is_borrowed):
         assert server.address in tunnel.dialled
 
 
+async def test_second_session_of_a_borrowed_connection_ends_with_its_block(server, database):
+    async with ConnectionPool([server.address], database=database) as pool:
+        async with pool.acquire() as conn:
+            conn._executor.session.terminate()  # noqa: SLF001 - as if the node had closed it
+            await conn.connect()
+            await conn.execute("BEGIN IMMEDIATE")
+        await pool.execute("CREATE TABLE t (x)")
+
+
 async def test_administration_uses_dial_func(trio):
     tunnel = Tunnel()
     cluster = ClusterClient.from_addresses(trio.addresses[:1], dial_func=tunnel)
