@@ -17,7 +17,7 @@ use crate::output::{Head, Output, Wanted};
 use crate::parked::Parked;
 use crate::pool::Pool;
 use crate::reply::{Budget, Part, PartSender, Parts, Reply};
-use crate::request::{Body, Endpoint, Request, Sql, Step, Stmt};
+use crate::request::{Body, Condition, Endpoint, Request, Sql, Step, Stmt};
 use crate::statement::Statement;
 use crate::stream::{Stream, Turn};
 use crate::summary::{self, Reach, Summary};
@@ -97,11 +97,12 @@ impl Streams {
         }
 
         json::begin_results(&mut turn.out.bytes);
-        for request in &call.body.requests {
+        for (index, request) in call.body.requests.iter().enumerate() {
+            let closes_next = matches!(call.body.requests.get(index + 1), Some(Request::Close));
             json::separate(&mut turn.out.bytes);
             let start = turn.out.bytes.len();
             json::begin_response(&mut turn.out.bytes, request);
-            match answer(&mut turn, request).await {
+            match answer(&mut turn, request, closes_next).await {
                 Ok(()) => json::end_response(&mut turn.out.bytes),
                 Err(error) => {
                     turn.out.bytes.truncate(start);
@@ -201,7 +202,7 @@ impl Streams {
 }
 
 /// Runs a request of a pipeline, and writes the fields of its response.
-async fn answer(turn: &mut Turn<'_>, request: &Request) -> Result<(), Error> {
+async fn answer(turn: &mut Turn<'_>, request: &Request, closes_next: bool) -> Result<(), Error> {
     match request {
         Request::Execute(step) => {
             json::begin_execute(&mut turn.out.bytes);
@@ -226,7 +227,10 @@ async fn answer(turn: &mut Turn<'_>, request: &Request) -> Result<(), Error> {
         Request::StoreSql(id, text) => turn.stream.store_text(*id, text)?,
         Request::CloseSql(id) => turn.stream.close_text(*id),
         Request::GetAutocommit => {
-            json::autocommit(&mut turn.out.bytes, turn.stream.is_autocommit());
+            // The close rolls back, also after a COMMIT that has failed. Python's `libsql` keeps
+            // this answer, and would send its next transaction without a BEGIN.
+            let is_autocommit = closes_next || turn.stream.is_autocommit();
+            json::autocommit(&mut turn.out.bytes, is_autocommit);
         }
         Request::Close => {}
     }
@@ -294,7 +298,17 @@ async fn run_step(
     {
         return None;
     }
-    Some(run_stmt(turn, &step.stmt, succeeded.len()).await)
+
+    // Turso's drivers put such a step behind each statement, and drop its error. Behind a ROLLBACK,
+    // which always succeeds, it would use up the one report of the lost settings.
+    let is_probe = !succeeded.is_empty() && matches!(step.condition, Some(Condition::IsAutocommit));
+    let keeps_report = is_probe && turn.stream.has_lost_settings();
+
+    let result = run_stmt(turn, &step.stmt, succeeded.len()).await;
+    if keeps_report {
+        turn.stream.lose_settings();
+    }
+    Some(result)
 }
 
 async fn run_stmt(turn: &mut Turn<'_>, stmt: &Stmt, step: usize) -> Result<(), Error> {

@@ -11,8 +11,9 @@ use crate::limits::SMALL_BYTES;
 use crate::request::{Body, Endpoint, Request, Sql, count_requests};
 use crate::statement::{Effect, Setting, Statement};
 
-const LONE_PRAGMA: &str = "PRAGMA foreign_keys would end with this request; send it in one batch \
-                           with the statements that need it";
+const LONE_PRAGMA: &str = "PRAGMA foreign_keys would end with this request; send it with the \
+                           statements that need it, and before their BEGIN, as the client's \
+                           migrate() does; in a transaction, such as batch(), SQLite ignores it";
 const LONE_BEGIN: &str = "the transaction would end with this request, and later statements would \
                           commit one by one; begin it with the client's call for transactions";
 
@@ -129,20 +130,21 @@ fn facts(text: &str) -> impl Iterator<Item = Facts> {
     })
 }
 
-/// The error for a stream that begins, only prepares for later statements, and ends.
+/// The error for a request that only prepares for later statements, and closes its stream.
 ///
 /// Its client believes that the preparation lasts. To rebuild a table, `drizzle-kit push` switches
 /// foreign keys off, and drops the table on another stream. The cascade then deletes the rows of
 /// the child tables. After a lone SAVEPOINT, the writes of Python's `libsql` commit one by one.
 pub(crate) fn lone_preparation(body: &Body) -> Option<Error> {
-    if body.baton.is_some() || !body.closes() {
+    let contents = body.baton.as_ref().map(Baton::contents);
+    if contents.is_some_and(Contents::may_have_transaction) || !body.closes() {
         return None;
     }
 
     // Drivers add requests that run nothing, such as `get_autocommit`. Migrations add other
-    // settings, such as `legacy_alter_table`.
+    // PRAGMAs, such as `legacy_alter_table`.
     let mut stored = HashMap::new();
-    let (mut disables_foreign_keys, mut begins) = (false, false);
+    let (mut disables_foreign_keys, mut begins, mut has_savepoint) = (false, false, false);
     for request in &body.requests {
         let script = match request {
             Request::StoreSql(id, text) => {
@@ -162,20 +164,25 @@ pub(crate) fn lone_preparation(body: &Body) -> Option<Error> {
             };
 
             for statement in Statement::all(text) {
-                match statement.setting() {
-                    Some(Setting::ForeignKeys(are_on)) => disables_foreign_keys = !are_on,
-                    Some(Setting::Other) if statement.kind() == StatementKind::Pragma => {}
-                    None if statement.effect().may_begin() => begins = true,
+                if let Some(Setting::ForeignKeys(are_on)) = statement.setting() {
+                    disables_foreign_keys = !are_on;
+                }
+                match statement.effect() {
+                    Effect::Begin => begins = true,
+                    Effect::Savepoint => (begins, has_savepoint) = (true, true),
+                    Effect::Release | Effect::Commit | Effect::Rollback => return None,
+                    // That client also closes a script whose savepoint has writes behind it.
+                    _ if has_savepoint || statement.kind() == StatementKind::Pragma => {}
                     _ => return None,
                 }
             }
         }
     }
 
-    if disables_foreign_keys {
-        Some(Error::input(LONE_PRAGMA))
-    } else if begins {
+    if begins {
         Some(Error::input(LONE_BEGIN))
+    } else if disables_foreign_keys {
+        Some(Error::input(LONE_PRAGMA))
     } else {
         None
     }

@@ -248,7 +248,7 @@ def test_requests_that_run_nothing_do_not_hide_a_lone_pragma(stream):
 
 
 def test_other_settings_do_not_hide_a_lone_pragma(stream):
-    preamble = "PRAGMA foreign_keys=off; PRAGMA legacy_alter_table=on"
+    preamble = "PRAGMA foreign_keys=off; PRAGMA legacy_alter_table=on; PRAGMA synchronous=off"
     assert stream.codes({"type": "sequence", "sql": preamble}, CLOSE) == ["SQL_INPUT_ERROR", "ok"]
 
     script = {"type": "sequence", "sql": f"{preamble}; DROP TABLE t"}

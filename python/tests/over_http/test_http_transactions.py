@@ -126,11 +126,30 @@ def test_statements_behind_a_script_that_has_not_reached_begin_do_not_commit(str
     assert stream.column("SELECT x FROM t") == []
 
 
-@pytest.mark.parametrize("begin", ["BEGIN", "SAVEPOINT a"])
-def test_stream_that_closes_at_once_cannot_pretend_to_begin_a_transaction(stream, begin):
-    refused, state, _ = stream.send(begin, {"type": "get_autocommit"}, {"type": "close"})
-    assert refused["error"]["code"] == "SQL_INPUT_ERROR"
+@pytest.mark.parametrize("begin", ["BEGIN", "SAVEPOINT a", f"SAVEPOINT a; {ONE}"])
+@pytest.mark.parametrize("before", ["SELECT 1", "PRAGMA recursive_triggers = on"])
+def test_stream_that_closes_at_once_cannot_pretend_to_begin_a_transaction(stream, before, begin):
+    stream.result(before)
+    script = {"type": "sequence", "sql": begin}
+    assert stream.codes(script, {"type": "close"}) == ["SQL_INPUT_ERROR", "ok"]
+    assert stream.codes("SAVEPOINT a", TWO, "RELEASE a", {"type": "close"}) == ["ok"] * 4
+
+
+def test_stream_that_closes_after_a_failed_commit_has_no_transaction(stream):
+    stream.result("CREATE TABLE child (x REFERENCES t (x) DEFERRABLE INITIALLY DEFERRED)")
+    stream.send("BEGIN", "INSERT INTO child VALUES (1)")
+    failed, state, _ = stream.send("COMMIT", {"type": "get_autocommit"}, {"type": "close"})
+    assert failed["error"]["code"] == "SQLITE_CONSTRAINT"
     assert state["response"]["is_autocommit"]
+
+
+def test_probe_of_a_driver_does_not_hide_lost_settings(stream, cluster):
+    stream.send("PRAGMA foreign_keys = off", "BEGIN")
+    kill_sessions(cluster, stream.database)
+    probe = {"stmt": {"sql": "SELECT 1"}, "condition": {"type": "is_autocommit"}}
+    stream.send({"type": "batch", "batch": {"steps": [{"stmt": {"sql": "ROLLBACK"}}, probe]}})
+    assert stream.codes("DROP TABLE t") == [LOST]
+    assert stream.codes(ONE) == ["ok"]
 
 
 def test_failed_begin_does_not_end_a_lost_transaction(stream):

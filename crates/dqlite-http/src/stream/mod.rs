@@ -87,6 +87,15 @@ impl Stream {
         self.session.is_some()
     }
 
+    /// Returns true if the client has yet to learn that its settings are gone.
+    pub(crate) fn has_lost_settings(&self) -> bool {
+        self.settings == Settings::Lost
+    }
+
+    pub(crate) const fn lose_settings(&mut self) {
+        self.settings = Settings::Lost;
+    }
+
     /// Returns true if the baton alone describes the stream.
     pub(crate) fn is_empty(&self) -> bool {
         self.session.is_none() && self.texts.is_empty()
