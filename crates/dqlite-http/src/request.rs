@@ -119,6 +119,17 @@ impl Body {
         matches!(self.requests.last(), Some(Request::Close))
     }
 
+    /// Each request, and whether `close` comes next.
+    ///
+    /// `get_autocommit` is true there, because the close rolls back. Python's `libsql` keeps the
+    /// answer, and would send its next transaction without a BEGIN.
+    pub(crate) fn requests_with_next_close(&self) -> impl Iterator<Item = (&Request, bool)> {
+        self.requests.iter().enumerate().map(|(index, request)| {
+            let next = self.requests.get(index + 1);
+            (request, matches!(next, Some(Request::Close)))
+        })
+    }
+
     fn validate(&self) -> Result<(), String> {
         let sizes = self.requests.iter().map(|it| it.steps().len().max(1));
         if sizes.sum::<usize>() > MAX_STEPS {

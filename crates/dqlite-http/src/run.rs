@@ -97,8 +97,7 @@ impl Streams {
         }
 
         json::begin_results(&mut turn.out.bytes);
-        for (index, request) in call.body.requests.iter().enumerate() {
-            let closes_next = matches!(call.body.requests.get(index + 1), Some(Request::Close));
+        for (request, closes_next) in call.body.requests_with_next_close() {
             json::separate(&mut turn.out.bytes);
             let start = turn.out.bytes.len();
             json::begin_response(&mut turn.out.bytes, request);
@@ -227,8 +226,6 @@ async fn answer(turn: &mut Turn<'_>, request: &Request, closes_next: bool) -> Re
         Request::StoreSql(id, text) => turn.stream.store_text(*id, text)?,
         Request::CloseSql(id) => turn.stream.close_text(*id),
         Request::GetAutocommit => {
-            // The close rolls back, also after a COMMIT that has failed. Python's `libsql` keeps
-            // this answer, and would send its next transaction without a BEGIN.
             let is_autocommit = closes_next || turn.stream.is_autocommit();
             json::autocommit(&mut turn.out.bytes, is_autocommit);
         }
@@ -302,10 +299,10 @@ async fn run_step(
     // Turso's drivers put such a step behind each statement, and drop its error. Behind a ROLLBACK,
     // which always succeeds, it would use up the one report of the lost settings.
     let is_probe = !succeeded.is_empty() && matches!(step.condition, Some(Condition::IsAutocommit));
-    let keeps_report = is_probe && turn.stream.has_lost_settings();
+    let keeps_report = is_probe && turn.stream.has_state_beyond_transaction();
 
     let result = run_stmt(turn, &step.stmt, succeeded.len()).await;
-    if keeps_report {
+    if keeps_report && result.as_ref().is_err_and(Error::is_session_lost) {
         turn.stream.lose_settings();
     }
     Some(result)

@@ -12,8 +12,8 @@ use crate::request::{Body, Endpoint, Request, Sql, count_requests};
 use crate::statement::{Effect, Setting, Statement};
 
 const LONE_PRAGMA: &str = "PRAGMA foreign_keys would end with this request; send it with the \
-                           statements that need it, and before their BEGIN, as the client's \
-                           migrate() does; in a transaction, such as batch(), SQLite ignores it";
+                           statements that need it, in one script and before its BEGIN; in a \
+                           transaction, such as that of batch(), SQLite ignores it";
 const LONE_BEGIN: &str = "the transaction would end with this request, and later statements would \
                           commit one by one; begin it with the client's call for transactions";
 
@@ -212,25 +212,21 @@ pub(crate) fn unknown_outcome(body: &Body, why: &str) -> Vec<u8> {
     }
 
     json::begin_results(&mut out);
-    for request in &body.requests {
+    for (request, closes_next) in body.requests_with_next_close() {
         json::separate(&mut out);
         match request {
-            Request::Batch(steps) => {
-                json::begin_response(&mut out, request);
-                json::begin_batch(&mut out);
-                for _ in steps {
-                    json::no_step_result(&mut out);
-                }
-                json::end_batch(&mut out, &vec![Some(&error); steps.len()]);
-                json::end_response(&mut out);
-            }
-            Request::Execute(_) | Request::Sequence(_) | Request::Describe(_) => {
+            // A batch gets one error. `@libsql/client` awaits only the first error of a step, and
+            // the other rejected promises would end its process.
+            Request::Execute(_)
+            | Request::Batch(_)
+            | Request::Sequence(_)
+            | Request::Describe(_) => {
                 json::failed_request(&mut out, &error);
             }
             _ => {
                 json::begin_response(&mut out, request);
                 if matches!(request, Request::GetAutocommit) {
-                    json::autocommit(&mut out, !in_transaction);
+                    json::autocommit(&mut out, closes_next || !in_transaction);
                 }
                 json::end_response(&mut out);
             }
@@ -289,6 +285,31 @@ mod tests {
         let steps: Vec<_> = statements.split("; ").map(step).collect();
         let body = json!({"baton": baton, "batch": {"steps": steps}}).to_string();
         Summary::of(&Body::decode(Endpoint::Cursor, body.as_bytes()).unwrap())
+    }
+
+    #[test]
+    fn stream_that_closes_after_an_unknown_outcome_has_no_transaction() {
+        let script = json!({"type": "sequence", "sql": "SAVEPOINT a; DELETE FROM t; RELEASE a"});
+        let body = json!({"requests": [script, {"type": "get_autocommit"}, {"type": "close"}]});
+        let body = Body::decode(Endpoint::Pipeline, body.to_string().as_bytes()).unwrap();
+
+        let answer = unknown_outcome(&body, "a test");
+        let answer: serde_json::Value = serde_json::from_slice(&answer).unwrap();
+        assert_eq!(answer["results"][1]["response"]["is_autocommit"], true);
+    }
+
+    #[test]
+    fn batch_with_an_unknown_outcome_has_one_error() {
+        let step = json!({"stmt": {"sql": "DELETE FROM t"}});
+        let body = json!({"requests": [{"type": "batch", "batch": {"steps": [step, step]}}]});
+        let body = Body::decode(Endpoint::Pipeline, body.to_string().as_bytes()).unwrap();
+
+        let answer = unknown_outcome(&body, "a test");
+        let answer: serde_json::Value = serde_json::from_slice(&answer).unwrap();
+        assert_eq!(
+            answer["results"][0]["error"]["code"],
+            "DQLITE_OUTCOME_UNKNOWN"
+        );
     }
 
     #[test]

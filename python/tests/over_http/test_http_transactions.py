@@ -143,8 +143,16 @@ def test_stream_that_closes_after_a_failed_commit_has_no_transaction(stream):
     assert state["response"]["is_autocommit"]
 
 
-def test_probe_of_a_driver_does_not_hide_lost_settings(stream, cluster):
+def test_foreign_keys_can_be_switched_on_after_a_lost_session(stream, cluster):
     stream.send("PRAGMA foreign_keys = off", "BEGIN")
+    kill_sessions(cluster, stream.database)
+    assert stream.codes(ONE, "ROLLBACK", "PRAGMA foreign_keys = on") == [LOST, "ok", "ok"]
+    assert stream.column("PRAGMA foreign_keys") == ["1"]
+
+
+@pytest.mark.parametrize("last", ["BEGIN", "SELECT 1"])
+def test_probe_of_a_driver_does_not_hide_lost_settings(stream, cluster, last):
+    stream.send("PRAGMA foreign_keys = off", last)
     kill_sessions(cluster, stream.database)
     probe = {"stmt": {"sql": "SELECT 1"}, "condition": {"type": "is_autocommit"}}
     stream.send({"type": "batch", "batch": {"steps": [{"stmt": {"sql": "ROLLBACK"}}, probe]}})

@@ -87,11 +87,7 @@ impl Stream {
         self.session.is_some()
     }
 
-    /// Returns true if the client has yet to learn that its settings are gone.
-    pub(crate) fn has_lost_settings(&self) -> bool {
-        self.settings == Settings::Lost
-    }
-
+    /// The next statement fails, and so tells the client.
     pub(crate) const fn lose_settings(&mut self) {
         self.settings = Settings::Lost;
     }
@@ -137,7 +133,7 @@ impl Stream {
     }
 
     /// Returns true if a lost session must be reported even to a client that has rolled back.
-    fn has_state_beyond_transaction(&self) -> bool {
+    pub(crate) fn has_state_beyond_transaction(&self) -> bool {
         self.settings != Settings::Default || self.keeps_counts()
     }
 
