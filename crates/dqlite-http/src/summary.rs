@@ -211,12 +211,24 @@ pub(crate) fn unknown_outcome(body: &Body, why: &str) -> Vec<u8> {
         return out;
     }
 
+    // `@libsql/client` needs one error for a batch. It awaits only the first error of a step, and
+    // the other rejected promises would end its process. Python's `libsql` needs errors of steps,
+    // because it ignores `get_autocommit` behind a failed request. The former sends none.
+    let asks_for_state = (body.requests.iter()).any(|it| matches!(it, Request::GetAutocommit));
+
     json::begin_results(&mut out);
     for (request, closes_next) in body.requests_with_next_close() {
         json::separate(&mut out);
         match request {
-            // A batch gets one error. `@libsql/client` awaits only the first error of a step, and
-            // the other rejected promises would end its process.
+            Request::Batch(steps) if asks_for_state => {
+                json::begin_response(&mut out, request);
+                json::begin_batch(&mut out);
+                for _ in steps {
+                    json::no_step_result(&mut out);
+                }
+                json::end_batch(&mut out, &vec![Some(&error); steps.len()]);
+                json::end_response(&mut out);
+            }
             Request::Execute(_)
             | Request::Batch(_)
             | Request::Sequence(_)
@@ -310,6 +322,18 @@ mod tests {
             answer["results"][0]["error"]["code"],
             "DQLITE_OUTCOME_UNKNOWN"
         );
+    }
+
+    #[test]
+    fn batch_with_an_unknown_outcome_has_errors_of_steps_before_get_autocommit() {
+        let batch = json!({"type": "batch", "batch": {"steps": [{"stmt": {"sql": "COMMIT"}}]}});
+        let body = json!({"requests": [batch, {"type": "get_autocommit"}]});
+        let body = Body::decode(Endpoint::Pipeline, body.to_string().as_bytes()).unwrap();
+
+        let answer = unknown_outcome(&body, "a test");
+        let answer: serde_json::Value = serde_json::from_slice(&answer).unwrap();
+        let errors = &answer["results"][0]["response"]["result"]["step_errors"];
+        assert_eq!(errors[0]["code"], "DQLITE_OUTCOME_UNKNOWN");
     }
 
     #[test]

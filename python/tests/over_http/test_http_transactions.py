@@ -150,6 +150,13 @@ def test_foreign_keys_can_be_switched_on_after_a_lost_session(stream, cluster):
     assert stream.column("PRAGMA foreign_keys") == ["1"]
 
 
+def test_switching_foreign_keys_on_does_not_report_a_lost_session(stream, cluster):
+    stream.result("PRAGMA foreign_keys = off")
+    kill_sessions(cluster, stream.database)
+    assert stream.codes("PRAGMA foreign_keys = on") == ["ok"]
+    assert stream.codes(ONE) == [LOST]
+
+
 @pytest.mark.parametrize("last", ["BEGIN", "SELECT 1"])
 def test_probe_of_a_driver_does_not_hide_lost_settings(stream, cluster, last):
     stream.send("PRAGMA foreign_keys = off", last)

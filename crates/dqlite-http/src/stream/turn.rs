@@ -148,13 +148,13 @@ impl<'a> Turn<'a> {
             return Ok(Counts::default());
         }
 
+        let mut result = self.execute_admitted(statement, params).await;
+
         // The next session has foreign keys. `migrate()` of `@libsql/client` ends with this PRAGMA,
         // and never awaits it, so its error would end the client's process.
         if self.halted.is_some() && statement.setting() == Some(Setting::ForeignKeys(true)) {
             return Ok(Counts::default());
         }
-
-        let mut result = self.execute_admitted(statement, params).await;
 
         // No statement of a transaction can follow its end, even if the end has failed.
         if matches!(effect, Effect::Commit | Effect::Rollback)
