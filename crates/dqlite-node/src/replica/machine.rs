@@ -7,7 +7,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Instant;
 
-use dqlite_log::{Directory, is_lack_of_space, snapshot};
+use dqlite_log::{Directory, snapshot};
 use dqlite_raft::{
     Compaction, Content, DiskRoom, Raft, Snapshot, SnapshotTicket, StateMachine, memory_advice,
 };
@@ -102,14 +102,14 @@ impl Machine {
     /// Fetches the pages by which the leader's snapshot with this root differs from the store.
     pub(crate) fn catch_up(
         &self,
+        ticket: SnapshotTicket,
         root: &[u8],
         fetch: FetchBlocks<'_>,
     ) -> io::Result<Arc<dyn Snapshot>> {
-        let copied = self.store.catch_up(root, fetch);
-        if copied.as_ref().is_err_and(is_lack_of_space) {
-            self.host.space.free_for_catching_up(&self.store);
-        }
-        self.admit(copied?)
+        let shrinks = ticket.bytes < self.store.snapshot().size();
+        let copy = || self.store.catch_up(root, fetch);
+        let copied = self.host.space.fetch_pages(&self.store, shrinks, copy)?;
+        self.admit(copied)
     }
 
     /// Refuses a snapshot of the leader that does not fit on the disk. Raft cannot undo a failed

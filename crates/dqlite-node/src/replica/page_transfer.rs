@@ -207,7 +207,7 @@ pub(super) fn fetch(
             requests,
             answers,
         };
-        let snapshot = machine.catch_up(&root, &mut download)?;
+        let snapshot = machine.catch_up(ticket, &root, &mut download)?;
 
         let (address, kibibytes) = (&leader.address, download.progress.received() >> 10);
         tracing::info!("the snapshot from {address} is complete; {kibibytes} KiB were fetched");

@@ -73,12 +73,12 @@ impl World {
         let leader = Arc::clone(&leader.machine.host);
         self.history.counts.snapshots += 1;
         let machine = &self.servers[server].running().machine;
-        (fetch.done)(if machine.fetches_pages(fetch.ticket) {
+        let fetched = if machine.fetches_pages(fetch.ticket) {
             self.history.counts.paged_snapshots += 1;
             // The connection can break at any request.
             let mut requests = self.random.u8(..24);
             store_offer(&*offered).and_then(|(snapshot, root)| {
-                machine.catch_up(&root, &mut |request: &_| {
+                machine.catch_up(fetch.ticket, &root, &mut |request: &_| {
                     requests = requests.checked_sub(1).ok_or(io::ErrorKind::TimedOut)?;
                     leader.damage.read_offered_blocks(&snapshot, request)
                 })
@@ -88,7 +88,12 @@ impl World {
             let may_fail = !self.history.damaged.is_empty();
             assert!(bytes.is_ok() || may_fail, "the leader has lost a page");
             bytes.and_then(|bytes| machine.read_snapshot(&mut &bytes[..]))
-        });
+        };
+
+        if let Err(reason) = &fetched {
+            self.trace(format_args!("server {server} cannot fetch: {reason}"));
+        }
+        (fetch.done)(fetched);
     }
 
     /// Lets raft act on what has happened, plans what it has asked for, and checks the results.

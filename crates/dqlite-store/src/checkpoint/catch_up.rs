@@ -181,11 +181,14 @@ struct OpenRequest {
 impl CatchUp<'_, '_> {
     fn run(&mut self, root: &Root) -> io::Result<()> {
         self.snapshot = closest::useful_states(&self.snapshot, root);
-        let added_bytes = closest::added_bytes(&self.snapshot, root);
-        self.store.check_page_file_room(added_bytes)?;
-
-        // Only trees have hashes, so the own pages are stored before they are compared.
-        self.store_pages()?;
+        match self.store_own_pages(root) {
+            // The draft of a database that was dropped since may be what does not fit.
+            Err(reason) if is_lack_of_space(&reason) => {
+                self.snapshot = closest::without_unstored_lenders(&self.snapshot, root);
+                self.store_own_pages(root)?;
+            }
+            stored => stored?,
+        }
 
         let mut provable = Vec::new();
         for database in &root.databases {
@@ -217,6 +220,14 @@ impl CatchUp<'_, '_> {
             }
         }
         Ok(())
+    }
+
+    /// Only trees have hashes, so the own pages are stored before they are compared.
+    fn store_own_pages(&mut self, root: &Root) -> io::Result<()> {
+        let added_bytes = closest::added_bytes(&self.snapshot, root);
+        self.store.check_page_file_room(added_bytes)?;
+
+        self.store_pages()
     }
 
     /// Fetched pages bypass the cache, where they would replace those that queries need.

@@ -44,6 +44,17 @@ pub(super) fn useful_states(own: &Snapshot, root: &Root) -> Snapshot {
     Snapshot::new(useful)
 }
 
+/// Leaves out the states that could only lend pages to a root, and would take space for that.
+pub(super) fn without_unstored_lenders(own: &Snapshot, root: &Root) -> Snapshot {
+    let mut kept = Vec::new();
+    for (name, state) in own.databases() {
+        if find(root, name).is_some() || !state.is_changed() {
+            kept.push((name.to_owned(), state.clone()));
+        }
+    }
+    Snapshot::new(kept)
+}
+
 /// Estimates by how many bytes the databases of a root exceed the own states.
 pub(super) fn added_bytes(own: &Snapshot, root: &Root) -> u64 {
     let own_pages = |name: &[u8]| own.state(name).map_or(0, State::page_count);

@@ -8,7 +8,7 @@ use dqlite_log::names::{self, RESERVE, SPARE_PREFIX};
 use dqlite_log::{is_lack_of_space, snapshot};
 use dqlite_store::Store;
 
-use super::DiskSpace;
+use super::{DiskSpace, Fetch};
 
 /// The pause after the fallback could not be removed. Each attempt reads the newest snapshot.
 const FALLBACK_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -40,6 +40,7 @@ impl DiskSpace {
 
         // A failed snapshot needs all space for its next attempt.
         if !log_lacks_space
+            && *self.fetch.lock() != Fetch::UsesReserve
             && writes.failed_snapshot_bytes.is_none()
             && let Err(reason) = self.resize_reserve()
         {
@@ -74,6 +75,34 @@ impl DiskSpace {
     ) -> io::Result<T> {
         let _files = self.files.lock();
         self.write_with_reserve(store, write)
+    }
+
+    /// Runs `fetch`, which stores the pages of the leader's snapshot.
+    ///
+    /// After a lack of space, the next attempt gets the reserve if the snapshot `shrinks` the data.
+    /// Otherwise a member that has missed a drop would keep the dropped database for ever, because
+    /// the few changed pages of the other databases do not fit beside it.
+    pub(in crate::replica) fn fetch_pages<T>(
+        &self,
+        store: &Store,
+        shrinks: bool,
+        fetch: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
+        // The transfer may take long, so it does not hold the lock `files`.
+        if shrinks && *self.fetch.lock() == Fetch::HasLackedSpace {
+            let _files = self.files.lock();
+            *self.fetch.lock() = Fetch::UsesReserve;
+            self.remove_reserve();
+        }
+
+        let fetched = fetch();
+        if fetched.as_ref().is_err_and(is_lack_of_space) {
+            *self.fetch.lock() = Fetch::HasLackedSpace;
+            self.free_for_catching_up(store);
+        } else {
+            *self.fetch.lock() = Fetch::NeedsNoReserve;
+        }
+        fetched
     }
 
     /// If the disk is full, frees space and tries once more. The caller holds the lock `files`, so

@@ -49,6 +49,7 @@ pub(crate) struct DiskSpace {
     older_snapshot_bytes: AtomicU64,
     /// From when on the fallback may be removed; `None` if there is none.
     fallback_removable: Mutex<Option<Instant>>,
+    fetch: Mutex<Fetch>,
 
     /// The size of the data at the last look, in the newest snapshot, and the largest since then.
     data_bytes: AtomicU64,
@@ -69,6 +70,15 @@ pub(super) enum Disks {
     Own,
     /// That of this node, and those of a majority of the voters.
     Majority,
+}
+
+/// The fetch of the leader's pages, as far as the reserve file is concerned.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Fetch {
+    #[default]
+    NeedsNoReserve,
+    HasLackedSpace,
+    UsesReserve,
 }
 
 /// A transaction that has not fit.
@@ -98,6 +108,7 @@ impl DiskSpace {
             newest_snapshot_bytes: AtomicU64::new(0),
             older_snapshot_bytes: AtomicU64::new(0),
             fallback_removable: Mutex::new(Some(Instant::now())),
+            fetch: Mutex::default(),
             data_bytes: AtomicU64::new(0),
             snapshot_data_bytes: AtomicU64::new(0),
             peak_data_bytes: AtomicU64::new(0),
