@@ -54,6 +54,20 @@ fn lasting_faults_fill_disks_and_lose_pages() {
 }
 
 #[test]
+fn rare_storage_faults_have_a_way_out() {
+    let first_page_behind_a_full_log = 10_510;
+    let draft_of_a_dropped_database = 12_438;
+    let drop_that_needs_the_reserve = 13_478;
+    for seed in [
+        first_page_behind_a_full_log,
+        draft_of_a_dropped_database,
+        drop_that_needs_the_reserve,
+    ] {
+        run(seed, false);
+    }
+}
+
+#[test]
 fn applications_lose_leases_and_jobs() {
     let mut total = Counts::default();
     let mut runs = (1..40).step_by(2).map(|seed| run(seed, false).counts);

@@ -300,7 +300,16 @@ impl Exclusive {
         grows: bool,
     ) -> Result<Commit, Error> {
         let claim = check_room(&*self.store.host, pages.len(), grows)?;
+        self.append_with_claim(pages, page_count, claim)
+    }
 
+    /// The same, without a check of the room.
+    pub(crate) fn append_with_claim(
+        &self,
+        pages: Vec<(u32, Page)>,
+        page_count: u32,
+        claim: DiskClaim,
+    ) -> Result<Commit, Error> {
         let numbers = pages.iter().map(|(number, _)| *number).collect();
         let state = self
             .database

@@ -8,6 +8,7 @@ use super::exclusive::TargetDatabase;
 use crate::checkpoint::catch_up::{BlockRequest, LOST_MARK};
 use crate::commit::outcome::Commit;
 use crate::error::Error;
+use crate::host::DiskClaim;
 use crate::page::header;
 use crate::page::pool::{Page, new_page};
 
@@ -65,7 +66,16 @@ impl TargetDatabase<'_> {
             return Ok(None);
         }
 
-        let commit = exclusive.append(pages, tip.page_count(), false)?;
+        // A member without a first page can make no checkpoint, so its log fills up and has no
+        // room. That page is its way out. Like a drop, it fits into the margin of each log.
+        let first_page = pages.iter().find(|(number, _)| *number == 1).cloned();
+        let appended = exclusive.append(pages, tip.page_count(), false);
+        let commit = match (appended, first_page) {
+            (Err(Error::LacksDiskSpace { .. }), Some(page)) => {
+                exclusive.append_with_claim(vec![page], tip.page_count(), DiskClaim::default())?
+            }
+            (appended, _) => appended?,
+        };
         Ok(Some(Rewrite(commit)))
     }
 }
