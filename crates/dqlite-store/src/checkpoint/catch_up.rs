@@ -136,6 +136,7 @@ impl Store {
             lost: Vec::new(),
             is_provable: true,
             damaged: BTreeSet::new(),
+            lack_of_space: None,
         };
 
         if let Err(reason) = attempt.run(&root) {
@@ -170,6 +171,8 @@ struct CatchUp<'a, 'f> {
     is_provable: bool,
     /// The finished databases that have lost blocks.
     damaged: BTreeSet<Vec<u8>>,
+    /// The error for which this attempt does without some of the own states.
+    lack_of_space: Option<io::Error>,
 }
 
 /// A request that was sent, and the blocks that it asks for.
@@ -185,6 +188,7 @@ impl CatchUp<'_, '_> {
             // The draft of a database that was dropped since may be what does not fit.
             Err(reason) if is_lack_of_space(&reason) => {
                 self.snapshot = closest::without_unstored_lenders(&self.snapshot, root);
+                self.lack_of_space = Some(reason);
                 self.store_own_pages(root)?;
             }
             stored => stored?,
@@ -325,6 +329,11 @@ impl CatchUp<'_, '_> {
         let lost = mem::take(&mut self.lost);
         if lost.is_empty() {
             return Ok(());
+        }
+
+        // A draft that was left out may have the last copy of these blocks.
+        if let Some(reason) = self.lack_of_space.take() {
+            return Err(reason);
         }
         self.damaged.insert(database.name.clone());
 

@@ -60,6 +60,7 @@ impl DiskSpace {
 
         // A node that takes a snapshot has the entries, and no longer catches up.
         store.forget_partial_copy();
+        *self.fetch.lock() = Fetch::NeedsNoReserve;
         self.record_snapshot(data_bytes);
         *self.fallback_removable.lock() = Some(Instant::now());
         self.measure_files();
@@ -89,18 +90,23 @@ impl DiskSpace {
         fetch: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
         // The transfer may take long, so it does not hold the lock `files`.
-        if shrinks && *self.fetch.lock() == Fetch::HasLackedSpace {
+        let uses_reserve = shrinks && *self.fetch.lock() == Fetch::HasLackedSpace;
+        if uses_reserve {
             let _files = self.files.lock();
             *self.fetch.lock() = Fetch::UsesReserve;
             self.remove_reserve();
         }
 
         let fetched = fetch();
-        if fetched.as_ref().is_err_and(is_lack_of_space) {
-            *self.fetch.lock() = Fetch::HasLackedSpace;
-            self.free_for_catching_up(store);
-        } else {
-            *self.fetch.lock() = Fetch::NeedsNoReserve;
+        match &fetched {
+            // A partial copy must not keep the space of the reserve. If the leader has died, the
+            // node needs that space to store its vote.
+            Err(reason) if uses_reserve || is_lack_of_space(reason) => {
+                store.forget_partial_copy();
+                self.free_for_catching_up(store);
+                *self.fetch.lock() = Fetch::HasLackedSpace;
+            }
+            _ => *self.fetch.lock() = Fetch::NeedsNoReserve,
         }
         fetched
     }
@@ -141,7 +147,7 @@ impl DiskSpace {
         room.saturating_sub(self.sizes.small_entry_bytes())
     }
 
-    /// Makes room after the leader's snapshot has not fit. The reserve stays for the own log.
+    /// Makes room after the leader's snapshot has not fit. This leaves the reserve file alone.
     pub(in crate::replica) fn free_for_catching_up(&self, store: &Store) {
         if let Some(_files) = self.files.try_lock() {
             self.remove_fallback();
