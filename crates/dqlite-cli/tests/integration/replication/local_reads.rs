@@ -348,12 +348,15 @@ fn age_is_known_soon_after_the_first_question() {
 #[test]
 fn virtual_tables_and_large_sorts_give_the_results_of_the_leader() {
     let cluster = start(1);
-    let mut leader = RawClient::open(&cluster.address(0), "app").unwrap();
+    let leader = RawClient::open(&cluster.address(0), "app").unwrap();
+    // The sort takes 2 s of CPU time, and a busy machine gives the node only a small share.
+    let sort_timeout = Duration::from_secs(90);
+    let mut leader = leader.with_timeout(sort_timeout);
     let schema = "CREATE VIRTUAL TABLE f5 USING fts5(x); INSERT INTO f5 VALUES ('green tea');
         CREATE VIRTUAL TABLE f4 USING fts4(x); INSERT INTO f4 VALUES ('green tea');
         CREATE VIRTUAL TABLE r USING rtree(id, low, high); INSERT INTO r VALUES (7, 1, 2)";
     assert!(leader.exec(schema).is_success());
-    let mut reader = open_locally(&cluster.address(0));
+    let mut reader = open_locally(&cluster.address(0)).with_timeout(sort_timeout);
     for sql in [
         "SELECT count(*) FROM f5 WHERE f5 MATCH 'tea'",
         "SELECT count(*) FROM f4 WHERE f4 MATCH 'tea'",
