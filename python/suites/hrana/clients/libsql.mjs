@@ -28,7 +28,7 @@ await assert.rejects(client.batch([add(3n)], "read"), { code: "SQLITE_READONLY" 
 assert.deepEqual(await column("SELECT id FROM t"), [1n, 2n]);
 
 // A migration rebuilds a table without its cascade.
-await assert.rejects(client.execute("PRAGMA foreign_keys=off"), /one batch/);
+await assert.rejects(client.execute("PRAGMA foreign_keys=off"), /before its BEGIN/);
 await client.migrate([
   "CREATE TABLE new_t (id INTEGER PRIMARY KEY)",
   "INSERT INTO new_t SELECT id FROM t",
