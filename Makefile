@@ -112,6 +112,7 @@ verify-rust: lint-tools
 	$(STAGE) "clippy without features" cargo clippy --locked -p dqlite-client -p dqlite --no-default-features -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(STAGE) rustdoc cargo doc --locked --no-deps --document-private-items
 	$(STAGE) "cargo deny" cargo deny --locked check licenses bans sources
+	$(STAGE) "licences of the crates" $(BIN)/python tools/generate-licenses --check
 
 .PHONY: verify-python
 verify-python: build lint-tools
@@ -128,11 +129,12 @@ docs: build $(BIN)/.docs-tools ## the manual and the Python API reference as a s
 	cp target/docs/README.html target/docs/index.html
 
 .PHONY: fix
-fix: lint-tools ## rewrite files: formats, what the linters can repair, and generated Python
+fix: lint-tools ## rewrite files: formats, what the linters can repair, generated Python, and the licences of the crates
 	cargo fmt --all
 	$(BIN)/ruff check --fix
 	$(BIN)/ruff format
 	$(BIN)/python tools/generate-python
+	$(BIN)/python tools/generate-licenses
 
 .PHONY: build-release
 build-release:

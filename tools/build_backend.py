@@ -28,7 +28,7 @@ from urllib.parse import quote
 import maturin
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator, Mapping, Sequence
+    from collections.abc import Generator, Mapping, Sequence
 
     Settings: TypeAlias = Mapping[str, Any] | None
 
@@ -42,7 +42,7 @@ TARGETS: Final = {
     "aarch64-unknown-linux-musl": ("aarch64-linux-musl", "musllinux_1_2"),
 }
 LINKER: Final = ROOT / "tools/link-portable"
-LICENCE_FILES: Final = ("LICENSE*", "LICENCE*", "COPYING*", "NOTICE*", "COPYRIGHT*")
+CRATE_LICENCES: Final = ROOT / "crates/dqlite-cli/licenses/crates.txt"
 
 
 def get_requires_for_build_wheel(config_settings: Settings = None) -> list[str]:
@@ -119,7 +119,7 @@ def _build_portable(directory: str, settings: Mapping[str, Any], metadata: str |
     link = ["-C", "lto=fat", "-C", "codegen-units=1"] if profile == "release" else []
     link += ["-C", f"linker={LINKER}"]
     arguments = ["--compatibility", tag, "--compression-level", "9", *cargo, "--", *link]
-    _add_executable(target, [*cargo, "--", "-C", "strip=symbols", *link])
+    _add_executable([*cargo, "--", "-C", "strip=symbols", *link])
     return maturin.build_wheel(directory, {"build-args": shlex.join(arguments)}, metadata)
 
 
@@ -185,10 +185,10 @@ def _add_native_executable(settings: Settings) -> None:
     if "-linux-" in host and re.sub(r"-\w+-linux-", "-unknown-linux-", host) not in TARGETS:
         _say("the executable needs x86-64 or arm64: only the client is built")
         return
-    _add_executable(host, ["--profile", "release"])
+    _add_executable(["--profile", "release"])
 
 
-def _add_executable(target: str, arguments: Sequence[str]) -> None:
+def _add_executable(arguments: Sequence[str]) -> None:
     """Put the executable and what belongs to it where maturin's `include` finds them."""
     command = ["cargo", "rustc", "--locked", "-p", "dqlite-cli", "--bin=dqlite"]
     command += ["--message-format", "json-render-diagnostics", *arguments]
@@ -204,7 +204,7 @@ def _add_executable(target: str, arguments: Sequence[str]) -> None:
     # A new file: the old one may be running.
     shutil.copy2(executable, BIN / "dqlite.new")
     (BIN / "dqlite.new").replace(BIN / Path(executable).name)
-    (BIN / "THIRD-PARTY.txt").write_text(_third_party(target), encoding="utf-8")
+    shutil.copyfile(CRATE_LICENCES, BIN / "THIRD-PARTY.txt")
     (BIN / "libraries.cdx.json").write_text(json.dumps(_bill_of_materials(messages), indent=2))
 
 
@@ -220,44 +220,3 @@ def _bill_of_materials(messages: list[dict[str, Any]]) -> dict[str, Any]:
             component = {"type": "library", "name": name, "version": version, "purl": purl}
             components.append({**component, "hashes": [{"alg": "SHA-256", "content": sha256}]})
     return {"bomFormat": "CycloneDX", "specVersion": "1.5", "version": 1, "components": components}
-
-
-def _third_party(target: str) -> str:
-    """Return the licence texts of the Rust crates in the wheel, each text once."""
-    command = ["cargo", "metadata", "--locked", "--format-version", "1"]
-    command += ["--filter-platform", target]
-    done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True)
-    graph = json.loads(done.stdout)
-    packages = {package["id"]: package for package in graph["packages"]}
-    texts: dict[str, list[str]] = {}
-    for package in _shipped(graph, packages):
-        if package["source"] is None:
-            continue
-        name = f"{package['name']} {package['version']} ({package['license']})"
-        folder = Path(package["manifest_path"]).parent
-        files = sorted({path for pattern in LICENCE_FILES for path in folder.glob(pattern)})
-        for path in files:
-            if path.is_file():
-                texts.setdefault(path.read_text("utf-8", "replace").strip(), []).append(name)
-        if not files:
-            texts.setdefault("(The crate has no licence file.)", []).append(name)
-    parts = (f"{chr(10).join(names)}\n\n{text}\n" for text, names in texts.items())
-    return f"\n{'-' * 80}\n\n".join(parts)
-
-
-def _shipped(
-    graph: dict[str, Any], packages: dict[str, dict[str, Any]]
-) -> Iterator[dict[str, Any]]:
-    """Follow the dependencies that are linked, from the executable and the Python module."""
-    nodes = {node["id"]: node for node in graph["resolve"]["nodes"]}
-    roots = {"dqlite-cli", "dqlite-python"}
-    waiting = [key for key, package in packages.items() if package["name"] in roots]
-    seen: set[str] = set(waiting)
-    while waiting:
-        key = waiting.pop()
-        yield packages[key]
-        for dependency in nodes[key]["deps"]:
-            is_linked = any(kind["kind"] is None for kind in dependency["dep_kinds"])
-            if is_linked and dependency["pkg"] not in seen:
-                seen.add(dependency["pkg"])
-                waiting.append(dependency["pkg"])

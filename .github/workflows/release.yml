@@ -63,7 +63,7 @@ jobs:
           pip wheel --no-deps --wheel-dir dist .
           name=dqlite-${GITHUB_REF_NAME#v}-$TARGET
           mv installed/bin "$name"
-          cp LICENSES/*.txt "$name"
+          cp LICENSE-* "$name"
           tar -czf "dist/$name.tar.gz" "$name"
       - uses: actions/upload-artifact@v4
         with:

@@ -20,7 +20,10 @@ fn main() -> Result<()> {
         "\n\nIts own code is under MIT OR Apache-2.0.\n\n"
     );
     let directory = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default());
-    let text = heading.to_owned() + &dqlite_build::LICENSES.join("\n");
+    let libraries = dqlite_build::LICENSES.join("\n");
+    // `tools/generate-licenses` writes this file.
+    let crates = fs::read_to_string("licenses/crates.txt")?;
+    let text = format!("{heading}{libraries}\n{crates}");
     fs::write(directory.join("licenses.txt"), text)?;
 
     if env::var("CARGO_CFG_TARGET_OS").is_ok_and(|system| system == "linux") {

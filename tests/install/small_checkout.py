@@ -107,7 +107,8 @@ class Checkout:
         not_copied = shutil.ignore_patterns("packages", "tests")
         crate = "crates/dqlite-build"
         shutil.copytree(ROOT / crate, folder / crate, ignore=not_copied)
-        for file in ["Cargo.lock", "tools/build_backend.py", "tools/link-portable"]:
+        licences = "crates/dqlite-cli/licenses/crates.txt"
+        for file in ["Cargo.lock", licences, "tools/build_backend.py", "tools/link-portable"]:
             write(folder / file, (ROOT / file).read_bytes())
 
         project = (ROOT / "pyproject.toml").read_text()
