@@ -91,5 +91,5 @@ def test_wrong_variables_are_explained(image, tmp_path):
     sandbox.close()
 
 
-def test_release_workflow_passes_actionlint():
-    run(TOOLS / "actionlint", ROOT / ".github/workflows/release.yml")
+def test_workflows_pass_actionlint():
+    run(TOOLS / "actionlint", *(ROOT / ".github/workflows").glob("*.yml"))
