@@ -288,6 +288,20 @@ class Relay:
         return data, self.left > 0
 
 
+@pytest.fixture(autouse=True)
+def _own_tmp_path(request: pytest.FixtureRequest) -> None:
+    """Make it safe that `make test` removes the `tmp_path` of a test that has passed.
+
+    This fixture asks for the folder first, so it is removed after the others have stopped their
+    nodes. An empty folder then takes its place. Otherwise the next test with a similar name would
+    get the same path. A shared node may linger there, and some tests name a database after it.
+    """
+    if "tmp_path" in request.fixturenames:
+        # Finalizers run in reverse order, so this one follows the removal.
+        request.node.addfinalizer(lambda: path.mkdir(exist_ok=True))
+        path = request.getfixturevalue("tmp_path")
+
+
 @pytest.fixture
 def relay(server: dqlite.Node, tmp_path: Path) -> Iterator[Relay]:
     """A relay in front of the shared node."""
