@@ -16,6 +16,7 @@ release = dqlite.__version__
 
 root_doc = "README"
 include_patterns = ["*.md", "docs", "docs/**", "bench", "bench/README.md"]
+include_patterns += ["examples", "examples/README.md"]
 exclude_patterns = [".*", "target"]
 extensions = ["myst_parser", "sphinx.ext.autodoc"]
 myst_heading_anchors = 4

@@ -1,20 +1,26 @@
-"""The programs in examples/python work, also while a leader fails."""
+"""The programs in examples/python and examples/django work, also while a leader fails."""
 
 from __future__ import annotations
 
 import asyncio
 import importlib.util
+import json
+import os
+import re
 import subprocess
 import sys
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import httpx
 import pytest
 
-from dqlite.testing import Cluster
+from dqlite.testing import Cluster, free_addresses
 
 EXAMPLES = Path(__file__).parents[3] / "examples" / "python"
+INDEX = EXAMPLES.parent / "README.md"
+MANAGE = [sys.executable, EXAMPLES.parent / "django" / "manage.py"]
 
 
 @pytest.fixture
@@ -55,3 +61,71 @@ def test_warehouse_ships_each_order_once_although_a_process_is_killed():
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.endswith("40 orders, 40 shipments\n")
+
+
+@pytest.fixture
+def django_shop(cluster, until):
+    """An HTTP client of the Django project, which runs on three nodes."""
+    env = os.environ | {
+        "DQLITE_HOSTS": ",".join(cluster.addresses),
+        "DJANGO_SETTINGS_MODULE": "shop.settings",
+    }
+    subprocess.run([*MANAGE, "migrate"], env=env, check=True)
+    subprocess.run([*MANAGE, "makemigrations", "--check"], env=env, check=True)
+
+    (address,) = free_addresses(1)
+    with (
+        subprocess.Popen([*MANAGE, "runserver", "--noreload", address], env=env) as server,
+        httpx.Client(base_url=f"http://{address}", timeout=None, trust_env=False) as client,
+    ):
+
+        def answers():
+            assert server.poll() is None
+            try:
+                return client.get("/items/tea").status_code == 404
+            except httpx.ConnectError:
+                return False
+
+        try:
+            until(answers)
+            yield client
+        finally:
+            server.terminate()
+
+
+@pytest.mark.cluster
+def test_django_shop_answers_as_the_index_says(django_shop):
+    session = r"^\$ curl (?:-X (\w+) )?'?[\d.:]+([^'\n]+)'?\n(.+)$"
+    steps = re.findall(session, INDEX.read_text(), re.MULTILINE)
+    assert len(steps) == 4
+    for method, path, expected in steps:
+        assert django_shop.request(method or "GET", path).json() == json.loads(expected)
+
+    for path, status in [
+        ("/items/tea/orders/1?quantity=9", 409),
+        ("/items/tea/orders/2?quantity=-1", 400),
+        ("/items/tea/orders/3", 400),
+        ("/items/coffee/orders/4?quantity=1", 404),
+    ]:
+        assert django_shop.put(path).status_code == status, path
+    assert django_shop.get("/items/tea").json() == {"stock": 8, "orders": 1}
+
+
+@pytest.mark.cluster
+def test_django_shop_stores_each_order_once_in_failover(django_shop, cluster):
+    def order(number):
+        if number == 20:
+            cluster.kill_leader()
+        return django_shop.put(f"/items/tea/orders/{number}?quantity=1").status_code
+
+    assert django_shop.put("/items/tea?stock=100").status_code == 200
+    with ThreadPoolExecutor(4) as clients:
+        assert set(clients.map(order, range(60))) == {200}
+    assert django_shop.get("/items/tea").json() == {"stock": 40, "orders": 60}
+
+
+def test_index_lists_every_example():
+    linked = re.findall(r"\]\(([^)]+)\)", INDEX.read_text())
+    rust = EXAMPLES.parent / "rust"
+    for example in [*EXAMPLES.glob("*.py"), *rust.glob("*.rs"), *rust.glob("*/src/main.rs")]:
+        assert example.relative_to(INDEX.parent).as_posix() in linked

@@ -1,0 +1,1 @@
+"""A shop that stores each order exactly once, also in a failover."""
