@@ -20,10 +20,14 @@ def test_first_screen_has_the_commands() -> None:
     first = re.search(r"```sh\n(.*?)```", README.read_text(), re.DOTALL)
     assert first is not None
     assert [line.split("#")[0].strip() for line in first[1].splitlines()] == [
-        "pip install .",
         "make demo",
         "make test",
     ]
+
+
+def test_imports_of_other_packages_work() -> None:
+    (imports,) = (block for block in blocks("python") if "dqlitepy" in block)
+    subprocess.run([sys.executable, "-W", "error", "-c", imports], check=True)
 
 
 def test_python_example_runs(tmp_path: Path) -> None:
