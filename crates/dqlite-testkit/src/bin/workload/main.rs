@@ -7,8 +7,9 @@
 //! workload relay 127.0.0.1:9001 127.0.0.1:9101 --microseconds 1000
 //! ```
 //!
-//! `run` prints one line of JSON: operations per second, and the median and the 99th percentile of
-//! their latency. The others print one line when they are ready, and end with their standard input.
+//! `run` prints one line of JSON: operations per second, the median and the 99th percentile of
+//! their latency, and the number of all operations, including those of the warm-up. The others
+//! print one line when they are ready, and end with their standard input.
 
 #![expect(clippy::print_stdout, reason = "a program that reports to its caller")]
 
@@ -16,15 +17,18 @@ mod echo;
 mod floor;
 mod http;
 mod relay;
+mod script;
 mod work;
 
 use std::error::Error;
-use std::io;
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Parser;
 use dqlite_testkit::stock_cluster::{StockCluster, StockOptions};
@@ -74,6 +78,28 @@ struct Run {
     /// The time to measure, after a warm-up of a tenth of it.
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
+    /// A file with one statement in each line, in which `:key` is the key. Several statements run
+    /// between BEGIN and COMMIT.
+    #[arg(long)]
+    script: Option<PathBuf>,
+    /// A file that gets a line for each measured operation: its start in seconds since 1970, and
+    /// its latency in seconds.
+    #[arg(long)]
+    log: Option<PathBuf>,
+}
+
+/// An operation that has finished in the measured time.
+struct Sample {
+    asked: Instant,
+    latency: Duration,
+}
+
+/// What clients have done.
+#[derive(Default)]
+struct Tally {
+    samples: Vec<Sample>,
+    /// Also counts the operations before and after the measured time.
+    operations: u64,
 }
 
 fn main() -> ExitCode {
@@ -99,7 +125,8 @@ fn main() -> ExitCode {
 impl Run {
     fn measure(&self) -> Result<Value> {
         let connect = |client| -> Result<Operation> {
-            let mut operation = self.work.connect(&self.target, client, self.databases)?;
+            let (work, script) = (self.work, self.script.as_deref());
+            let mut operation = work.connect(&self.target, client, self.databases, script)?;
             // The first one prepares the statements and loads the schema.
             operation(1)?;
             Ok(operation)
@@ -114,10 +141,19 @@ impl Run {
             thread::spawn(move || repeat(operation, client, begin, begin + time))
         };
         let clients: Vec<_> = (0..).zip(operations).map(start).collect();
-        let mut latencies = Vec::new();
+
+        let mut all = Tally::default();
         for client in clients {
-            latencies.append(&mut client.join().map_err(|_| "a client panicked")??);
+            let mut tally = client.join().map_err(|_| "a client panicked")??;
+            all.samples.append(&mut tally.samples);
+            // The one more is that of `connect`.
+            all.operations += tally.operations + 1;
         }
+        if let Some(path) = &self.log {
+            write_log(path, &all.samples)?;
+        }
+
+        let mut latencies: Vec<_> = all.samples.iter().map(|sample| sample.latency).collect();
         latencies.sort();
         let count = u32::try_from(latencies.len())?;
         let too_short = "no operation finished in the time; raise --seconds";
@@ -127,35 +163,48 @@ impl Run {
             "per_second": f64::from(count) / self.seconds,
             "median_ms": percentile(50),
             "p99_ms": percentile(99),
+            "operations": all.operations,
         }))
     }
 }
 
-/// Works until `end`, and returns the latencies of the operations that finished after `begin`.
+/// Works until `end`, and keeps a sample of each operation that finished after `begin`.
 ///
 /// Upstream refuses a writer while another one writes. That client tries again at once, and its
 /// latency includes the refusals.
-fn repeat(
-    mut operation: Operation,
-    client: i64,
-    begin: Instant,
-    end: Instant,
-) -> Result<Vec<Duration>> {
-    let (mut latencies, mut key) = (Vec::new(), client * 7919);
+fn repeat(mut operation: Operation, client: i64, begin: Instant, end: Instant) -> Result<Tally> {
+    let (mut tally, mut key) = (Tally::default(), client * 7919);
     let mut asked = Instant::now();
     loop {
         key = (key + 37) % KEYS;
         let result = operation(key + 1);
         let answered = Instant::now();
+        tally.operations += u64::from(result.is_ok());
         match result {
             Err(error) if !work::is_busy(&*error) => return Err(error),
-            _ if answered > end => return Ok(latencies),
+            _ if answered > end => return Ok(tally),
             Err(_) => continue,
-            Ok(()) if answered > begin => latencies.push(answered - asked),
+            Ok(()) if answered > begin => {
+                let latency = answered - asked;
+                tally.samples.push(Sample { asked, latency });
+            }
             Ok(()) => {}
         }
         asked = answered;
     }
+}
+
+fn write_log(path: &Path, samples: &[Sample]) -> Result<()> {
+    let (now, since_1970) = (
+        Instant::now(),
+        SystemTime::now().duration_since(UNIX_EPOCH)?,
+    );
+    let mut file = BufWriter::new(File::create(path)?);
+    for sample in samples {
+        let start = since_1970.saturating_sub(now - sample.asked).as_secs_f64();
+        writeln!(file, "{start:.6} {:.6}", sample.latency.as_secs_f64())?;
+    }
+    Ok(file.flush()?)
 }
 
 fn host_upstream_nodes() -> Result<()> {

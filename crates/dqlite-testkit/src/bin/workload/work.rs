@@ -16,6 +16,7 @@ use crate::echo::{
 };
 use crate::floor::Leader;
 use crate::http;
+use crate::script::Script;
 
 /// The table `point` has a row for each number up to this one.
 pub(crate) const KEYS: i64 = 100_000;
@@ -41,6 +42,8 @@ pub(crate) enum Work {
     Concurrent,
     /// Inserts two related rows with one batch.
     Batch,
+    /// Runs the statements of `--script`.
+    Script,
     /// Takes a job of the queue `bench`, and completes it.
     Job,
     /// Takes a job, and inserts one row in its transaction.
@@ -71,13 +74,22 @@ pub(crate) enum Work {
 
 impl Work {
     /// Connects one client. Its tables must exist.
-    pub(crate) fn connect(self, target: &str, client: u32, databases: u32) -> Result<Operation> {
-        let remote = |once: fn(&mut Connection, i64) -> Result<()>| -> Result<Operation> {
+    pub(crate) fn connect(
+        self,
+        target: &str,
+        client: u32,
+        databases: u32,
+        script: Option<&Path>,
+    ) -> Result<Operation> {
+        let open = || -> Result<Connection> {
             let mut config = Config::parse(target)?;
             if databases > 1 {
                 config.database = format!("{}-{}", config.database, client % databases);
             }
-            let mut connection = Connection::open(&config)?;
+            Ok(Connection::open(&config)?)
+        };
+        let remote = |once: fn(&mut Connection, i64) -> Result<()>| -> Result<Operation> {
+            let mut connection = open()?;
             Ok(Box::new(move |key| once(&mut connection, key)))
         };
         let bare = |requests| -> Result<Operation> {
@@ -97,6 +109,11 @@ impl Work {
             }
             Self::Concurrent => remote(|it, key| order(it.concurrent_transaction()?, key)),
             Self::Batch => remote(batch),
+            Self::Script => {
+                let script = Script::read(script.ok_or("the work `script` needs --script")?)?;
+                let mut connection = open()?;
+                Ok(Box::new(move |key| script.run(&mut connection, key)))
+            }
             Self::Job | Self::JobTransaction => {
                 let mut connection = Connection::open(&Config::parse(target)?)?;
                 let (mut queue, writes) = (connection.queue("bench"), !matches!(self, Self::Job));
