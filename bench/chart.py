@@ -1,4 +1,4 @@
-"""Draws the chart of docs/performance.md."""
+"""Draws the chart of README.md and docs/performance.md, from the rates of the shop."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from html import escape
 from measure import OURS, Side, digits
 
 WIDTH, MARGIN, LINE = 720, 16, 26
-BARS_LEFT, LONGEST_BAR = 230, 410
+BARS_LEFT, LONGEST_BAR = 120, 520
 
 
 def bars(title: str, values: Mapping[Side, float]) -> str:

@@ -210,10 +210,10 @@ def read(process: subprocess.Popen[str], timeout: float) -> str:
     return line
 
 
-def wait_for(holds: Callable[[], bool], otherwise: str) -> None:
-    deadline = time.monotonic() + START_TIMEOUT_S
+def wait_for(holds: Callable[[], bool], otherwise: str, timeout: float = START_TIMEOUT_S) -> None:
+    deadline = time.monotonic() + timeout
     while not holds():
         if time.monotonic() > deadline:
-            text = f"{otherwise} after {START_TIMEOUT_S:.0f} s"
+            text = f"{otherwise} after {timeout:.0f} s"
             raise TimeoutError(text)
         time.sleep(POLL_EVERY_S)

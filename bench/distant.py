@@ -11,7 +11,7 @@ from postgres import POSTGRES, postgres_nodes
 from writes import CONCURRENT, ORDERS
 
 ROUND_TRIPS_US = {"0.2 ms": 200, "1 ms": 1000}
-CHARTED = "64 clients, 1 ms"
+HEADLINE = "64 clients, 1 ms"
 
 
 def distant(bench: Bench) -> None:
@@ -34,9 +34,6 @@ def distant(bench: Bench) -> None:
                 sides[name, f"Django, {time}"] = partial(django, url)
         taken = bench.in_turns(sides)
     bench.grid("distant", "transactions/s", taken, lambda one: digits(one["per_second"]))
-    for (row, column), figures in taken.items():
-        if column == CHARTED:
-            bench.charted[row, "BEGIN to COMMIT, 1 ms away"] = figures["per_second"]
-    rate = digits(taken[CONCURRENT, CHARTED]["per_second"], " per second")
+    rate = digits(taken[CONCURRENT, HEADLINE]["per_second"], " per second")
     bench.headlines["`BEGIN CONCURRENT` transactions from 64 clients, 1 ms away"] = rate
-    bench.faster(taken, (CONCURRENT, CHARTED), POSTGRES, 1.2)
+    bench.faster(taken, (CONCURRENT, HEADLINE), POSTGRES, 1.2)

@@ -63,6 +63,10 @@ class Bench:
     seconds: float
     mebibytes: int
     scale_mebibytes: int
+    orders: int
+    commits: int
+    shop_turns: int
+    shop_seconds: float
     figures: dict[str, list[Figures]] = field(default_factory=dict)
     targets: list[Target] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
@@ -71,7 +75,7 @@ class Bench:
     headlines: dict[str, str] = field(default_factory=dict)
     """What the README shows, by the first cell of its row."""
     charted: dict[Side, float] = field(default_factory=dict)
-    """The transactions per second that the chart shows."""
+    """The commits per second of the shop that the chart shows."""
 
     @property
     def versions(self) -> dict[str, Path]:
@@ -89,20 +93,21 @@ class Bench:
             self.failures.append(f"{what}: {type(error).__name__}: {error}")
             print(f"\n{self.failures[-1]}", file=sys.stderr)
 
-    def in_turns(self, sides: Sides, most_turns: int = sys.maxsize) -> Taken:
+    def in_turns(self, sides: Sides, most_turns: int = sys.maxsize, prefix: str = "") -> Taken:
         """Measures each side once in each turn, in rotating order, and returns the medians.
 
         A side that fails is out of the later turns. A figure that was not measured is NaN.
+        `prefix` keeps the turns apart from those of another part with the same sides.
         """
         results: dict[Side, list[Figures]] = {side: [] for side in sides}
         for turn in range(min(self.turns, most_turns)):
             order = [side for side in sides if len(results[side]) == turn]
             for side in order[turn:] + order[:turn]:
-                with self.attempt(": ".join(side)):
+                with self.attempt(prefix + ": ".join(side)):
                     results[side].append(sides[side]())
                     print(".", end="", file=sys.stderr, flush=True)
         print(file=sys.stderr)
-        self.figures |= {": ".join(side): turns for side, turns in results.items()}
+        self.figures |= {prefix + ": ".join(side): turns for side, turns in results.items()}
         return defaultdict(lambda: middle([]), {side: middle(results[side]) for side in sides})
 
     def grid(self, name: str, corner: str, taken: Taken, cell: Callable[[Figures], str]) -> None:

@@ -56,26 +56,29 @@ class Postgres:
             shutil.chown(self.home, USER)
         primary, *standbys, relayed = free_addresses((len(groups) or 3) + 1)
         self.port = port_of(primary)
+        self.standby_ports = [port_of(standby) for standby in standbys]
+        self.pids: dict[str, int] = {}
+        """The main process of each server, by its port."""
         if delayed:
             relay(stack, bench, relayed, primary)
         source = f"host=127.0.0.1 port={port_of(relayed if delayed else primary)} user=postgres"
         self.as_server(bench.postgres / "initdb", "-U", "postgres", "-A", "trust", "-N", self.port)
         if load:
             self.load(load)
-        for port in map(port_of, standbys):
+        for port in self.standby_ports:
             self.as_server("cp", "-a", self.port, port)
             self.as_server("touch", f"{port}/standby.signal")
         evict(self.home) if groups else os.sync()
         self.start(stack, self.port, "synchronous_standby_names=ANY 1 (*)")
         # A standby that comes too early waits for seconds before it tries again.
         wait_for(lambda: self.psql("SELECT 1").returncode == 0, "the primary does not respond")
-        for port in map(port_of, standbys):
+        for port in self.standby_ports:
             self.start(stack, port, f"primary_conninfo={source}")
         count = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'"
         wait_for(lambda: self.psql(count).stdout == f"{len(standbys)}\n", "a standby is missing")
 
-    def url(self) -> str:
-        return f"postgresql://postgres@127.0.0.1:{self.port}/postgres"
+    def url(self, port: str | None = None) -> str:
+        return f"postgresql://postgres@127.0.0.1:{port or self.port}/postgres"
 
     def unix_url(self) -> str:
         return f"postgresql://postgres@/postgres?host={self.home}&port={self.port}"
@@ -89,9 +92,14 @@ class Postgres:
     def execute(self, statements: Sequence[str]) -> None:
         """Runs statements that were written for SQLite."""
         for sql in statements:
-            done = self.psql(sql.replace("INTEGER PRIMARY KEY", "bigserial PRIMARY KEY"))
-            if done.returncode:
-                raise RuntimeError(done.stderr)
+            self.value(sql.replace("INTEGER PRIMARY KEY", "bigserial PRIMARY KEY"))
+
+    def value(self, sql: str, port: str | None = None) -> str:
+        """The result of a statement, by default on the primary."""
+        done = self.psql(sql, port, LOAD_TIMEOUT_S)
+        if done.returncode:
+            raise RuntimeError(done.stderr)
+        return done.stdout.strip()
 
     def orders(self, clients: int, url: str | None = None) -> Figures:
         """BEGIN, two inserts and COMMIT, as prepared statements over TCP."""
@@ -120,6 +128,7 @@ class Postgres:
             "per_second": len(times) / took,
             "median_ms": times[len(times) // 2],
             "p99_ms": times[(len(times) - 1) * 99 // 100],
+            "operations": len(lines),
         }
 
     def start(self, stack: ExitStack, port: str, setting: str) -> None:
@@ -127,6 +136,7 @@ class Postgres:
         log = stack.enter_context((self.home / f"{port}.log").open("w"))
         options = {"user": USER, "cwd": self.home, "stderr": log}
         server = child(stack, [*command, "-c", setting], signal.SIGQUIT, **options)
+        self.pids[port] = server.pid
         if group := next(self.groups, None):
             group.add(server.pid)
 
@@ -141,25 +151,32 @@ class Postgres:
         options = {"user": USER, "cwd": self.home, "timeout": LOAD_TIMEOUT_S}
         subprocess.check_output(command, input=text.encode(), **options)
 
-    def psql(self, sql: str) -> subprocess.CompletedProcess[str]:
-        command = [self.bench.postgres / "psql", "-XAt", "-c", sql, self.url()]
-        return subprocess.run(
-            command, capture_output=True, text=True, check=False, timeout=START_TIMEOUT_S
-        )
+    def psql(
+        self, sql: str, port: str | None = None, timeout: float = START_TIMEOUT_S
+    ) -> subprocess.CompletedProcess[str]:
+        command = [self.bench.postgres / "psql", "-XAt", "-c", sql, self.url(port)]
+        return subprocess.run(command, capture_output=True, text=True, check=False, timeout=timeout)
 
 
 def postgres_nodes(
     stack: ExitStack, bench: Bench, tables: Sequence[str], *, delayed: bool = False
 ) -> dict[str, Postgres]:
-    if version(bench) is None:
-        text = f"PostgreSQL is skipped: {bench.postgres} has no version {OLDEST_VERSION} or newer"
-        print(text, file=sys.stderr)
+    if not is_installed(bench):
         return {}
     with bench.attempt(POSTGRES):
         cluster = Postgres(stack, bench, delayed=delayed)
         cluster.execute(tables)
         return {POSTGRES: cluster}
     return {}
+
+
+def is_installed(bench: Bench) -> bool:
+    """Also says so if it is not."""
+    if version(bench) is None:
+        text = f"PostgreSQL is skipped: {bench.postgres} has no version {OLDEST_VERSION} or newer"
+        print(text, file=sys.stderr)
+        return False
+    return True
 
 
 def version(bench: Bench) -> str | None:

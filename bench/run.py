@@ -25,10 +25,13 @@ import over_http
 import postgres
 import reads
 import scale
+import shop
 import writes
 from measure import OURS, ROOT, Bench, markdown
 
 PARTS = {
+    "shop": shop.shop,
+    "large-shop": shop.large_shop,
     "writers": writes.writers,
     "transactions": writes.transactions,
     "distant": distant.distant,
@@ -89,6 +92,10 @@ def options(arguments: list[str]) -> tuple[argparse.Namespace, Bench]:
     add("--seconds", type=float, default=0.7, help="of each measurement; 0.7")
     add("--mebibytes", type=int, default=2000, help="the data for the part start; 2000")
     add("--scale-mebibytes", type=int, default=10_240, help="the data for the part scale; 10240")
+    add("--orders", type=int, default=300_000, help="that the shop has at first; 300000")
+    add("--commits", type=int, default=30_000, help="over which the shop counts bytes; 30000")
+    add("--shop-turns", type=int, default=3, help="turns of the shop; 3")
+    add("--shop-seconds", type=float, default=3, help="of each turn of the shop; 3")
     for name, (text, default) in PROGRAMS.items():
         add(f"--{name}", type=Path, default=ROOT / default, help=f"{text}; {default}")
     newest = max(Path("/usr/lib/postgresql").glob("??/bin"), default=Path("/usr/bin"))
@@ -111,6 +118,10 @@ def options(arguments: list[str]) -> tuple[argparse.Namespace, Bench]:
         seconds=given.seconds,
         mebibytes=given.mebibytes,
         scale_mebibytes=given.scale_mebibytes,
+        orders=given.orders,
+        commits=given.commits,
+        shop_turns=given.shop_turns,
+        shop_seconds=given.shop_seconds,
         **{name: getattr(given, name).absolute() for name in [*PROGRAMS, "postgres"]},
     )
     for path in (*bench.versions.values(), bench.workload, bench.python, *given.update):
@@ -157,7 +168,7 @@ def update(page: Path, bench: Bench) -> None:
     page.write_text(text)
     image = re.search(r"<!-- make bench: chart -->\n!\[.*\]\((.*)\)", text)
     if image and bench.charted:
-        title = "Transactions per second: two inserts, 64 clients, three nodes"
+        title = f"Commits per second: a shop with {bench.orders:,} orders, three nodes"
         (page.parent / image[1]).write_text(chart.bars(title, bench.charted))
 
 

@@ -85,8 +85,6 @@ def transactions(bench: Bench) -> None:
         for side, one in taken.items()
     ]
     bench.table("transactions", ["64 clients", "sent as", "transactions/s", "median", "p99"], rows)
-    drawn = [side for side in taken if bench.is_published(side[0]) and side[0] != FLOOR]
-    bench.charted |= {side: taken[side]["per_second"] for side in drawn}
     rate = digits(taken[OURS, INTERACTIVE]["per_second"], " per second")
     bench.headlines["`BEGIN` … `COMMIT` transactions from 64 clients"] = rate
     for other in bench.others:

@@ -1,0 +1,310 @@
+"""Benchmarks of a grown shop: rates on limited links, bytes for each commit, and checkpoints."""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+
+import postgres
+from clusters import directory
+from kernel import disk_bytes, limited_link, received_bytes, watched_checkpoints
+from measure import OURS, Bench, Figures, Side, Sides, Taken, digits, duration, middle
+from postgres import POSTGRES
+from shop_clusters import OurShop, PostgresShop
+from shop_sql import ORDER, UPDATE
+
+LOOPBACK, SLOW_LINK = "loopback", "100 Mbit/s"
+LINKS_MEGABITS = {LOOPBACK: None, "1 Gbit/s": 1000, SLOW_LINK: 100}
+MEMBERS = 3
+LARGE_FACTOR = 10
+POSTGRES_WARM_UP_TURNS = 3
+"""After a checkpoint, PostgreSQL is slower until it has logged each changed page whole."""
+CHECKPOINT_RUN_FACTOR = 3
+"""The run for latencies has so many times the commits of one for bytes, to meet checkpoints."""
+
+
+@dataclass(frozen=True)
+class Load:
+    """A work, and the number of clients that repeat it."""
+
+    work: str
+    clients: int
+
+    def __str__(self) -> str:
+        return f"{self.work}, {self.clients} client{'s' if self.clients > 1 else ''}"
+
+    def on(self, link: str) -> str:
+        return str(self) if link == LOOPBACK else f"{self}, {link}"
+
+
+LOADS = [Load(work, clients) for work in (UPDATE, ORDER) for clients in (1, 16)]
+BUSIEST = Load(ORDER, 16)
+RATE_LIMITS = {Load(UPDATE, 1): 1.3, Load(UPDATE, 16): 1.7, Load(ORDER, 1): 1.2, BUSIEST: 1.1}
+"""The least rates over those of PostgreSQL, for the shop in memory."""
+CHARTED = [*(load.on(LOOPBACK) for load in LOADS), BUSIEST.on(SLOW_LINK)]
+
+
+@dataclass(frozen=True)
+class Shops:
+    """The same shop on each version of this project, and on PostgreSQL if that is installed."""
+
+    ours: dict[str, OurShop]
+    postgres: PostgresShop | None
+
+    def all(self) -> dict[str, OurShop | PostgresShop]:
+        return {**self.ours, POSTGRES: self.postgres} if self.postgres else {**self.ours}
+
+
+Counted = dict[tuple[str, Load], dict[str, float]]
+"""The bytes for each commit, by system and load."""
+OpenShops = Callable[..., AbstractContextManager[Shops]]
+"""Gives the shops for one group of measurements. It takes the keyword `with_postgres`."""
+
+
+def shop(bench: Bench) -> None:
+    """updates and orders in a shop of 300,000 orders, beside PostgreSQL: rates and bytes"""
+    bench = with_long_turns(bench)
+    # The orders of all measurements together would move the data to the page file. So each group
+    # gets new shops.
+    rates = measure(bench, "shop", partial(new_shops, bench, bench.orders), RATE_LIMITS)
+
+    for label in CHARTED:
+        for system in (OURS, POSTGRES):
+            bench.charted[system, label] = rates[system, label]["per_second"]
+    for load, label in (
+        (Load(UPDATE, 16), "updates of one row in a grown shop, from 16 clients"),
+        (BUSIEST, "orders in a grown shop, from 16 clients"),
+    ):
+        bench.headlines[label] = digits(rates[OURS, str(load)]["per_second"], " per second")
+
+
+def large_shop(bench: Bench) -> None:
+    """the same with ten times the orders, which are in the page file"""
+    bench = with_long_turns(bench)
+    with new_shops(bench, LARGE_FACTOR * bench.orders) as shops:
+        measure(bench, "large-shop", lambda **_: nullcontext(shops), dict.fromkeys(LOADS, 1))
+
+
+def with_long_turns(bench: Bench) -> Bench:
+    """The same run with the turns of the shop. Both collect their results in the same places."""
+    return replace(bench, turns=bench.shop_turns, seconds=bench.shop_seconds)
+
+
+@contextmanager
+def new_shops(bench: Bench, orders: int, *, with_postgres: bool = True) -> Iterator[Shops]:
+    with ExitStack() as stack:
+        ours = {name: OurShop(stack, bench, path, orders) for name, path in bench.versions.items()}
+        theirs = None
+        if with_postgres and postgres.is_installed(bench):
+            with bench.attempt(POSTGRES):
+                theirs = PostgresShop(stack, bench, orders)
+
+        was_in_page_file = ours[OURS].has_page_file()
+        place = "in the page file" if was_in_page_file else "in memory"
+        print(f"{orders:,} orders: {digits(ours[OURS].loaded_bytes / 1e6, ' MB')} {place}\n")
+        yield Shops(ours, theirs)
+
+        if ours[OURS].has_page_file() and not was_in_page_file:
+            text = "it has grown into the page file; lower --shop-turns, --commits or --orders"
+            bench.failures.append(f"shop of {orders:,} orders: {text}")
+
+
+def measure(bench: Bench, part: str, open_shops: OpenShops, limits: dict[Load, float]) -> Taken:
+    """Prints the three tables of a part, and returns its rates."""
+    taken: dict[Side, Figures] = defaultdict(lambda: middle([]))
+    for link in LINKS_MEGABITS:
+        with bench.attempt(f"{part}: {link}"), open_shops() as shops:
+            taken.update(measure_rates(bench, part, shops, link))
+    report_rates(bench, part, taken, limits)
+
+    with bench.attempt(f"{part}: bytes"):
+        with open_shops() as shops:
+            counted = measure_bytes(bench, shops)
+        with bench.attempt(f"{part}: archive"), open_shops(with_postgres=False) as shops:
+            for name, one in shops.ours.items():
+                for load in LOADS:
+                    counted[name, load]["archive"] = archived_bytes(bench, one, load)
+        report_bytes(bench, part, counted)
+
+    with bench.attempt(f"{part}: checkpoints"), open_shops(with_postgres=False) as shops:
+        latencies = {name: checkpoint_latencies(bench, one) for name, one in shops.ours.items()}
+        report_latencies(bench, part, latencies)
+    return taken
+
+
+def measure_rates(bench: Bench, part: str, shops: Shops, link: str) -> Taken:
+    def turn(one: OurShop | PostgresShop, load: Load) -> Figures:
+        with limited_link(LINKS_MEGABITS[link]):
+            figures = one.run(load.work, load.clients)
+        one.settle()
+        return figures
+
+    for name, one in shops.all().items():
+        for work in [UPDATE, ORDER] * (POSTGRES_WARM_UP_TURNS if name == POSTGRES else 1):
+            one.run(work, BUSIEST.clients)
+        one.settle()
+
+    sides: Sides = {}
+    for load in LOADS:
+        for name, one in shops.all().items():
+            sides[name, load.on(link)] = partial(turn, one, load)
+    return bench.in_turns(sides, prefix=f"{part}: ")
+
+
+def report_rates(bench: Bench, part: str, taken: Taken, limits: dict[Load, float]) -> None:
+    rows = []
+    for name in [*bench.versions, POSTGRES]:
+        for link in LINKS_MEGABITS:
+            rates = [digits(taken[name, load.on(link)]["per_second"]) for load in LOADS]
+            rows.append([name, link, *rates])
+    bench.table(part, ["commits/s", "link", *map(str, LOADS)], rows)
+
+    for load, limit in limits.items():
+        for label in map(load.on, LINKS_MEGABITS):
+            ratio = taken[OURS, label]["per_second"] / taken[POSTGRES, label]["per_second"]
+            bench.target(f"{part}: {label}: throughput over {POSTGRES}", ratio, limit)
+
+
+def measure_bytes(bench: Bench, shops: Shops) -> Counted:
+    """Each figure is the mean of one long run, because a median would hide the checkpoints."""
+    counted: Counted = {}
+    for load in LOADS:
+        if shops.postgres:
+            shops.postgres.checkpoint_all()
+        for name, one in shops.ours.items():
+            counted[name, load] = our_bytes(one, load, bench.commits)
+        if shops.postgres:
+            commits = counted[OURS, load]["commits"]
+            counted[POSTGRES, load] = postgres_bytes(shops.postgres, load, commits)
+    return counted
+
+
+def our_bytes(one: OurShop, load: Load, least_commits: float) -> dict[str, float]:
+    one.settle()
+    leader, follower = one.cluster.leader(), one.follower_pid()
+    received, written = received_bytes(follower), disk_bytes()
+
+    with watched_checkpoints([leader.pid]) as checkpoints:
+        commits = commit(one, load, least_commits)
+        one.settle()
+    if one.cluster.leader() is not leader:
+        text = "the leader has changed while bytes were counted"
+        raise RuntimeError(text)
+
+    return {
+        "commits": commits,
+        "checkpoints": len(checkpoints),
+        "follower": (received_bytes(follower) - received) / commits,
+        "disk": (disk_bytes() - written) / MEMBERS / commits,
+    }
+
+
+def postgres_bytes(one: PostgresShop, load: Load, least_commits: float) -> dict[str, float]:
+    """The run ends with a checkpoint of the primary. An archive would get the WAL."""
+    follower = one.follower_pid()
+    received, written, logged = received_bytes(follower), disk_bytes(), one.wal_bytes()
+
+    commits = commit(one, load, least_commits)
+    one.cluster.execute(["CHECKPOINT"])
+    one.settle()
+
+    return {
+        "commits": commits,
+        "checkpoints": 1,
+        "follower": (received_bytes(follower) - received) / commits,
+        "disk": (disk_bytes() - written) / MEMBERS / commits,
+        "archive": (one.wal_bytes() - logged) / commits,
+    }
+
+
+def archived_bytes(bench: Bench, one: OurShop, load: Load) -> float:
+    """The growth of an archive for each commit. It has a run of its own, as it shares the disk."""
+    with ExitStack() as stack:
+        folder = directory(stack) / "archive"
+        with one.archiver(folder):
+            before = folder_bytes(folder)
+            turns = [one.run(load.work, load.clients) for _ in range(bench.turns)]
+        commits = sum(turn["operations"] for turn in turns)
+        return (folder_bytes(folder) - before) / commits
+
+
+def folder_bytes(folder: Path) -> int:
+    return sum(path.stat().st_size for path in folder.rglob("*") if path.is_file())
+
+
+def commit(one: OurShop | PostgresShop, load: Load, least_commits: float) -> float:
+    """Runs turns until they have made so many commits, and returns the exact number."""
+    commits = 0.0
+    while commits < least_commits:
+        commits += one.run(load.work, load.clients)["operations"]
+    return commits
+
+
+def report_bytes(bench: Bench, part: str, counted: Counted) -> None:
+    rows = []
+    for (name, load), figures in counted.items():
+        bench.figures[f"{part}: {name}: bytes, {load}"] = [figures]
+        sizes = [digits(figures.get(place, math.nan)) for place in ("follower", "disk", "archive")]
+        run = f"{figures['commits']:,.0f}; {figures['checkpoints']}"
+        rows.append([name, str(load), *sizes, run])
+    places = ["to one follower", "to one disk", "to an archive"]
+    head = ["bytes for each commit", "work", *places, "commits; checkpoints"]
+    bench.table(f"{part}-bytes", head, rows)
+
+    for load in LOADS:
+        theirs = counted.get((POSTGRES, load), {})
+        for place, limit in {"follower": 1, "disk": 1.1}.items():
+            ratio = counted[OURS, load][place] / theirs.get(place, math.nan)
+            text = f"{part}: {load}: bytes to a {place} over {POSTGRES}"
+            bench.target(text, ratio, limit, at_most=True)
+
+
+def checkpoint_latencies(bench: Bench, one: OurShop) -> Figures:
+    """The p99 of orders while any node writes a checkpoint, and while none does."""
+    lines: list[str] = []
+    with ExitStack() as stack, watched_checkpoints(one.pids()) as checkpoints:
+        log = directory(stack) / "log"
+        while len(lines) < CHECKPOINT_RUN_FACTOR * bench.commits:
+            one.run(BUSIEST.work, BUSIEST.clients, log)
+            lines += log.read_text().splitlines()
+
+    spans = checkpoints.values()
+    during: list[float] = []
+    outside: list[float] = []
+    for line in lines:
+        asked, took = map(float, line.split())
+        overlaps = any(asked <= end and start <= asked + took for start, end in spans)
+        (during if overlaps else outside).append(took * 1000)
+
+    return {
+        "during_p99_ms": p99(during),
+        "outside_p99_ms": p99(outside),
+        "longest_ms": max(during + outside),
+        "commits": len(lines),
+        "commits_during": len(during),
+        "checkpoints": len(checkpoints),
+    }
+
+
+def p99(values: list[float]) -> float:
+    return sorted(values)[(len(values) - 1) * 99 // 100] if values else math.nan
+
+
+def report_latencies(bench: Bench, part: str, latencies: dict[str, Figures]) -> None:
+    rows = []
+    for name, figures in latencies.items():
+        bench.figures[f"{part}: {name}: checkpoints"] = [figures]
+        times = [duration(figures[it]) for it in ("during_p99_ms", "outside_p99_ms", "longest_ms")]
+        share = digits(100 * figures["commits_during"] / figures["commits"], " %")
+        rows.append([name, *times, share])
+    times = ["p99 during a checkpoint", "p99 outside", "longest commit"]
+    bench.table(f"{part}-checkpoints", [str(BUSIEST), *times, "commits during a checkpoint"], rows)
+
+    for other in bench.others:
+        ratio = latencies[OURS]["during_p99_ms"] / latencies[other]["during_p99_ms"]
+        bench.target(f"{part}: p99 during a checkpoint over {other}", ratio, 1, at_most=True)
