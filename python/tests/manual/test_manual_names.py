@@ -131,6 +131,17 @@ def test_every_command_is_documented():
     assert set(listed) == subcommands()
 
 
+def test_licences_include_the_libraries_and_the_crates():
+    run = subprocess.run([executable(), "licenses"], capture_output=True, check=True)
+    assert b"GNU LESSER GENERAL PUBLIC LICENSE" in run.stdout
+    assert run.stdout.endswith((ROOT / "crates/dqlite-cli/licenses/crates.txt").read_bytes())
+
+
+def test_warnings_of_nodes_are_documented():
+    calls = re.findall(r'\.warn\(\s*"(\w+)"', sources("crates/dqlite-node/src/**/*.rs"))
+    assert set(calls) <= set(spans(ROOT / "docs/monitoring.md"))
+
+
 def test_dot_commands_exist(server):
     command = [executable(), "shell", server.address, "-e", ".help"]
     listing = subprocess.run(command, capture_output=True, text=True, check=True).stdout

@@ -4,7 +4,7 @@
 //! Every [`LocalCopy`] has a [`Stamp`] with the time, the source, and the known lag of that node.
 //! | read | answered by | sees |
 //! |---|---|---|
-//! | `query` | the leader | acknowledged writes, except for a moment after a leader change |
+//! | `query` | the leader | all acknowledged writes |
 //! | a local copy | this machine | what one node had applied when the copy was taken |
 //!
 //! A copy contains the whole database. Use it for reports, searches and pages that may be seconds
