@@ -10,6 +10,7 @@ use dqlite_log::names::PAGES;
 use dqlite_log::snapshot::Content as _;
 use dqlite_store::{
     CheckPosition, Host, PAGE_BYTES, PageFile, Settings, Snapshot, State, Store, check_entry,
+    expanded_bytes, summarize_entry,
 };
 use twox_hash::XxHash3_64;
 
@@ -31,6 +32,10 @@ impl Host for Follower {
 
 /// An entry is applied entirely or not at all, only if it passes the check, and twice like once.
 pub(crate) fn entry(data: &[u8]) {
+    if expanded_bytes(data).is_some() {
+        return differences(data);
+    }
+
     let store = new_store();
     if store.apply(data).is_err() {
         assert!(store.sizes().is_empty());
@@ -40,6 +45,33 @@ pub(crate) fn entry(data: &[u8]) {
     let once = store.snapshot();
     store.apply(data).expect("an entry that was applied");
     assert!(bytes(&once) == bytes(&store.snapshot()));
+}
+
+/// An entry with differences gives each page the checksum that it claims, or makes the page
+/// unreadable. Its database has the pages that upstream has written for the corpus.
+fn differences(data: &[u8]) {
+    let store = new_store();
+    let create = include_bytes!("../corpus/entry/upstream-create");
+    store.apply(create).expect("an entry of upstream");
+    let before = bytes(&store.snapshot());
+
+    if store.apply(data).is_err() {
+        assert!(bytes(&store.snapshot()) == before);
+        return;
+    }
+    check_entry(data).expect("an entry that was applied");
+
+    let Ok(whole) = store.with_whole_pages(data) else {
+        assert!(!store.take_damage().is_empty());
+        return;
+    };
+    let whole = whole.expect("it has differences").to_bytes();
+    let claimed = summarize_entry(data).expect("an entry that was applied");
+
+    // An entry whose pages all lie behind the end has no effect.
+    if let Some(made) = summarize_entry(&whole.expect("an entry is in memory")) {
+        assert!(claimed.pages.starts_with(&made.pages));
+    }
 }
 
 /// What is read and restored must be written and read to the same again.

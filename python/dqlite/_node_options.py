@@ -46,12 +46,13 @@ class NodeOptions(TypedDict, total=False):
     group_commit: true or false; default true
         Transactions that end while a log entry is replicated share the next entry. With
         `false`, each transaction has its own.
-    snapshot_threshold: integer, 1 to 130000; default 1024
-        The maximum number of log entries between two snapshots. The size of the log can trigger
-        a snapshot earlier.
-    snapshot_trailing: integer, 4 to 130000; default 8192
+    snapshot_threshold: integer, 1 to 130000; default 65000
+        The maximum number of log entries between two snapshots. The cost of the log usually
+        triggers a snapshot earlier. If only `snapshot_trailing` is set, the default is 1024.
+    snapshot_trailing: integer, 4 to 130000; default 130000
         The maximum number of log entries that remain after a snapshot, for lagging nodes. At
-        least `snapshot_threshold`. The size of the log can leave fewer.
+        least `snapshot_threshold`. The size of the log can leave fewer. If only
+        `snapshot_threshold` is set, the default is 8192.
     snapshot_trailing_strategy: static, dynamic; default static
         With `dynamic`, fewer log entries remain if they are larger than the snapshot.
     copy_above_bytes: integer, 65536 to 524288000; default 268435456
@@ -167,6 +168,9 @@ class NodeOptions(TypedDict, total=False):
     page_cache_bytes: integer, 65536 to 1099511627776
         The memory for pages of the page file. By default a quarter of `memory_limit_bytes`, or
         1 GiB without a limit.
+    whole_pages: true or false; default false
+        Keeps whole pages in the log instead of their differences, as upstream and version 0.1.0
+        do. While one voter or stand-by has this option, it holds for the whole cluster.
     admin_token_file: path
         A file that contains the admin token. It is reloaded every `tls_reload_interval`.
     tls_revoked: list of names, IP addresses or *.DOMAIN
@@ -284,6 +288,7 @@ class NodeOptions(TypedDict, total=False):
     leader_probe_limit: int | None
     page_file_threshold_bytes: int | None
     page_cache_bytes: int | None
+    whole_pages: bool | None
     admin_token_file: Path | None
     tls_revoked: Sequence[str] | None
     archive: Path | None

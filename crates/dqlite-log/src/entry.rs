@@ -49,6 +49,15 @@ impl EntryKind {
 }
 
 impl Entry {
+    /// Returns true for equal entries, and for two that may be forms of the same command. A command
+    /// begins with its format and its type, and one that was
+    /// [rewritten](crate::Loaded::rewrite_from) has another type.
+    pub(crate) fn may_equal(&self, other: &Self) -> bool {
+        let are_commands = [self.kind, other.kind] == [EntryKind::Command; 2];
+        let have_other_types = self.data[0] == other.data[0] && self.data[1] != other.data[1];
+        self == other || (self.term == other.term && are_commands && have_other_types)
+    }
+
     /// The same entry, with borrowed data.
     pub fn borrowed(&self) -> Entry<&[u8]> {
         Entry {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 /// An entry that counts with this size exceeds all limits, so it leaves the log soon. No real log
 /// is so large, so the remainder of a sum is the size of the other entries.
-pub(crate) const UNWANTED_ENTRY_BYTES: u64 = 1 << 44;
+const UNWANTED_ENTRY_BYTES: u64 = 1 << 44;
 
 /// The limits of the log. Raft itself counts only entries, whatever their size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,6 +13,10 @@ pub struct Compaction {
     pub after_entries: u32,
     /// A snapshot is also due after entries of this size.
     pub after_bytes: u64,
+    /// A snapshot is also due with a [backlog](Expansion::bytes) of this size.
+    pub after_backlog_bytes: u64,
+    /// A snapshot is also due once a start would have to apply so many differences of pages.
+    pub after_pages: u64,
     /// At most so many of the entries that a snapshot has stay in the log, for members that lag.
     pub keep_entries: u32,
     /// The kept entries have at most this size.
@@ -23,6 +27,68 @@ pub struct Compaction {
     /// written, or wait for its disk. A leader queues no more for a follower. That bounds the
     /// memory, whatever the writers do.
     pub pause_bytes: u64,
+    /// The same for the backlog behind a snapshot that is still being written.
+    pub pause_backlog_bytes: u64,
+}
+
+/// What an applied entry costs until the next snapshot, as far as its size does not tell.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Expansion {
+    /// The number of its differences.
+    pub pages: u64,
+    /// What the entry adds to the memory of the state machine, and to the next snapshot. This or
+    /// the size of the entry, whichever is larger, counts for the *backlog*.
+    pub bytes: u64,
+}
+
+/// The cost of some entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Cost {
+    pub(crate) bytes: u64,
+    pub(crate) backlog_bytes: u64,
+    pages: u64,
+}
+
+impl Cost {
+    /// An `is_unwanted` entry counts with [`UNWANTED_ENTRY_BYTES`].
+    pub(crate) fn of_entry(bytes: u64, expansion: Expansion, is_unwanted: bool) -> Self {
+        Self {
+            bytes: if is_unwanted {
+                UNWANTED_ENTRY_BYTES
+            } else {
+                bytes
+            },
+            backlog_bytes: bytes.max(expansion.bytes),
+            pages: expansion.pages,
+        }
+    }
+
+    /// The cost without that of some of its entries.
+    pub(crate) const fn without(self, part: Self) -> Self {
+        Self {
+            bytes: self.bytes.saturating_sub(part.bytes),
+            backlog_bytes: self.backlog_bytes.saturating_sub(part.backlog_bytes),
+            pages: self.pages.saturating_sub(part.pages),
+        }
+    }
+
+    /// Returns true if the entries reach so many halves of a limit for a pause.
+    pub(crate) const fn reaches_pause(self, halves: u64, limits: Compaction) -> bool {
+        self.bytes >= (limits.pause_bytes / 2).saturating_mul(halves)
+            || self.backlog_bytes >= (limits.pause_backlog_bytes / 2).saturating_mul(halves)
+    }
+
+    const fn add(&mut self, other: Self) {
+        self.bytes += other.bytes;
+        self.backlog_bytes += other.backlog_bytes;
+        self.pages += other.pages;
+    }
+
+    const fn needs_snapshot(self, limits: Compaction) -> bool {
+        self.bytes >= limits.after_bytes
+            || self.backlog_bytes >= limits.after_backlog_bytes
+            || self.pages >= limits.after_pages
+    }
 }
 
 /// The number of entries that stay behind a snapshot.
@@ -34,14 +100,14 @@ pub(crate) struct Trailing {
     pub(crate) disk: u32,
 }
 
-/// The sizes of the applied entries.
+/// The costs of the applied entries.
 #[derive(Debug, Default)]
 pub(crate) struct AppliedLog {
-    /// Index and size, oldest first.
-    entries: VecDeque<(u64, u64)>,
+    /// Index and cost, oldest first.
+    entries: VecDeque<(u64, Cost)>,
     /// The last entry in the newest snapshot.
     snapshot: u64,
-    bytes_since_snapshot: u64,
+    since_snapshot: Cost,
 }
 
 impl AppliedLog {
@@ -57,46 +123,49 @@ impl AppliedLog {
         self.snapshot
     }
 
-    pub(crate) fn push(&mut self, index: u64, bytes: u64) {
+    pub(crate) fn push(&mut self, index: u64, cost: Cost) {
         let last = self.entries.back().map_or(0, |(last, _)| *last);
         assert!(
             index > last.max(self.snapshot),
             "entry {index} is applied twice"
         );
 
-        self.entries.push_back((index, bytes));
-        self.bytes_since_snapshot += bytes;
+        self.entries.push_back((index, cost));
+        self.since_snapshot.add(cost);
     }
 
-    /// The size of entry `applied` does not count, because a snapshot cannot free its last entry.
+    /// The cost of entry `applied` does not count, because a snapshot cannot free its last entry.
     pub(crate) fn is_snapshot_due(&self, applied: u64, limits: Compaction) -> bool {
-        let last_bytes = match self.entries.back() {
-            Some(&(index, bytes)) if index == applied => bytes,
-            _ => 0,
+        let last = match self.entries.back() {
+            Some(&(index, cost)) if index == applied => cost,
+            _ => Cost::default(),
         };
 
         let entries = applied.saturating_sub(self.snapshot);
-        let bytes = self.bytes_since_snapshot.saturating_sub(last_bytes);
-        entries >= u64::from(limits.after_entries) || bytes >= limits.after_bytes
+        entries >= u64::from(limits.after_entries)
+            || self.since_snapshot.without(last).needs_snapshot(limits)
     }
 
-    pub(crate) fn is_too_large(&self, limits: Compaction) -> bool {
-        self.bytes_since_snapshot >= limits.after_bytes
+    pub(crate) const fn is_too_large(&self, limits: Compaction) -> bool {
+        self.since_snapshot.needs_snapshot(limits)
     }
 
-    /// The size of the log that the newest snapshot lacks, without the surplus of unwanted entries.
-    pub(crate) const fn backlog_bytes(&self) -> u64 {
-        self.bytes_since_snapshot % UNWANTED_ENTRY_BYTES
+    /// The cost of the log that the newest snapshot lacks, without the surplus of unwanted entries.
+    pub(crate) const fn since_snapshot(&self) -> Cost {
+        Cost {
+            bytes: self.since_snapshot.bytes % UNWANTED_ENTRY_BYTES,
+            ..self.since_snapshot
+        }
     }
 
     /// Returns true if the entries behind this index have more than so many bytes.
     pub(crate) fn exceeds_after(&self, index: u64, limit: u64) -> bool {
         let mut bytes = 0;
-        for &(entry, size) in self.entries.iter().rev() {
+        for &(entry, cost) in self.entries.iter().rev() {
             if entry <= index || bytes > limit {
                 break;
             }
-            bytes += size % UNWANTED_ENTRY_BYTES;
+            bytes += cost.bytes % UNWANTED_ENTRY_BYTES;
         }
         bytes > limit
     }
@@ -109,8 +178,8 @@ impl AppliedLog {
 
         // The memory keeps the newest entries, as far as both limits allow.
         let (mut bytes, mut newest_dropped) = (0, 0);
-        for &(entry, size) in self.entries.iter().rev() {
-            bytes += size;
+        for &(entry, cost) in self.entries.iter().rev() {
+            bytes += cost.bytes;
             if bytes > limits.keep_bytes {
                 newest_dropped = entry;
                 break;
@@ -118,7 +187,7 @@ impl AppliedLog {
         }
         let memory = at_most(index - newest_dropped);
 
-        let fits_on_disk = self.bytes_since_snapshot <= limits.fallback_bytes;
+        let fits_on_disk = self.since_snapshot.bytes <= limits.fallback_bytes;
         let since_snapshot = if fits_on_disk {
             index - self.snapshot
         } else {
@@ -141,8 +210,10 @@ impl AppliedLog {
         self.entries.retain(|(entry, _)| *entry > dropped);
 
         // Entries that were applied during the write count for the next snapshot.
-        let newer = self.entries.iter().filter(|(entry, _)| *entry > index);
-        self.bytes_since_snapshot = newer.map(|(_, bytes)| bytes).sum();
+        self.since_snapshot = Cost::default();
+        for &(_, cost) in self.entries.iter().filter(|(entry, _)| *entry > index) {
+            self.since_snapshot.add(cost);
+        }
         self.snapshot = index;
     }
 }
@@ -154,16 +225,35 @@ mod tests {
     const LIMITS: Compaction = Compaction {
         after_entries: 10,
         after_bytes: 1000,
+        after_backlog_bytes: 5000,
+        after_pages: 100,
         keep_entries: 20,
         keep_bytes: 1000,
         fallback_bytes: 2000,
         pause_bytes: 1000,
+        pause_backlog_bytes: 5000,
     };
 
     fn log(entries: u64, bytes: u64) -> AppliedLog {
+        expanding_log(entries, bytes, Expansion::default())
+    }
+
+    fn expanding_log(entries: u64, bytes: u64, expansion: Expansion) -> AppliedLog {
         let mut log = AppliedLog::default();
-        (1..=entries).for_each(|index| log.push(index, bytes));
+        let cost = Cost::of_entry(bytes, expansion, false);
+        (1..=entries).for_each(|index| log.push(index, cost));
         log
+    }
+
+    #[test]
+    fn small_entries_count_with_the_pages_that_they_change() {
+        let log = |pages, bytes| expanding_log(2, 8, Expansion { pages, bytes });
+        assert!(!log(49, 2400).is_snapshot_due(3, LIMITS));
+        assert!(log(50, 0).is_snapshot_due(3, LIMITS));
+        assert!(log(1, 2500).is_snapshot_due(3, LIMITS));
+
+        let pauses = |bytes| log(1, bytes).since_snapshot().reaches_pause(2, LIMITS);
+        assert_eq!([pauses(2400), pauses(2500)], [false, true]);
     }
 
     #[test]

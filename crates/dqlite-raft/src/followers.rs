@@ -6,6 +6,7 @@ use dqlite_log::message::{AppendResult, MAX_DATA_BYTES};
 
 use crate::disk_room::DiskRoom;
 use crate::follower_lease::FollowerLease;
+use crate::interface::Differences;
 
 /// A node drops messages with more entries.
 const MAX_MESSAGE_ENTRIES: usize = 250_000;
@@ -50,6 +51,10 @@ pub(crate) mod features {
     pub(crate) const PAUSED: u64 = 1 << 31;
     /// The follower is paused because its snapshots fail, so waiting does not help.
     pub(crate) const LOG_FULL: u64 = 1 << 7;
+    /// The follower can apply entries with differences.
+    pub(crate) const TAKES_DIFFERENCES: u64 = 1 << 6;
+    /// The follower also lets the leader write new ones.
+    pub(crate) const WANTS_DIFFERENCES: u64 = 1 << 5;
 }
 
 /// How many of the missing entries, given by term and size, form the next message. `None` if they
@@ -110,6 +115,8 @@ pub(crate) struct Follower {
     catch_up: Option<(u64, Instant)>,
     /// The index behind which entries were last withheld, and since when.
     withheld: Option<(u64, Instant)>,
+    /// The last uncommitted entry with differences that it could not get, and since when.
+    refused: Option<(u64, Instant)>,
     /// When it has last answered, and the room that it had then. Both outlast its stream.
     answered: Option<Instant>,
     pub(crate) last_room: DiskRoom,
@@ -133,6 +140,7 @@ impl Follower {
         self.last_large = None;
         self.catch_up = None;
         self.withheld = None;
+        self.refused = None;
     }
 
     /// Records an answer of this term. Returns true if it is the first one in the term, or the
@@ -207,6 +215,28 @@ impl Follower {
     /// Returns true if a message may end at any entry; see [`entries_to_send`].
     pub(crate) fn takes_any_part(&self) -> bool {
         self.has_feature(features::MATCHED_INDEX)
+    }
+
+    /// `None` while the follower has not answered on its present stream.
+    pub(crate) fn differences(&self) -> Option<Differences> {
+        let flags = self.features?;
+        Some(if flags & features::TAKES_DIFFERENCES == 0 {
+            Differences::Refused
+        } else if flags & features::WANTS_DIFFERENCES == 0 {
+            Differences::Tolerated
+        } else {
+            Differences::Wanted
+        })
+    }
+
+    /// Records that the follower cannot get this uncommitted entry. Returns for how long.
+    pub(crate) fn note_refusal(&mut self, index: u64, now: Instant) -> Duration {
+        let since = match self.refused {
+            Some((refused, since)) if refused == index => since,
+            _ => now,
+        };
+        self.refused = Some((index, since));
+        now - since
     }
 
     pub(crate) fn is_unwritable(&self) -> bool {

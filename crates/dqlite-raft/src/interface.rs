@@ -1,22 +1,27 @@
 //! What raft needs from the program that runs it.
 
 use std::any::Any;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
+use std::ops::RangeInclusive;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use dqlite_log::Entry;
 pub use dqlite_log::snapshot::Content;
 
-use crate::compaction::Compaction;
+use crate::compaction::{Compaction, Expansion};
 use crate::disk_room::DiskRoom;
 use crate::disk_writes::DiskFitness;
 use crate::status::{Peer, Role, View};
 
 /// Takes the result of an operation. The callback may run on any thread, and must not block.
 pub type Done<T> = Box<dyn FnOnce(T) + Send>;
+
+/// Entries with whole pages in place of their differences, by index.
+pub type WholeEntries = BTreeMap<u64, Entry>;
 
 /// The settings of a node.
 #[derive(Clone, Debug)]
@@ -54,6 +59,17 @@ pub enum Change {
     Remove(u64),
     /// Makes another voter the leader; 0 lets raft choose one.
     Transfer(u64),
+}
+
+/// What a node does with entries that have differences. Upstream and earlier nodes refuse them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Differences {
+    /// No such entry may reach the node.
+    Refused,
+    /// The node applies such entries, but no leader may write new ones.
+    Tolerated,
+    /// A leader may write such entries.
+    Wanted,
 }
 
 /// The whole state of a state machine after some entry. A snapshot never changes. Its content is
@@ -102,12 +118,22 @@ pub trait StateMachine: Send + Sync {
         None
     }
     /// The next entry to propose. Call [`Raft::wake`](crate::Raft::wake) when there is one.
-    /// Its size is a multiple of 8, and not 0.
-    fn next_entry(&self) -> Option<Box<dyn Content>>;
+    /// Its size is a multiple of 8, and not 0. It may have differences only if all `members` want
+    /// them.
+    fn next_entry(&self, members: Differences) -> Option<Box<dyn Content>>;
     /// Checks an entry from another node before it enters the log.
     fn check(&self, entry: &[u8]) -> io::Result<()>;
     /// Applies a committed entry completely, or not at all.
-    fn apply(&self, entry: &[u8]) -> io::Result<()>;
+    fn apply(&self, entry: &[u8]) -> io::Result<Expansion>;
+    /// What this node does with differences. That never changes while raft runs.
+    fn differences(&self) -> Differences {
+        Differences::Refused
+    }
+    /// The size of the pages of an entry with differences; `None` for any other entry. This must be
+    /// fast.
+    fn expanded_bytes(&self, _entry: &[u8]) -> Option<u64> {
+        None
+    }
     /// Returns false for an entry that upstream nodes cannot apply. A snapshot replaces it at once,
     /// so that neither a new member nor an older program gets it.
     fn is_portable(&self, _entry: &[u8]) -> bool {
@@ -162,6 +188,10 @@ pub trait Host: Send + Sync {
         ticket: SnapshotTicket,
         done: Done<io::Result<Arc<dyn Snapshot>>>,
     );
+    /// Reads those of these stored entries that have differences, and gives them whole pages.
+    fn expand(&self, _indexes: RangeInclusive<u64>, done: Done<io::Result<WholeEntries>>) {
+        done(Err(io::ErrorKind::Unsupported.into()));
+    }
     /// Returns true if the process may use so many more bytes for a moment.
     fn has_room(&self, bytes: u64) -> bool;
     /// Returns true if the process may keep more log than its limits say.

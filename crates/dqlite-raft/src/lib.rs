@@ -42,14 +42,17 @@ mod status;
 mod waker;
 
 pub use boot_clock::boot_time;
-pub use compaction::Compaction;
+pub use compaction::{Compaction, Expansion};
 pub use disk_room::DiskRoom;
 pub use disk_writes::{DiskFitness, DiskWrites, PendingWrite, WriteFailure};
 pub use dqlite_raft_sys::{HEADER, UNPINNED_LIBDQLITE, VERSION};
 pub use error::Error;
 pub use followers::PART_BYTES;
 pub use handle::Raft;
-pub use interface::{Change, Config, Content, Done, Host, Snapshot, SnapshotTicket, StateMachine};
+pub use interface::{
+    Change, Config, Content, Differences, Done, Host, Snapshot, SnapshotTicket, StateMachine,
+    WholeEntries,
+};
 pub use process::{exit_now, release_free_memory, release_large_blocks};
 pub use simulation::{Packet, Simulation};
 pub use status::{Congestion, Member, Peer, Role, State, Status, View};

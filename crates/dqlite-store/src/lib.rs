@@ -24,9 +24,9 @@
 //!
 //! | module | has |
 //! | --- | --- |
-//! | `page` | the memory of pages, and SQLite's header |
+//! | `page` | the memory of pages, their differences, and SQLite's header |
 //! | `disk` | the page file: trees of blocks, and the sweep |
-//! | `state` | immutable states, and their differences |
+//! | `state` | immutable states, and how they differ |
 //! | `format` | the bytes of entries and of snapshots |
 //! | `concurrent` | the rowids and inputs that a concurrent transaction keeps |
 //! | `commit` | the write lock, the tip, and the batches on their way to raft |
@@ -85,7 +85,9 @@ pub use crate::connection::upgrade::Restart;
 pub use crate::disk::PageFile;
 pub use crate::error::{Error, in_database};
 pub use crate::format::FormatError;
-pub use crate::format::entry::{Entry, check_entry, is_portable};
+pub use crate::format::entry::{
+    Entry, EntryForm, EntrySummary, check_entry, expanded_bytes, is_portable, summarize_entry,
+};
 pub use crate::format::snapshot::Snapshot;
 pub use crate::host::{DiskClaim, Host, Interrupt};
 pub use crate::page::pool::{
@@ -106,7 +108,9 @@ pub use crate::sqlite::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};
 pub use crate::sqlite::view::pending::PendingCommit;
 pub use crate::sqlite::view::revocable_lock::LockOutcome;
 pub use crate::state::State;
-pub use crate::store::{Access, INTERNAL_DATABASE, Settings, Statistics, Store, is_draft};
+pub use crate::store::{
+    Access, Expansion, INTERNAL_DATABASE, Settings, Statistics, Store, is_draft,
+};
 pub use crate::whole::exclusive::{IfExists, PendingDrop, TargetDatabase, Transfer};
 pub use crate::whole::rewrite::Rewrite;
 pub use crate::whole::upload::Upload;

@@ -1,6 +1,7 @@
 //! All databases of a node: raft's state machine.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::io;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -10,16 +11,18 @@ use crate::commit::database::Database;
 use crate::commit::delay::CommitDelay;
 use crate::commit::versions::Presence;
 use crate::commit::write_lock::WriteLock;
-use crate::disk::{PageFile, forbid_access};
-use crate::error::Error;
+use crate::disk::{PageFile, forbid_access, page_checksum};
+use crate::error::{Error, in_database};
 use crate::format::FormatError;
-use crate::format::entry::{Command, Entry, Frames};
+use crate::format::differences::Differences;
+use crate::format::entry::{Command, Entry, EntryForm, Frames};
 use crate::format::snapshot::Snapshot;
 use crate::host::Host;
 use crate::invariant::invariant;
 use crate::page::header;
-use crate::page::pool::Page;
+use crate::page::pool::{PAGE_BYTES, Page};
 use crate::state::State;
+use crate::state::unresolved::{self, MismatchAlarm};
 use crate::sync::lock;
 
 /// The name of a draft; see `whole/draft.rs`. Drafts that exist at the same time add a number. The
@@ -66,6 +69,16 @@ pub struct Statistics {
     pub largest_group: u64,
 }
 
+/// What an applied entry costs until the next checkpoint, as far as its size does not tell.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Expansion {
+    /// The number of its differences, which a start would apply again.
+    pub pages: u64,
+    /// The memory of the differences, and of the pages that no earlier entry since
+    /// [`Store::begin_checkpoint`] has changed. The next checkpoint writes those pages.
+    pub bytes: u64,
+}
+
 /// The databases of a node.
 ///
 /// Only raft's event loop may lead, propose, apply and restore. The loop calls no method that
@@ -81,6 +94,9 @@ pub struct Store {
     pub(crate) has_outdated_root: AtomicBool,
     /// What a failed attempt to catch up has fetched.
     pub(crate) partial_copy: Mutex<Option<Snapshot>>,
+    pub(crate) mismatch_alarm: MismatchAlarm,
+    /// The pages of each database that an [`Expansion`] has counted since the last checkpoint.
+    counted_pages: Mutex<BTreeMap<Vec<u8>, HashSet<u32>>>,
 }
 
 /// The part of the store that connections keep.
@@ -136,6 +152,8 @@ impl Store {
             root_bytes: Mutex::default(),
             has_outdated_root: AtomicBool::new(false),
             partial_copy: Mutex::default(),
+            mismatch_alarm: MismatchAlarm::default(),
+            counted_pages: Mutex::default(),
         }
     }
 
@@ -224,11 +242,11 @@ impl Store {
     }
 
     /// The next entry to propose. Each database has at most one on its way.
-    pub fn next_entry(&self) -> Option<Entry> {
+    pub fn next_entry(&self, form: EntryForm) -> Option<Entry> {
         loop {
             // A database in the list may have nothing to propose any more, as after a snapshot.
             let database = lock(&self.shared.outbox).ready.pop_front()?;
-            if let Some(entry) = forbid_access(|| database.propose()) {
+            if let Some(entry) = forbid_access(|| database.propose(form)) {
                 lock(&self.shared.outbox).delay.record_proposal();
                 return Some(entry);
             }
@@ -238,15 +256,34 @@ impl Store {
     /// Applies a committed entry, entirely or not at all.
     ///
     /// Afterwards [`Self::next_entry`] may have more, without a call of [`Host::entry_ready`].
-    pub fn apply(&self, entry: &[u8]) -> Result<(), FormatError> {
+    pub fn apply(&self, entry: &[u8]) -> Result<Expansion, FormatError> {
         forbid_access(|| {
             match Command::parse(entry)? {
                 Command::Nothing => {}
                 Command::Frames(frames) => self.apply_frames(&frames)?,
+                Command::Differences(differences) => return self.apply_differences(&differences),
                 Command::Reference { database, source } => self.apply_reference(&database, &source),
             }
-            Ok(())
+            Ok(Expansion::default())
         })
+    }
+
+    /// Returns the entry with whole pages that has the same effect as one with differences, and
+    /// `None` for any other entry. The store must have just applied it. This reads the disk.
+    pub fn with_whole_pages(&self, entry: &[u8]) -> io::Result<Option<Entry>> {
+        let Command::Differences(differences) = Command::parse(entry)? else {
+            return Ok(None);
+        };
+        let name = &differences.database;
+        let state = lock(&self.shared.catalog).database(name).committed().state;
+
+        let mut pages = Vec::new();
+        for (number, _) in differences.checksums() {
+            let page = state.page(number).map_err(|it| in_database(name, &it))?;
+            pages.extend(page.map(|page| (number, page)));
+        }
+        let pages = pages.iter().map(|(number, page)| (*number, page));
+        Ok(Some(Entry::new(name, pages)))
     }
 
     fn apply_reference(&self, database: &[u8], source: &[u8]) {
@@ -268,9 +305,13 @@ impl Store {
 
         let deletions = database.deletions();
 
+        let has_changes = |changes: &Changes| {
+            let proposed = changes.pages().map(|(number, page)| (number, &***page));
+            proposed.eq(frames.pages())
+        };
         let record = |transactions, round| self.record_commit(&database, transactions, round);
-        if !database.apply_own(frames, record) {
-            database.apply_foreign(frames)?;
+        if !database.apply_own(has_changes, record) {
+            database.apply_foreign(frames.apply_to(&database.committed().state)?);
         }
 
         // The roots keep a dropped database with any damage that it has. `doctor` and `convert`
@@ -279,6 +320,33 @@ impl Store {
             self.want_checkpoint();
         }
         Ok(())
+    }
+
+    fn apply_differences(&self, differences: &Differences<'_>) -> Result<Expansion, FormatError> {
+        let database = lock(&self.shared.catalog).database(&differences.database);
+
+        let has_changes = |changes: &Changes| {
+            let checksum = |(number, page): (u32, &Page)| (number, page_checksum(number, page));
+            changes.pages().map(checksum).eq(differences.checksums())
+        };
+        let record = |transactions, round| self.record_commit(&database, transactions, round);
+        if !database.apply_own(has_changes, record) {
+            let before = database.committed().state;
+            database.apply_foreign(Some(differences.apply_to(&before, &self.mismatch_alarm)?));
+        }
+
+        // A hot page takes its memory once, however often it changes.
+        let mut counted_pages = lock(&self.counted_pages);
+        let counted = counted_pages.entry(database.name.clone()).or_default();
+        let mut expansion = Expansion::default();
+        for (number, _) in differences.checksums() {
+            expansion.pages += 1;
+            expansion.bytes += unresolved::OVERHEAD_BYTES;
+            if counted.insert(number) {
+                expansion.bytes += PAGE_BYTES as u64;
+            }
+        }
+        Ok(expansion)
     }
 
     fn record_commit(&self, database: &Arc<Database>, transactions: u32, round: Duration) {
@@ -309,8 +377,16 @@ impl Store {
         Snapshot::new(self.states(Presence::Stored))
     }
 
+    /// The committed states for a checkpoint. Each page that changes from now on needs memory
+    /// beside the snapshot, and goes into the next checkpoint. Only raft's thread may call this.
+    pub fn begin_checkpoint(&self) -> Snapshot {
+        lock(&self.counted_pages).clear();
+        self.snapshot()
+    }
+
     /// Replaces all databases. Readers keep their states.
     pub fn restore(&self, snapshot: &Snapshot) {
+        lock(&self.counted_pages).clear();
         if snapshot.has_stored_pages() {
             self.page_file.mark_used();
         }

@@ -1,7 +1,11 @@
 //! `info.yaml`: the identity of a directory, in exactly the format of go-dqlite.
 
 /// Follows the id in a directory of format 2, so that older versions cannot parse the file.
-const FORMAT_2_MARK: &str = " in format 2";
+#[doc(hidden)]
+pub const FORMAT_2_MARK: &str = " in format 2";
+/// The first line while the log may have entries with differences. It is no valid YAML.
+#[doc(hidden)]
+pub const DIFFERENCES_MARK: &str = "format 3: older versions need: dqlite convert\n";
 
 /// The identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +38,10 @@ impl StoredIdentity {
 
     /// Accepts keys in any order and case, quotes and comments.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let Entry { id, address } = serde_saphyr::from_str(&text.replacen(FORMAT_2_MARK, "", 1))
-            .map_err(|reason| reason.to_string())?;
+        let text = text.replacen(FORMAT_2_MARK, "", 1);
+        let text = text.replacen(DIFFERENCES_MARK, "", 1);
+        let Entry { id, address } =
+            serde_saphyr::from_str(&text).map_err(|reason| reason.to_string())?;
         match (id, address.is_empty()) {
             (0, _) => Err("the id is 0".to_owned()),
             (_, true) => Err("no address".to_owned()),

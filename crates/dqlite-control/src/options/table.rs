@@ -27,6 +27,8 @@ const YEAR: f64 = 31_536_000.0;
 /// One raft message has room for the headers of 262,000 entries, and a member that was away
 /// may need all missing entries in one message: those behind the last snapshot and those since.
 const MAX_LOG_ENTRIES: u64 = 130_000;
+const UPSTREAM_SNAPSHOT_THRESHOLD: u32 = 1024;
+const UPSTREAM_SNAPSHOT_TRAILING: u32 = 8192;
 
 /// Defines structs with one field for each option, in `$table` the table of all rows, and the macro
 /// `$describe`, which turns the name of an option into its description.
@@ -123,12 +125,13 @@ options! {
         /// Transactions that end while a log entry is replicated share the next entry. With
         /// `false`, each transaction has its own.
         group_commit: bool = true, Bool;
-        /// The maximum number of log entries between two snapshots. The size of the log can
-        /// trigger a snapshot earlier.
-        snapshot_threshold: u32 = 1024, Integer(1, MAX_LOG_ENTRIES);
+        /// The maximum number of log entries between two snapshots. The cost of the log usually
+        /// triggers a snapshot earlier. If only `snapshot_trailing` is set, the default is 1024.
+        snapshot_threshold: u32 = 65_000, Integer(1, MAX_LOG_ENTRIES);
         /// The maximum number of log entries that remain after a snapshot, for lagging nodes. At
-        /// least `snapshot_threshold`. The size of the log can leave fewer.
-        snapshot_trailing: u32 = 8192, Integer(4, MAX_LOG_ENTRIES);
+        /// least `snapshot_threshold`. The size of the log can leave fewer. If only
+        /// `snapshot_threshold` is set, the default is 8192.
+        snapshot_trailing: u32 = 130_000, Integer(4, MAX_LOG_ENTRIES);
         /// With `dynamic`, fewer log entries remain if they are larger than the snapshot.
         snapshot_trailing_strategy: TrailingStrategy = TrailingStrategy::Static,
             Keyword(TrailingStrategy::KEYWORDS);
@@ -250,6 +253,9 @@ options! {
         /// The memory for pages of the page file. By default a quarter of `memory_limit_bytes`, or
         /// 1 GiB without a limit.
         page_cache_bytes: Option<u64> = None, Integer(64 * KIB, 1 << 40);
+        /// Keeps whole pages in the log instead of their differences, as upstream and version 0.1.0
+        /// do. While one voter or stand-by has this option, it holds for the whole cluster.
+        whole_pages: bool = false, Bool;
         /// A file that contains the admin token. It is reloaded every `tls_reload_interval`.
         admin_token_file: Option<PathBuf> = None, Path;
         /// Limited credentials and certificates with one of these names are refused, and their
@@ -378,6 +384,13 @@ impl NodeConfig {
         }
         if !is_given(options, "watchdog_timeout") {
             config.watchdog_timeout = config.watchdog_timeout.max(min_timeout);
+        }
+
+        // A program that sets one count was written for upstream's default of the other.
+        match ["snapshot_threshold", "snapshot_trailing"].map(|name| is_given(options, name)) {
+            [false, true] => config.snapshot_threshold = UPSTREAM_SNAPSHOT_THRESHOLD,
+            [true, false] => config.snapshot_trailing = UPSTREAM_SNAPSHOT_TRAILING,
+            _ => {}
         }
         config
     }

@@ -377,18 +377,32 @@ fn go_dqlite_options() -> Vec<(&'static str, Counterpart)> {
             "WithConcurrentLeaderConns",
             Option("leader_probe_limit", json!(10)),
         ),
+        // 1024 and 8192 in go-dqlite, whose entries have whole pages.
         (
             "WithSnapshotParams",
-            Option("snapshot_threshold", json!(1024)),
+            Option("snapshot_threshold", json!(65_000)),
         ),
         (
             "WithSnapshotParams",
-            Option("snapshot_trailing", json!(8192)),
+            Option("snapshot_trailing", json!(130_000)),
         ),
         ("WithDiskMode", None("libdqlite no longer has it")),
         ("WithAutoRecovery", Option("auto_recovery", Value::Null)),
         ("WithTracing", Option("trace_sql", json!("off"))),
     ]
+}
+
+#[test]
+fn one_count_of_the_log_leaves_the_other_at_the_default_of_upstream() {
+    for (given, expected) in [
+        (json!({}), (65_000, 130_000)),
+        (json!({"snapshot_threshold": 100}), (100, 8192)),
+        (json!({"snapshot_trailing": 2000}), (1024, 2000)),
+    ] {
+        let config = NodeConfig::read_checked(given.as_object().unwrap());
+        let counts = (config.snapshot_threshold, config.snapshot_trailing);
+        assert_eq!(counts, expected);
+    }
 }
 
 #[test]

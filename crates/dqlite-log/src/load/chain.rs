@@ -326,7 +326,8 @@ impl<'a> Chain<'a> {
             let shared_end = placed.next_index().min(link.next_index());
 
             for index in shared_start.max(self.base.index + 1)..shared_end {
-                if placed.entry(index) != link.entry(index) {
+                let both = placed.entry(index).zip(link.entry(index));
+                if !both.is_some_and(|(one, other)| one.may_equal(other)) {
                     return Some(format!(
                         "entry {index} differs in {}; one of the two is left from an older copy of \
                          this directory",

@@ -17,6 +17,7 @@
 mod chain;
 mod placement;
 mod repair;
+mod rewrite;
 mod snapshots;
 
 use std::collections::BTreeSet;

@@ -15,6 +15,8 @@ pub(crate) struct StopPlan {
     pub(crate) handover: Option<Duration>,
     pub(crate) drain: Duration,
     pub(crate) raft: Duration,
+    /// For the whole stop. The log gets whole pages in the time that the other steps leave.
+    pub(crate) total: Duration,
 }
 
 impl StopPlan {
@@ -53,6 +55,7 @@ impl StopPlan {
             handover: handover.then_some(deadline / 2),
             drain: (deadline / 8).min(Duration::from_secs(1)),
             raft: (deadline / 4).min(Duration::from_secs(2)),
+            total: deadline,
         }
     }
 
@@ -94,6 +97,7 @@ impl StopPlan {
             handover: Some(Duration::from_secs(1)),
             drain: Duration::from_millis(250),
             raft: Duration::from_secs(1),
+            total: Duration::from_millis(2750),
         }
     }
 }

@@ -1,11 +1,14 @@
 //! Gives raft its clock and its network, and passes on what it reports.
 
 use std::io;
+use std::ops::RangeInclusive;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_raft::{DiskFitness, Done, Error, Host, Peer, Raft, Snapshot, SnapshotTicket, View};
+use dqlite_raft::{
+    DiskFitness, Done, Error, Host, Peer, Raft, Snapshot, SnapshotTicket, View, WholeEntries,
+};
 
 use super::Signals;
 use super::dialer::Dialer;
@@ -58,6 +61,15 @@ impl Host for Environment {
                 snapshot_transfer::fetch(&dialer, &raft, &*machine, &leader, ticket)
             });
         });
+    }
+
+    fn expand(&self, indexes: RangeInclusive<u64>, done: Done<io::Result<WholeEntries>>) {
+        let Some(dialer) = &self.dialer else {
+            return done(Err(io::ErrorKind::NotConnected.into()));
+        };
+        let machine = Arc::clone(&self.machine);
+        let read = move || done(machine.read_whole_entries(&indexes));
+        dialer.network.runtime.spawn_blocking(read);
     }
 
     fn has_spare_memory(&self) -> bool {

@@ -4,25 +4,30 @@ use std::any::Any;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::sync::Arc;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use dqlite_log::{Directory, snapshot};
 use dqlite_raft::{
-    Compaction, Content, DiskRoom, Raft, Snapshot, SnapshotTicket, StateMachine, memory_advice,
+    Compaction, Content, Differences, DiskRoom, Expansion, Raft, Snapshot, SnapshotTicket,
+    StateMachine, WholeEntries, memory_advice,
 };
-use dqlite_store::{DiskClaim, Error, FetchBlocks, Interrupt, PageFile, Settings, Store};
+use dqlite_store::{
+    DiskClaim, EntryForm, Error, FetchBlocks, Interrupt, PageFile, Settings, Store,
+};
 use parking_lot::Mutex;
 
 use super::disk_space::{DiskSpace, Disks};
 use super::draft_pace::DraftPace;
 use super::known_members::KnownMembers;
 use super::repairs::DamagedDatabases;
-use super::sizes::Sizes;
+use super::sizes::{Data, Sizes};
 use crate::config::NodeConfig;
 use crate::resources::disk_health::DiskHealth;
 use crate::resources::memory_budget::{MemoryBudget, Need};
-use crate::storage::format_mark;
+use crate::storage::format_mark::{self, Mark};
+use crate::storage::whole_pages;
 
 /// A commit copies its pages into an entry and into the buffer for the disk. A follower also keeps
 /// the message, and it has as much memory as its leader.
@@ -34,7 +39,10 @@ pub(crate) struct Machine {
     pub(crate) store: Arc<Store>,
     pub(crate) host: Arc<StoreHost>,
     directory: Arc<dyn Directory>,
+    page_file: Arc<PageFile>,
     compresses_snapshots: bool,
+    /// Set before the node accepts a stream or a client.
+    differences: OnceLock<Differences>,
 }
 
 /// What the store may use.
@@ -84,14 +92,57 @@ impl Machine {
             spill_bytes: sizes.spill_bytes,
             draft_window_bytes: sizes.draft_window_bytes,
         };
-        let store = Arc::new(Store::new(settings, host.clone(), page_file));
+        let store = Arc::new(Store::new(settings, host.clone(), Arc::clone(&page_file)));
         host.members.read_from(&store);
         Self {
             store,
             host,
             directory,
+            page_file,
             compresses_snapshots: compresses_snapshots(config),
+            differences: OnceLock::new(),
         }
+    }
+
+    /// Decides whether the node takes entries with differences. It may do so only if the mark in
+    /// its directory keeps older versions away.
+    pub(crate) fn choose_differences(&self, are_wanted: bool) {
+        let directory = &*self.directory;
+        let chosen = if are_wanted {
+            format_mark::set(directory, Mark::Differences).map(|_| Differences::Wanted)
+        } else {
+            match format_mark::is_set(directory, Mark::Differences) {
+                Ok(true) => Ok(Differences::Tolerated),
+                unmarked => unmarked.map(|_| Differences::Refused),
+            }
+        };
+
+        let differences = chosen.unwrap_or_else(|reason| {
+            tracing::warn!("the log has whole pages until this node starts again: {reason}");
+            Differences::Refused
+        });
+        self.differences.get_or_init(|| differences);
+    }
+
+    /// Gives the log on the disk whole pages. Raft must have stopped.
+    pub(crate) fn leave_whole_pages(&self) -> io::Result<()> {
+        if !format_mark::is_set(&*self.directory, Mark::Differences)? {
+            return Ok(());
+        }
+
+        let (max_bytes, compress) = (self.host.sizes.segment_bytes, self.compresses_snapshots);
+        let rewrite =
+            || whole_pages::rewrite_log(&*self.directory, &self.page_file, max_bytes, compress);
+        let space = &self.host.space;
+        space.store_snapshot(&self.store, self.store.bytes(), &rewrite)
+    }
+
+    /// See [`dqlite_raft::Host::expand`].
+    pub(crate) fn read_whole_entries(
+        &self,
+        indexes: &RangeInclusive<u64>,
+    ) -> io::Result<WholeEntries> {
+        whole_pages::read_entries(&self.directory, indexes)
     }
 
     /// A member whose threshold lets it keep the data in memory fetches all, and stays in format 1.
@@ -190,16 +241,29 @@ impl StateMachine for Machine {
         self.store.delay_until()
     }
 
-    fn next_entry(&self) -> Option<Box<dyn Content>> {
-        Some(Box::new(self.store.next_entry()?))
+    fn next_entry(&self, members: Differences) -> Option<Box<dyn Content>> {
+        let form = match members {
+            Differences::Wanted => EntryForm::Differences,
+            Differences::Refused | Differences::Tolerated => EntryForm::WholePages,
+        };
+        Some(Box::new(self.store.next_entry(form)?))
     }
 
     fn check(&self, entry: &[u8]) -> io::Result<()> {
         dqlite_store::check_entry(entry).map_err(io::Error::other)
     }
 
-    fn apply(&self, entry: &[u8]) -> io::Result<()> {
-        Ok(self.store.apply(entry)?)
+    fn apply(&self, entry: &[u8]) -> io::Result<Expansion> {
+        let dqlite_store::Expansion { pages, bytes } = self.store.apply(entry)?;
+        Ok(Expansion { pages, bytes })
+    }
+
+    fn differences(&self) -> Differences {
+        *self.differences.get().unwrap_or(&Differences::Refused)
+    }
+
+    fn expanded_bytes(&self, entry: &[u8]) -> Option<u64> {
+        dqlite_store::expanded_bytes(entry)
     }
 
     fn is_portable(&self, entry: &[u8]) -> bool {
@@ -207,7 +271,7 @@ impl StateMachine for Machine {
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
-        self.wrap(self.store.snapshot())
+        self.wrap(self.store.begin_checkpoint())
     }
 
     fn read_snapshot(&self, input: &mut dyn Read) -> io::Result<Arc<dyn Snapshot>> {
@@ -221,7 +285,12 @@ impl StateMachine for Machine {
     fn compaction(&self) -> Compaction {
         let data_bytes = self.store.bytes();
         let disk_limit_bytes = self.host.space.log_limit(data_bytes);
-        let mut limits = self.host.sizes.compaction(data_bytes, disk_limit_bytes);
+        let data = if self.store.is_paged(data_bytes) {
+            Data::Paged(data_bytes)
+        } else {
+            Data::InMemory(data_bytes)
+        };
+        let mut limits = self.host.sizes.compaction(data, disk_limit_bytes);
 
         // An early checkpoint keeps its fallback like any other.
         if self.store.wants_checkpoint() {
@@ -371,7 +440,12 @@ impl Snapshot for StoreSnapshot {
             return Ok(None);
         }
         let (_, root) = self.store_with(Store::checkpoint)?;
-        format_mark::set(&*self.directory)?;
+        if format_mark::set(&*self.directory, Mark::PageFile)? {
+            tracing::info!(
+                "the data is now in the page file (format 2); older versions open this directory \
+                 only after `dqlite convert`"
+            );
+        }
         Ok(Some(root))
     }
 

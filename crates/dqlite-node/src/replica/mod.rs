@@ -29,6 +29,7 @@ pub(crate) mod thread_activity;
 pub(crate) mod traffic;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, mpsc};
@@ -101,6 +102,7 @@ pub(crate) struct Replica {
     pub(crate) disk: Arc<DiskHealth>,
     pub(crate) memory: Arc<MemoryBudget>,
     pub(crate) resources: Arc<StoreHost>,
+    machine: Arc<Machine>,
     dialer: Option<Arc<dialer::Dialer>>,
     pub(crate) times: RaftTimes,
     pub(crate) failure_domain: u64,
@@ -121,16 +123,24 @@ pub(crate) struct Replica {
 impl Replica {
     /// Loads the directory and starts raft. Much data takes time.
     pub(crate) fn start(setup: Setup) -> Result<Self, Error> {
+        let wants_differences = setup.network.is_some() && !setup.extra.whole_pages;
         let (mut replica, config, environment) = Self::assemble(setup)?;
         replica
             .raft
             .start(config, environment.machine.clone(), Arc::new(environment))?;
+        // A start that refuses the directory must leave it unchanged, so the mark comes only now.
+        replica.machine.choose_differences(wants_differences);
         replica.first_stream = FirstStream::new(replica.raft.status().log_end() > 0);
         // Only a lone voter leads without hearing of its peers.
         if !is_lone_voter(&replica.members(), replica.own.id) {
             replica.affiliation.set_standing(Standing::Sound);
         }
         Ok(replica)
+    }
+
+    /// Call this after raft has stopped; see [`crate::storage::whole_pages`].
+    pub(crate) fn leave_whole_pages(&self) -> io::Result<()> {
+        self.machine.leave_whole_pages()
     }
 
     fn assemble(setup: Setup) -> Result<(Self, dqlite_raft::Config, Environment), Error> {
@@ -148,6 +158,7 @@ impl Replica {
         let sizes = Sizes::new(&config, &extra, memory.limit());
         let files = Arc::new(SystemDirectory::at(&directory)?);
         let machine = Machine::new(&config, sizes, raft.clone(), Arc::clone(&memory), files);
+        let machine = Arc::new(machine);
         if let Some(network) = &network {
             machine.host.members.ask_with(own.id, network.asker());
         }
@@ -158,6 +169,7 @@ impl Replica {
         let replica = Self {
             disk: Arc::clone(&machine.host.disk),
             resources: Arc::clone(&machine.host),
+            machine: Arc::clone(&machine),
             dialer,
             own,
             raft,
@@ -178,7 +190,7 @@ impl Replica {
         };
         let environment = Environment {
             raft: replica.raft.clone(),
-            machine: Arc::new(machine),
+            machine,
             signals: Arc::clone(&replica.signals),
             disk: Arc::clone(&replica.disk),
             dialer: replica.dialer.clone(),

@@ -77,8 +77,9 @@ impl Maintenance {
             self.replica.resources.space.maintain();
             if store.page_file().is_used() {
                 self.check.step(&store, &self.replica.resources.damage);
-                self.repair();
             }
+            // Data in memory has damage only if a difference has given a wrong checksum.
+            self.repair();
             if store.page_file().is_open() {
                 self.sweep();
             }

@@ -2,6 +2,17 @@
 //!
 //! Raft holds the log in memory, and the store holds the pages that the log has changed. Each takes
 //! the part that a checkpoint is writing, and up to `pause_bytes` behind that part.
+//!
+//! A checkpoint is due when it is worth its price, or when the log must go:
+//!
+//! | the entries since the last one | limit |
+//! | --- | --- |
+//! | are as large as a snapshot of format 1 | the size of the data |
+//! | take their share of the memory | [`LOG_PARTS`], for the log and for the changed pages each |
+//! | would delay a start by about a second | [`MAX_REPLAYED_PAGES`] |
+//!
+//! A checkpoint into the page file always waits for one of the last two. The longer it waits, the
+//! more changes of a hot page share one write.
 
 use std::time::Duration;
 
@@ -18,6 +29,14 @@ const DATA_PARTS: u64 = 4;
 const MAX_LOG_BYTES: u64 = 32 * MIB;
 /// The log between two checkpoints does not exceed this part of the memory limit.
 const LOG_PARTS: u64 = 16;
+/// The changed pages take the same part, up to this size.
+const MAX_CHANGED_BYTES: u64 = 128 * MIB;
+/// Less log is not worth the syncs of a snapshot, however small the data is.
+const MIN_LOG_BYTES: u64 = 4 * MIB;
+/// A start applies so many differences in about a second.
+const MAX_REPLAYED_PAGES: u64 = 200_000;
+/// Raft needs about half as much memory for each entry, besides its data.
+const BYTES_PER_ENTRY: u64 = 512;
 const MAX_PAUSE_BYTES: u64 = 64 * MIB;
 /// The disk keeps so much for the log, in addition to the room for two checkpoints.
 const LOG_RESERVE_BYTES: u64 = 64 * MIB;
@@ -26,6 +45,13 @@ const SPILL_PARTS: u64 = 8;
 const MAX_SPILL_BYTES: u64 = 16 * MIB;
 const MAX_DRAFT_WINDOW_BYTES: u64 = 8 * MIB;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Where the databases are, and their size.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Data {
+    InMemory(u64),
+    Paged(u64),
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sizes {
@@ -42,10 +68,13 @@ pub(crate) struct Sizes {
     pub(crate) draft_window_bytes: u64,
     /// A checkpoint is due after so much log, and as much stays behind it.
     log_bytes: u64,
-    /// See [`Compaction`] for these three.
+    /// A checkpoint into the page file is due after so many bytes of pages have changed.
+    changed_bytes: u64,
+    /// See [`Compaction`] for these four.
     after_entries: u32,
     keep_entries: u32,
     pause_bytes: u64,
+    pause_backlog_bytes: u64,
     strategy: TrailingStrategy,
 }
 
@@ -56,6 +85,7 @@ impl Sizes {
         let log_bytes = (memory_limit.unwrap_or(u64::MAX) / LOG_PARTS).max(MIB);
         let pause_bytes = (log_bytes / 2).min(MAX_PAUSE_BYTES);
         let spill_bytes = memory_limit.unwrap_or(u64::MAX) / SPILL_PARTS;
+        let max_entries = u32::try_from(log_bytes / BYTES_PER_ENTRY).unwrap_or(u32::MAX);
         Self {
             spill_bytes: spill_bytes.clamp(MIB, MAX_SPILL_BYTES),
             // A draft waits at half of the pause. What it has sent by then must leave some room.
@@ -66,16 +96,26 @@ impl Sizes {
             threshold_bytes: extra.page_file_threshold_bytes.unwrap_or(default_threshold),
             cache_bytes: (extra.page_cache_bytes.or(data_bytes)).unwrap_or(UNLIMITED_CACHE_BYTES),
             log_bytes: log_bytes.min(MAX_LOG_BYTES),
-            after_entries: config.snapshot_threshold,
-            keep_entries: config.snapshot_trailing,
+            changed_bytes: log_bytes.min(MAX_CHANGED_BYTES),
+            after_entries: config.snapshot_threshold.min(max_entries),
+            keep_entries: config.snapshot_trailing.min(max_entries.saturating_mul(2)),
             pause_bytes,
+            pause_backlog_bytes: (log_bytes / 2).min(MAX_CHANGED_BYTES),
             strategy: config.snapshot_trailing_strategy,
         }
     }
 
     /// `disk_limit_bytes` is the amount of log after which the disk needs a checkpoint.
-    pub(super) fn compaction(self, data_bytes: u64, disk_limit_bytes: u64) -> Compaction {
-        let after_bytes = self.log_bytes.min(disk_limit_bytes);
+    pub(super) fn compaction(self, data: Data, disk_limit_bytes: u64) -> Compaction {
+        let max_log_bytes = self.log_bytes.min(disk_limit_bytes);
+
+        // In memory, a changed page replaces the old one, and takes no more.
+        let (after_bytes, after_backlog_bytes) = match data {
+            Data::InMemory(bytes) => (bytes.max(MIN_LOG_BYTES), u64::MAX),
+            Data::Paged(_) => (u64::MAX, self.changed_bytes),
+        };
+
+        let (Data::InMemory(data_bytes) | Data::Paged(data_bytes)) = data;
         let keep_bytes = match self.strategy {
             TrailingStrategy::Dynamic => self.log_bytes.min(data_bytes),
             TrailingStrategy::Static => self.log_bytes,
@@ -83,12 +123,20 @@ impl Sizes {
 
         Compaction {
             after_entries: self.after_entries,
-            after_bytes,
+            after_bytes: after_bytes.min(max_log_bytes),
+            after_backlog_bytes: after_backlog_bytes.min(disk_limit_bytes),
+            after_pages: MAX_REPLAYED_PAGES,
             keep_entries: self.keep_entries,
             keep_bytes,
-            fallback_bytes: 2 * after_bytes,
+            fallback_bytes: 2 * max_log_bytes,
             pause_bytes: self.pause_bytes,
+            pause_backlog_bytes: self.pause_backlog_bytes,
         }
+    }
+
+    /// The most that an ordinary checkpoint adds to the disk.
+    pub(super) const fn checkpoint_bytes(self) -> u64 {
+        self.changed_bytes
     }
 
     /// A checkpoint is due after so much log.
@@ -105,6 +153,7 @@ impl Sizes {
     #[cfg(test)]
     pub(crate) const fn pausing_after(mut self, bytes: u64) -> Self {
         self.pause_bytes = bytes;
+        self.pause_backlog_bytes = bytes;
         self
     }
 
@@ -112,6 +161,7 @@ impl Sizes {
     #[cfg(test)]
     pub(crate) const fn with_log_of(mut self, bytes: u64) -> Self {
         self.log_bytes = bytes;
+        self.changed_bytes = bytes;
         self
     }
 }
@@ -136,7 +186,7 @@ mod tests {
             (None, [128, 1024, 32, 64]),
         ] {
             let sizes = Sizes::new(&config, &extra, limit.map(|it| it * MIB));
-            let log = sizes.compaction(MIB, u64::MAX);
+            let log = sizes.compaction(Data::Paged(MIB), u64::MAX);
             let found = [
                 sizes.threshold_bytes,
                 sizes.cache_bytes,
@@ -148,7 +198,25 @@ mod tests {
                 strategy: TrailingStrategy::Dynamic,
                 ..sizes
             };
-            assert_eq!(dynamic.compaction(MIB, u64::MAX).keep_bytes, MIB);
+            let log = dynamic.compaction(Data::Paged(MIB), u64::MAX);
+            assert_eq!(log.keep_bytes, MIB);
         }
+    }
+
+    #[test]
+    fn checkpoint_waits_until_it_is_worth_its_price() {
+        let options = Options::new();
+        let config = NodeConfig::read_checked(&options);
+        let limits = |memory: u64, data| {
+            let sizes = Sizes::new(&config, &ExtraConfig::read_checked(&options), Some(memory));
+            let log = sizes.compaction(data, 1000 * MIB);
+            (log.after_bytes / MIB, log.after_backlog_bytes / MIB)
+        };
+
+        assert_eq!(limits(8192 * MIB, Data::InMemory(MIB)), (4, 1000));
+        assert_eq!(limits(8192 * MIB, Data::InMemory(20 * MIB)), (20, 1000));
+        assert_eq!(limits(8192 * MIB, Data::InMemory(100 * MIB)), (32, 1000));
+        assert_eq!(limits(8192 * MIB, Data::Paged(900 * MIB)), (32, 128));
+        assert_eq!(limits(96 * MIB, Data::Paged(900 * MIB)), (6, 6));
     }
 }

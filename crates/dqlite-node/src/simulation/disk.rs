@@ -5,10 +5,13 @@ use std::sync::Arc;
 
 use dqlite_log::names::{self, SegmentName};
 use dqlite_log::{Directory, SimulatedDirectory};
+use dqlite_raft::Peer;
 use fastrand::Rng;
 
 use super::scenario::pick;
-use crate::storage::raft_log;
+use crate::storage::format_mark::{self, Mark};
+use crate::storage::info_yaml::StoredIdentity;
+use crate::storage::{raft_log, whole_pages};
 
 pub(super) struct Disk {
     pub(super) directory: SimulatedDirectory,
@@ -30,6 +33,25 @@ impl Disk {
             is_faulty: false,
             has_bad_old_roots: false,
             old_copy: None,
+        }
+    }
+
+    /// Checks that older versions refuse the directory if its log has differences. A new directory
+    /// gets the file for that mark.
+    pub(super) fn check_mark(&self, own: &Peer) {
+        let files = self.directory.list().expect("the disk is in memory");
+        if !files.contains("info.yaml") {
+            let (id, address) = (own.id, own.address.clone());
+            let identity = StoredIdentity { id, address }.render();
+            self.directory.put("info.yaml", identity.as_bytes());
+        }
+
+        // An old copy brings back segments that a conversion has removed.
+        let is_marked = format_mark::is_set(&self.directory, Mark::Differences);
+        if !is_marked.expect("the disk is in memory") && !self.has_bad_old_roots {
+            let loaded = dqlite_log::load(&self.directory, &|_, _| Ok(()));
+            let has_differences = whole_pages::has_differences(&loaded.expect("a readable disk"));
+            assert!(!has_differences, "an unmarked log has differences");
         }
     }
 

@@ -14,6 +14,8 @@ use crate::storage::raft_log::node_info;
 
 pub(super) const DATABASES: [&str; 2] = ["first", "second"];
 
+const READ_INTERVAL_ENTRIES: u64 = 7;
+
 /// The number of a row, and its value.
 pub(super) type Row = (i64, i64);
 
@@ -64,6 +66,8 @@ pub(super) struct Counts {
     pub(super) paged_snapshots: u64,
     pub(super) sweeps: u64,
     pub(super) repairs: u64,
+    /// How often a leader has given uncommitted entries whole pages, for an older member.
+    pub(super) substitutions: u64,
     /// The entries in which a leader has rewritten lost pages.
     pub(super) rewrites: u64,
     /// The transactions for which a disk had no room.
@@ -106,7 +110,14 @@ impl History {
             return;
         }
 
-        let own = self.checksums(&process.machine.store.snapshot());
+        // A difference tells the checksum of its page, so only a read proves it. Reads are rare,
+        // because they resolve the differences, and chains of those must meet the faults, too.
+        let snapshot = process.machine.store.snapshot();
+        if index.is_multiple_of(READ_INTERVAL_ENTRIES) {
+            self.check_differences(&snapshot);
+        }
+
+        let own = self.checksums(&snapshot);
         let known = self.pages.entry(index).or_insert_with(|| own.clone());
         assert!(
             known.keys().eq(own.keys()),
@@ -115,6 +126,20 @@ impl History {
         for (known, own) in known.values_mut().zip(own.into_values()) {
             let is_equal = own.is_none_or(|own| *known.get_or_insert(own) == own);
             assert!(is_equal, "node {id} has other pages after entry {index}");
+        }
+    }
+
+    fn check_differences(&self, snapshot: &dqlite_store::Snapshot) {
+        for (name, state) in snapshot.databases() {
+            // A draft shares the damage of its database.
+            let is_excused = match str::from_utf8(name) {
+                Ok(name) => self.damaged.contains(name),
+                Err(_) => !self.damaged.is_empty(),
+            };
+            if !is_excused {
+                let wrong = state.unresolvable_pages();
+                assert!(wrong.is_empty(), "pages {wrong:?} differ from the leader's");
+            }
         }
     }
 
@@ -233,6 +258,7 @@ impl std::ops::AddAssign for Counts {
         self.paged_snapshots += other.paged_snapshots;
         self.sweeps += other.sweeps;
         self.repairs += other.repairs;
+        self.substitutions += other.substitutions;
         self.rewrites += other.rewrites;
         self.refusals += other.refusals;
         self.drops += other.drops;

@@ -16,7 +16,8 @@
 //! [`history`] checks each result, and panics at the first wrong one. Runs with an odd seed also
 //! have [`applications`], which check their own results. Each fourth run has a fault of its
 //! [`storage`] that lasts, and checks what must work meanwhile. In half of the runs without
-//! applications, most transactions spill, so faults strike between any two entries of a draft.
+//! applications, most transactions spill, so faults strike between any two entries of a draft. In
+//! half of all runs the entries have differences, and a quarter has members of both [`Versions`].
 
 mod applications;
 mod clients;
@@ -49,7 +50,7 @@ use self::history::History;
 use self::membership::Membership;
 use self::network::Network;
 use self::process::Fetch;
-use self::scenario::{SERVERS, Scenario};
+use self::scenario::{SERVERS, Scenario, Versions};
 use self::server::Server;
 use self::storage::Storage;
 
@@ -126,7 +127,11 @@ enum Step {
 
 /// Runs the scenario of a seed.
 fn run(seed: u64, is_traced: bool) -> History {
-    let mut world = World::new(seed, is_traced);
+    run_with(seed, Versions::of_seed(seed), is_traced)
+}
+
+fn run_with(seed: u64, versions: Versions, is_traced: bool) -> History {
+    let mut world = World::new(seed, versions, is_traced);
     if seed % 4 == 2 {
         world.run_with_lasting_fault();
     } else {
@@ -155,9 +160,9 @@ fn run(seed: u64, is_traced: bool) -> History {
 }
 
 impl World {
-    fn new(seed: u64, is_traced: bool) -> Self {
+    fn new(seed: u64, versions: Versions, is_traced: bool) -> Self {
         let (mut random, origin) = (Rng::with_seed(seed), Instant::now());
-        let mut scenario = Scenario::draw(&mut random, seed % 2 == 1);
+        let mut scenario = Scenario::draw(&mut random, seed % 2 == 1, versions);
         scenario.spill_pages = match seed % 8 {
             4 => Some(1),
             6 => Some(6),

@@ -1,11 +1,11 @@
 //! Pads the entries of the store, so that they end at every boundary of sector, block and segment.
 //!
-//! The last two bytes of a padded entry are the size of the padding.
+//! The store ignores the bytes behind an entry.
 
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use dqlite_raft::{Compaction, Content, DiskRoom, Snapshot, StateMachine};
+use dqlite_raft::{Compaction, Content, Differences, DiskRoom, Expansion, Snapshot, StateMachine};
 use fastrand::Rng;
 use parking_lot::Mutex;
 
@@ -16,11 +16,6 @@ const SECTOR_BYTES: usize = 512;
 /// Entries are never delayed, because the store measures that delay with the real clock.
 pub(super) struct PaddedMachine(pub(super) Arc<Machine>, pub(super) Mutex<Rng>);
 
-fn without_padding(entry: &[u8]) -> &[u8] {
-    let padding = u16::from_le_bytes(*entry.last_chunk().expect("an entry is not empty"));
-    &entry[..entry.len() - usize::from(padding)]
-}
-
 impl StateMachine for PaddedMachine {
     fn lead(&self) {
         self.0.lead();
@@ -30,28 +25,40 @@ impl StateMachine for PaddedMachine {
         self.0.follow();
     }
 
-    fn next_entry(&self) -> Option<Box<dyn Content>> {
+    fn next_entry(&self, members: Differences) -> Option<Box<dyn Content>> {
         let mut entry = self
             .0
-            .next_entry()?
+            .next_entry(members)?
             .to_bytes()
             .expect("an entry is in memory");
         let mut random = self.1.lock();
         let sectors = entry.len().div_ceil(SECTOR_BYTES) + usize::from(random.u8(1..3));
         // The headers of a segment and a batch take five words.
         let size = sectors * SECTOR_BYTES - 8 * usize::from(random.u8(..10));
-        let padding = u16::try_from(size - entry.len()).expect("a few sectors");
-        entry.append(&mut vec![random.u8(..2); usize::from(padding) - 2]);
-        entry.extend(padding.to_le_bytes());
+        entry.resize(size, random.u8(..2));
         Some(Box::new(entry))
     }
 
     fn check(&self, entry: &[u8]) -> io::Result<()> {
-        self.0.check(without_padding(entry))
+        // An older version would refuse the message, and upstream would stop.
+        let is_refused = self.0.differences() == Differences::Refused;
+        assert!(
+            !is_refused || self.0.expanded_bytes(entry).is_none(),
+            "a member gets differences that it does not take"
+        );
+        self.0.check(entry)
     }
 
-    fn apply(&self, entry: &[u8]) -> io::Result<()> {
-        self.0.apply(without_padding(entry))
+    fn apply(&self, entry: &[u8]) -> io::Result<Expansion> {
+        self.0.apply(entry)
+    }
+
+    fn differences(&self) -> Differences {
+        self.0.differences()
+    }
+
+    fn expanded_bytes(&self, entry: &[u8]) -> Option<u64> {
+        self.0.expanded_bytes(entry)
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {

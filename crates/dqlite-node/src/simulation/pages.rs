@@ -10,7 +10,7 @@ use dqlite_store::{BlockRequest, CheckPosition, Repair, Snapshot, State};
 use super::World;
 use super::disk::Disk;
 use crate::replica::machine::Machine;
-use crate::storage::convert::convert;
+use crate::storage::convert::{convert, remove_differences};
 use crate::storage::raft_log;
 
 impl World {
@@ -82,7 +82,8 @@ impl World {
         let directory: Arc<dyn Directory> = Arc::new(disk.clone());
         let loaded = raft_log::load(&directory).expect("the disk is in memory");
         disk.fail_changes(self.random.u64(..60), u64::MAX);
-        let converted = convert(&*directory, loaded.snapshot);
+        let converted = remove_differences(&directory, loaded, self.scenario.segment_bytes)
+            .and_then(|loaded| convert(&*directory, loaded.snapshot));
         disk.heal();
         disk.lose_power();
         if converted.is_ok() {

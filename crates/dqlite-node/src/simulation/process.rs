@@ -1,6 +1,7 @@
 //! The parts of a running node, and the host that gives its raft the simulated time.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,7 +9,7 @@ use std::{fmt, io};
 
 use dqlite_raft::{
     Config, DiskFitness, Done, Error, Host, Peer, Raft, Role, Simulation, Snapshot, SnapshotTicket,
-    View,
+    View, WholeEntries,
 };
 use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
@@ -16,7 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::disk::Disk;
 use super::padding::PaddedMachine;
 use super::pages::check_roots;
-use super::scenario::{Scenario, pick};
+use super::scenario::{Scenario, Versions, pick};
 use crate::failure_detector::detector::Detector;
 use crate::failure_detector::evidence::VoterEvidence;
 use crate::replica::clock::RaftClock;
@@ -61,6 +62,7 @@ pub(super) struct Process {
 pub(super) struct SimulatedHost {
     origin: Instant,
     state: Mutex<HostState>,
+    machine: Arc<Machine>,
 }
 
 pub(super) struct HostState {
@@ -75,6 +77,8 @@ pub(super) struct HostState {
     pub(super) fitness: DiskFitness,
     /// Why raft has just stopped.
     pub(super) failure: Option<Error>,
+    /// How often raft has just asked for entries with whole pages.
+    pub(super) substitutions: u64,
 }
 
 /// A snapshot that the node wants from its leader.
@@ -108,6 +112,15 @@ impl Process {
             .members
             .ask_with(own.id, Box::new(|_, _| Ok(true)));
         check_roots(disk);
+        let wants_differences = match scenario.versions {
+            Versions::Older => false,
+            Versions::Current => true,
+            Versions::Mixed => random.u8(..3) > 0,
+        };
+        if scenario.versions != Versions::Older {
+            disk.check_mark(&own);
+        }
+
         let state = Mutex::new(HostState {
             now,
             clock: RaftClock::new(),
@@ -118,8 +131,13 @@ impl Process {
             fetches: Vec::new(),
             fitness: DiskFitness::Sound,
             failure: None,
+            substitutions: 0,
         });
-        let host = Arc::new(SimulatedHost { origin, state });
+        let host = Arc::new(SimulatedHost {
+            origin,
+            state,
+            machine: Arc::clone(&machine),
+        });
         let config = Config {
             segment_bytes: scenario.segment_bytes,
             message_bytes: if scenario.splits_messages {
@@ -133,6 +151,7 @@ impl Process {
         let simulation = raft
             .simulate(config, padded, host.clone(), disk.directory.clone(), random)
             .expect("a node starts on its own disk");
+        machine.choose_differences(wants_differences);
         assert!(
             raft.status().stored >= disk.stored,
             "a start has lost stored entries"
@@ -214,6 +233,11 @@ impl Host for SimulatedHost {
             ticket,
             done,
         });
+    }
+
+    fn expand(&self, indexes: RangeInclusive<u64>, done: Done<io::Result<WholeEntries>>) {
+        self.state().substitutions += 1;
+        done(self.machine.read_whole_entries(&indexes));
     }
 
     fn has_room(&self, _: u64) -> bool {

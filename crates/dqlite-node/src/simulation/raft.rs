@@ -119,6 +119,8 @@ impl World {
             let time = self.draw_time(FETCH_TIME);
             self.plan_step(time, server, Step::FinishFetch(fetch));
         }
+        self.history.counts.substitutions +=
+            std::mem::take(&mut process.host.state().substitutions);
         if let Some(reason) = process.host.state().failure.take() {
             assert!(
                 self.servers[server].disk.is_faulty,

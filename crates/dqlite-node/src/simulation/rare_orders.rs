@@ -5,7 +5,7 @@ use std::time::Duration;
 use dqlite_raft::Change;
 
 use super::pages::check_roots;
-use super::scenario::Scenario;
+use super::scenario::{Scenario, Versions};
 use super::{Phase, World};
 
 const LEADER: usize = 0;
@@ -13,7 +13,7 @@ const FOR_EVER: Duration = Duration::from_hours(1);
 
 /// Idle clusters of three with good clocks, and with different timing.
 fn clusters() -> impl Iterator<Item = World> {
-    let worlds = (0..).map(|seed| World::new(seed, false));
+    let worlds = (0..).map(|seed| World::new(seed, Versions::Current, false));
     let fits = |world: &World| world.scenario.members == 3 && world.scenario.has_good_clocks();
     worlds.filter(fits).take(30).map(|mut world| {
         world.form_cluster();
@@ -212,7 +212,9 @@ fn entries_of_a_former_leader_never_count_as_those_of_its_successor() {
 
 #[test]
 fn failed_call_of_a_checkpoint_harms_no_root() {
-    let worlds = (0..).step_by(2).map(|seed| World::new(seed, false));
+    let worlds = (0..)
+        .step_by(2)
+        .map(|seed| World::new(seed, Versions::Current, false));
     let is_busy = |it: &Scenario| it.config.snapshot_threshold == 3 && !it.splits_messages;
     for mut world in worlds.filter(|it| is_busy(&it.scenario)).take(5) {
         world.scenario.thresholds = &[0];

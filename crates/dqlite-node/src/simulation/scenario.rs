@@ -83,6 +83,28 @@ pub(super) enum Ids {
     Unchecked,
 }
 
+/// What the members do with entries that have differences.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Versions {
+    /// No member writes any.
+    Older,
+    Current,
+    /// Each process is drawn. An older one starts only on a directory without differences, and
+    /// otherwise a current one with the option `whole_pages`.
+    Mixed,
+}
+
+impl Versions {
+    /// Each kind of run comes with each of these.
+    pub(super) const fn of_seed(seed: u64) -> Self {
+        match seed / 8 % 4 {
+            0 | 1 => Self::Current,
+            2 => Self::Mixed,
+            _ => Self::Older,
+        }
+    }
+}
+
 pub(super) struct Scenario {
     /// The size of the cluster at the beginning.
     pub(super) members: usize,
@@ -102,13 +124,14 @@ pub(super) struct Scenario {
     /// A transaction spills with so many pages, unless the run has the default.
     pub(super) spill_pages: Option<u64>,
     pub(super) has_applications: bool,
+    pub(super) versions: Versions,
     /// Each message has one entry, so a member catches up only while the clients pause.
     pub(super) splits_messages: bool,
     drift: f64,
 }
 
 impl Scenario {
-    pub(super) fn draw(random: &mut Rng, has_applications: bool) -> Self {
+    pub(super) fn draw(random: &mut Rng, has_applications: bool, versions: Versions) -> Self {
         let threshold = pick(random, &[3, 12, 1024]);
         let options = json!({
             "address": "simulated:1",
@@ -134,6 +157,7 @@ impl Scenario {
             log_bytes: None,
             spill_pages: None,
             has_applications,
+            versions,
             splits_messages: !has_applications && random.bool(),
             drift: pick(random, &[0.0, TOLERATED_DRIFT, TOLERATED_DRIFT, 0.5]),
         }
@@ -177,6 +201,7 @@ impl std::fmt::Debug for Scenario {
             .field("pause_bytes", &self.pause_bytes)
             .field("log_bytes", &self.log_bytes)
             .field("spill_pages", &self.spill_pages)
+            .field("versions", &self.versions)
             .field("ids", &self.ids)
             .field("faults", &self.faults)
             .field("drift", &self.drift)

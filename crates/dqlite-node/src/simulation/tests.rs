@@ -4,7 +4,8 @@ use std::env;
 use std::time::{Duration, Instant};
 
 use super::history::Counts;
-use super::run;
+use super::scenario::Versions;
+use super::{run, run_with};
 
 fn setting(name: &str) -> Option<u64> {
     let text = env::var(name).ok().filter(|text| !text.is_empty())?;
@@ -63,7 +64,7 @@ fn rare_storage_faults_have_a_way_out() {
         draft_of_a_dropped_database,
         drop_that_needs_the_reserve,
     ] {
-        run(seed, false);
+        run_with(seed, Versions::Older, false);
     }
 }
 

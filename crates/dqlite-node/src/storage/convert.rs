@@ -1,7 +1,8 @@
 //! Turns the directory of a stopped node back into format 1.
 //!
 //! After a crash at any step, this version opens the directory, and a second run completes the
-//! conversion. Older versions open the directory only once all roots are gone.
+//! conversion. Older versions open the directory only once all roots and all
+//! differences are gone.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,13 +10,15 @@ use std::{fs, io};
 
 use dqlite_log::names::{self, PAGES, RESERVE, TEMPORARY_PREFIX};
 use dqlite_log::{
-    Directory, EntryKind, Loaded, LoadedSnapshot, SystemDirectory, is_lack_of_space, snapshot,
+    Directory, EntryKind, Loaded, LoadedSnapshot, SEGMENT_BYTES, SystemDirectory, is_lack_of_space,
+    snapshot,
 };
 use dqlite_store::PageFile;
 
-use super::format_mark;
+use super::format_mark::{self, Mark};
 use super::inspection::{claim, give_to_owner};
-use super::raft_log::{self, CheckedSnapshot};
+use super::raft_log::{self, CACHE_BYTES, CheckedSnapshot};
+use super::whole_pages;
 use crate::error::HostError;
 
 /// Returns the size of the converted data; `None` if the directory had no root.
@@ -43,33 +46,56 @@ pub fn to_format_1(path: &Path) -> Result<Option<u64>, HostError> {
         ))));
     }
 
-    // No older version would ever delete the draft, and each would keep it in memory.
-    let stored = loaded
-        .snapshot
-        .as_ref()
-        .and_then(|it| it.state.stored.as_ref());
-    if stored.is_some_and(|it| it.databases().any(|(name, _)| dqlite_store::is_draft(name))) {
-        return Err(fail(io::Error::other(
-            "the snapshot has an unfinished large transaction or restore; nothing was converted. \
-             Start the node, stop it a few seconds after that has ended, and convert again",
-        )));
-    }
-
-    let converted = convert(&*directory, loaded.snapshot);
     // The node may run as another user than this process.
+    let converted = remove_differences(&directory, loaded, SEGMENT_BYTES).and_then(|loaded| {
+        refuse_draft(&loaded)?;
+        convert(&*directory, loaded.snapshot)
+    });
     let given = give_to_owner(path, path);
     converted
         .and_then(|bytes| given.map(|()| bytes))
         .map_err(fail)
 }
 
+/// Gives the log whole pages. Returns what the directory has then.
+pub(crate) fn remove_differences(
+    directory: &Arc<dyn Directory>,
+    loaded: Loaded<CheckedSnapshot>,
+    max_expanded_bytes: u64,
+) -> io::Result<Loaded<CheckedSnapshot>> {
+    if !whole_pages::has_differences(&loaded) {
+        format_mark::clear(&**directory, Mark::Differences)?;
+        return Ok(loaded);
+    }
+    drop(loaded);
+
+    directory.remove(RESERVE)?;
+    let page_file = Arc::new(PageFile::new(Arc::clone(directory), CACHE_BYTES));
+    whole_pages::rewrite_log(&**directory, &page_file, max_expanded_bytes, true)
+        .map_err(|it| with_advice(&it))?;
+    raft_log::load(directory)
+}
+
+fn refuse_draft(loaded: &Loaded<CheckedSnapshot>) -> io::Result<()> {
+    // No older version would ever delete the draft, and each would keep it in memory.
+    let stored = loaded
+        .snapshot
+        .as_ref()
+        .and_then(|it| it.state.stored.as_ref());
+    if stored.is_some_and(|it| it.databases().any(|(name, _)| dqlite_store::is_draft(name))) {
+        return Err(io::Error::other(
+            "the snapshot has an unfinished large transaction or restore; nothing was converted. \
+             Start the node, stop it a few seconds after that has ended, and convert again",
+        ));
+    }
+    Ok(())
+}
+
 /// The last entry of the log that only this format knows.
 fn last_reference<T>(loaded: &Loaded<T>) -> Option<u64> {
-    let covered = loaded.snapshot.as_ref().map_or(0, |it| it.name.last.index);
     let mut last = None;
-    for (index, entry) in (loaded.first_index()..).zip(loaded.entries()) {
-        let is_command = index > covered && entry.kind == EntryKind::Command;
-        if is_command && !dqlite_store::is_portable(&entry.data) {
+    for (index, entry) in loaded.entries_behind_snapshot() {
+        if entry.kind == EntryKind::Command && !dqlite_store::is_portable(&entry.data) {
             last = Some(index);
         }
     }
@@ -127,7 +153,7 @@ pub(crate) fn convert(
         unfinished.try_for_each(|name| directory.remove(name))?;
     }
     directory.sync()?;
-    format_mark::clear(directory)?;
+    format_mark::clear(directory, Mark::PageFile)?;
     directory.remove(PageFile::FAILED_SLOTS)?;
     directory.remove(PAGES)?;
     directory.sync().map(|()| bytes)

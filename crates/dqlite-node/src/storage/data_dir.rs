@@ -20,6 +20,7 @@ use dqlite_log::{SystemDirectory, names};
 use dqlite_proto::{NodeInfo, Role};
 
 use crate::error::{HostError, StartRefusal};
+use crate::storage::format_mark::{self, Mark};
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::lock::NodeLock;
 use crate::time::unix_ms;
@@ -264,12 +265,14 @@ impl DataDir {
         .map_err(fail)?;
         self.write_members(members)
             .map_err(|reason| fail(io::Error::other(reason)))?;
-        let has_pages = self.path.join(names::PAGES).exists();
-        let text = if has_pages {
-            info.render_for_format_2()
-        } else {
-            info.render()
-        };
+
+        // A node that has changed its address keeps its log.
+        let directory = SystemDirectory::at(&self.path).map_err(fail)?;
+        let has_differences = format_mark::is_set(&directory, Mark::Differences).map_err(fail)?;
+        let text = format_mark::render(info, |mark| match mark {
+            Mark::PageFile => self.path.join(names::PAGES).exists(),
+            Mark::Differences => has_differences,
+        });
         self.write("info.yaml", text.as_bytes()).map_err(fail)
     }
 

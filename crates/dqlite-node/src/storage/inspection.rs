@@ -346,10 +346,8 @@ impl Inspection {
 
 /// Finds an entry with a correct checksum that the store would refuse to apply.
 fn invalid_entry<T>(loaded: &Loaded<T>) -> Option<Damage> {
-    let covered = loaded.snapshot.as_ref().map_or(0, |it| it.name.last.index);
-    let entries = (loaded.first_index()..).zip(loaded.entries());
-    let mut commands =
-        entries.filter(|(index, it)| *index > covered && it.kind == EntryKind::Command);
+    let entries = loaded.entries_behind_snapshot();
+    let mut commands = entries.filter(|(_, it)| it.kind == EntryKind::Command);
     commands.find_map(|(index, entry)| {
         let reason = dqlite_store::check_entry(&entry.data).err()?;
         Some(Damage::new("log", format!("entry {index}: {reason}")))

@@ -11,5 +11,6 @@ pub(crate) mod interrupted_copy;
 pub(crate) mod lock;
 pub mod raft_log;
 pub(crate) mod revocation_file;
+pub(crate) mod whole_pages;
 
 pub use dqlite_client::info_yaml;

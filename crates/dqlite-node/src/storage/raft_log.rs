@@ -7,14 +7,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use dqlite_log::Position;
-use dqlite_log::{Directory, EntryKind, Loaded, Member, SystemDirectory, members};
+use dqlite_log::{Directory, Entry, EntryKind, Loaded, Member, SystemDirectory, members};
 use dqlite_proto::{NodeInfo, Role};
 use dqlite_store::{PageFile, Snapshot};
 
 use crate::error::with_advice_for_read_error;
 
 /// The tools read pages in order, so their cache needs only a few tables.
-const CACHE_BYTES: u64 = 4 << 20;
+pub(super) const CACHE_BYTES: u64 = 4 << 20;
 
 /// The members from an entry on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,8 +85,7 @@ impl RaftLog {
             history: BTreeMap::new(),
         };
         for (index, entry) in (loaded.first_index()..).zip(loaded.entries()) {
-            let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(entry);
-            log.history.insert(index, (entry.term, hash));
+            log.history.insert(index, (entry.term, hash(entry)));
             if index > base.last.index && entry.kind == EntryKind::Members {
                 let members =
                     members::decode(&entry.data).expect("the loader has checked the list");
@@ -115,6 +114,16 @@ impl RaftLog {
             .members
             .iter()
             .find(|member| member.id == id)
+    }
+}
+
+/// One member can have an entry with differences, and another one the same with whole pages.
+fn hash(entry: &Entry) -> u64 {
+    let hasher = BuildHasherDefault::<DefaultHasher>::new();
+    let is_command = entry.kind == EntryKind::Command;
+    match dqlite_store::summarize_entry(&entry.data).filter(|_| is_command) {
+        Some(summary) => hasher.hash_one(summary),
+        None => hasher.hash_one(entry),
     }
 }
 

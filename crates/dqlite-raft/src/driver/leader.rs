@@ -178,8 +178,9 @@ impl Driver {
 
         // The last entry may pass the limit, because the state machine cannot take it back.
         let (mut entries, mut bytes) = (Vec::new(), 0);
+        let differences = self.common_differences();
         while bytes < limit
-            && let Some(entry) = self.machine.next_entry()
+            && let Some(entry) = self.machine.next_entry(differences)
         {
             let size = entry.size();
             assert!(

@@ -8,6 +8,7 @@ use std::time::Duration;
 use dqlite_log::{Directory, Loaded, Metadata, Tolerance, Writer};
 use fastrand::Rng;
 
+use super::differences::Substitutes;
 use super::disk::Disk;
 use super::incoming_snapshot::IncomingSnapshots;
 use super::leader::Leadership;
@@ -90,6 +91,7 @@ impl Driver {
             lease: Lease::new(host.boot_time()),
             snapshots: Snapshots::new(machine.compaction(), host.instant()),
             incoming: IncomingSnapshots::default(),
+            substitutes: Substitutes::default(),
             published: Published::default(),
             outbox: RefCell::default(),
             write_queue: WriteQueue::default(),

@@ -22,6 +22,7 @@
 mod callbacks;
 mod changes;
 mod commit_notices;
+mod differences;
 mod disk;
 mod elections;
 mod incoming_snapshot;
@@ -50,6 +51,7 @@ pub(crate) use self::shared::{Call, NewStream, Shared};
 pub(crate) use self::snapshot_job::SnapshotJob;
 pub(crate) use self::write_queue::LogWrite;
 
+use self::differences::Substitutes;
 use self::disk::Disk;
 use self::incoming_snapshot::IncomingSnapshots;
 use self::leader::Leadership;
@@ -93,6 +95,7 @@ pub(crate) struct Driver {
     lease: Lease,
     snapshots: Snapshots,
     incoming: IncomingSnapshots,
+    substitutes: Substitutes,
     published: Published,
 
     // The work that waits.
@@ -144,6 +147,7 @@ impl Driver {
             self.send_commit_notices();
             self.limit_promotion();
             self.expire_offers();
+            self.forget_substitutes();
             self.forget_ended_candidacy();
             self.publish_blocking_voters();
             self.create_both_metadata();
@@ -188,6 +192,7 @@ impl Driver {
             Call::SnapshotWritten(result) => self.snapshot_written(&result),
             Call::Received(snapshot) => self.snapshot_received(snapshot),
             Call::Encoded(member, index, data) => self.send_offer(member, index, data),
+            Call::Expanded(result) => self.substitutes_made(result),
         }
     }
 

@@ -43,6 +43,11 @@ impl Driver {
             });
     }
 
+    /// The member that catches up to become a voter.
+    pub(super) fn promoted_member(&self) -> Option<u64> {
+        self.leadership.promotion.get().map(|it| it.member)
+    }
+
     /// Records an answer of this member.
     pub(super) fn continue_promotion(&self, id: u64) {
         let promotion = self.leadership.promotion.get();

@@ -6,12 +6,17 @@
 use dqlite_log::message::{AppendEntries, AppendResult, Message};
 use dqlite_log::{EntryKind, Position};
 
+use super::differences::Delivery;
 use super::send_queue::{Data, Outgoing};
 use super::{Driver, Phase};
 use crate::disk_room::DiskRoom;
 use crate::followers::{Follower, LARGE_BYTES, entries_to_send, features};
+use crate::interface::Differences;
 use crate::libdqlite::LentMessage;
 use crate::status::Peer;
+
+/// Raft collects at most about so many entries with each heartbeat for a silent member.
+pub(super) const MAX_REPEATED_ENTRIES: usize = 1024;
 
 impl Driver {
     /// The messages since the last call. Each must come back through a `SendQueue`.
@@ -125,6 +130,11 @@ impl Driver {
     fn features(&self) -> u64 {
         let mut flags = features::TICKETS | features::PAGED_TICKETS | features::MATCHED_INDEX;
         flags |= self.machine.disk_room().encode();
+        flags |= match self.machine.differences() {
+            Differences::Refused => 0,
+            Differences::Tolerated => features::TAKES_DIFFERENCES,
+            Differences::Wanted => features::TAKES_DIFFERENCES | features::WANTS_DIFFERENCES,
+        };
         if self.is_log_full() {
             flags |= features::PAUSED | features::LOG_FULL;
         }
@@ -159,7 +169,18 @@ impl Driver {
         }
 
         let (term, committed) = (message.term, message.committed);
-        let count = self.choose_entry_count(&recipient, message);
+        self.stop_repeating_entries(recipient.id, message.entries.len());
+        let mut count = self.choose_entry_count(&recipient, message);
+        match self.plan_delivery(&recipient, message, count) {
+            Delivery::Unchanged => {}
+            Delivery::Withheld => count = 0,
+            Delivery::Substituted(header, data) => {
+                let data = Data::Substitutes(data, message.previous.index);
+                self.return_later(lent);
+                return self.enqueue(recipient, header, data);
+            }
+        }
+
         if count == 0
             && let Some(last) = message.entries.last()
         {
@@ -195,7 +216,7 @@ impl Driver {
         let is_needed = has_full_log && self.blocking_voters().contains(&recipient.address);
 
         if let Some(first) = message.entries.first() {
-            let bytes = first.data.len() as u64;
+            let bytes = self.size_for_follower(first);
             let wanted_bytes = bytes + self.kept_room_bytes();
             let is_spared = first.kind == EntryKind::Command
                 && room.change_bytes < wanted_bytes
@@ -232,7 +253,7 @@ impl Driver {
         let sizes = message
             .entries
             .iter()
-            .map(|entry| (entry.term, entry.data.len() as u64));
+            .map(|entry| (entry.term, self.size_for_follower(entry)));
 
         match entries_to_send(least_term, part_bytes, sizes) {
             Some(count) if wants_entries => count,
@@ -242,6 +263,20 @@ impl Driver {
                 0
             }
         }
+    }
+
+    /// Rule 28. Lets raft go on from the end of its log for a member that does not answer. Once the
+    /// member answers, it tells raft where its own log ends.
+    fn stop_repeating_entries(&self, id: u64, count: usize) {
+        if count <= MAX_REPEATED_ENTRIES || self.with_follower(id, |it| it.features.is_some()) {
+            return;
+        }
+
+        self.defer(move |driver| {
+            if driver.is_elected() {
+                driver.raft.forget_progress(id);
+            }
+        });
     }
 
     /// An entry of this size fits into the space that a log has reserved.

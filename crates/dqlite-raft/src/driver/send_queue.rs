@@ -26,6 +26,8 @@ pub(super) enum Data {
     None,
     /// The stream reads the entries from raft's memory. Raft's own heartbeats have no entries.
     Entries(LentMessage),
+    /// Entries that the driver has made, and the index of the entry before them.
+    Substitutes(Vec<u8>, u64),
     /// A ticket, or a whole snapshot.
     Snapshot(Vec<u8>),
 }
@@ -44,7 +46,7 @@ impl Outgoing {
         let data_bytes = match &data {
             Data::None => 0,
             Data::Entries(lent) => lent.entries().iter().map(|it| it.data.len() as u64).sum(),
-            Data::Snapshot(bytes) => bytes.len() as u64,
+            Data::Substitutes(bytes, _) | Data::Snapshot(bytes) => bytes.len() as u64,
         };
         Self {
             recipient,
@@ -59,7 +61,7 @@ impl Outgoing {
         match (number, &self.data) {
             (0, _) => Some(&self.header),
             (_, Data::Entries(lent)) => lent.entries().get(number - 1).map(|entry| entry.data),
-            (1, Data::Snapshot(bytes)) => Some(bytes),
+            (1, Data::Substitutes(bytes, _) | Data::Snapshot(bytes)) => Some(bytes),
             _ => None,
         }
     }
@@ -74,6 +76,7 @@ impl Data {
                 Message::AppendEntries(message) => message.previous.index,
                 _ => 0,
             },
+            Self::Substitutes(_, previous_index) => *previous_index,
             Self::Snapshot(_) => u64::MAX,
             Self::None => 0,
         }

@@ -15,7 +15,7 @@ use parking_lot::{Condvar, Mutex};
 use super::offers::Offer;
 use crate::disk_writes::DiskWrites;
 use crate::error::Error;
-use crate::interface::{Change, Done, Snapshot, SnapshotTicket};
+use crate::interface::{Change, Done, Snapshot, SnapshotTicket, WholeEntries};
 use crate::status::{Peer, State, Status, View};
 use crate::waker::Waker;
 
@@ -32,6 +32,8 @@ pub(crate) enum Call {
     Received(io::Result<Arc<dyn Snapshot>>),
     /// The snapshot for this member, up to this index, is one block now.
     Encoded(u64, u64, Vec<u8>),
+    /// The host has made substitutes for entries with differences.
+    Expanded(io::Result<WholeEntries>),
 }
 
 /// A stream from the host.

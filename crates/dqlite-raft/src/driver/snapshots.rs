@@ -25,7 +25,7 @@ use dqlite_log::snapshot::Description;
 use super::snapshot_job::SnapshotJob;
 use super::write_queue::WriteRequest;
 use super::{Driver, Phase};
-use crate::compaction::{AppliedLog, Compaction, UNWANTED_ENTRY_BYTES};
+use crate::compaction::{AppliedLog, Compaction, Cost};
 use crate::error::Error;
 use crate::interface::Snapshot;
 use crate::libdqlite::{SnapshotWrite, WriteResult};
@@ -52,8 +52,8 @@ struct PendingSnapshot {
     /// The last entry for which raft has asked. A repeated job may have later ones, too.
     index: u64,
     attempt: Attempt,
-    /// The size of the entries that the last attempt replaces.
-    replaced_bytes: u64,
+    /// The cost of the entries that the last attempt replaces.
+    replaced: Cost,
     /// The number of entries that stay in memory. `None` if the snapshot replaces the log.
     trailing: Option<u32>,
     request: SnapshotWrite,
@@ -81,14 +81,18 @@ impl Snapshots {
         self.pending.borrow().is_some()
     }
 
-    pub(super) fn backlog_bytes(&self) -> u64 {
-        self.log.borrow().backlog_bytes()
+    pub(super) fn since_snapshot(&self) -> Cost {
+        self.log.borrow().since_snapshot()
     }
 
-    /// The size of the entries that have followed the snapshot that is being written.
-    fn bytes_behind_pending(&self) -> Option<u64> {
-        let replaced_bytes = self.pending.borrow().as_ref()?.replaced_bytes;
-        Some(self.backlog_bytes().saturating_sub(replaced_bytes))
+    /// Returns true if the entries behind the snapshot that is being written reach so many halves
+    /// of a pause.
+    fn reaches_pause(&self, halves: u64) -> bool {
+        let Some(pending) = &*self.pending.borrow() else {
+            return false;
+        };
+        let behind = self.since_snapshot().without(pending.replaced);
+        behind.reaches_pause(halves, self.limits.get())
     }
 
     /// When the pending snapshot is tried again, if its last attempt has failed.
@@ -120,20 +124,19 @@ impl Driver {
         assert!(index <= committed, "entry {index} is not committed");
 
         self.publish_commit(committed);
-        if let Err(reason) = self.machine.apply(entry) {
-            self.fail(Error::Damaged(format!(
-                "entry {index} of the log: {reason}"
-            )));
-            return false;
-        }
+        let expansion = match self.machine.apply(entry) {
+            Ok(expansion) => expansion,
+            Err(reason) => {
+                let text = format!("entry {index} of the log: {reason}");
+                self.fail(Error::Damaged(text));
+                return false;
+            }
+        };
 
         // Raft decides on a snapshot before this step of it ends, so it must know now.
-        let bytes = if self.machine.is_portable(entry) {
-            entry.len() as u64
-        } else {
-            UNWANTED_ENTRY_BYTES
-        };
-        self.snapshots.log.borrow_mut().push(index, bytes);
+        let is_unwanted = !self.machine.is_portable(entry);
+        let cost = Cost::of_entry(entry.len() as u64, expansion, is_unwanted);
+        self.snapshots.log.borrow_mut().push(index, cost);
         self.update_snapshot_due(index);
         true
     }
@@ -185,8 +188,7 @@ impl Driver {
     /// Returns true while new entries must wait for the snapshot that is being written. Writers
     /// that are faster than the disk would otherwise fill the memory with log.
     pub(super) fn is_paused(&self) -> bool {
-        let bytes = self.snapshots.bytes_behind_pending();
-        bytes.is_some_and(|bytes| bytes >= self.pause_bytes())
+        self.snapshots.reaches_pause(2)
     }
 
     /// Tells a large writer to wait before it causes a pause, or outruns a member.
@@ -195,8 +197,7 @@ impl Driver {
             return None;
         }
 
-        let bytes = self.snapshots.bytes_behind_pending();
-        if bytes.is_some_and(|bytes| bytes >= self.pause_bytes() / 2) {
+        if self.snapshots.reaches_pause(1) {
             return Some(Congestion::Snapshot);
         }
 
@@ -303,7 +304,7 @@ impl Driver {
         self.snapshots.pending.replace(Some(PendingSnapshot {
             index,
             attempt: Attempt::Running(job, self.host.instant()),
-            replaced_bytes: log.backlog_bytes(),
+            replaced: log.since_snapshot(),
             trailing,
             request,
         }));
@@ -364,7 +365,9 @@ impl Driver {
         let Attempt::Running(job, began) = pending.attempt else {
             unreachable!("only a running job reports its end");
         };
-        let is_log_full = self.snapshots.backlog_bytes() / 2 >= self.pause_bytes();
+        let (since_snapshot, limits) =
+            (self.snapshots.since_snapshot(), self.snapshots.limits.get());
+        let is_log_full = since_snapshot.reaches_pause(4, limits);
         self.publish_snapshot_result(Some(job.data.unstored_bytes()), is_log_full);
         tracing::error!("{reason}");
 
@@ -372,7 +375,7 @@ impl Driver {
         let now = self.host.instant();
         let delay = (2 * (now - began)).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         pending.attempt = Attempt::Planned(now + delay);
-        pending.replaced_bytes = self.snapshots.backlog_bytes();
+        pending.replaced = since_snapshot;
         self.snapshots.pending.replace(Some(pending));
     }
 
@@ -391,7 +394,7 @@ impl Driver {
         let mut pending = self.snapshots.pending.borrow_mut();
         let pending = pending.as_mut().expect("a snapshot has failed");
         pending.attempt = Attempt::Running(job, now);
-        pending.replaced_bytes = self.snapshots.backlog_bytes();
+        pending.replaced = self.snapshots.since_snapshot();
     }
 
     /// The place of the state machine's state in the log. Not for raft's callbacks: in the middle

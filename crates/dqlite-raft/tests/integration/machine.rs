@@ -5,17 +5,20 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Instant;
 
-use dqlite_raft::{Compaction, Content, Snapshot, StateMachine};
+use dqlite_raft::{Compaction, Content, Differences, Expansion, Snapshot, StateMachine};
 use parking_lot::Mutex;
 
 /// No test reaches these limits.
 pub(crate) const KEEP_ALL: Compaction = Compaction {
     after_entries: u32::MAX,
     after_bytes: u64::MAX,
+    after_backlog_bytes: u64::MAX,
+    after_pages: u64::MAX,
     keep_entries: 8192,
     keep_bytes: u64::MAX,
     fallback_bytes: u64::MAX,
     pause_bytes: u64::MAX,
+    pause_backlog_bytes: u64::MAX,
 };
 pub(crate) const KEEP_FEW: Compaction = Compaction {
     after_entries: 4,
@@ -77,7 +80,7 @@ impl StateMachine for Machine {
         until.filter(|until| Instant::now() < *until)
     }
 
-    fn next_entry(&self) -> Option<Box<dyn Content>> {
+    fn next_entry(&self, _: Differences) -> Option<Box<dyn Content>> {
         let mut list = self.list.lock();
         assert!(list.leads);
         Some(Box::new(self.content(&list.waiting.pop_front()?)))
@@ -87,13 +90,13 @@ impl StateMachine for Machine {
         self.parse(entry).map(drop)
     }
 
-    fn apply(&self, entry: &[u8]) -> io::Result<()> {
+    fn apply(&self, entry: &[u8]) -> io::Result<Expansion> {
         let (numbers, mut list) = (numbers(entry), self.list.lock());
         if list.damaged.is_some_and(|it| numbers.contains(&it)) {
             return Err(io::Error::other("a damaged number"));
         }
         list.numbers.extend(numbers);
-        Ok(())
+        Ok(Expansion::default())
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {

@@ -49,6 +49,7 @@ use std::sync::atomic::Ordering;
 use dqlite_log::snapshot::disk_failure;
 
 use crate::disk::{Caching, PageFile, Root, RootEntry};
+use crate::error::in_database;
 use crate::format::snapshot::Snapshot;
 use crate::invariant::invariant;
 use crate::page::pool::PAGE_BYTES;
@@ -243,28 +244,36 @@ impl Store {
 
     /// Gives each changed state of a snapshot a synced tree. After an error, no state has changed.
     pub(crate) fn write_pages(&self, snapshot: &mut Snapshot, caching: Caching) -> io::Result<()> {
-        let updates: Vec<_> = snapshot
-            .databases()
-            .filter_map(|(_, state)| state.update())
-            .collect();
         // Even a root without databases needs the file, so the first checkpoint always creates it.
-        if updates.is_empty() && self.page_file.is_open() {
+        let has_changes = snapshot.databases().any(|(_, state)| state.is_changed());
+        if !has_changes && self.page_file.is_open() {
             return Ok(());
         }
+        self.check_page_file_room(snapshot.unstored_bytes())?;
 
-        let pages: usize = updates.iter().map(|update| update.pages.len()).sum();
-        self.check_page_file_room((pages * PAGE_BYTES) as u64)?;
-
+        let (mut resolved_states, mut lost_pages) = (Vec::new(), Vec::new());
+        for (name, state) in snapshot.databases().filter(|(_, it)| it.is_changed()) {
+            let (resolved, lost) = state.resolved().map_err(|it| in_database(name, &it))?;
+            resolved_states.push(resolved);
+            lost_pages.push(lost);
+        }
+        let updates: Vec<_> = resolved_states.iter().filter_map(State::update).collect();
         let mut trees = self.page_file.write(&updates, caching)?.into_iter();
 
         // The trees have the order of the updates, which is that of the changed states.
-        for state in snapshot.states_mut().filter(|state| state.is_changed()) {
+        let changed_states = snapshot.states_mut().filter(|state| state.is_changed());
+        for (state, lost) in changed_states.zip(lost_pages) {
             let tree = trees.next().expect("each changed state had an update");
             invariant(
                 tree.page_count() == state.page_count(),
                 "a state gets the tree of its own pages",
             );
             *state = state.stored_as(Some(tree));
+
+            // The read fails, and so asks for a repair.
+            for number in lost {
+                let _ = state.page(number);
+            }
         }
         Ok(())
     }

@@ -28,8 +28,8 @@ type Obstacle = (TreePosition, io::Error);
 pub struct Damage {
     database: Vec<u8>,
     position: TreePosition,
-    /// `None` for a first page that the state has lost, whatever its slots have. Also `None` for an
-    /// inner node whose read error hides noted blocks.
+    /// `None` for a first page that the state has lost, whatever its slots have. Also `None` for a
+    /// difference with a wrong checksum, and for an inner node whose read error hides noted blocks.
     block: Option<Block>,
     /// No sweep frees the block's slots before the repair has written them.
     state: State,
@@ -160,12 +160,16 @@ impl Store {
     /// are left out.
     pub fn take_damage(&self) -> Vec<Damage> {
         let mut found = Vec::new();
-        if !self.page_file.is_used() {
+        let had_mismatch = self.mismatch_alarm.load(Ordering::Relaxed);
+        if !self.page_file.is_used() && !had_mismatch {
             return found;
         }
 
         let noted = self.page_file.take_damaged();
-        let file_error = LazyCell::new(|| self.page_file.probe().err().map(|it| it.to_string()));
+        let file_error = LazyCell::new(|| {
+            let probed = self.page_file.is_used().then(|| self.page_file.probe());
+            probed?.err().map(|reason| reason.to_string())
+        });
         for (name, state) in self.snapshot().databases() {
             let damage = |position, block| Damage {
                 file_error: file_error.clone(),
@@ -176,6 +180,11 @@ impl Store {
             };
             if state.has_lost_first_page() {
                 found.push(damage(TreePosition::of_page(1), None));
+            }
+            if had_mismatch {
+                for number in state.mismatched_pages() {
+                    found.push(damage(TreePosition::of_page(number), None));
+                }
             }
 
             // Copies of a database share blocks, so one block can damage several.
@@ -242,6 +251,9 @@ impl Store {
         {
             self.page_file.note_damage(block);
         }
+        if matches!(repair, Repair::Unreadable(_)) {
+            damage.state.count_failed_round(damage.position);
+        }
         repair
     }
 
@@ -260,7 +272,8 @@ impl Store {
         }
 
         let (Some(block), Some(tree)) = (&damage.block, damage.state.base()) else {
-            return match damage.state.page_or_stored_first_page(1) {
+            return match damage.state.page_or_stored_first_page(damage.first_page()) {
+                Ok(_) if damage.first_page() != 1 => Repair::Needless,
                 Ok(page) => {
                     let page = page.expect("each database has a first page");
                     self.recover_first_page(&damage.database, &damage.state, page);
@@ -345,7 +358,7 @@ impl Damage {
         self.position.first_page()
     }
 
-    /// The pages at or below the block that were not written since the checkpoint, in order.
+    /// The pages at or below the block for which the state needs the block, in order.
     pub fn missing_pages(&self) -> impl Iterator<Item = u32> {
         let count = self.position.pages_within(self.state.page_count());
         let numbers = iter::successors(Some(self.first_page()), |number| number.checked_add(1));
@@ -357,7 +370,7 @@ impl Damage {
         numbers.filter(move |number| match self.block {
             None => true,
             Some(_) if *number == 1 && is_inner_node => false,
-            Some(_) => !self.state.has_changed(*number),
+            Some(_) => self.state.needs_stored_page(*number),
         })
     }
 

@@ -1,14 +1,22 @@
 //! What finished transactions have done: small enough for an entry, or large.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::written::Written;
 use crate::error::Error;
+use crate::format::differences::{self, ChangedPage};
+use crate::format::entry::{Entry, EntryForm};
 use crate::host::DiskClaim;
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page};
 use crate::state::State;
+
+/// An entry with at most so many pages is always worth its differences.
+const FEW_PAGES: usize = 64;
+/// A larger entry has differences only if at least this part of its pages has an old content. A
+/// bulk insert would pay for checksums and copies, and save next to nothing.
+const OLD_PAGE_PARTS: usize = 4;
 
 /// What SQLite has committed during one statement.
 pub(crate) enum Staged {
@@ -21,6 +29,9 @@ pub(crate) struct Changes {
     pub(crate) state: State,
     /// The pages that differ from the state before, and all by which the database has grown.
     pub(crate) numbers: BTreeSet<u32>,
+    /// The content that some of these pages have in the state before. The entry has the other
+    /// pages as a whole, so a member that has lost such a page gets it back.
+    pub(crate) old_pages: BTreeMap<u32, Page>,
     pub(crate) claim: DiskClaim,
 }
 
@@ -73,6 +84,7 @@ impl Changes {
         Self {
             state: before.with((1..).zip(pages), count),
             numbers: (1..=count).collect(),
+            old_pages: BTreeMap::new(),
             claim: DiskClaim::default(),
         }
     }
@@ -83,10 +95,41 @@ impl Changes {
     }
 
     /// Adds the changes that follow these.
-    pub(crate) fn merge(&mut self, later: Self) {
-        self.numbers.extend(later.numbers);
+    pub(crate) fn merge(&mut self, mut later: Self) {
+        // A difference applies to the state before the entry, so the first old content counts.
+        for number in later.numbers {
+            let is_first_change = self.numbers.insert(number);
+            match later.old_pages.remove(&number) {
+                Some(old) if is_first_change => drop(self.old_pages.insert(number, old)),
+                Some(_) => {}
+                None => drop(self.old_pages.remove(&number)),
+            }
+        }
+
         self.state = later.state;
         self.claim.merge(later.claim);
+    }
+
+    /// The entry of these changes.
+    pub(crate) fn entry(&self, database: &[u8], form: EntryForm) -> Entry {
+        if form == EntryForm::WholePages || !self.is_worth_differences() {
+            return Entry::new(database, self.pages());
+        }
+
+        let mut pages = Vec::with_capacity(self.numbers.len());
+        for (number, new) in self.pages() {
+            let old = self.old_pages.get(&number);
+            pages.push(ChangedPage { number, old, new });
+        }
+        Entry::differences(database, &pages)
+    }
+
+    /// Only SQLite's transactions have old pages. So a deletion, a restore and the pieces of a
+    /// draft keep upstream's form.
+    fn is_worth_differences(&self) -> bool {
+        let (pages, old_pages) = (self.numbers.len(), self.old_pages.len());
+        let saves_enough = pages <= FEW_PAGES || old_pages >= pages / OLD_PAGE_PARTS;
+        old_pages > 0 && saves_enough && pages <= differences::MAX_PAGES
     }
 
     /// The pages for the entry, in order. Those by which a later transaction of the batch has

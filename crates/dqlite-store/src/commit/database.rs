@@ -22,8 +22,7 @@ use super::versions::{Presence, Version, Versions, Wakers};
 use super::watchers::Watchers;
 use super::write_lock::WriteLock;
 use crate::error::Error;
-use crate::format::FormatError;
-use crate::format::entry::{Entry, Frames};
+use crate::format::entry::{Entry, EntryForm};
 use crate::invariant::invariant;
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page};
@@ -190,7 +189,7 @@ impl Database {
     }
 
     /// Closes the oldest batch, unless an entry is on its way.
-    pub(crate) fn propose(&self) -> Option<Entry> {
+    pub(crate) fn propose(&self, form: EntryForm) -> Option<Entry> {
         let mut versions = lock(&self.versions);
         if !versions.is_ready() {
             return None;
@@ -205,16 +204,16 @@ impl Database {
         drop(versions);
         let entry = match &batch.source {
             Some(source) => Entry::reference(&self.name, source),
-            None => Entry::new(&self.name, batch.changes.pages()),
+            None => batch.changes.entry(&self.name, form),
         };
         Some(entry)
     }
 
-    /// Commits the proposed batch if this is its entry, and else returns false. `before_waking`
-    /// gets the number of its transactions and the time since its proposal.
+    /// Commits the proposed batch if the entry `has_changes` of that batch, and else returns false.
+    /// `before_waking` gets the number of its transactions and the time since its proposal.
     pub(crate) fn apply_own(
         &self,
-        frames: &Frames<'_>,
+        has_changes: impl FnOnce(&Changes) -> bool,
         before_waking: impl FnOnce(u32, Duration),
     ) -> bool {
         let Some(batch) = lock(&self.versions).proposed.clone() else {
@@ -223,11 +222,7 @@ impl Database {
 
         // An entry does not say who has proposed it, so its pages must tell. Only this thread makes
         // proposals, so the comparison needs no lock.
-        let proposed_pages = batch
-            .changes
-            .pages()
-            .map(|(number, page)| (number, &***page));
-        if !proposed_pages.eq(frames.pages()) {
+        if !has_changes(&batch.changes) {
             return false;
         }
 
@@ -294,13 +289,13 @@ impl Database {
         drop(abandoned);
     }
 
-    /// Applies the entry of another leader, or of an earlier leadership.
-    pub(crate) fn apply_foreign(&self, frames: &Frames<'_>) -> Result<(), FormatError> {
-        // The pages are copied without the lock. Only this thread commits, so the committed
-        // content stays the same meanwhile. An entry that cannot be applied changes nothing.
-        let state = frames.apply_to(&self.committed().state)?;
+    /// Commits the state after the entry of another leader, or of an earlier leadership; `None`
+    /// deletes the database.
+    ///
+    /// The caller makes that state without the lock. Only raft's thread commits, so the committed
+    /// content stays the same meanwhile.
+    pub(crate) fn apply_foreign(&self, state: Option<State>) {
         self.replace(lock(&self.versions), state);
-        Ok(())
     }
 
     /// Commits a state that no writer here has made; `None` deletes the database.

@@ -6,6 +6,7 @@ use std::fs::File;
 use super::changes::{Changes, LargeChanges, Staged};
 use super::written::Written;
 use crate::error::Error;
+use crate::format::differences;
 use crate::host::{DiskClaim, Host};
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page, new_page, zero_page};
@@ -27,6 +28,22 @@ const ROOM_INTERVAL_PAGES: usize = 64;
 /// Returns true if one entry may have so many pages.
 pub(crate) const fn fits_entry(pages: u64) -> bool {
     pages * FRAME_BYTES <= MAX_TRANSACTION_BYTES
+}
+
+/// The content of these pages before a transaction, where it can be read. SQLite has just read
+/// them, so the cache usually has them.
+fn old_pages(before: &State, numbers: &BTreeSet<u32>) -> BTreeMap<u32, Page> {
+    let mut pages = BTreeMap::new();
+    if numbers.len() > differences::MAX_PAGES {
+        return pages;
+    }
+
+    for &number in numbers {
+        if let Ok(Some(page)) = before.page(number) {
+            pages.insert(number, page);
+        }
+    }
+    pages
 }
 
 /// The file as the writer sees it. SQLite writes to it at the commit, when its cache is full, and
@@ -183,6 +200,7 @@ impl Transaction {
                     numbers.insert(1);
                 }
                 Staged::Small(Changes {
+                    old_pages: old_pages(&self.base, &numbers),
                     state: self.base.with(pages.into_iter(), self.page_count),
                     numbers,
                     claim: self.claim,

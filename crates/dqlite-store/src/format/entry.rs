@@ -12,8 +12,9 @@
 //!
 //! The first page tells the new size of the database. Without it, the size stays.
 //!
-//! One more type is ours alone. It gives a database the committed pages of another one, and is only
-//! written if that is too large for an entry:
+//! Two more types are ours alone. One has [differences](super::differences). The other gives a
+//! database the committed pages of another one, and is only written if that is too large for an
+//! entry:
 //!
 //! ```text
 //! u8 format, u8 type, 6 unused bytes
@@ -24,10 +25,12 @@ use std::io::{self, Write};
 
 use dqlite_log::snapshot::Content;
 
+use super::differences::{self, ChangedPage, Differences, TYPE_DIFFERENCES};
 use super::{
     FormatError, Problem, WORD_BYTES, check_page_count, check_page_number, put_name, read_array,
     read_name, read_word,
 };
+use crate::disk::page_checksum;
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page, new_page};
 use crate::state::State;
@@ -40,6 +43,24 @@ const TYPE_OPEN: u8 = 1;
 const TYPE_UNDO: u8 = 3;
 const TYPE_CHECKPOINT: u8 = 4;
 const TYPE_REFERENCE: u8 = 0x80;
+
+/// How an entry gives the pages of transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EntryForm {
+    /// As upstream does.
+    WholePages,
+    /// As differences to the old pages, where that saves enough.
+    Differences,
+}
+
+/// What an entry with pages does, whatever its form.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct EntrySummary {
+    /// The name of its database.
+    pub database: Vec<u8>,
+    /// The number and the checksum of each new page.
+    pub pages: Vec<(u32, u64)>,
+}
 
 /// An entry to propose. The entry shares its pages with the database.
 pub struct Entry {
@@ -64,6 +85,13 @@ impl Entry {
         head.extend(words.flat_map(u64::to_le_bytes));
 
         Self { head, pages }
+    }
+
+    pub(crate) fn differences(name: &[u8], pages: &[ChangedPage<'_>]) -> Self {
+        Self {
+            head: differences::encode(FORMAT, name, pages),
+            pages: Vec::new(),
+        }
     }
 
     pub(crate) fn reference(name: &[u8], source: &[u8]) -> Self {
@@ -93,16 +121,45 @@ impl Content for Entry {
 
 impl std::fmt::Debug for Entry {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(formatter, "Entry({} pages)", self.pages.len())
+        write!(formatter, "Entry({} bytes)", self.size())
     }
 }
 
-/// Checks the form of an entry without copying a page.
+/// Checks the form of an entry. This takes the memory of one page at most.
 pub fn check_entry(entry: &[u8]) -> Result<(), FormatError> {
-    Command::parse(entry).map(drop)
+    match Command::parse(entry)? {
+        Command::Differences(differences) => differences.check(),
+        _ => Ok(()),
+    }
 }
 
-/// Returns true if upstream and earlier nodes can apply this entry.
+/// Returns `None` for an entry without pages, and for a malformed one.
+pub fn summarize_entry(entry: &[u8]) -> Option<EntrySummary> {
+    match Command::parse(entry).ok()? {
+        Command::Frames(frames) => {
+            let checksum = |(number, page)| (number, page_checksum(number, page));
+            Some(EntrySummary {
+                pages: frames.pages().map(checksum).collect(),
+                database: frames.database,
+            })
+        }
+        Command::Differences(differences) => Some(EntrySummary {
+            pages: differences.checksums().collect(),
+            database: differences.database,
+        }),
+        Command::Nothing | Command::Reference { .. } => None,
+    }
+}
+
+/// The size of the pages of an entry with differences, which no earlier version knows. Returns
+/// `None` for any other entry.
+pub fn expanded_bytes(entry: &[u8]) -> Option<u64> {
+    let first_word = entry.first_chunk()?;
+    let has_differences = first_word.starts_with(&[FORMAT, TYPE_DIFFERENCES]);
+    has_differences.then(|| u64::from(differences::page_count(*first_word)) * PAGE_BYTES as u64)
+}
+
+/// Returns false for a reference, which upstream and earlier nodes cannot apply in any form.
 pub fn is_portable(entry: &[u8]) -> bool {
     !entry.starts_with(&[FORMAT, TYPE_REFERENCE])
 }
@@ -111,6 +168,7 @@ pub fn is_portable(entry: &[u8]) -> bool {
 pub(crate) enum Command<'a> {
     Nothing,
     Frames(Frames<'a>),
+    Differences(Differences<'a>),
     Reference { database: Vec<u8>, source: Vec<u8> },
 }
 
@@ -118,7 +176,8 @@ impl<'a> Command<'a> {
     pub(crate) fn parse(mut input: &'a [u8]) -> Result<Self, FormatError> {
         let general = |problem: Problem| problem.of(SUBJECT);
 
-        let [format, kind, ..] = read_array::<WORD_BYTES>(&mut input).map_err(general)?;
+        let first_word = read_array::<WORD_BYTES>(&mut input).map_err(general)?;
+        let [format, kind, ..] = first_word;
         if format != FORMAT {
             return Err(general(Problem::Format(format.into())));
         }
@@ -128,6 +187,7 @@ impl<'a> Command<'a> {
                 let database = read_name(&mut input).map_err(general)?;
                 Self::frames(database, input)
             }
+            TYPE_DIFFERENCES => Differences::parse(first_word, input).map(Self::Differences),
             TYPE_REFERENCE => {
                 let database = read_name(&mut input).map_err(general)?;
                 let source = read_name(&mut input).map_err(general)?;

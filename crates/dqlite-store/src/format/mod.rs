@@ -4,7 +4,9 @@
 //!
 //! [`entry`] has the entries of raft's log, and [`snapshot`] the states of all databases. Both are
 //! read from disks and from the network, so each size is checked before it takes memory.
+//! [`differences`] is a type of entry that upstream lacks.
 
+pub(crate) mod differences;
 pub(crate) mod entry;
 pub(crate) mod snapshot;
 
@@ -44,6 +46,10 @@ enum Problem {
     PageSize,
     #[error("it has a page with the number {0}")]
     PageNumber(u64),
+    #[error("it has {0} pages")]
+    PageCount(u32),
+    #[error("its difference for page {0} is malformed")]
+    Difference(u32),
     #[error("{1} bytes are not a possible size of its {0}")]
     FileSize(&'static str, u64),
     #[error("it claims {claimed} pages, but has at most {present}")]

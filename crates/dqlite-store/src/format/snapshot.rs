@@ -91,8 +91,7 @@ impl Snapshot {
 
     /// The size of the pages that the page file lacks.
     pub fn unstored_bytes(&self) -> u64 {
-        let updates = self.databases.values().filter_map(State::update);
-        updates.map(|it| (it.pages.len() * PAGE_BYTES) as u64).sum()
+        self.databases.values().map(State::unstored_bytes).sum()
     }
 
     /// Returns true if a state has pages in the page file.

@@ -11,7 +11,7 @@
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, OnceLock};
 
-use super::State;
+use super::{Content, State};
 use crate::disk::Tree;
 use crate::page::header;
 use crate::page::pool::Page;
@@ -93,7 +93,7 @@ impl State {
         let (_, version) = stand_in.expect("even a blank database has a page");
 
         let mut state = self.clone();
-        state.overlay.insert(1, version, page);
+        state.overlay.insert(1, version, Content::Page(page));
         state.replacement = None;
         state
     }
@@ -115,13 +115,13 @@ impl State {
 
     /// Returns true if the first page could not be read. No statement works until it is repaired.
     pub(crate) fn has_lost_first_page(&self) -> bool {
-        self.overlay.get(1).is_some_and(header::is_lost)
+        self.page_in_memory(1).is_some_and(header::is_lost)
     }
 
     /// `None` if only another member can supply the first page.
     fn origin(&self) -> Option<Origin> {
         if !self.has_lost_first_page() {
-            return self.overlay.get(1).cloned().map(Origin::Memory);
+            return self.page_in_memory(1).cloned().map(Origin::Memory);
         }
         if let Some(replacement) = &self.replacement {
             return Some(Origin::Replacement(Arc::clone(replacement)));

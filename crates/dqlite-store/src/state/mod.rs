@@ -6,7 +6,8 @@
 //! ```
 //!
 //! A state never changes. A transaction makes a new one, whose [`overlay`] shares all other pages.
-//! A [`read_set`] tells whether two states differ in a page that somebody has read.
+//! A [`read_set`] tells whether two states differ in a page that somebody has read. The overlay
+//! of a follower can have [`unresolved`] differences in place of pages.
 //!
 //! The states that follow from each other by transactions form a *lineage*, in which the *version*
 //! counts up. Within a lineage, the versions in the overlay tell what has changed between two
@@ -17,6 +18,7 @@
 mod first_page;
 mod overlay;
 pub(crate) mod read_set;
+pub(crate) mod unresolved;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,6 +26,7 @@ use std::{fmt, io};
 
 use self::first_page::Replacement;
 use self::overlay::Overlay;
+use self::unresolved::Unresolved;
 use crate::disk::{Tree, Update, page_checksum, page_hash};
 use crate::invariant::invariant;
 use crate::page::header;
@@ -93,6 +96,9 @@ impl State {
                 Err(io::Error::new(io::ErrorKind::InvalidData, reason))
             }
             Some(Location::Memory(page)) => Ok(Some(Page::clone(page))),
+            Some(Location::Unresolved(unresolved, base)) => {
+                unresolved.resolve(number, base).map(Some)
+            }
             Some(Location::Disk(base)) => base.page(number).map(Some),
         }
     }
@@ -128,6 +134,7 @@ impl State {
 
             let checksum = match location {
                 Location::Memory(page) => page_checksum(number, page),
+                Location::Unresolved(unresolved, _) => unresolved.checksum,
                 Location::Disk(base) => base.page_link(number)?.checksum,
             };
             visit(number, checksum);
@@ -135,15 +142,17 @@ impl State {
         Ok(())
     }
 
-    /// Finds the first page, and each page that has changed since the checkpoint.
+    /// Finds the first page, and each page that was written as a whole since the checkpoint.
     pub(crate) fn page_in_memory(&self, number: u32) -> Option<&Page> {
-        self.overlay.get(number)
+        match self.overlay.get(number)? {
+            Content::Page(page) => Some(page),
+            Content::Unresolved(_) => None,
+        }
     }
 
     /// The page with the header. Each state of a database has one.
     pub(crate) fn first_page(&self) -> &Page {
-        self.overlay
-            .get(1)
+        self.page_in_memory(1)
             .expect("even a blank database has a page")
     }
 
@@ -151,13 +160,22 @@ impl State {
     ///
     /// As in a WAL, the last copy of a page counts, and pages behind the end are ignored.
     pub(crate) fn with(&self, pages: impl Iterator<Item = (u32, Page)>, page_count: u32) -> Self {
+        let contents = pages.map(|(number, page)| (number, Content::Page(page)));
+        self.with_contents(contents, page_count)
+    }
+
+    fn with_contents(
+        &self,
+        contents: impl Iterator<Item = (u32, Content)>,
+        page_count: u32,
+    ) -> Self {
         let mut state = self.clone();
         state.version += 1;
 
-        for (number, page) in pages {
+        for (number, content) in contents {
             if (1..=page_count).contains(&number) {
                 state.grow(number - 1);
-                state.set(number, page);
+                state.set(number, content);
             }
         }
 
@@ -172,7 +190,7 @@ impl State {
     /// Appends a page to a state that is being read from a file.
     pub(crate) fn push(&mut self, page: Page) {
         self.version += 1;
-        self.set(self.page_count + 1, page);
+        self.set(self.page_count + 1, Content::Page(page));
     }
 
     /// The same pages as the beginning of a new lineage.
@@ -271,7 +289,16 @@ impl State {
         self.version > self.base_version && self.page_count > 0
     }
 
-    /// What a checkpoint must write; `None` if the base has all pages.
+    /// The size of the pages that the base lacks.
+    pub(crate) fn unstored_bytes(&self) -> u64 {
+        let mut bytes = 0;
+        self.overlay
+            .visit_newer(self.base_version, |_, _, _| bytes += PAGE_BYTES as u64);
+        bytes
+    }
+
+    /// What a checkpoint must write; `None` if the base has all pages. The state must be
+    /// [resolved](Self::resolved).
     pub(crate) fn update(&self) -> Option<Update<'_>> {
         if !self.is_changed() {
             return None;
@@ -279,8 +306,9 @@ impl State {
 
         let mut pages = Vec::new();
         self.overlay
-            .visit_newer(self.base_version, |number, _, page| {
-                pages.push((number, page));
+            .visit_newer(self.base_version, |number, _, content| match content {
+                Content::Page(page) => pages.push((number, page)),
+                Content::Unresolved(_) => unreachable!("a checkpoint has only whole pages"),
             });
         Some(Update {
             base: self.base.as_deref(),
@@ -333,11 +361,11 @@ impl State {
         // If it is newer, the visit below gives it its own version again.
         let mut overlay = Overlay::default();
         if let Some(first) = self.overlay.get(1) {
-            overlay.insert(1, base_version, Page::clone(first));
+            overlay.insert(1, base_version, first.clone());
         }
         self.overlay
-            .visit_newer(base_version, |number, version, page| {
-                overlay.insert(number, version, Page::clone(page));
+            .visit_newer(base_version, |number, version, content| {
+                overlay.insert(number, version, content.clone());
             });
 
         // Once the base has the first page, the replacement would only keep old trees.
@@ -355,8 +383,12 @@ impl State {
     }
 
     fn locate(&self, number: u32) -> Option<Location<'_>> {
-        if let Some(page) = self.overlay.get(number) {
-            return Some(Location::Memory(page));
+        match self.overlay.get(number) {
+            Some(Content::Page(page)) => return Some(Location::Memory(page)),
+            Some(Content::Unresolved(unresolved)) => {
+                return Some(Location::Unresolved(unresolved, self.base.as_deref()));
+            }
+            None => {}
         }
 
         // The base still has the pages by which the database has shrunk since.
@@ -366,11 +398,11 @@ impl State {
         self.base.as_deref().map(Location::Disk)
     }
 
-    fn set(&mut self, number: u32, page: Page) {
+    fn set(&mut self, number: u32, content: Content) {
         if number == 1 {
             self.replacement = None;
         }
-        self.overlay.insert(number, self.version, page);
+        self.overlay.insert(number, self.version, content);
         self.page_count = self.page_count.max(number);
     }
 
@@ -379,7 +411,7 @@ impl State {
     /// must not get its old page 6 back.
     fn grow(&mut self, page_count: u32) {
         while self.page_count < page_count {
-            self.set(self.page_count + 1, zero_page());
+            self.set(self.page_count + 1, Content::Page(zero_page()));
         }
     }
 }
@@ -390,8 +422,16 @@ impl fmt::Debug for State {
     }
 }
 
+/// What the overlay has of one page.
+#[derive(Clone)]
+enum Content {
+    Page(Page),
+    Unresolved(Arc<Unresolved>),
+}
+
 enum Location<'a> {
     Memory(&'a Page),
+    Unresolved(&'a Arc<Unresolved>, Option<&'a Tree>),
     Disk(&'a Tree),
 }
 
@@ -399,6 +439,10 @@ impl Location<'_> {
     fn hash(&self, number: u32) -> io::Result<impl Eq + use<>> {
         match self {
             Self::Memory(page) => Ok(page_hash(page)),
+            Self::Unresolved(unresolved, base) => {
+                let page = unresolved.resolve(number, *base)?;
+                Ok(page_hash(&page))
+            }
             Self::Disk(base) => base.page_link(number).map(|link| link.hash),
         }
     }

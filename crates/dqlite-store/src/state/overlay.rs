@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
-use crate::page::pool::Page;
+use super::Content;
 
 /// A node has up to 64 children, one for each bit of its mask.
 const BITS: u32 = 6;
 
 #[derive(Clone, Default)]
-pub(crate) struct Overlay {
+pub(super) struct Overlay {
     root: Arc<Node>,
     /// The levels of nodes below the root.
     depth: u32,
@@ -33,17 +33,17 @@ struct Entry {
 
 #[derive(Clone)]
 enum Child {
-    Page(Page),
+    Page(Content),
     Node(Arc<Node>),
 }
 
 impl Overlay {
-    pub(crate) fn get(&self, number: u32) -> Option<&Page> {
+    pub(super) fn get(&self, number: u32) -> Option<&Content> {
         self.get_with_version(number).map(|(page, _)| page)
     }
 
     /// A page, and the version that has written it.
-    pub(crate) fn get_with_version(&self, number: u32) -> Option<(&Page, u64)> {
+    pub(super) fn get_with_version(&self, number: u32) -> Option<(&Content, u64)> {
         if !self.reaches(number) {
             return None;
         }
@@ -61,7 +61,7 @@ impl Overlay {
         }
     }
 
-    pub(crate) fn insert(&mut self, number: u32, version: u64, page: Page) {
+    pub(super) fn insert(&mut self, number: u32, version: u64, content: Content) {
         // The tree grows at its top: the old root becomes the first child of a new one.
         while !self.reaches(number) {
             if let Some(newest) = self.root.children.iter().map(|entry| entry.version).max() {
@@ -88,15 +88,15 @@ impl Overlay {
             node = Arc::make_mut(next);
         }
 
-        let entry = node.entry(digit(number, 0), || Child::Page(Page::clone(&page)));
+        let entry = node.entry(digit(number, 0), || Child::Page(content.clone()));
         *entry = Entry {
             version,
-            child: Child::Page(page),
+            child: Child::Page(content),
         };
     }
 
     /// Removes the pages behind this one.
-    pub(crate) fn truncate(&mut self, last: u32) {
+    pub(super) fn truncate(&mut self, last: u32) {
         if !self.reaches(last) {
             return;
         }
@@ -119,10 +119,10 @@ impl Overlay {
     }
 
     /// Visits the number, version and content of each page that is newer than `version`, in order.
-    pub(crate) fn visit_newer<'a>(
+    pub(super) fn visit_newer<'a>(
         &'a self,
         version: u64,
-        mut visit: impl FnMut(u32, u64, &'a Page),
+        mut visit: impl FnMut(u32, u64, &'a Content),
     ) {
         self.root.visit_newer(0, version, &mut visit);
     }
@@ -167,7 +167,7 @@ impl Node {
         &'a self,
         prefix: u32,
         after: u64,
-        visit: &mut impl FnMut(u32, u64, &'a Page),
+        visit: &mut impl FnMut(u32, u64, &'a Content),
     ) {
         let mut digits_left = self.mask;
         for entry in &self.children {
@@ -215,7 +215,7 @@ mod tests {
                     overlay.truncate(number);
                     model.retain(|other, _| *other <= number);
                 } else {
-                    overlay.insert(number, version, zero_page());
+                    overlay.insert(number, version, Content::Page(zero_page()));
                     model.insert(number, version);
                 }
             }

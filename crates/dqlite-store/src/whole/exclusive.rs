@@ -269,6 +269,7 @@ impl Exclusive {
         let unchanged = Changes {
             state: self.database.committed().state,
             numbers: [].into(),
+            old_pages: [].into(),
             claim: DiskClaim::default(),
         };
         self.publish(unchanged, Some(source.to_owned()))
@@ -319,6 +320,7 @@ impl Exclusive {
         self.publish_grouped(Changes {
             state,
             numbers,
+            old_pages: [].into(),
             claim,
         })
     }
@@ -388,8 +390,7 @@ impl Drop for Exclusive {
 
 /// A state counts with at least its first page.
 fn unstored_bytes(state: &State) -> u64 {
-    let pages = state.update().map_or(1, |update| update.pages.len());
-    pages as u64 * PAGE_BYTES as u64
+    state.unstored_bytes().max(PAGE_BYTES as u64)
 }
 
 fn check_room(host: &dyn Host, pages: usize, grows: bool) -> Result<DiskClaim, Error> {

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use dqlite_store::rusqlite::ffi;
-use dqlite_store::{Access, Connection, Error, Settings, Statistics};
+use dqlite_store::{Access, Connection, EntryForm, Error, Settings, Statistics};
 
 use crate::node::{NAME, Node, Switch, TIMEOUT, code, insert_pages};
 
@@ -37,7 +37,7 @@ fn transactions_behind_a_proposal_share_the_next_entry() {
     let entry = node.propose();
     let others = [(); 3].map(|()| node.start("INSERT INTO t SELECT max(a) + 1 FROM t"));
     node.await_writers();
-    assert!(node.store.next_entry().is_none());
+    assert!(node.store.next_entry(EntryForm::WholePages).is_none());
     node.commit(&entry);
     first.join().unwrap().unwrap();
     assert!(others.iter().all(|writer| !writer.is_finished()));

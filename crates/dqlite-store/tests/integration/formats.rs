@@ -336,6 +336,17 @@ fn restore_replaces_all_databases_and_a_running_reader_keeps_its_state() {
     );
 }
 
+/// The sample has a first page, a difference in LZ4, and a new page in runs.
+#[test]
+fn stored_entry_with_differences_keeps_its_meaning() {
+    let node = Node::follower();
+    for name in ["upstream-create", "differences"] {
+        node.store.apply(&sample("entry", name)).unwrap();
+    }
+    let value = node.reader().value("SELECT length(a) || b FROM t, u");
+    assert_eq!(value, "900differences");
+}
+
 #[test]
 fn corpora_of_the_fuzzers_break_no_promise() {
     for (target, run) in [
@@ -370,6 +381,11 @@ fn damaged(target: &str, name: &str) -> impl Strategy<Value = Vec<u8>> + use<> {
 proptest! {
     #[test]
     fn damaged_entry_is_applied_entirely_or_refused(bytes in damaged("entry", "upstream-create")) {
+        fuzz::entry(&bytes);
+    }
+
+    #[test]
+    fn damaged_differences_give_the_leaders_page_or_none(bytes in damaged("entry", "differences")) {
         fuzz::entry(&bytes);
     }
 

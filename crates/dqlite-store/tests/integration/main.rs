@@ -5,6 +5,7 @@
 mod catch_up;
 mod commits;
 mod damage;
+mod differences;
 mod formats;
 mod large_transactions;
 mod limits;

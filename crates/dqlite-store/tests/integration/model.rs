@@ -63,6 +63,8 @@ impl Model {
                 0 => Node::follower(),
                 _ => Node::paged(&SimulatedDirectory::new(seed)),
             };
+            let differences = &node.raft.writes_differences;
+            differences.store(seed % 5 > 0, Ordering::SeqCst);
             let reader = node.reader();
             (node, reader)
         };

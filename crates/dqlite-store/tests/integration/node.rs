@@ -9,8 +9,8 @@ use dqlite_log::snapshot::Content as _;
 use dqlite_log::{Directory, SimulatedDirectory};
 use dqlite_store::rusqlite::types::Value;
 use dqlite_store::{
-    Access, Connection, Entry, Error, Host, Interrupt, PAGE_BYTES, PageFile, Settings, Snapshot,
-    State, Store, rusqlite,
+    Access, Connection, Entry, EntryForm, Error, Host, Interrupt, PAGE_BYTES, PageFile, Settings,
+    Snapshot, State, Store, rusqlite,
 };
 
 pub(crate) const NAME: &str = "app";
@@ -37,6 +37,17 @@ pub(crate) struct Raft {
     pub(crate) room_bytes: AtomicU64,
     pub(crate) draft_room_bytes: AtomicU64,
     pub(crate) has_older_member: AtomicBool,
+    pub(crate) writes_differences: AtomicBool,
+}
+
+impl Raft {
+    fn form(&self) -> EntryForm {
+        if self.writes_differences.load(Ordering::SeqCst) {
+            EntryForm::Differences
+        } else {
+            EntryForm::WholePages
+        }
+    }
 }
 
 impl Host for Raft {
@@ -47,7 +58,7 @@ impl Host for Raft {
         }
         let mut log = self.log.lock().unwrap();
         while !self.is_paused.load(Ordering::SeqCst)
-            && let Some(entry) = store.next_entry()
+            && let Some(entry) = store.next_entry(self.form())
         {
             let bytes = entry_bytes(&entry);
             store.apply(&bytes).unwrap();
@@ -179,7 +190,7 @@ impl Node {
     pub(crate) fn propose(&self) -> Vec<u8> {
         let mut entry = None;
         wait_until(|| {
-            entry = self.store.next_entry();
+            entry = self.store.next_entry(self.raft.form());
             entry.is_some()
         });
         entry_bytes(&entry.unwrap())

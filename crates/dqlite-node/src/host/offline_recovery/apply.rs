@@ -21,9 +21,10 @@ use crate::error::HostError;
 use crate::membership::discovery::random_id;
 use crate::storage::damaged_data::LOST_TABLE;
 use crate::storage::data_dir::{DataDir, is_bootstrap};
+use crate::storage::format_mark::{self, Mark};
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::inspection::{Inspection, claim, free, give_to_owner};
-use crate::storage::raft_log;
+use crate::storage::{raft_log, whole_pages};
 use crate::time::unix_ms;
 
 /// Raft prepares segments of 24 MiB.
@@ -68,9 +69,19 @@ pub fn apply(source: &Inspection, address: &str) -> Result<Outcome, HostError> {
         let directory = DataDir::open(copy, address)?;
         trial::check_restart(&info, &directory, &databases)?;
         directory.found(&info, std::slice::from_ref(&member), false)?;
+        mark_differences(copy).map_err(|reason| HostError::data_dir(copy, &reason))?;
         directory.formed()
     })?;
     Ok(Outcome { member, kept })
+}
+
+/// The copy has the log of a node that may have crashed, and a new `info.yaml`.
+fn mark_differences(copy: &Path) -> io::Result<()> {
+    let directory: Arc<dyn Directory> = Arc::new(SystemDirectory::at(copy)?);
+    if whole_pages::has_differences(&raft_log::load(&directory)?) {
+        format_mark::set(&*directory, Mark::Differences)?;
+    }
+    Ok(())
 }
 
 /// Replaces a directory by an empty one whose node joins the cluster of `member` when it starts.

@@ -97,8 +97,8 @@ fn setup(info: &StoredIdentity, directory: &Path) -> Setup {
     }
 }
 
-/// Runs no SQL and reads no stored page, so that one corrupt database does not prevent the recovery
-/// of all.
+/// Runs no SQL and fails for no stored page, so that one corrupt database does not prevent the
+/// recovery of all.
 fn checksums(store: &Store) -> Checksums {
     let mut checksums = Checksums::new();
     for (name, state) in store.snapshot().databases() {
@@ -107,9 +107,13 @@ fn checksums(store: &Store) -> Checksums {
             continue;
         };
 
+        // A checkpoint between the two starts stores such a page as lost, with the checksum 0.
+        let lost = state.unresolvable_pages();
         let mut sum = 0_u64;
-        let read = state.visit_pages_not_in(&State::default(), |_, page| {
-            sum = sum.wrapping_add(page);
+        let read = state.visit_pages_not_in(&State::default(), |number, page| {
+            if lost.binary_search(&number).is_err() {
+                sum = sum.wrapping_add(page);
+            }
         });
         checksums.insert(name.to_owned(), read.ok().map(|()| sum));
     }

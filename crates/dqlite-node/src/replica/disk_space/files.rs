@@ -205,7 +205,7 @@ impl DiskSpace {
 
         // The file keeps its size from one snapshot to the next, so a busy node extends it only a
         // few times. It shrinks only after a drop of data in format 1.
-        let usual_bytes = self.sizes.checkpoint_log_bytes() + 2 * self.sizes.segment_bytes;
+        let usual_bytes = self.sizes.checkpoint_bytes() + 2 * self.sizes.segment_bytes;
         if figures.reserved > wanted + usual_bytes {
             let truncated = self.directory.edit(RESERVE)?.truncate(wanted);
             self.measure_files();

@@ -37,7 +37,7 @@ pub(super) struct Figures {
     pub(super) free: u64,
     /// The size of the reserve file.
     pub(super) reserved: u64,
-    /// The entries that the newest snapshot lacks. They have all pages that have changed since.
+    /// The entries that the newest snapshot lacks, or the pages that they have changed.
     pub(super) backlog: u64,
     pub(super) data: u64,
     pub(super) format: Format,
@@ -104,7 +104,7 @@ impl Figures {
     /// The size of a reserve file with which the next snapshot fits, even if another program takes
     /// all free space now. An unusually large backlog has been admitted against the free space.
     pub(super) fn wanted_reserve(self, sizes: Sizes) -> u64 {
-        let changes = self.backlog.min(sizes.checkpoint_log_bytes());
+        let changes = self.backlog.min(sizes.checkpoint_bytes());
 
         // The older snapshot makes way for the new one.
         let unchanged = match self.format {

@@ -279,6 +279,39 @@
 //!
 //! - Code: `limit_promotion` in `promotion.rs`
 //! - Tests: `promotion_of_a_silent_member_ends_after_three_election_timeouts`
+//!
+//! ## 26. Differences are written only while each member answers that it wants them
+//!
+//! 1. A leads. C stops, and its machine gets an older version.
+//! 2. A and B commit a million entries with differences, because C has known them. Then B dies, and
+//!    A restarts, so that A no longer knows which entries are committed.
+//! 3. C returns, and A needs it for a majority. No snapshot has an uncommitted entry, so C needs
+//!    gigabytes of whole pages before anything commits.
+//!
+//! So the last answer of an absent member does not count. Such a member then lacks only the
+//! differences of the moment in which it has left.
+//!
+//! - Code: `common_differences` in `differences.rs`
+//! - Tests: `differences_are_written_only_while_each_member_wants_them`
+//!
+//! ## 27. A member that refuses differences gets a snapshot, or the same entry with whole pages
+//!
+//! 1. A leads, and proposes an entry with differences. B dies and C stops before they store it.
+//! 2. C returns with an older version. If it gets the entry, it refuses the message or stops.
+//! 3. If it gets nothing, the entry never commits, although A and C are a majority.
+//!
+//! - Code: `plan_delivery` in `differences.rs`
+//! - Tests: `member_that_refuses_differences_gets_a_snapshot_in_their_place`,
+//!   `majority_with_an_older_member_commits_an_entry_with_differences`
+//!
+//! ## 28. A silent member is not sent the same entries again and again
+//!
+//! 1. A dies, and B is elected. B commits 100,000 small entries, which all fit into its log.
+//! 2. Raft collects all entries since the election for each heartbeat to A.
+//! 3. That takes a large part of each heartbeat interval, and all commits wait meanwhile.
+//!
+//! - Code: `stop_repeating_entries` in `send.rs`
+//! - Tests: `silent_member_gets_few_entries_and_all_when_it_returns`
 
 #[cfg(test)]
 pub(super) mod scripted_node;

@@ -1,6 +1,7 @@
 //! One real driver and raft, without threads. A test plays all other nodes, the clock and the disk.
 
 use std::io::{self, Read};
+use std::ops::RangeInclusive;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
@@ -12,12 +13,13 @@ use dqlite_log::message::{
 use dqlite_log::{Entry, EntryKind, Position, SimulatedDirectory, Writer};
 use parking_lot::Mutex;
 
-use crate::compaction::Compaction;
+use crate::compaction::{Compaction, Expansion};
 use crate::disk_writes::DiskFitness;
 use crate::driver::{Call, Driver, Parts, SendQueue};
 use crate::error::Error;
 use crate::interface::{
-    Change, Config, Content, Done, Host, Snapshot, SnapshotTicket, StateMachine,
+    Change, Config, Content, Differences, Done, Host, Snapshot, SnapshotTicket, StateMachine,
+    WholeEntries,
 };
 use crate::status::{Member, Peer, Role, State, Status, View};
 
@@ -30,12 +32,15 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_millis(100);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(1);
 /// The entry with the members, which each node has at its start. Its stored term is 1, too.
 pub(crate) const FIRST: Position = Position { term: 1, index: 1 };
+/// What the host makes of each entry with differences of term 2.
+pub(crate) const SUBSTITUTE: [u8; 16] = [5; 16];
 
 pub(crate) struct ScriptedNode {
     pub(crate) driver: Driver,
     writer: Writer,
     pub(crate) disk: SimulatedDirectory,
     host: Arc<ScriptedHost>,
+    machine: Arc<ScriptedMachine>,
     /// While these are true, writes of the log and of own snapshots do not begin.
     pub(crate) holds_writes: bool,
     pub(crate) holds_snapshots: bool,
@@ -58,9 +63,10 @@ impl ScriptedNode {
         empty.force_members(&disk, &members).unwrap();
 
         let host = Arc::new(ScriptedHost::new());
+        let machine = Arc::new(ScriptedMachine::default());
         let parts = Parts {
             config: config(own),
-            machine: Arc::new(Stateless),
+            machine: Arc::clone(&machine) as _,
             host: Arc::clone(&host) as _,
             shared: Arc::default(),
         };
@@ -72,6 +78,7 @@ impl ScriptedNode {
             writer,
             disk,
             host,
+            machine,
             holds_writes: false,
             holds_snapshots: false,
             stalled_stream: None,
@@ -145,6 +152,16 @@ impl ScriptedNode {
     pub(crate) fn append_barrier(&mut self) {
         self.driver.shared.post(Call::Barrier(Box::new(drop)));
         self.settle();
+    }
+
+    /// Proposes an entry, with differences if the driver allows them. Returns what it has said.
+    pub(crate) fn propose(&mut self) -> Differences {
+        *self.machine.proposal.lock() = Proposal::Waiting;
+        self.settle();
+        match *self.machine.proposal.lock() {
+            Proposal::Taken(differences) => differences,
+            _ => panic!("the node proposes nothing"),
+        }
     }
 
     pub(crate) fn receive(&mut self, sender: u64, message: &Message<'_>) {
@@ -249,6 +266,22 @@ impl ScriptedNode {
     pub(crate) fn last_entries(&mut self, recipient: u64) -> Option<(u64, usize)> {
         self.last_sent(recipient, |message| match message {
             Message::AppendEntries(it) => Some((it.previous.index, it.entries.len())),
+            _ => None,
+        })
+    }
+
+    /// The data of the last entry that the recipient has got.
+    pub(crate) fn last_data(&mut self, recipient: u64) -> Option<Vec<u8>> {
+        self.last_sent(recipient, |message| match message {
+            Message::AppendEntries(it) => Some(it.entries.last()?.data.to_vec()),
+            _ => None,
+        })
+    }
+
+    /// The last entry in the last snapshot that the recipient was offered.
+    pub(crate) fn last_offer(&mut self, recipient: u64) -> Option<u64> {
+        self.last_sent(recipient, |message| match message {
+            Message::InstallSnapshot(header, _) => Some(header.snapshot.last.index),
             _ => None,
         })
     }
@@ -370,6 +403,15 @@ impl Host for ScriptedHost {
         done(Ok(Arc::new(Stateless)));
     }
 
+    fn expand(&self, indexes: RangeInclusive<u64>, done: Done<io::Result<WholeEntries>>) {
+        let substitute = Entry {
+            term: 2,
+            kind: EntryKind::Command,
+            data: SUBSTITUTE.to_vec(),
+        };
+        done(Ok(indexes.map(|it| (it, substitute.clone())).collect()));
+    }
+
     fn has_room(&self, _: u64) -> bool {
         true
     }
@@ -389,42 +431,78 @@ impl Host for ScriptedHost {
     fn failed(&self, _: Error) {}
 }
 
-/// A state machine that accepts each entry, and its snapshot. One is due after six entries.
+/// A state machine that accepts each entry. A snapshot is due after six entries.
+#[derive(Default)]
+struct ScriptedMachine {
+    proposal: Mutex<Proposal>,
+}
+
+#[derive(Default)]
+enum Proposal {
+    #[default]
+    None,
+    Waiting,
+    Taken(Differences),
+}
+
+/// The snapshot of that machine.
 struct Stateless;
 
-impl StateMachine for Stateless {
+const ENTRY_WITH_DIFFERENCES: [u8; 8] = [0xd1; 8];
+
+impl StateMachine for ScriptedMachine {
     fn lead(&self) {}
 
     fn follow(&self) {}
 
-    fn next_entry(&self) -> Option<Box<dyn Content>> {
-        None
+    fn next_entry(&self, members: Differences) -> Option<Box<dyn Content>> {
+        let mut proposal = self.proposal.lock();
+        if !matches!(*proposal, Proposal::Waiting) {
+            return None;
+        }
+
+        *proposal = Proposal::Taken(members);
+        Some(Box::new(match members {
+            Differences::Wanted => ENTRY_WITH_DIFFERENCES.to_vec(),
+            _ => vec![0; 8],
+        }))
+    }
+
+    fn differences(&self) -> Differences {
+        Differences::Wanted
+    }
+
+    fn expanded_bytes(&self, entry: &[u8]) -> Option<u64> {
+        (entry == ENTRY_WITH_DIFFERENCES).then_some(8)
     }
 
     fn check(&self, _: &[u8]) -> io::Result<()> {
         Ok(())
     }
 
-    fn apply(&self, _: &[u8]) -> io::Result<()> {
-        Ok(())
+    fn apply(&self, _: &[u8]) -> io::Result<Expansion> {
+        Ok(Expansion::default())
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
-        Arc::new(Self)
+        Arc::new(Stateless)
     }
 
     fn read_snapshot(&self, _: &mut dyn Read) -> io::Result<Arc<dyn Snapshot>> {
-        Ok(Arc::new(Self))
+        Ok(Arc::new(Stateless))
     }
 
     fn compaction(&self) -> Compaction {
         Compaction {
             after_entries: 6,
             after_bytes: u64::MAX,
+            after_backlog_bytes: u64::MAX,
+            after_pages: u64::MAX,
             keep_entries: 1,
             keep_bytes: u64::MAX,
             fallback_bytes: u64::MAX,
             pause_bytes: u64::MAX,
+            pause_backlog_bytes: u64::MAX,
         }
     }
 }

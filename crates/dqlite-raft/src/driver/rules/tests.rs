@@ -4,12 +4,13 @@ use dqlite_log::Position;
 use dqlite_log::message::{Message, RequestVote, SnapshotHeader};
 use dqlite_log::snapshot::Description;
 
-use super::scripted_node::{A, B, C, FIRST, HEARTBEAT, ScriptedNode, TIMEOUT, VOTERS};
+use super::scripted_node::{A, B, C, FIRST, HEARTBEAT, SUBSTITUTE, ScriptedNode, TIMEOUT, VOTERS};
 use crate::disk_writes::DiskFitness;
 use crate::driver::SendQueue;
+use crate::driver::send::MAX_REPEATED_ENTRIES;
 use crate::error::Error;
 use crate::followers::features;
-use crate::interface::Change;
+use crate::interface::{Change, Differences};
 use crate::stamp::{self, LeaseRequest};
 use crate::status::{Role, State};
 
@@ -331,4 +332,93 @@ fn promotion_of_a_silent_member_ends_after_three_election_timeouts() {
 
     run_with_answers(&mut a, 2);
     assert_eq!(promotion.try_recv(), Ok(Err(Error::NotCaughtUp)));
+}
+
+const CURRENT: u64 = features::TICKETS | features::MATCHED_INDEX;
+const TOLERATES: u64 = CURRENT | features::TAKES_DIFFERENCES;
+const WANTS: u64 = TOLERATES | features::WANTS_DIFFERENCES;
+
+#[test]
+fn differences_are_written_only_while_each_member_wants_them() {
+    let mut a = ScriptedNode::leader(&[Role::Voter, Role::Voter, Role::StandBy]);
+    a.holds_snapshots = true;
+    let mut propose_after = |event: &dyn Fn(&mut ScriptedNode)| {
+        event(&mut a);
+        a.receive_answer(B, 0, a.log_end().index, WANTS);
+        a.propose()
+    };
+
+    assert_eq!(propose_after(&|_| {}), Differences::Refused);
+    for (flags, expected) in [
+        (CURRENT, Differences::Refused),
+        (TOLERATES, Differences::Tolerated),
+        (WANTS, Differences::Wanted),
+    ] {
+        let answer = |a: &mut ScriptedNode| a.receive_answer(C, 0, 2, flags);
+        assert_eq!(propose_after(&answer), expected);
+    }
+
+    assert_eq!(propose_after(&|a| a.wait(TIMEOUT)), Differences::Refused);
+    let stop = |a: &mut ScriptedNode| {
+        a.receive_answer(C, 0, 2, WANTS);
+        a.driver.stream_ended(C);
+    };
+    assert_eq!(propose_after(&stop), Differences::Refused);
+}
+
+/// A leader whose entry 3 has differences. Nobody has stored it, and C is an older version now.
+fn leader_after_a_downgrade() -> ScriptedNode {
+    let mut a = ScriptedNode::leader(&VOTERS);
+    a.receive_answer(B, 0, 2, WANTS);
+    a.receive_answer(C, 0, 2, WANTS);
+    assert_eq!(a.propose(), Differences::Wanted);
+    assert_eq!(a.last_entries(C), Some((2, 1)));
+
+    // The message is lost, and an older version answers the next heartbeat.
+    a.driver.stream_ended(C);
+    a.receive_answer(C, 3, 2, CURRENT);
+    assert_eq!(a.last_data(C), None);
+    a
+}
+
+#[test]
+fn majority_with_an_older_member_commits_an_entry_with_differences() {
+    let mut a = leader_after_a_downgrade();
+    for _ in 0..5 {
+        a.tick_after(HEARTBEAT);
+    }
+    assert_eq!(a.last_data(C), Some(SUBSTITUTE.to_vec()));
+
+    a.receive_answer(C, 0, 3, CURRENT);
+    assert_eq!(a.status().applied, 3);
+}
+
+#[test]
+fn member_that_refuses_differences_gets_a_snapshot_in_their_place() {
+    let mut a = leader_after_a_downgrade();
+    a.tick_after(HEARTBEAT);
+    assert_eq!(a.last_offer(C), None);
+
+    a.receive_answer(B, 0, 3, WANTS);
+    a.tick_after(HEARTBEAT);
+    assert_eq!(a.last_offer(C), Some(3));
+}
+
+#[test]
+fn silent_member_gets_few_entries_and_all_when_it_returns() {
+    let mut a = ScriptedNode::leader(&VOTERS);
+    a.holds_snapshots = true;
+    for _ in 0..=MAX_REPEATED_ENTRIES {
+        a.propose();
+        a.receive_confirmation(B, a.log_end().index);
+    }
+
+    let last = a.log_end().index;
+    a.tick_after(HEARTBEAT);
+    a.tick_after(HEARTBEAT);
+    assert_eq!(a.last_entries(C), Some((last, 0)));
+
+    a.receive_answer(C, last, 1, CURRENT);
+    a.tick_after(HEARTBEAT);
+    assert_eq!(a.last_entries(C), Some((1, 1)));
 }

@@ -54,6 +54,7 @@ impl NodeBuilder {
         fn memory_limit_bytes(bytes: u64) => option(memory_limit_bytes);
         fn page_file_threshold_bytes(bytes: u64) => option(page_file_threshold_bytes);
         fn page_cache_bytes(bytes: u64) => option(page_cache_bytes);
+        fn whole_pages(whole_pages: bool) => option(whole_pages);
         fn block_size_bytes(bytes: u32) => option(block_size_bytes);
         fn auto_recovery(recover: bool) => option(auto_recovery);
         fn on_damage(policy: OnDamage) => option(on_damage);
@@ -243,6 +244,7 @@ mod tests {
             .memory_limit_bytes(1)
             .page_file_threshold_bytes(1)
             .page_cache_bytes(65_536)
+            .whole_pages(true)
             .block_size_bytes(4096)
             .auto_recovery(false)
             .on_damage(OnDamage::Fail)

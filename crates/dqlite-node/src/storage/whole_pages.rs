@@ -1,0 +1,263 @@
+//! Turns the differences in the log of a directory back into whole pages.
+//!
+//! A node does this when it stops, and `dqlite convert` after a crash, so that older versions open
+//! the directory. A leader does it in memory, for a member that takes no differences.
+//!
+//! All three begin with the snapshot on the disk, and apply the log to a store of their own. The
+//! node's store would not do: it may have entries that the disk lacks, and readers can see it.
+//!
+//! ```text
+//! before   snapshot │ differences, differences, …, differences │ differences
+//! after                                     snapshot, and a copy │ whole pages
+//!                                                  committed ◄──┴──► maybe not
+//! ```
+//!
+//! A short log needs no new snapshot. Each entry keeps its index, its term and its effect, so the
+//! other members notice nothing, and a crash in any step loses nothing.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Read};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use dqlite_log::snapshot::{self, Content, Description};
+use dqlite_log::{Directory, Entry, EntryKind, Loaded};
+use dqlite_raft::WholeEntries;
+use dqlite_store::{Host, PageFile, Settings, Snapshot, Store, expanded_bytes, summarize_entry};
+
+use super::format_mark::{self, Mark};
+use super::raft_log::CACHE_BYTES;
+
+/// A store with the snapshot of a directory, and the log behind it.
+struct Replay {
+    store: Store,
+    loaded: Loaded<Snapshot>,
+}
+
+/// The store of a replay proposes nothing, and has no limits of its own.
+struct Bystander;
+
+/// Returns true if any readable entry has differences, also one that a snapshot has.
+pub(crate) fn has_differences<T>(loaded: &Loaded<T>) -> bool {
+    loaded.entries().any(|entry| size_as_pages(entry).is_some())
+}
+
+/// Rewrites the log of a directory whose raft does not run, and removes the directory's mark.
+///
+/// A log whose differences expand to more than `max_expanded_bytes` is replaced by a snapshot. A
+/// node passes its own page file, because its other threads may still write to that file.
+pub(crate) fn rewrite_log(
+    directory: &dyn Directory,
+    page_file: &Arc<PageFile>,
+    max_expanded_bytes: u64,
+    compress: bool,
+) -> io::Result<()> {
+    let rewrite = |max_expanded_bytes| {
+        Replay::load(directory, page_file)?.rewrite(directory, max_expanded_bytes, compress)
+    };
+
+    // The old page of an early entry may be lost, while a later entry has replaced that page or
+    // dropped its database. A snapshot needs only the last content of each page.
+    match rewrite(max_expanded_bytes) {
+        Err(reason) if reason.kind() == ErrorKind::InvalidData => rewrite(0)?,
+        result => result?,
+    }
+    format_mark::clear(directory, Mark::Differences)
+}
+
+/// Returns those of these entries that have differences, with whole pages. The call changes no
+/// file. It can fail because a running node removes one.
+pub(crate) fn read_entries(
+    directory: &Arc<dyn Directory>,
+    indexes: &RangeInclusive<u64>,
+) -> io::Result<WholeEntries> {
+    let page_file = Arc::new(PageFile::new(Arc::clone(directory), CACHE_BYTES));
+    let replay = Replay::load(&**directory, &page_file)?;
+
+    let mut found = WholeEntries::new();
+    let entries = replay.loaded.entries_behind_snapshot();
+    for (index, entry) in entries.take_while(|(index, _)| index <= indexes.end()) {
+        replay.apply(entry)?;
+        if indexes.contains(&index)
+            && let Some(data) = replay.with_whole_pages(entry)?
+        {
+            found.insert(index, Entry { data, ..*entry });
+        }
+    }
+
+    if found.is_empty() {
+        return Err(io::Error::other("the log on the disk lacks the entries"));
+    }
+    Ok(found)
+}
+
+impl Replay {
+    fn load(directory: &dyn Directory, page_file: &Arc<PageFile>) -> io::Result<Self> {
+        // The data stays in the format that it has.
+        let settings = Settings {
+            group_commit: false,
+            page_file_threshold_bytes: u64::MAX,
+            spill_bytes: u64::MAX,
+            draft_window_bytes: 0,
+        };
+        let store = Store::new(settings, Arc::new(Bystander), Arc::clone(page_file));
+
+        let mut loaded = dqlite_log::load_best(
+            directory,
+            &|input: &mut dyn Read, _| store.load_snapshot(input),
+            Snapshot::has_lost_first_page,
+            Snapshot::with_lost_blocks,
+        )?;
+
+        // The store takes the pages, so that each change frees the page that it replaces.
+        if let Some(snapshot) = &mut loaded.snapshot {
+            store.restore(&std::mem::take(&mut snapshot.state));
+        }
+        Ok(Self { store, loaded })
+    }
+
+    fn rewrite(
+        &self,
+        directory: &dyn Directory,
+        max_expanded_bytes: u64,
+        compress: bool,
+    ) -> io::Result<()> {
+        let loaded = &self.loaded;
+        if let Some(damage) = loaded.damage.first() {
+            return Err(io::Error::other(damage.to_string()));
+        }
+        if !has_differences(loaded) {
+            return Ok(());
+        }
+        loaded.repair(directory)?;
+
+        // The store moves to the last entry of the snapshot that the directory will have.
+        let (base, time_ms) = match &loaded.snapshot {
+            Some(snapshot) => (snapshot.name.last.index, snapshot.name.time_ms),
+            None => (0, 0),
+        };
+        let behind = || loaded.entries_behind_snapshot();
+        let last = choose_snapshot_index(behind(), max_expanded_bytes).unwrap_or(base);
+        for (_, entry) in behind().take_while(|(index, _)| *index <= last) {
+            self.apply(entry)?;
+        }
+
+        let (description, mut state) = (loaded.describe(last), self.store.snapshot());
+        let mut write_snapshot =
+            |time_ms| self.write_snapshot(directory, &description, &mut state, time_ms, compress);
+        if last > base {
+            write_snapshot(time_ms + 1)?;
+        }
+
+        // The entries that the snapshot has stay for lagging members, unless they have differences.
+        let mut covered = (loaded.first_index()..=last).zip(loaded.entries());
+        let drops_covered = covered.any(|(_, entry)| size_as_pages(entry).is_some());
+        let first_kept = if drops_covered {
+            last + 1
+        } else {
+            loaded.first_index()
+        };
+        loaded.rewrite_from(directory, first_kept, |index, entry| {
+            if index <= last {
+                return Ok(None);
+            }
+            self.apply(entry)?;
+            self.with_whole_pages(entry)
+        })?;
+
+        // Without its log, the older snapshot cannot replace a damaged newer one. A copy can.
+        if drops_covered {
+            snapshot::remove_old_files(directory, last)?;
+            match write_snapshot(time_ms + 2) {
+                Ok(()) => snapshot::remove_old_files(directory, last)?,
+                Err(reason) => tracing::warn!("the last snapshot has no copy: {reason}"),
+            }
+        }
+        Ok(())
+    }
+
+    fn apply(&self, entry: &Entry) -> io::Result<()> {
+        if entry.kind == EntryKind::Command {
+            self.store.apply(&entry.data)?;
+        }
+        Ok(())
+    }
+
+    /// The data of the entry that was applied last, if that has differences.
+    fn with_whole_pages(&self, entry: &Entry) -> io::Result<Option<Vec<u8>>> {
+        if entry.kind != EntryKind::Command {
+            return Ok(None);
+        }
+        let whole = self.store.with_whole_pages(&entry.data)?;
+        whole.map(|entry| entry.to_bytes()).transpose()
+    }
+
+    fn write_snapshot(
+        &self,
+        directory: &dyn Directory,
+        description: &Description,
+        state: &mut Snapshot,
+        time_ms: u64,
+        compress: bool,
+    ) -> io::Result<()> {
+        let root;
+        let content: &dyn Content = if self.store.page_file().is_used() {
+            root = self.store.checkpoint(state)?;
+            format_mark::set(directory, Mark::PageFile)?;
+            &root
+        } else {
+            state
+        };
+
+        snapshot::write(directory, description, time_ms, |name| {
+            snapshot::write_data(directory, name, content, compress)
+        })
+    }
+}
+
+impl Host for Bystander {
+    fn entry_ready(&self) {}
+
+    fn may_grow(&self) -> bool {
+        true
+    }
+
+    fn has_room(&self, _bytes: u64, _grows: bool) -> bool {
+        true
+    }
+}
+
+/// The entry up to which a new snapshot should replace these entries; `None` if none should.
+///
+/// A snapshot may have only committed entries, and the disk does not record which those are. But a
+/// database has one entry on its way at a time, and a new leader first commits all that it has. So
+/// each entry proves that the previous one of its database is committed.
+fn choose_snapshot_index<'a>(
+    entries: impl Iterator<Item = (u64, &'a Entry)>,
+    max_expanded_bytes: u64,
+) -> Option<u64> {
+    let (mut committed, mut expanded) = (None, 0);
+    let mut unproven = BTreeMap::new();
+
+    for (index, entry) in entries.filter(|(_, entry)| entry.kind == EntryKind::Command) {
+        let Some(summary) = summarize_entry(&entry.data) else {
+            continue;
+        };
+        committed = committed.max(unproven.remove(&summary.database));
+
+        // An entry with whole pages may come from upstream, of whose leaders less is known.
+        if let Some(bytes) = size_as_pages(entry) {
+            unproven.insert(summary.database, index);
+            expanded += bytes;
+        }
+    }
+    committed.filter(|_| expanded > max_expanded_bytes)
+}
+
+/// `None` for an entry without differences.
+fn size_as_pages(entry: &Entry) -> Option<u64> {
+    match entry.kind {
+        EntryKind::Command => expanded_bytes(&entry.data),
+        EntryKind::Barrier | EntryKind::Members => None,
+    }
+}
