@@ -5,7 +5,9 @@ compressed snapshots. `killed` is three nodes that were killed at once while fou
 writing; `facts.json` has the number of acknowledged writes of each client. Since 8937a087, the
 database `work` has jobs, leases and a change feed, and `facts.json` has a cursor of that feed.
 `format2` is the cluster of 8937a087, killed after its data had moved to the page file. `paged` had
-the page file from its start. The jobs are dated years back, so that they are due on any clock.
+the page file from its start. `format3` is the cluster `a7e9b047-killed`, continued by ef7e726e and
+killed again: behind its snapshots are entries with differences, in all encodings. The jobs are
+dated years back, so that they are due on any clock.
 """
 
 import hashlib
@@ -32,6 +34,7 @@ FORMAT_1 = [
     "a7e9b047-killed",
 ]
 FORMAT_2 = ["format2-killed", "a7e9b047-paged-killed"]
+FORMAT_3 = ["format3-killed"]
 
 PEOPLE = [
     (1, "Ada", -(2**63), 5e-324, b""),
@@ -105,7 +108,7 @@ def check_work(work):
 @pytest.mark.needs("ip", "xz")
 @pytest.mark.parametrize(
     ("name", "threshold_bytes"),
-    [*product(FORMAT_1, [0, 128 << 20]), *product(FORMAT_2, [128 << 20])],
+    [*product(FORMAT_1 + FORMAT_3, [0, 128 << 20]), *product(FORMAT_2, [128 << 20])],
 )
 def test_stored_directory_opens_whole(name, threshold_bytes, tmp_path):
     # The Python of `make test-musl` has no lzma.

@@ -1,0 +1,207 @@
+"""The log has differences of pages while a node runs, and whole pages for older versions."""
+
+import struct
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import dqlite
+from dqlite.testing import Cluster
+
+PAGE_BYTES = 4096
+MAX_EXPANDED_BYTES = 8 << 20
+"""A stop replaces a log by a snapshot if its differences expand to more."""
+DIFFERENCES = b"\x01\x81"
+"""The first bytes of an entry with differences."""
+OPTIONS = {"restart": "never", "on_damage": "fail", "stop_timeout": 120}
+UPDATE = "UPDATE t SET n = n + 1"
+
+
+def read_segment(path):
+    """Return the data of the entries in a segment."""
+    content, offset, entries = path.read_bytes(), 8, []
+    # A batch has two checksums, the number of its entries, their headers, and their data.
+    while count := int.from_bytes(content[offset + 8 : offset + 16], "little"):
+        headers = content[offset + 16 : offset + 16 * (count + 1)]
+        offset += 16 + len(headers)
+        for (size,) in struct.iter_unpack("<12xI", headers):
+            entries.append(content[offset : offset + size])
+            offset += size + -size % 8
+    return entries
+
+
+def read_log(node):
+    directory = Path(node.data_dir)
+    segments = sorted([*directory.glob("[0-9]*-[0-9]*"), *directory.glob("open-*")])
+    return [entry for segment in segments for entry in read_segment(segment)]
+
+
+def differences(node):
+    return [entry for entry in read_log(node) if entry.startswith(DIFFERENCES)]
+
+
+def has_mark(node):
+    return (Path(node.data_dir) / "info.yaml").read_text().startswith("format 3")
+
+
+def snapshot_indexes(node):
+    return [int(path.name.split("-")[2]) for path in Path(node.data_dir).glob("snapshot-*.meta")]
+
+
+def run_tool(name, node):
+    words = [sys.executable, "-m", "dqlite", name, node.data_dir]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=120, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def create_table(conn, rows):
+    """Give each row its own page, and a number whose size an update does not change."""
+    conn.execute("CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER, padding BLOB)")
+    conn.executemany("INSERT INTO t VALUES (?, 1000, zeroblob(3000))", [(n,) for n in range(rows)])
+
+
+def update(conn, times):
+    for _ in range(times):
+        conn.execute(UPDATE)
+
+
+def update_until_differences(conn, leader, until):
+    """Return the number of updates. A leader writes whole pages until all members have answered."""
+    updates = 0
+
+    def has_differences():
+        nonlocal updates
+        conn.execute(UPDATE)
+        updates += 1
+        return read_log(leader)[-1].startswith(DIFFERENCES)
+
+    until(has_differences)
+    return updates
+
+
+def check_rows(node, rows, updates):
+    """The node must be the leader, which answers from its own copy."""
+    with node.connect("app") as conn:
+        found = [tuple(row) for row in conn.fetch("SELECT * FROM t ORDER BY id")]
+        assert found == [(n, 1000 + updates, bytes(3000)) for n in range(rows)]
+        assert conn.fetchval("PRAGMA integrity_check") == "ok"
+
+
+def with_whole_pages(cluster, node):
+    """Replace a node that does not run by one with the option, and return that."""
+    node.close()
+    options = {"cluster": cluster.addresses, "whole_pages": True, **OPTIONS}
+    other = dqlite.Node(node.address, node.data_dir, **options)
+    cluster.nodes[cluster.nodes.index(node)] = other
+    return other
+
+
+def log_growth(cluster, conn, updates):
+    """Return the bytes that so many updates add to the log of the leader."""
+    leader = cluster.leader()
+    before = sum(map(len, read_log(leader)))
+    update(conn, updates)
+    return sum(map(len, read_log(leader))) - before
+
+
+@pytest.mark.cluster
+def test_updates_of_one_number_add_far_less_than_their_pages(tmp_path, until):
+    with Cluster(tmp_path, **OPTIONS) as cluster, dqlite.connect(cluster.url("app")) as conn:
+        create_table(conn, rows=1)
+        update_until_differences(conn, cluster.leader(), until)
+
+        # A member that answers late causes whole pages for a while, so one series must show it.
+        until(lambda: 0 < log_growth(cluster, conn, 200) < 200 * PAGE_BYTES / 10)
+
+
+@pytest.mark.cluster
+def test_updates_add_whole_pages_if_one_member_has_the_option(tmp_path):
+    cluster = Cluster(tmp_path, **OPTIONS)
+    member = with_whole_pages(cluster, cluster.nodes[-1])
+    with cluster, dqlite.connect(cluster.url("app")) as conn:
+        if cluster.leader() is member:
+            cluster.flip_leader()
+        create_table(conn, rows=1)
+
+        assert log_growth(cluster, conn, 200) >= 200 * PAGE_BYTES
+        assert not has_mark(member)
+        assert not differences(member)
+
+
+def test_convert_after_a_kill_removes_mark_and_differences(tmp_path):
+    with Cluster(tmp_path, size=1, **OPTIONS) as cluster:
+        with dqlite.connect(cluster.url("app")) as conn:
+            create_table(conn, rows=5)
+            update(conn, 20)
+        node = cluster.kill()
+    assert has_mark(node)
+    assert differences(node)
+    run_tool("doctor", node)
+
+    run_tool("convert", node)
+    assert not has_mark(node)
+    assert not differences(node)
+    with dqlite.Node(node.address, node.data_dir, **OPTIONS) as again:
+        check_rows(again, rows=5, updates=20)
+
+
+@pytest.mark.parametrize("threshold_bytes", [128 << 20, 0], ids=["memory", "page_file"])
+@pytest.mark.parametrize(("rows", "is_long"), [(2, False), (100, True)], ids=["short", "long"])
+def test_clean_stop_leaves_no_mark_and_no_differences(
+    rows, is_long, threshold_bytes, tmp_path, until
+):
+    with Cluster(tmp_path, size=1, page_file_threshold_bytes=threshold_bytes, **OPTIONS) as cluster:
+        (node,) = cluster.nodes
+        with node.connect("app") as conn:
+            create_table(conn, rows)
+            if threshold_bytes == 0:
+                # A snapshot in the background moves the data. The updates must be behind it.
+                until(lambda: snapshot_indexes(node))
+            update(conn, 25)
+        pages = sum(int.from_bytes(entry[4:8], "little") for entry in differences(node))
+        assert pages > 0
+        assert (pages * PAGE_BYTES > MAX_EXPANDED_BYTES) == is_long
+        assert has_mark(node)
+        last_snapshot = max(snapshot_indexes(node), default=0)
+
+        node.stop()
+        assert not has_mark(node)
+        assert not differences(node)
+        assert (Path(node.data_dir) / "pages").exists() == (threshold_bytes == 0)
+        if is_long:
+            snapshot, copy = snapshot_indexes(node)
+            assert snapshot == copy > last_snapshot
+            assert sum(map(len, read_log(node))) < MAX_EXPANDED_BYTES
+
+        node.start()
+        node.wait_ready()
+        check_rows(node, rows, updates=25)
+
+
+@pytest.mark.cluster
+def test_member_that_returns_with_whole_pages_catches_up(tmp_path, until):
+    with Cluster(tmp_path, **OPTIONS) as cluster, dqlite.connect(cluster.url("app")) as conn:
+        create_table(conn, rows=5)
+        leader = cluster.leader()
+        member = next(node for node in cluster.nodes if node is not leader)
+        updates = update_until_differences(conn, leader, until)
+        until(lambda: has_mark(member))
+
+        member.stop()
+        update(conn, 20)
+        member = with_whole_pages(cluster, member)
+        member.start()
+        member.wait_ready()
+        update(conn, 1)
+
+        def leads():
+            with cluster.client() as client:
+                client.transfer(member.id)
+            return cluster.leader() is member
+
+        until(lambda: cluster.leader() is member or leads())
+        check_rows(member, rows=5, updates=updates + 21)
+        assert not has_mark(member)
+        assert not differences(member)
