@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::io;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -95,6 +95,8 @@ pub struct Store {
     /// What a failed attempt to catch up has fetched.
     pub(crate) partial_copy: Mutex<Option<Snapshot>>,
     pub(crate) mismatch_alarm: MismatchAlarm,
+    /// How often the damage was taken for a repair.
+    pub(crate) repair_rounds: AtomicU64,
     /// The pages of each database that an [`Expansion`] has counted since the last checkpoint.
     counted_pages: Mutex<BTreeMap<Vec<u8>, HashSet<u32>>>,
 }
@@ -153,6 +155,7 @@ impl Store {
             has_outdated_root: AtomicBool::new(false),
             partial_copy: Mutex::default(),
             mismatch_alarm: MismatchAlarm::default(),
+            repair_rounds: AtomicU64::new(0),
             counted_pages: Mutex::default(),
         }
     }

@@ -17,7 +17,8 @@ from dqlite.testing import Cluster
 
 @pytest.fixture
 def alone(tmp_path):
-    with Cluster(tmp_path, size=1, restart="never", auto_recovery=False) as cluster:
+    options = {"restart": "never", "auto_recovery": False, "snapshot_threshold": 1024}
+    with Cluster(tmp_path, size=1, **options) as cluster:
         yield cluster
 
 
@@ -50,9 +51,12 @@ def test_node_starts_after_a_commit_that_ends_just_before_a_block(alone):
     assert query_after_start(*alone.addresses, crash(alone), "select length(v) from t") == size
 
 
-def test_torn_first_write_of_a_segment_is_dropped(alone):
+def test_torn_first_write_of_a_segment_is_dropped(alone, tmp_path, until):
     with dqlite.connect(alone.url("app")) as conn:
-        conn.execute("create table t as select zeroblob(100000) as v")
+        # A log that is as large as the data would get a snapshot, which closes the segment.
+        conn.execute("create table earlier as select zeroblob(10000000)")
+        until(lambda: list(tmp_path.glob("n1/snapshot-*[0-9]")))
+        conn.execute("create table t as select randomblob(100000) as v")
         conn.execute("insert into t values (randomblob(8340000))")
     directory = crash(alone)
     for path in directory.glob("open-*"):

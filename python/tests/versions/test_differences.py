@@ -180,6 +180,31 @@ def test_clean_stop_leaves_no_mark_and_no_differences(
         check_rows(node, rows, updates=25)
 
 
+def test_clean_stop_keeps_a_page_whose_old_content_is_damaged(tmp_path, until):
+    options = {"page_file_threshold_bytes": 1 << 20, "page_cache_bytes": 1 << 16, **OPTIONS}
+    with Cluster(tmp_path, size=1, **options) as cluster:
+        (node,) = cluster.nodes
+        with node.connect("app") as conn:
+            conn.execute("CREATE TABLE t AS SELECT 'the balance' AS name, 1000 AS n")
+            conn.execute("CREATE TABLE large AS SELECT randomblob(3000000) AS v")
+            until(lambda: snapshot_indexes(node))
+            update(conn, 2)
+            # Other pages take the place of the old one in the cache.
+            for _ in range(4):
+                conn.fetchval("SELECT length(hex(v)) FROM large")
+
+        path = Path(node.data_dir) / "pages"
+        with path.open("r+b") as pages:
+            pages.seek(path.read_bytes().index(b"the balance"))
+            pages.write(b"T")
+
+        node.stop()
+        assert not has_mark(node)
+        node.start()
+        with node.connect("app") as conn:
+            assert conn.fetchval("SELECT n FROM t") == 1002
+
+
 @pytest.mark.cluster
 def test_member_that_returns_with_whole_pages_catches_up(tmp_path, until):
     with Cluster(tmp_path, **OPTIONS) as cluster, dqlite.connect(cluster.url("app")) as conn:

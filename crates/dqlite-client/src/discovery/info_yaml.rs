@@ -5,7 +5,8 @@
 pub const FORMAT_2_MARK: &str = " in format 2";
 /// The first line while the log may have entries with differences. It is no valid YAML.
 #[doc(hidden)]
-pub const DIFFERENCES_MARK: &str = "format 3: older versions need: dqlite convert\n";
+pub const DIFFERENCES_MARK: &str =
+    "format 3: for a downgrade: run dqlite convert of 0.2.0 or later\n";
 
 /// The identity of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]

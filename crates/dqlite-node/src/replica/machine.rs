@@ -131,8 +131,9 @@ impl Machine {
         }
 
         let (max_bytes, compress) = (self.host.sizes.segment_bytes, self.compresses_snapshots);
+        let (directory, states) = (&*self.directory, self.store.snapshot());
         let rewrite =
-            || whole_pages::rewrite_log(&*self.directory, &self.page_file, max_bytes, compress);
+            || whole_pages::rewrite_log(directory, &self.page_file, &states, max_bytes, compress);
         let space = &self.host.space;
         space.store_snapshot(&self.store, self.store.bytes(), &rewrite)
     }

@@ -29,7 +29,8 @@ const DATA_PARTS: u64 = 4;
 const MAX_LOG_BYTES: u64 = 32 * MIB;
 /// The log between two checkpoints does not exceed this part of the memory limit.
 const LOG_PARTS: u64 = 16;
-/// The changed pages take the same part, up to this size.
+/// The changed pages take as much as the log, or half of that part, up to this size. A failed
+/// checkpoint then still has the other half, before the log counts as full.
 const MAX_CHANGED_BYTES: u64 = 128 * MIB;
 /// Less log is not worth the syncs of a snapshot, however small the data is.
 const MIN_LOG_BYTES: u64 = 4 * MIB;
@@ -96,7 +97,7 @@ impl Sizes {
             threshold_bytes: extra.page_file_threshold_bytes.unwrap_or(default_threshold),
             cache_bytes: (extra.page_cache_bytes.or(data_bytes)).unwrap_or(UNLIMITED_CACHE_BYTES),
             log_bytes: log_bytes.min(MAX_LOG_BYTES),
-            changed_bytes: log_bytes.min(MAX_CHANGED_BYTES),
+            changed_bytes: (log_bytes / 2).clamp(log_bytes.min(MAX_LOG_BYTES), MAX_CHANGED_BYTES),
             after_entries: config.snapshot_threshold.min(max_entries),
             keep_entries: config.snapshot_trailing.min(max_entries.saturating_mul(2)),
             pause_bytes,

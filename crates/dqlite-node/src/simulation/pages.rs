@@ -9,8 +9,10 @@ use dqlite_store::{BlockRequest, CheckPosition, Repair, Snapshot, State};
 
 use super::World;
 use super::disk::Disk;
+use super::scenario::Versions;
 use crate::replica::machine::Machine;
 use crate::storage::convert::{convert, remove_differences};
+use crate::storage::format_mark::{self, Mark};
 use crate::storage::raft_log;
 
 impl World {
@@ -86,10 +88,34 @@ impl World {
             .and_then(|loaded| convert(&*directory, loaded.snapshot));
         disk.heal();
         disk.lose_power();
+        if self.scenario.versions != Versions::Older && self.random.bool() {
+            self.complete_conversion(server, &directory);
+        }
         if converted.is_ok() {
             assert!(!disk.files().contains_key(names::PAGES));
             // An older copy has roots of another page file.
             self.servers[server].disk.old_copy = None;
+        }
+    }
+
+    /// Removes the differences once more. No segment may remain beside its rewritten successor.
+    fn complete_conversion(&self, server: usize, directory: &Arc<dyn Directory>) {
+        let disk = &self.servers[server].disk;
+        let is_marked = format_mark::is_set(&**directory, Mark::Differences);
+        if disk.has_bad_old_roots || !is_marked.expect("the disk is in memory") {
+            return;
+        }
+
+        let loaded = raft_log::load(directory).expect("the disk is in memory");
+        remove_differences(directory, loaded, self.scenario.segment_bytes)
+            .expect("a second run completes the conversion");
+
+        let mut end = 0;
+        for name in names::segments(&directory.list().expect("the disk is in memory")) {
+            if let names::SegmentName::Closed(first, last) = name {
+                assert!(first > end, "{name} overlaps another segment");
+                end = last;
+            }
         }
     }
 }

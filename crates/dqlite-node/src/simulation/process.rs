@@ -81,6 +81,23 @@ pub(super) struct HostState {
     pub(super) substitutions: u64,
 }
 
+impl HostState {
+    fn new(now: Duration) -> Self {
+        Self {
+            now,
+            clock: RaftClock::new(),
+            read_at: now,
+            view: View::default(),
+            heard: BTreeMap::new(),
+            excused: BTreeMap::new(),
+            fetches: Vec::new(),
+            fitness: DiskFitness::Sound,
+            failure: None,
+            substitutions: 0,
+        }
+    }
+}
+
 /// A snapshot that the node wants from its leader.
 pub(super) struct Fetch {
     pub(super) leader: Peer,
@@ -121,21 +138,9 @@ impl Process {
             disk.check_mark(&own);
         }
 
-        let state = Mutex::new(HostState {
-            now,
-            clock: RaftClock::new(),
-            read_at: now,
-            view: View::default(),
-            heard: BTreeMap::new(),
-            excused: BTreeMap::new(),
-            fetches: Vec::new(),
-            fitness: DiskFitness::Sound,
-            failure: None,
-            substitutions: 0,
-        });
         let host = Arc::new(SimulatedHost {
             origin,
-            state,
+            state: Mutex::new(HostState::new(now)),
             machine: Arc::clone(&machine),
         });
         let config = Config {

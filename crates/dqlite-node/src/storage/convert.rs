@@ -13,7 +13,7 @@ use dqlite_log::{
     Directory, EntryKind, Loaded, LoadedSnapshot, SEGMENT_BYTES, SystemDirectory, is_lack_of_space,
     snapshot,
 };
-use dqlite_store::PageFile;
+use dqlite_store::{PageFile, Snapshot};
 
 use super::format_mark::{self, Mark};
 use super::inspection::{claim, give_to_owner};
@@ -63,16 +63,23 @@ pub(crate) fn remove_differences(
     loaded: Loaded<CheckedSnapshot>,
     max_expanded_bytes: u64,
 ) -> io::Result<Loaded<CheckedSnapshot>> {
-    if !whole_pages::has_differences(&loaded) {
-        format_mark::clear(&**directory, Mark::Differences)?;
+    let is_marked = format_mark::is_set(&**directory, Mark::Differences)?;
+    if !is_marked && !whole_pages::has_differences(&loaded) {
         return Ok(loaded);
     }
     drop(loaded);
 
     directory.remove(RESERVE)?;
+    let no_states = Snapshot::default();
     let page_file = Arc::new(PageFile::new(Arc::clone(directory), CACHE_BYTES));
-    whole_pages::rewrite_log(&**directory, &page_file, max_expanded_bytes, true)
-        .map_err(|it| with_advice(&it))?;
+    whole_pages::rewrite_log(
+        &**directory,
+        &page_file,
+        &no_states,
+        max_expanded_bytes,
+        true,
+    )
+    .map_err(|it| with_advice(&it))?;
     raft_log::load(directory)
 }
 

@@ -16,12 +16,12 @@
 //! other members notice nothing, and a crash in any step loses nothing.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, Read};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use dqlite_log::snapshot::{self, Content, Description};
-use dqlite_log::{Directory, Entry, EntryKind, Loaded};
+use dqlite_log::{Directory, Entry, EntryKind, Loaded, is_lack_of_space};
 use dqlite_raft::WholeEntries;
 use dqlite_store::{Host, PageFile, Settings, Snapshot, Store, expanded_bytes, summarize_entry};
 
@@ -45,21 +45,24 @@ pub(crate) fn has_differences<T>(loaded: &Loaded<T>) -> bool {
 /// Rewrites the log of a directory whose raft does not run, and removes the directory's mark.
 ///
 /// A log whose differences expand to more than `max_expanded_bytes` is replaced by a snapshot. A
-/// node passes its own page file, because its other threads may still write to that file.
+/// node passes its own page file, because its other threads may still write to that file. It also
+/// passes its `last_states`, which may have the last copy of a page whose old content is damaged.
 pub(crate) fn rewrite_log(
     directory: &dyn Directory,
     page_file: &Arc<PageFile>,
+    last_states: &Snapshot,
     max_expanded_bytes: u64,
     compress: bool,
 ) -> io::Result<()> {
     let rewrite = |max_expanded_bytes| {
-        Replay::load(directory, page_file)?.rewrite(directory, max_expanded_bytes, compress)
+        let replay = Replay::load(directory, page_file)?;
+        replay.rewrite(directory, last_states, max_expanded_bytes, compress)
     };
 
     // The old page of an early entry may be lost, while a later entry has replaced that page or
     // dropped its database. A snapshot needs only the last content of each page.
     match rewrite(max_expanded_bytes) {
-        Err(reason) if reason.kind() == ErrorKind::InvalidData => rewrite(0)?,
+        Err(reason) if !is_lack_of_space(&reason) => rewrite(0)?,
         result => result?,
     }
     format_mark::clear(directory, Mark::Differences)
@@ -119,6 +122,7 @@ impl Replay {
     fn rewrite(
         &self,
         directory: &dyn Directory,
+        last_states: &Snapshot,
         max_expanded_bytes: u64,
         compress: bool,
     ) -> io::Result<()> {
@@ -126,10 +130,13 @@ impl Replay {
         if let Some(damage) = loaded.damage.first() {
             return Err(io::Error::other(damage.to_string()));
         }
+
+        // The repair comes first. An earlier attempt may have left `5-9` with differences beside
+        // its successor `7-9`. This loader ignores `5-9`, but an older one takes it for damage.
+        loaded.repair(directory)?;
         if !has_differences(loaded) {
             return Ok(());
         }
-        loaded.repair(directory)?;
 
         // The store moves to the last entry of the snapshot that the directory will have.
         let (base, time_ms) = match &loaded.snapshot {
@@ -141,6 +148,7 @@ impl Replay {
         for (_, entry) in behind().take_while(|(index, _)| *index <= last) {
             self.apply(entry)?;
         }
+        self.take_pages_from(last_states);
 
         let (description, mut state) = (loaded.describe(last), self.store.snapshot());
         let mut write_snapshot =
@@ -162,7 +170,10 @@ impl Replay {
                 return Ok(None);
             }
             self.apply(entry)?;
-            self.with_whole_pages(entry)
+            self.with_whole_pages(entry).or_else(|_| {
+                self.take_pages_from(last_states);
+                self.with_whole_pages(entry)
+            })
         })?;
 
         // Without its log, the older snapshot cannot replace a damaged newer one. A copy can.
@@ -181,6 +192,15 @@ impl Replay {
             self.store.apply(&entry.data)?;
         }
         Ok(())
+    }
+
+    fn take_pages_from(&self, last_states: &Snapshot) {
+        let others: BTreeMap<_, _> = last_states.databases().collect();
+        for (name, state) in self.store.snapshot().databases() {
+            if let Some(other) = others.get(name) {
+                state.take_pages_from(other);
+            }
+        }
     }
 
     /// The data of the entry that was applied last, if that has differences.

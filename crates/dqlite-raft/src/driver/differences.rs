@@ -20,6 +20,7 @@ use dqlite_log::message::{AppendEntries, Message};
 use dqlite_log::{Entry, EntryKind};
 
 use super::{Call, Driver};
+use crate::followers::Follower;
 use crate::interface::{Differences, WholeEntries};
 use crate::status::{Peer, Role};
 
@@ -66,7 +67,7 @@ impl Driver {
             let answering = followers
                 .get(&member.id)
                 .filter(|it| it.has_answered_within(self.config.election_timeout, now));
-            let differences = answering.and_then(|follower| follower.differences());
+            let differences = answering.and_then(Follower::differences);
             common = common.min(differences.unwrap_or(Differences::Refused));
         }
         common

@@ -35,6 +35,8 @@ pub struct Damage {
     state: State,
     /// Why the page file, or that inner node, could not be read when the damage was taken.
     file_error: Option<String>,
+    /// The number of the call of [`Store::take_damage`], from 1.
+    round: u64,
 }
 
 /// The result of [`Store::repair`].
@@ -165,6 +167,7 @@ impl Store {
             return found;
         }
 
+        let round = self.repair_rounds.fetch_add(1, Ordering::Relaxed) + 1;
         let noted = self.page_file.take_damaged();
         let file_error = LazyCell::new(|| {
             let probed = self.page_file.is_used().then(|| self.page_file.probe());
@@ -177,6 +180,7 @@ impl Store {
                 position,
                 block,
                 state: state.clone(),
+                round,
             };
             if state.has_lost_first_page() {
                 found.push(damage(TreePosition::of_page(1), None));
@@ -252,7 +256,9 @@ impl Store {
             self.page_file.note_damage(block);
         }
         if matches!(repair, Repair::Unreadable(_)) {
-            damage.state.count_failed_round(damage.position);
+            damage
+                .state
+                .count_failed_round(damage.round, damage.position);
         }
         repair
     }

@@ -154,13 +154,13 @@ mod tests {
         moved.copy_within(10..3000, 12);
 
         for (new, encoding, max_bytes) in [
-            (old, Encoding::Runs, 0),
-            (one_number, Encoding::Runs, 12),
-            (moved, Encoding::Lz4, 100),
-            (random_page(2), Encoding::Whole, PAGE_BYTES),
+            (&old, Encoding::Runs, 0),
+            (&one_number, Encoding::Runs, 12),
+            (&moved, Encoding::Lz4, 100),
+            (&random_page(2), Encoding::Whole, PAGE_BYTES),
         ] {
             let mut encoder = Encoder::default();
-            let difference = encoder.encode(&old, &new, Effort::Full);
+            let difference = encoder.encode(&old, new, Effort::Full);
             assert_eq!(difference.encoding, encoding);
             assert!(difference.bytes.len() <= max_bytes, "{difference:?}");
         }

@@ -16,7 +16,8 @@
 
 use std::io::{self, ErrorKind};
 use std::mem;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use super::{Content, State};
@@ -28,8 +29,8 @@ use crate::sync::lock;
 
 /// The memory of an unresolved difference, without its bytes.
 pub(crate) const OVERHEAD_BYTES: u64 = 128;
-/// A read error of an old page counts as damage once so many rounds of repairs have met it.
-const LASTING_ROUNDS: u32 = 8;
+/// A read error of an old page is damage once so many rounds of repairs in a row have met it.
+const LASTING_ROUNDS: u64 = 8;
 
 /// What an entry does to one page.
 pub(crate) enum PageChange<'a> {
@@ -68,8 +69,8 @@ enum Source {
 /// What all differences of a chain share.
 struct Chain {
     has_mismatch: AtomicBool,
-    /// The rounds of repairs that could not read the old page.
-    failed_rounds: AtomicU32,
+    /// The numbers of the last rounds of repairs in a row that could not read the old page.
+    failed_rounds: Mutex<Range<u64>>,
     alarm: MismatchAlarm,
 }
 
@@ -125,6 +126,19 @@ impl State {
         numbers
     }
 
+    /// Resolves each difference that cannot be applied with the page of another state, if that page
+    /// has the checksum of the difference.
+    pub fn take_pages_from(&self, other: &Self) {
+        for (number, _, unresolved) in self.differences() {
+            if unresolved.resolve(number, self.base.as_deref()).is_err()
+                && let Ok(Some(page)) = other.page(number)
+                && page_checksum(number, &page) == unresolved.checksum
+            {
+                let _earlier = mem::replace(&mut *lock(&unresolved.source), Source::Resolved(page));
+            }
+        }
+    }
+
     /// The pages whose differences are known to give a wrong checksum.
     pub(crate) fn mismatched_pages(&self) -> Vec<u32> {
         let mut numbers = Vec::new();
@@ -145,15 +159,21 @@ impl State {
         }
     }
 
-    /// Records that a round of repairs could not read the stored block in this position.
+    /// Records that this round of repairs could not read the stored block in this position.
     ///
     /// Without this count, a bad sector below a difference would stop the checkpoints of all
     /// databases for as long as no peer supplies the page.
-    pub(crate) fn count_failed_round(&self, position: TreePosition) {
+    pub(crate) fn count_failed_round(&self, round: u64, position: TreePosition) {
         for (number, _, unresolved) in self.differences() {
             if position.covers(TreePosition::of_page(number)) {
-                let failed_rounds = &unresolved.chain.failed_rounds;
-                failed_rounds.fetch_add(1, Ordering::Relaxed);
+                // The copies of a database share their chains, so a round can come here twice.
+                let mut failed = lock(&unresolved.chain.failed_rounds);
+                let first = if round > failed.end {
+                    round
+                } else {
+                    failed.start
+                };
+                *failed = first..round + 1;
             }
         }
     }
@@ -197,7 +217,7 @@ impl State {
             Source::Earlier(earlier) => Arc::clone(&earlier.chain),
             Source::Base | Source::Mismatch => Arc::new(Chain {
                 has_mismatch: AtomicBool::new(false),
-                failed_rounds: AtomicU32::new(0),
+                failed_rounds: Mutex::default(),
                 alarm: Arc::clone(alarm),
             }),
         };
@@ -226,7 +246,7 @@ impl Unresolved {
             match (source, base) {
                 (Source::Resolved(page), _) => break page,
                 (Source::Earlier(earlier), _) => {
-                    newest_first.push(mem::replace(&mut next, earlier))
+                    newest_first.push(mem::replace(&mut next, earlier));
                 }
                 (Source::Base, Some(base)) => {
                     newest_first.push(next);
@@ -262,7 +282,8 @@ impl Unresolved {
     }
 
     fn read_old_page(&self, number: u32, base: &Tree) -> io::Result<Page> {
-        let is_lasting = self.chain.failed_rounds.load(Ordering::Relaxed) >= LASTING_ROUNDS;
+        let failed = lock(&self.chain.failed_rounds).clone();
+        let is_lasting = failed.end - failed.start >= LASTING_ROUNDS;
         match base.page(number) {
             Err(reason) if is_lasting => Err(io::Error::new(ErrorKind::InvalidData, reason)),
             read => read,

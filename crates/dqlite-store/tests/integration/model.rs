@@ -64,7 +64,7 @@ impl Model {
                 _ => Node::paged(&SimulatedDirectory::new(seed)),
             };
             let differences = &node.raft.writes_differences;
-            differences.store(seed % 5 > 0, Ordering::SeqCst);
+            differences.store(!seed.is_multiple_of(5), Ordering::SeqCst);
             let reader = node.reader();
             (node, reader)
         };

@@ -4,7 +4,7 @@ use std::fs;
 
 use dqlite_proto::{RequestKind, Value};
 
-use super::{Cost, Row, TestBed};
+use super::{Cost, Fixture, Row, TestBed};
 use crate::raw_client::Answer;
 
 pub(super) const ROWS: &[Row] = &[
@@ -28,7 +28,11 @@ pub(super) const ROWS: &[Row] = &[
         "P13",
         "names that cannot be opened, then 3000 writes",
         bad_names,
-    ),
+    )
+    .on(Fixture {
+        snapshots: Some((1024, 8192)),
+        ..Fixture::ONE
+    }),
     Row::new("P14", "OPEN of 2000 names", many_names),
     Row::new(
         "P15",

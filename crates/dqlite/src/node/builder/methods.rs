@@ -215,9 +215,26 @@ mod tests {
             .http_hosts(["db.example"])
     }
 
+    fn with_storage_options() -> NodeBuilder {
+        with_http_options()
+            .snapshot_threshold(8)
+            .snapshot_trailing(8)
+            .snapshot_trailing_strategy(TrailingStrategy::Dynamic)
+            .snapshot_compression(false)
+            .copy_above_bytes(65_536)
+            .copy_bytes_per_second(1)
+            .memory_limit_bytes(1)
+            .page_file_threshold_bytes(1)
+            .page_cache_bytes(65_536)
+            .whole_pages(true)
+            .block_size_bytes(4096)
+            .auto_recovery(false)
+            .on_damage(OnDamage::Fail)
+    }
+
     /// Returns a builder with a valid value of every option that can stand beside certificates.
     fn with_all_options() -> NodeBuilder {
-        with_http_options()
+        with_storage_options()
             .cluster(["h:1", "i:1"])
             .initial_state(InitialState::New)
             .bind_address("*:1")
@@ -235,19 +252,6 @@ mod tests {
             .network_latency(Duration::from_millis(5))
             .busy_timeout(SECOND)
             .group_commit(true)
-            .snapshot_threshold(8)
-            .snapshot_trailing(8)
-            .snapshot_trailing_strategy(TrailingStrategy::Dynamic)
-            .snapshot_compression(false)
-            .copy_above_bytes(65_536)
-            .copy_bytes_per_second(1)
-            .memory_limit_bytes(1)
-            .page_file_threshold_bytes(1)
-            .page_cache_bytes(65_536)
-            .whole_pages(true)
-            .block_size_bytes(4096)
-            .auto_recovery(false)
-            .on_damage(OnDamage::Fail)
             .worker_threads(4)
             .tls("/c", "/k", "/a")
             .tls_server_name("db")
