@@ -48,8 +48,6 @@ def writers(bench: Bench) -> None:
         sides[FLOOR, "1 writer"] = partial(bench.rust, "floor", str(directory(stack)))
         taken = bench.in_turns(sides)
     bench.grid("writers", "single inserts", taken, rate_and_latency)
-    most = digits(taken[OURS, "64 writers"]["per_second"], " per second")
-    bench.headlines["single-row inserts from 64 clients, each committed by a majority"] = most
     for other in bench.others:
         for column, limit in {"8 writers": 1.3, SPREAD: 1.3, "64 writers": 1.15}.items():
             bench.faster(taken, (OURS, column), other, limit)
@@ -85,8 +83,6 @@ def transactions(bench: Bench) -> None:
         for side, one in taken.items()
     ]
     bench.table("transactions", ["64 clients", "sent as", "transactions/s", "median", "p99"], rows)
-    rate = digits(taken[OURS, INTERACTIVE]["per_second"], " per second")
-    bench.headlines["`BEGIN` … `COMMIT` transactions from 64 clients"] = rate
     for other in bench.others:
         bench.faster(taken, (OURS, INTERACTIVE), other, 1.15)
     bench.faster(taken, (OURS, INTERACTIVE), POSTGRES, 1)

@@ -1,5 +1,6 @@
 """The log has differences of pages while a node runs, and whole pages for older versions."""
 
+import re
 import struct
 import subprocess
 import sys
@@ -195,8 +196,9 @@ def test_clean_stop_keeps_a_page_whose_old_content_is_damaged(tmp_path, until):
 
         path = Path(node.data_dir) / "pages"
         with path.open("r+b") as pages:
-            pages.seek(path.read_bytes().index(b"the balance"))
-            pages.write(b"T")
+            for copy in re.finditer(b"the balance", path.read_bytes()):
+                pages.seek(copy.start())
+                pages.write(b"T")
 
         node.stop()
         assert not has_mark(node)
