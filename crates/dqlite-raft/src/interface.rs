@@ -189,6 +189,7 @@ pub trait Host: Send + Sync {
         done: Done<io::Result<Arc<dyn Snapshot>>>,
     );
     /// Reads those of these stored entries that have differences, and gives them whole pages.
+    /// During this call, the state machine has applied exactly the entries before them.
     fn expand(&self, _indexes: RangeInclusive<u64>, done: Done<io::Result<WholeEntries>>) {
         done(Err(io::ErrorKind::Unsupported.into()));
     }

@@ -17,6 +17,7 @@ MAX_EXPANDED_BYTES = 8 << 20
 DIFFERENCES = b"\x01\x81"
 """The first bytes of an entry with differences."""
 OPTIONS = {"restart": "never", "on_damage": "fail", "stop_timeout": 120}
+PAGED_OPTIONS = {"page_file_threshold_bytes": 1 << 20, "page_cache_bytes": 1 << 16, **OPTIONS}
 UPDATE = "UPDATE t SET n = n + 1"
 
 
@@ -51,10 +52,11 @@ def snapshot_indexes(node):
     return [int(path.name.split("-")[2]) for path in Path(node.data_dir).glob("snapshot-*.meta")]
 
 
-def run_tool(name, node):
+def run_tool(name, node, status=0):
     words = [sys.executable, "-m", "dqlite", name, node.data_dir]
     done = subprocess.run(words, capture_output=True, text=True, timeout=120, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode == status, done.stdout + done.stderr
+    return done.stderr
 
 
 def create_table(conn, rows):
@@ -181,30 +183,88 @@ def test_clean_stop_leaves_no_mark_and_no_differences(
         check_rows(node, rows, updates=25)
 
 
+def store_balance(conn, node, until):
+    """Bring a table with one row into the page file of a node."""
+    conn.execute("CREATE TABLE t AS SELECT 'the balance' AS name, 1000 AS n")
+    conn.execute("CREATE TABLE large AS SELECT randomblob(3000000) AS v")
+
+    # The move to the page file takes two checkpoints, and the second one needs another entry.
+    def has_moved():
+        conn.execute("PRAGMA user_version = 1")
+        return len(snapshot_indexes(node)) == 2
+
+    until(has_moved)
+
+
+def replace_in_page_file(node, old, new):
+    path = Path(node.data_dir) / "pages"
+    copies = list(re.finditer(old, path.read_bytes()))
+    assert copies
+    with path.open("r+b") as pages:
+        for copy in copies:
+            pages.seek(copy.start())
+            pages.write(new)
+
+
 def test_clean_stop_keeps_a_page_whose_old_content_is_damaged(tmp_path, until):
-    options = {"page_file_threshold_bytes": 1 << 20, "page_cache_bytes": 1 << 16, **OPTIONS}
-    with Cluster(tmp_path, size=1, **options) as cluster:
+    with Cluster(tmp_path, size=1, **PAGED_OPTIONS) as cluster:
         (node,) = cluster.nodes
         with node.connect("app") as conn:
-            conn.execute("CREATE TABLE t AS SELECT 'the balance' AS name, 1000 AS n")
-            conn.execute("CREATE TABLE large AS SELECT randomblob(3000000) AS v")
-            until(lambda: snapshot_indexes(node))
+            store_balance(conn, node, until)
             update(conn, 2)
             # Other pages take the place of the old one in the cache.
             for _ in range(4):
                 conn.fetchval("SELECT length(hex(v)) FROM large")
-
-        path = Path(node.data_dir) / "pages"
-        with path.open("r+b") as pages:
-            for copy in re.finditer(b"the balance", path.read_bytes()):
-                pages.seek(copy.start())
-                pages.write(b"T")
+        replace_in_page_file(node, b"the balance", b"THE BALANCE")
 
         node.stop()
         assert not has_mark(node)
         node.start()
         with node.connect("app") as conn:
             assert conn.fetchval("SELECT n FROM t") == 1002
+
+
+def test_refused_conversion_keeps_a_page_whose_damage_passes(tmp_path, until):
+    with Cluster(tmp_path, size=1, **PAGED_OPTIONS) as cluster:
+        (node,) = cluster.nodes
+        with node.connect("app") as conn:
+            store_balance(conn, node, until)
+            update(conn, 3)
+        cluster.kill(node)
+
+        replace_in_page_file(node, b"the balance", b"THE BALANCE")
+        assert 'the database "app"' in run_tool("convert", node, status=1)
+        replace_in_page_file(node, b"THE BALANCE", b"the balance")
+
+        node.start()
+        with node.connect("app") as conn:
+            assert conn.fetchval("SELECT n FROM t") == 1003
+
+
+@pytest.mark.cluster
+def test_leader_with_a_damaged_old_page_commits_with_an_older_member(tmp_path, until):
+    with Cluster(tmp_path, **PAGED_OPTIONS) as cluster:
+        leader = cluster.leader()
+        member, other = (node for node in cluster.nodes if node is not leader)
+        with leader.connect("app") as conn:
+            store_balance(conn, leader, until)
+            updates = update_until_differences(conn, leader, until)
+
+            # Only the leader stores the last update.
+            conn.execute("BEGIN IMMEDIATE")
+            update(conn, 1)
+            cluster.pause(member)
+            cluster.pause(other)
+            with pytest.raises(dqlite.Error):
+                conn.execute("COMMIT")
+        cluster.kill(member)
+        cluster.kill(other)
+        replace_in_page_file(leader, b"the balance", b"THE BALANCE")
+
+        run_tool("convert", member)
+        with_whole_pages(cluster, member).start()
+        with dqlite.connect(cluster.url("app"), connect_timeout=60) as conn:
+            assert until(lambda: conn.fetchval("SELECT n FROM t")) == 1000 + updates + 1
 
 
 @pytest.mark.cluster

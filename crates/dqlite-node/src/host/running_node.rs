@@ -250,6 +250,8 @@ impl<'a> RunningNode<'a> {
         if has_stopped {
             self.leave_whole_pages(stop.total.saturating_sub(begun.elapsed()))
                 .await;
+        } else {
+            warn_of_differences("raft has not stopped");
         }
         let leader = given
             .leader
@@ -313,9 +315,13 @@ impl<'a> RunningNode<'a> {
             Ok(Err(panic)) => panic.to_string(),
             Err(_) => "the time for the stop has ended".to_owned(),
         };
-        tracing::warn!(
-            "the log keeps its differences ({reason}); older versions open this directory only \
-             after `dqlite convert`"
-        );
+        warn_of_differences(&reason);
     }
+}
+
+fn warn_of_differences(reason: &str) {
+    tracing::warn!(
+        "the log may keep its differences ({reason}); run `dqlite convert` before an older version \
+         opens this directory"
+    );
 }

@@ -67,9 +67,8 @@ impl Host for Environment {
         let Some(dialer) = &self.dialer else {
             return done(Err(io::ErrorKind::NotConnected.into()));
         };
-        let machine = Arc::clone(&self.machine);
-        let read = move || done(machine.read_whole_entries(&indexes));
-        dialer.network.runtime.spawn_blocking(read);
+        let read = self.machine.plan_expansion(indexes);
+        dialer.network.runtime.spawn_blocking(move || done(read()));
     }
 
     fn has_spare_memory(&self) -> bool {

@@ -138,12 +138,14 @@ impl Machine {
         space.store_snapshot(&self.store, self.store.bytes(), &rewrite)
     }
 
-    /// See [`dqlite_raft::Host::expand`].
-    pub(crate) fn read_whole_entries(
+    /// Takes the present states, and returns the work of [`dqlite_raft::Host::expand`] on them.
+    /// Only raft's thread may call this. The work reads the disk.
+    pub(crate) fn plan_expansion(
         &self,
-        indexes: &RangeInclusive<u64>,
-    ) -> io::Result<WholeEntries> {
-        whole_pages::read_entries(&self.directory, indexes)
+        indexes: RangeInclusive<u64>,
+    ) -> impl FnOnce() -> io::Result<WholeEntries> + use<> {
+        let (directory, states) = (Arc::clone(&self.directory), self.store.snapshot());
+        move || whole_pages::read_entries(&directory, &states, &indexes)
     }
 
     /// A member whose threshold lets it keep the data in memory fetches all, and stays in format 1.

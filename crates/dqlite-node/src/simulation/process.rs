@@ -242,7 +242,7 @@ impl Host for SimulatedHost {
 
     fn expand(&self, indexes: RangeInclusive<u64>, done: Done<io::Result<WholeEntries>>) {
         self.state().substitutions += 1;
-        done(self.machine.read_whole_entries(&indexes));
+        done(self.machine.plan_expansion(indexes)());
     }
 
     fn has_room(&self, _: u64) -> bool {

@@ -3,8 +3,9 @@
 //! A node does this when it stops, and `dqlite convert` after a crash, so that older versions open
 //! the directory. A leader does it in memory, for a member that takes no differences.
 //!
-//! All three begin with the snapshot on the disk, and apply the log to a store of their own. The
-//! node's store would not do: it may have entries that the disk lacks, and readers can see it.
+//! All three apply the log to a store of their own, because readers can see the node's store. A
+//! leader begins with its present states. A rewrite begins with the snapshot on the disk, because
+//! the node's store may have entries that the disk lacks.
 //!
 //! ```text
 //! before   snapshot │ differences, differences, …, differences │ differences
@@ -16,21 +17,24 @@
 //! other members notice nothing, and a crash in any step loses nothing.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read};
+use std::io::{self, ErrorKind, Read};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use dqlite_log::snapshot::{self, Content, Description};
 use dqlite_log::{Directory, Entry, EntryKind, Loaded, is_lack_of_space};
 use dqlite_raft::WholeEntries;
-use dqlite_store::{Host, PageFile, Settings, Snapshot, Store, expanded_bytes, summarize_entry};
+use dqlite_store::{
+    Host, PageFile, Settings, Snapshot, Store, expanded_bytes, in_database, summarize_entry,
+};
 
 use super::format_mark::{self, Mark};
-use super::raft_log::CACHE_BYTES;
+use super::raft_log::{self, CACHE_BYTES};
 
 /// A store with the snapshot of a directory, and the log behind it.
 struct Replay {
     store: Store,
+    page_file: Arc<PageFile>,
     loaded: Loaded<Snapshot>,
 }
 
@@ -68,43 +72,38 @@ pub(crate) fn rewrite_log(
     format_mark::clear(directory, Mark::Differences)
 }
 
-/// Returns those of these entries that have differences, with whole pages. The call changes no
-/// file. It can fail because a running node removes one.
+/// Returns those of these entries that have differences, with whole pages. `states` are those of
+/// the running node before the first entry, so the node repairs an old page that is damaged.
+///
+/// The call changes no file. It can fail because the node removes one.
 pub(crate) fn read_entries(
     directory: &Arc<dyn Directory>,
+    states: &Snapshot,
     indexes: &RangeInclusive<u64>,
 ) -> io::Result<WholeEntries> {
-    let page_file = Arc::new(PageFile::new(Arc::clone(directory), CACHE_BYTES));
-    let replay = Replay::load(&**directory, &page_file)?;
-
-    let mut found = WholeEntries::new();
-    let entries = replay.loaded.entries_behind_snapshot();
-    for (index, entry) in entries.take_while(|(index, _)| index <= indexes.end()) {
-        replay.apply(entry)?;
-        if indexes.contains(&index)
-            && let Some(data) = replay.with_whole_pages(entry)?
-        {
-            found.insert(index, Entry { data, ..*entry });
-        }
+    let loaded = raft_log::load(directory)?;
+    if loaded.first_index() > *indexes.start() || loaded.end().index < *indexes.end() {
+        return Err(io::Error::other("the log on the disk lacks the entries"));
     }
 
-    if found.is_empty() {
-        return Err(io::Error::other("the log on the disk lacks the entries"));
+    let store = new_store(Arc::new(PageFile::new(Arc::clone(directory), CACHE_BYTES)));
+    store.restore(states);
+
+    let mut found = WholeEntries::new();
+    for (index, entry) in (loaded.first_index()..).zip(loaded.entries()) {
+        if indexes.contains(&index) {
+            apply(&store, entry)?;
+            if let Some(data) = with_whole_pages(&store, entry)? {
+                found.insert(index, Entry { data, ..*entry });
+            }
+        }
     }
     Ok(found)
 }
 
 impl Replay {
     fn load(directory: &dyn Directory, page_file: &Arc<PageFile>) -> io::Result<Self> {
-        // The data stays in the format that it has.
-        let settings = Settings {
-            group_commit: false,
-            page_file_threshold_bytes: u64::MAX,
-            spill_bytes: u64::MAX,
-            draft_window_bytes: 0,
-        };
-        let store = Store::new(settings, Arc::new(Bystander), Arc::clone(page_file));
-
+        let store = new_store(Arc::clone(page_file));
         let mut loaded = dqlite_log::load_best(
             directory,
             &|input: &mut dyn Read, _| store.load_snapshot(input),
@@ -116,7 +115,11 @@ impl Replay {
         if let Some(snapshot) = &mut loaded.snapshot {
             store.restore(&std::mem::take(&mut snapshot.state));
         }
-        Ok(Self { store, loaded })
+        Ok(Self {
+            store,
+            page_file: Arc::clone(page_file),
+            loaded,
+        })
     }
 
     fn rewrite(
@@ -146,9 +149,12 @@ impl Replay {
         let behind = || loaded.entries_behind_snapshot();
         let last = choose_snapshot_index(behind(), max_expanded_bytes).unwrap_or(base);
         for (_, entry) in behind().take_while(|(index, _)| *index <= last) {
-            self.apply(entry)?;
+            apply(&self.store, entry)?;
         }
-        self.take_pages_from(last_states);
+        take_pages(&self.store, last_states);
+        if last > base {
+            self.check_last_pages(last, last_states)?;
+        }
 
         let (description, mut state) = (loaded.describe(last), self.store.snapshot());
         let mut write_snapshot =
@@ -169,10 +175,10 @@ impl Replay {
             if index <= last {
                 return Ok(None);
             }
-            self.apply(entry)?;
-            self.with_whole_pages(entry).or_else(|_| {
-                self.take_pages_from(last_states);
-                self.with_whole_pages(entry)
+            apply(&self.store, entry)?;
+            with_whole_pages(&self.store, entry).or_else(|_| {
+                take_pages(&self.store, last_states);
+                with_whole_pages(&self.store, entry)
             })
         })?;
 
@@ -187,29 +193,28 @@ impl Replay {
         Ok(())
     }
 
-    fn apply(&self, entry: &Entry) -> io::Result<()> {
-        if entry.kind == EntryKind::Command {
-            self.store.apply(&entry.data)?;
-        }
-        Ok(())
-    }
-
-    fn take_pages_from(&self, last_states: &Snapshot) {
-        let others: BTreeMap<_, _> = last_states.databases().collect();
-        for (name, state) in self.store.snapshot().databases() {
-            if let Some(other) = others.get(name) {
-                state.take_pages_from(other);
+    /// Fails if a page is damaged at the end of the log. The store has the entries up to `last`.
+    ///
+    /// A snapshot would give such a page up for good. The log keeps its difference, for the day on
+    /// which the old content is readable again or another member supplies the page.
+    fn check_last_pages(&self, last: u64, last_states: &Snapshot) -> io::Result<()> {
+        let store = new_store(Arc::clone(&self.page_file));
+        store.restore(&self.store.snapshot());
+        for (index, entry) in self.loaded.entries_behind_snapshot() {
+            if index > last {
+                apply(&store, entry)?;
             }
         }
-    }
+        take_pages(&store, last_states);
 
-    /// The data of the entry that was applied last, if that has differences.
-    fn with_whole_pages(&self, entry: &Entry) -> io::Result<Option<Vec<u8>>> {
-        if entry.kind != EntryKind::Command {
-            return Ok(None);
+        for (name, state) in store.snapshot().databases() {
+            if let Some(number) = state.unresolvable_pages().first() {
+                let text = format!("page {number} is damaged");
+                let reason = io::Error::new(ErrorKind::InvalidData, text);
+                return Err(in_database(name, &reason));
+            }
         }
-        let whole = self.store.with_whole_pages(&entry.data)?;
-        whole.map(|entry| entry.to_bytes()).transpose()
+        Ok(())
     }
 
     fn write_snapshot(
@@ -245,6 +250,44 @@ impl Host for Bystander {
     fn has_room(&self, _bytes: u64, _grows: bool) -> bool {
         true
     }
+}
+
+/// An empty store that leaves the data in the format that it has.
+fn new_store(page_file: Arc<PageFile>) -> Store {
+    let settings = Settings {
+        group_commit: false,
+        page_file_threshold_bytes: u64::MAX,
+        spill_bytes: u64::MAX,
+        draft_window_bytes: 0,
+    };
+    Store::new(settings, Arc::new(Bystander), page_file)
+}
+
+fn apply(store: &Store, entry: &Entry) -> io::Result<()> {
+    if entry.kind == EntryKind::Command {
+        store.apply(&entry.data)?;
+    }
+    Ok(())
+}
+
+/// Gives each page whose difference cannot be applied the content that it has in `last_states`, if
+/// that is the result of the difference.
+fn take_pages(store: &Store, last_states: &Snapshot) {
+    let others: BTreeMap<_, _> = last_states.databases().collect();
+    for (name, state) in store.snapshot().databases() {
+        if let Some(other) = others.get(name) {
+            state.take_pages_from(other);
+        }
+    }
+}
+
+/// The data of the entry that was applied last, if that has differences.
+fn with_whole_pages(store: &Store, entry: &Entry) -> io::Result<Option<Vec<u8>>> {
+    if entry.kind != EntryKind::Command {
+        return Ok(None);
+    }
+    let whole = store.with_whole_pages(&entry.data)?;
+    whole.map(|entry| entry.to_bytes()).transpose()
 }
 
 /// The entry up to which a new snapshot should replace these entries; `None` if none should.

@@ -12,7 +12,6 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -113,7 +112,7 @@ impl Driver {
         let now = self.host.instant();
         let waited = self.with_follower(recipient.id, |it| it.note_refusal(first, now));
         if waited >= self.config.heartbeat * PATIENT_HEARTBEATS {
-            self.make_substitutes(first..=message.previous.index + count as u64);
+            self.make_substitutes(message.previous.index + count as u64);
         }
         Delivery::Withheld
     }
@@ -164,7 +163,8 @@ impl Driver {
         Some(Delivery::Substituted(header, data))
     }
 
-    fn make_substitutes(&self, indexes: RangeInclusive<u64>) {
+    /// Asks the host for the substitutes of all entries that are not applied, up to `last`.
+    fn make_substitutes(&self, last: u64) {
         let may_begin = match self.substitutes.attempt.get() {
             Attempt::None => true,
             Attempt::Running => false,
@@ -172,11 +172,11 @@ impl Driver {
         };
 
         // The host reads the entries from the disk.
-        if may_begin && *indexes.end() <= self.raft.last_stored() {
+        if may_begin && last <= self.raft.last_stored() {
             self.substitutes.attempt.set(Attempt::Running);
             let shared = Arc::clone(&self.shared);
             let done = Box::new(move |result| shared.post(Call::Expanded(result)));
-            self.host.expand(indexes, done);
+            self.host.expand(self.raft.last_applied() + 1..=last, done);
         }
     }
 
