@@ -1,6 +1,7 @@
 //! Decides when a snapshot is taken, and how much of the log stays. PURE.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 /// An entry that counts with this size exceeds all limits, so it leaves the log soon. No real log
 /// is so large, so the remainder of a sum is the size of the other entries.
@@ -98,6 +99,37 @@ pub(crate) struct Trailing {
     /// The disk also keeps the entries since the previous snapshot, which can then replace a
     /// damaged new one, unless the entries exceed [`Compaction::fallback_bytes`].
     pub(crate) disk: u32,
+}
+
+/// The sizes of the entries that were appended, and are not applied yet.
+#[derive(Debug, Default)]
+pub(crate) struct UnappliedLog {
+    /// Index and size, oldest first.
+    entries: VecDeque<(u64, u64)>,
+    bytes: u64,
+}
+
+impl UnappliedLog {
+    /// The entry replaces those that have had this index or a later one.
+    pub(crate) fn push(&mut self, index: u64, bytes: u64) {
+        self.keep_only(0..=index - 1);
+        self.entries.push_back((index, bytes));
+        self.bytes += bytes;
+    }
+
+    pub(crate) fn keep_only(&mut self, indexes: RangeInclusive<u64>) {
+        let is_outside = |(index, _): &mut (u64, u64)| !indexes.contains(index);
+        while let Some((_, bytes)) = self.entries.pop_front_if(is_outside) {
+            self.bytes -= bytes;
+        }
+        while let Some((_, bytes)) = self.entries.pop_back_if(is_outside) {
+            self.bytes -= bytes;
+        }
+    }
+
+    pub(crate) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
 }
 
 /// The costs of the applied entries.
@@ -243,6 +275,19 @@ mod tests {
         let cost = Cost::of_entry(bytes, expansion, false);
         (1..=entries).for_each(|index| log.push(index, cost));
         log
+    }
+
+    #[test]
+    fn entries_count_until_they_are_applied_or_replaced() {
+        let mut log = UnappliedLog::default();
+        for index in 1..=4 {
+            log.push(index, 100);
+        }
+        log.push(3, 7);
+        assert_eq!(log.bytes(), 207);
+
+        log.keep_only(2..=3);
+        assert_eq!(log.bytes(), 107);
     }
 
     #[test]

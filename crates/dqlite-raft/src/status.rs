@@ -73,7 +73,8 @@ pub struct Status {
     pub is_restored: bool,
     /// True while a snapshot is being written, or the size of the log has made one due.
     pub has_pending_snapshot: bool,
-    /// The size of the applied entries that the newest snapshot lacks, or of their pages.
+    /// The size of the entries that the newest snapshot lacks, or of their pages. A leader counts
+    /// only the applied ones, because its host knows the others.
     pub backlog_bytes: u64,
     /// While this node leads: the room on the disks of the followers that a majority needs.
     pub followers_room: DiskRoom,

@@ -69,6 +69,20 @@ fn rare_storage_faults_have_a_way_out() {
 }
 
 #[test]
+fn rare_storage_faults_with_differences_have_a_way_out() {
+    let page_that_a_checkpoint_gives_up = 6226;
+    let two_transactions_for_the_same_room = 9614;
+    let partial_copy_from_the_time_of_read_errors = 11_154;
+    for seed in [
+        page_that_a_checkpoint_gives_up,
+        two_transactions_for_the_same_room,
+        partial_copy_from_the_time_of_read_errors,
+    ] {
+        run(seed, false);
+    }
+}
+
+#[test]
 fn applications_lose_leases_and_jobs() {
     let mut total = Counts::default();
     let mut runs = (1..40).step_by(2).map(|seed| run(seed, false).counts);

@@ -61,7 +61,7 @@ impl Driver {
             stored: self.raft.last_stored(),
             is_restored: applied > 0 && applied >= restore_until,
             has_pending_snapshot: self.has_pending_snapshot(),
-            backlog_bytes: self.snapshots.since_snapshot().backlog_bytes,
+            backlog_bytes: self.backlog_bytes(),
             followers_room: self.followers_room(),
             congestion: self.congestion(),
             lease_end: self.lease_end(),

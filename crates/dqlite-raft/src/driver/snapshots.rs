@@ -19,13 +19,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dqlite_log::Position;
 use dqlite_log::snapshot::Description;
+use dqlite_log::{Entry, Position};
 
 use super::snapshot_job::SnapshotJob;
 use super::write_queue::WriteRequest;
 use super::{Driver, Phase};
-use crate::compaction::{AppliedLog, Compaction, Cost};
+use crate::compaction::{AppliedLog, Compaction, Cost, UnappliedLog};
 use crate::error::Error;
 use crate::interface::Snapshot;
 use crate::libdqlite::{SnapshotWrite, WriteResult};
@@ -40,6 +40,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 pub(super) struct Snapshots {
     log: RefCell<AppliedLog>,
+    unapplied: RefCell<UnappliedLog>,
     limits: Cell<Compaction>,
     limits_read: Cell<Instant>,
     pending: RefCell<Option<PendingSnapshot>>,
@@ -70,6 +71,7 @@ impl Snapshots {
     pub(super) fn new(limits: Compaction, now: Instant) -> Self {
         Self {
             log: RefCell::default(),
+            unapplied: RefCell::default(),
             limits: Cell::new(limits),
             limits_read: Cell::new(now),
             pending: RefCell::default(),
@@ -139,6 +141,30 @@ impl Driver {
         self.snapshots.log.borrow_mut().push(index, cost);
         self.update_snapshot_due(index);
         true
+    }
+
+    /// Call this for the entries that raft appends, from index `first` on.
+    pub(super) fn count_unapplied(&self, first: u64, entries: &[Entry<&[u8]>]) {
+        let mut unapplied = self.snapshots.unapplied.borrow_mut();
+        for (index, entry) in (first..).zip(entries) {
+            unapplied.push(index, self.size_for_follower(entry));
+        }
+    }
+
+    /// See [`Status::backlog_bytes`](crate::Status::backlog_bytes).
+    ///
+    /// A follower acknowledges an entry before it learns of the commit. If that answer told the room
+    /// without the entry, the leader would admit a second transaction for the same space.
+    pub(super) fn backlog_bytes(&self) -> u64 {
+        let mut unapplied = self.snapshots.unapplied.borrow_mut();
+        unapplied.keep_only(self.raft.last_applied() + 1..=self.raft.last_index());
+
+        let applied_bytes = self.snapshots.since_snapshot().backlog_bytes;
+        if self.is_elected() {
+            applied_bytes
+        } else {
+            applied_bytes + unapplied.bytes()
+        }
     }
 
     /// Makes the snapshot of the start, or that of the leader, the state.

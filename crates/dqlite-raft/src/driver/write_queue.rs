@@ -228,6 +228,8 @@ impl Driver {
             !self.incoming.is_installing(),
             "entry {index} is appended while a snapshot replaces the log"
         );
+
+        self.count_unapplied(index, append.entries().as_slice());
         self.write_queue.push(WriteRequest::Append(append));
     }
 

@@ -150,6 +150,17 @@ impl Store {
     }
 }
 
+/// An earlier attempt may have begun during read errors. Its stand-in for a first page must not
+/// replace the page that the node has repaired since.
+fn with_first_page_read_again(state: State) -> State {
+    if state.has_lost_first_page()
+        && let Ok(Some(page)) = state.page_or_stored_first_page(1)
+    {
+        return state.with_stored_first_page(page);
+    }
+    state
+}
+
 /// One attempt to catch up.
 struct CatchUp<'a, 'f> {
     store: &'a Store,
@@ -205,7 +216,7 @@ impl CatchUp<'_, '_> {
         let mut states = Vec::new();
         for database in &root.databases {
             let state = self.snapshot.state_mut(&database.name).clone();
-            states.push((database.name.clone(), state));
+            states.push((database.name.clone(), with_first_page_read_again(state)));
         }
         self.snapshot = Snapshot::new(states);
         self.store_pages()?;
