@@ -57,6 +57,11 @@ pub enum DiskFitness {
 }
 
 impl DiskWrites {
+    /// The size of the writes that have ended since the start.
+    pub const fn ended_bytes(&self) -> u64 {
+        self.total_bytes - self.queued_bytes
+    }
+
     pub(crate) fn begin(&mut self, bytes: u64, since: Instant) {
         self.total_bytes += bytes;
         self.queued_writes += 1;

@@ -73,10 +73,12 @@ fn rare_storage_faults_with_differences_have_a_way_out() {
     let page_that_a_checkpoint_gives_up = 6226;
     let two_transactions_for_the_same_room = 9614;
     let partial_copy_from_the_time_of_read_errors = 11_154;
+    let room_that_the_log_has_just_taken = 11_746;
     for seed in [
         page_that_a_checkpoint_gives_up,
         two_transactions_for_the_same_room,
         partial_copy_from_the_time_of_read_errors,
+        room_that_the_log_has_just_taken,
     ] {
         run(seed, false);
     }

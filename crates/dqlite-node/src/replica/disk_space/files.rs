@@ -16,7 +16,7 @@ const FALLBACK_RETRY_DELAY: Duration = Duration::from_secs(5);
 impl DiskSpace {
     /// Measures the free space. Returns how many more bytes the page file can take.
     pub(crate) fn measure(&self) -> u64 {
-        self.disk.record_free_bytes(self.directory.free_bytes());
+        self.disk.measure_free_bytes(|| self.directory.free_bytes());
         self.page_file_room()
     }
 

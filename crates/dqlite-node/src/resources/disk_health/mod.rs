@@ -37,14 +37,15 @@ const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// A disk counts as sound only after so long without a problem. Many stall again and again.
 const PROBATION: Duration = Duration::from_secs(3);
 
-/// The health of the disk. No method but [`test`](Self::test) waits for it.
+/// The health of the disk. Only [`test`](Self::test) and a measurement wait for it.
 #[derive(Debug)]
 pub(crate) struct DiskHealth {
     raft: Raft,
     known: Mutex<Known>,
     test_changed: Condvar,
     is_handing_over: AtomicBool,
-    free_bytes: AtomicU64,
+    /// The free space at the last look, plus all that the log had written by then.
+    space_for_log_bytes: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -78,7 +79,7 @@ impl DiskHealth {
             known: Mutex::default(),
             test_changed: Condvar::new(),
             is_handing_over: AtomicBool::new(false),
-            free_bytes: AtomicU64::new(u64::MAX),
+            space_for_log_bytes: AtomicU64::new(u64::MAX),
         }
     }
 
@@ -103,14 +104,25 @@ impl DiskHealth {
         self.current().interval()
     }
 
-    /// The free space at the last look; the largest number if it is not known.
+    /// The free space; the largest number if it is not known.
+    ///
+    /// The log since the last look counts. Otherwise a follower would offer its leader the space
+    /// that a large entry has just taken.
     pub(crate) fn free_bytes(&self) -> u64 {
-        self.free_bytes.load(Ordering::Relaxed)
+        match self.space_for_log_bytes.load(Ordering::Relaxed) {
+            u64::MAX => u64::MAX,
+            bytes => bytes.saturating_sub(self.raft.disk_writes().total_bytes),
+        }
     }
 
-    pub(crate) fn record_free_bytes(&self, free_bytes: Option<u64>) {
-        self.free_bytes
-            .store(free_bytes.unwrap_or(u64::MAX), Ordering::Relaxed);
+    /// Records and returns the free space that `look` finds.
+    pub(crate) fn measure_free_bytes(&self, look: impl FnOnce() -> Option<u64>) -> Option<u64> {
+        let written_bytes = self.raft.disk_writes().ended_bytes();
+        let free_bytes = look();
+
+        let bytes = free_bytes.unwrap_or(u64::MAX).saturating_add(written_bytes);
+        self.space_for_log_bytes.store(bytes, Ordering::Relaxed);
+        free_bytes
     }
 
     /// The problem at this moment.
@@ -195,8 +207,7 @@ impl DiskHealth {
 
     /// Measures the free space, and runs a test or waits for an interval.
     fn examine(&self, directory: &Path) {
-        let free_bytes = tester::free_bytes(directory);
-        self.record_free_bytes(free_bytes);
+        let free_bytes = self.measure_free_bytes(|| tester::free_bytes(directory));
         let (mut known, began) = (self.current(), Instant::now());
         known.evidence.free_bytes = free_bytes;
         let wanted = mem::take(&mut known.wants_test).then_some(Test::Write);
