@@ -189,8 +189,13 @@ pub trait Host: Send + Sync {
         done: Done<io::Result<Arc<dyn Snapshot>>>,
     );
     /// Reads those of these stored entries that have differences, and gives them whole pages.
-    /// During this call, the state machine has applied exactly the entries before them.
-    fn expand(&self, _indexes: RangeInclusive<u64>, done: Done<io::Result<WholeEntries>>) {
+    /// During this call, the last entry in the state machine is `applied`, which is an earlier one.
+    fn expand(
+        &self,
+        _applied: u64,
+        _indexes: RangeInclusive<u64>,
+        done: Done<io::Result<WholeEntries>>,
+    ) {
         done(Err(io::ErrorKind::Unsupported.into()));
     }
     /// Returns true if the process may use so many more bytes for a moment.

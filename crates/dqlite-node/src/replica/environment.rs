@@ -63,11 +63,16 @@ impl Host for Environment {
         });
     }
 
-    fn expand(&self, indexes: RangeInclusive<u64>, done: Done<io::Result<WholeEntries>>) {
+    fn expand(
+        &self,
+        applied: u64,
+        indexes: RangeInclusive<u64>,
+        done: Done<io::Result<WholeEntries>>,
+    ) {
         let Some(dialer) = &self.dialer else {
             return done(Err(io::ErrorKind::NotConnected.into()));
         };
-        let read = self.machine.plan_expansion(indexes);
+        let read = self.machine.plan_expansion(applied, indexes);
         dialer.network.runtime.spawn_blocking(move || done(read()));
     }
 

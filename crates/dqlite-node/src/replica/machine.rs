@@ -142,10 +142,11 @@ impl Machine {
     /// Only raft's thread may call this. The work reads the disk.
     pub(crate) fn plan_expansion(
         &self,
+        applied: u64,
         indexes: RangeInclusive<u64>,
     ) -> impl FnOnce() -> io::Result<WholeEntries> + use<> {
         let (directory, states) = (Arc::clone(&self.directory), self.store.snapshot());
-        move || whole_pages::read_entries(&directory, &states, &indexes)
+        move || whole_pages::read_entries(&directory, &states, applied, &indexes)
     }
 
     /// A member whose threshold lets it keep the data in memory fetches all, and stays in format 1.
@@ -224,6 +225,10 @@ pub(crate) fn store_offer(offer: &dyn Snapshot) -> io::Result<(dqlite_store::Sna
     let offer: &StoreSnapshot = (offer as &dyn Any)
         .downcast_ref()
         .expect("the machine made it");
+
+    let states = offer.snapshot.lock().clone();
+    offer.host.damage.check_offer(&states)?;
+    drop(states);
 
     // The majority may need this member. Then no entry commits before the member has the snapshot,
     // and so no checkpoint of this node frees any space.

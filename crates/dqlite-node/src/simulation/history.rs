@@ -146,7 +146,11 @@ impl History {
     fn checksums(&self, snapshot: &dqlite_store::Snapshot) -> Checksums {
         let mut checksums = Checksums::new();
         for (name, state) in snapshot.databases() {
-            let read = checksum(state);
+            let mut checksum = crc32fast::Hasher::new();
+            let add = |_, page: u64| checksum.update(&page.to_le_bytes());
+            let first_page = state.page(1);
+            let read = first_page
+                .and_then(|_| state.visit_pages_not_in(&dqlite_store::State::default(), add));
 
             // A draft shares the damage of its database.
             let is_draft = str::from_utf8(name).is_err();
@@ -155,7 +159,7 @@ impl History {
             {
                 self.expect_damage(&String::from_utf8_lossy(name), reason);
             }
-            checksums.insert(name.to_owned(), read.ok());
+            checksums.insert(name.to_owned(), read.ok().map(|()| checksum.finalize()));
         }
         checksums
     }
@@ -264,19 +268,4 @@ impl std::ops::AddAssign for Counts {
         self.jobs += other.jobs;
         self.lost_jobs += other.lost_jobs;
     }
-}
-
-/// The checksum of all pages. This reads inner nodes, and only the pages that may be lost.
-fn checksum(state: &dqlite_store::State) -> std::io::Result<u32> {
-    state.page(1)?;
-
-    let mut hasher = crc32fast::Hasher::new();
-    for (number, checksum) in state.pages_not_in(&dqlite_store::State::default())? {
-        // A checkpoint stores a page as lost, with the checksum 0, if its difference has no base.
-        if checksum == 0 {
-            state.page(number)?;
-        }
-        hasher.update(&checksum.to_le_bytes());
-    }
-    Ok(hasher.finalize())
 }

@@ -240,9 +240,14 @@ impl Host for SimulatedHost {
         });
     }
 
-    fn expand(&self, indexes: RangeInclusive<u64>, done: Done<io::Result<WholeEntries>>) {
+    fn expand(
+        &self,
+        applied: u64,
+        indexes: RangeInclusive<u64>,
+        done: Done<io::Result<WholeEntries>>,
+    ) {
         self.state().substitutions += 1;
-        done(self.machine.plan_expansion(indexes)());
+        done(self.machine.plan_expansion(applied, indexes)());
     }
 
     fn has_room(&self, _: u64) -> bool {

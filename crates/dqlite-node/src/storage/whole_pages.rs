@@ -17,7 +17,7 @@
 //! other members notice nothing, and a crash in any step loses nothing.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, Read};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -73,16 +73,17 @@ pub(crate) fn rewrite_log(
 }
 
 /// Returns those of these entries that have differences, with whole pages. `states` are those of
-/// the running node before the first entry, so the node repairs an old page that is damaged.
+/// the running node after entry `applied`, so the node repairs an old page that is damaged.
 ///
 /// The call changes no file. It can fail because the node removes one.
 pub(crate) fn read_entries(
     directory: &Arc<dyn Directory>,
     states: &Snapshot,
+    applied: u64,
     indexes: &RangeInclusive<u64>,
 ) -> io::Result<WholeEntries> {
     let loaded = raft_log::load(directory)?;
-    if loaded.first_index() > *indexes.start() || loaded.end().index < *indexes.end() {
+    if loaded.first_index() > applied + 1 || loaded.end().index < *indexes.end() {
         return Err(io::Error::other("the log on the disk lacks the entries"));
     }
 
@@ -91,11 +92,16 @@ pub(crate) fn read_entries(
 
     let mut found = WholeEntries::new();
     for (index, entry) in (loaded.first_index()..).zip(loaded.entries()) {
-        if indexes.contains(&index) {
-            apply(&store, entry)?;
-            if let Some(data) = with_whole_pages(&store, entry)? {
-                found.insert(index, Entry { data, ..*entry });
-            }
+        if index <= applied || index > *indexes.end() {
+            continue;
+        }
+
+        // After a restart, the whole log waits for its commit. The member has most of it.
+        apply(&store, entry)?;
+        if indexes.contains(&index)
+            && let Some(data) = with_whole_pages(&store, entry)?
+        {
+            found.insert(index, Entry { data, ..*entry });
         }
     }
     Ok(found)
@@ -208,11 +214,9 @@ impl Replay {
         take_pages(&store, last_states);
 
         for (name, state) in store.snapshot().databases() {
-            if let Some(number) = state.unresolvable_pages().first() {
-                let text = format!("page {number} is damaged");
-                let reason = io::Error::new(ErrorKind::InvalidData, text);
-                return Err(in_database(name, &reason));
-            }
+            state
+                .check_differences()
+                .map_err(|it| in_database(name, &it))?;
         }
         Ok(())
     }

@@ -12,6 +12,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -112,7 +113,7 @@ impl Driver {
         let now = self.host.instant();
         let waited = self.with_follower(recipient.id, |it| it.note_refusal(first, now));
         if waited >= self.config.heartbeat * PATIENT_HEARTBEATS {
-            self.make_substitutes(message.previous.index + count as u64);
+            self.make_substitutes(first..=message.previous.index + count as u64);
         }
         Delivery::Withheld
     }
@@ -125,7 +126,11 @@ impl Driver {
                 self.substitutes.attempt.set(Attempt::None);
             }
             Err(reason) => {
-                tracing::error!("make entries with whole pages for an older member: {reason}");
+                tracing::error!(
+                    "make entries with whole pages for an older member: {reason}; if that lasts, \
+                     start the other members, or run that member with this version and without \
+                     `whole_pages`"
+                );
                 let failed = Attempt::Failed(self.host.instant());
                 self.substitutes.attempt.set(failed);
             }
@@ -163,8 +168,7 @@ impl Driver {
         Some(Delivery::Substituted(header, data))
     }
 
-    /// Asks the host for the substitutes of all entries that are not applied, up to `last`.
-    fn make_substitutes(&self, last: u64) {
+    fn make_substitutes(&self, indexes: RangeInclusive<u64>) {
         let may_begin = match self.substitutes.attempt.get() {
             Attempt::None => true,
             Attempt::Running => false,
@@ -172,11 +176,11 @@ impl Driver {
         };
 
         // The host reads the entries from the disk.
-        if may_begin && last <= self.raft.last_stored() {
+        if may_begin && *indexes.end() <= self.raft.last_stored() {
             self.substitutes.attempt.set(Attempt::Running);
             let shared = Arc::clone(&self.shared);
             let done = Box::new(move |result| shared.post(Call::Expanded(result)));
-            self.host.expand(self.raft.last_applied() + 1..=last, done);
+            self.host.expand(self.raft.last_applied(), indexes, done);
         }
     }
 

@@ -177,8 +177,8 @@ struct CatchUp<'a, 'f> {
     unstored_bytes: u64,
     /// The blocks of the present database that the other node has lost.
     lost: Vec<Block>,
-    /// False if the other node has an indirect link to a kept or fetched block of the present
-    /// database. Such a link has neither the checksum nor the hash of the block.
+    /// False if the other node's link to a kept or fetched block of the present database lacks the
+    /// hash of the block, as an indirect link does.
     is_provable: bool,
     /// The finished databases that have lost blocks.
     damaged: BTreeSet<Vec<u8>>,
@@ -331,7 +331,7 @@ impl CatchUp<'_, '_> {
             };
             our.link.has_slots()
                 && (our.link.hash == theirs.link.hash
-                    || self.is_same_as_in_holder(database, None, theirs, &our))
+                    || self.is_lost_original(database, None, theirs, &our))
         })
     }
 
@@ -386,9 +386,9 @@ impl CatchUp<'_, '_> {
                 continue;
             }
 
-            // The other node may have lost what this one still has: the content of the holder.
+            // The other node may have lost what this one still has.
             let ours = ours.get(nth);
-            if ours.is_some_and(|our| self.is_same_as_in_holder(database, own, &block, our)) {
+            if ours.is_some_and(|our| self.is_lost_original(database, own, &block, our)) {
                 self.is_provable = false;
             } else {
                 differing.push(block);
@@ -411,11 +411,12 @@ impl CatchUp<'_, '_> {
         Ok(())
     }
 
-    /// Returns true if `theirs` has an indirect link, and `our` block is the one behind that link.
+    /// Returns true if `our` block is the one for which `theirs` has only a checksum, or an indirect
+    /// link.
     ///
-    /// That is known if a tree of this node has the holder's content. The last checkpoint often
-    /// does, where the newer `own` tree has a changed page beside the block.
-    fn is_same_as_in_holder(
+    /// The latter is known if a tree of this node has the holder's content. The last checkpoint
+    /// often does, where the newer `own` tree has a changed page beside the block.
+    fn is_lost_original(
         &self,
         database: &RootEntry,
         own: Option<&Arc<Tree>>,
@@ -423,7 +424,7 @@ impl CatchUp<'_, '_> {
         our: &Block,
     ) -> bool {
         let Some(holder) = theirs.holder() else {
-            return false;
+            return our.link.has_page_of(theirs.link);
         };
 
         let checkpoint = self.committed.state(&database.name).and_then(State::base);

@@ -48,7 +48,7 @@ use std::sync::atomic::Ordering;
 
 use dqlite_log::snapshot::disk_failure;
 
-use crate::disk::{Caching, PageFile, Root, RootEntry};
+use crate::disk::{Caching, PageFile, Root, RootEntry, Update};
 use crate::error::in_database;
 use crate::format::snapshot::Snapshot;
 use crate::invariant::invariant;
@@ -257,7 +257,11 @@ impl Store {
             resolved_states.push(resolved);
             lost_pages.push(lost);
         }
-        let updates: Vec<_> = resolved_states.iter().filter_map(State::update).collect();
+        let mut updates = Vec::new();
+        for (state, lost) in resolved_states.iter().zip(&lost_pages) {
+            let update = state.update().expect("the state has changed");
+            updates.push(Update { lost, ..update });
+        }
         let mut trees = self.page_file.write(&updates, caching)?.into_iter();
 
         // The trees have the order of the updates, which is that of the changed states.
@@ -271,8 +275,8 @@ impl Store {
             *state = state.stored_as(Some(tree));
 
             // The read fails, and so asks for a repair.
-            for number in lost {
-                let _ = state.page(number);
+            for block in lost {
+                let _ = state.page(block.position.first_page());
             }
         }
         Ok(())

@@ -44,7 +44,7 @@ pub struct Damage {
 pub enum Repair {
     /// The error has passed, or newer pages have replaced the block.
     Needless,
-    /// The block was written again.
+    /// The block was written again, or a peer has supplied the result of its differences.
     Done,
     /// The block can be read, but needs new slots. Rewriting its first page gives it those.
     Move,
@@ -249,7 +249,23 @@ impl Store {
         damage: &Damage,
         ask_peers: impl FnOnce(BlockRequest) -> I,
     ) -> Repair {
-        let repair = self.try_repair(damage, ask_peers);
+        let pages_of_peers = LazyCell::new(|| damage.pages_of_peers(ask_peers));
+        let mut repair = self.try_repair(damage, &pages_of_peers);
+
+        // Peers that have applied a difference no longer have its old page, but they have its
+        // result. A rewrite would need a commit, and the commit may need a member that waits for
+        // this very page.
+        let (state, number) = (&damage.state, damage.first_page());
+        if matches!(repair, Repair::Lost(_) | Repair::Unreadable(_))
+            && state.has_unresolved(number)
+            && pages_of_peers
+                .iter()
+                .any(|it| state.resolve_with(number, it))
+        {
+            self.want_checkpoint();
+            repair = Repair::Done;
+        }
+
         if let Some(block) = &damage.block
             && !matches!(repair, Repair::Needless | Repair::Done)
         {
@@ -263,10 +279,10 @@ impl Store {
         repair
     }
 
-    fn try_repair<I: Iterator<Item = Vec<u8>>>(
+    fn try_repair(
         &self,
         damage: &Damage,
-        ask_peers: impl FnOnce(BlockRequest) -> I,
+        pages_of_peers: &LazyCell<Vec<Page>, impl FnOnce() -> Vec<Page>>,
     ) -> Repair {
         // The next checkpoint replaces the block. An idle node would never make one.
         if damage.missing_pages().next().is_none() {
@@ -301,9 +317,10 @@ impl Store {
         if !block.link.has_slots() {
             return Repair::Lost(reason);
         }
+        let has_hash = |page: &&Page| page_hash(page) == block.link.hash;
         let copy = on_disk
             .or_else(|| damage.copy_in_memory(tree, block))
-            .or_else(|| damage.copy_of_peer(block, ask_peers));
+            .or_else(|| pages_of_peers.iter().find(has_hash).cloned());
         let Some(copy) = copy else {
             return lost_or_unreadable(reason);
         };
@@ -388,30 +405,28 @@ impl Damage {
         tree.read(block.position).ok()
     }
 
-    fn copy_of_peer<I: Iterator<Item = Vec<u8>>>(
+    /// The peers' versions of the page. A peer may be ahead or behind.
+    fn pages_of_peers<I: Iterator<Item = Vec<u8>>>(
         &self,
-        block: &Block,
         ask_peers: impl FnOnce(BlockRequest) -> I,
-    ) -> Option<Page> {
+    ) -> Vec<Page> {
         // An inner node has the slots of this page file, so a peer's bytes are different.
-        if block.position.level > 0 {
-            return None;
+        if self.position.level > 0 {
+            return Vec::new();
         }
 
         let request = BlockRequest {
             database: self.database.clone(),
             level: 0,
-            indexes: vec![block.position.index],
+            indexes: vec![self.position.index],
         };
+        let mut pages = Vec::new();
         for answer in ask_peers(request) {
-            // A peer may be ahead or behind, and have another version of the page.
-            if let Ok(page) = <[u8; PAGE_BYTES]>::try_from(answer)
-                && page_hash(&page) == block.link.hash
-            {
-                return Some(new_page(&page));
+            if let Ok(page) = <[u8; PAGE_BYTES]>::try_from(answer) {
+                pages.push(new_page(&page));
             }
         }
-        None
+        pages
     }
 }
 

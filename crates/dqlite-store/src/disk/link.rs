@@ -101,6 +101,21 @@ impl Link {
         hash: 0,
     };
 
+    /// The link to a page that is known only by the checksum of its difference. The checksum also
+    /// stands for the hash, so that two versions of the page never count as equal.
+    pub(crate) const fn of_checksum(checksum: u64) -> Self {
+        Self {
+            slots: [0, 0],
+            checksum,
+            hash: checksum as u128,
+        }
+    }
+
+    /// Returns true if this link has the page of which the `other` one knows only the checksum.
+    pub(crate) fn has_page_of(self, other: Self) -> bool {
+        self.has_slots() && other == Self::of_checksum(self.checksum)
+    }
+
     /// The link to a block that another node has lost, and could not send.
     pub(super) const fn without_slots(self) -> Self {
         Self {

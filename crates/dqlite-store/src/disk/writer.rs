@@ -40,8 +40,8 @@ pub(crate) struct Update<'a> {
     /// In order, and with all pages that the base lacks.
     pub(crate) pages: Vec<(u32, &'a Page)>,
     pub(crate) page_count: u32,
-    /// Blocks that another node could not send. They get its links without slots, so the hashes of
-    /// both trees stay equal. The first page of each must be among the changed pages.
+    /// Blocks that another node could not send, or whose difference cannot be applied. They get
+    /// these links without slots. The first page of each must be among the changed pages.
     pub(crate) lost: &'a [Block],
 }
 

@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use super::{Content, State};
-use crate::disk::{Tree, TreePosition, page_checksum};
+use crate::disk::{Block, Link, Tree, TreePosition, page_checksum};
 use crate::page::difference::{Difference, Encoding};
 use crate::page::header;
 use crate::page::pool::{Page, PageBuffer};
@@ -93,11 +93,12 @@ impl State {
     }
 
     /// The same state with whole pages, for a checkpoint. Also returns the pages that are lost.
-    /// Those have [a stand-in](header::lost), so the result is only good for the page file.
+    /// Those have [a stand-in](header::lost), so the result is only good for the page file. Their
+    /// links keep the checksum, by which a member that catches up can prove its own copy.
     ///
     /// Fails for an error of the system, which may pass. The checkpoint must not be written then,
     /// because it would replace the log, and only the log has the difference.
-    pub(crate) fn resolved(&self) -> io::Result<(Self, Vec<u32>)> {
+    pub(crate) fn resolved(&self) -> io::Result<(Self, Vec<Block>)> {
         let mut state = self.clone();
         let mut lost = Vec::new();
 
@@ -105,7 +106,10 @@ impl State {
             let page = match unresolved.resolve(number, self.base.as_deref()) {
                 Ok(page) => page,
                 Err(reason) if reason.kind() == ErrorKind::InvalidData => {
-                    lost.push(number);
+                    lost.push(Block {
+                        position: TreePosition::of_page(number),
+                        link: Link::of_checksum(unresolved.checksum),
+                    });
                     header::lost()
                 }
                 Err(reason) => return Err(reason),
@@ -113,6 +117,15 @@ impl State {
             state.overlay.insert(number, version, Content::Page(page));
         }
         Ok((state, lost))
+    }
+
+    /// Fails for the first difference that cannot be resolved. This reads the old pages of all, so
+    /// that the repairs learn of all damage at once.
+    pub fn check_differences(&self) -> io::Result<()> {
+        match self.unresolvable_pages().first() {
+            Some(number) => self.page(*number).map(drop),
+            None => Ok(()),
+        }
     }
 
     /// The pages whose differences cannot be resolved. This reads their old pages.
@@ -126,17 +139,42 @@ impl State {
         numbers
     }
 
-    /// Resolves each difference that cannot be applied with the page of another state, if that page
-    /// has the checksum of the difference.
+    /// Resolves each difference that cannot be applied with the page of another state, if the
+    /// checksum proves that page.
     pub fn take_pages_from(&self, other: &Self) {
-        for (number, _, unresolved) in self.differences() {
-            if unresolved.resolve(number, self.base.as_deref()).is_err()
-                && let Ok(Some(page)) = other.page(number)
-                && page_checksum(number, &page) == unresolved.checksum
-            {
-                let _earlier = mem::replace(&mut *lock(&unresolved.source), Source::Resolved(page));
+        for number in self.unresolvable_pages() {
+            if let Ok(Some(page)) = other.page(number) {
+                self.resolve_with(number, &page);
             }
         }
+    }
+
+    /// Returns true if this page is only known by a difference that nobody has resolved.
+    pub(crate) fn has_unresolved(&self, number: u32) -> bool {
+        matches!(self.overlay.get(number), Some(Content::Unresolved(it)) if it.page().is_none())
+    }
+
+    /// Takes a page if it is the result of any difference in its chain. Returns true if the newest
+    /// difference is then resolved. All states that share the chain gain the page.
+    pub(crate) fn resolve_with(&self, number: u32, page: &Page) -> bool {
+        let Some(Content::Unresolved(newest)) = self.overlay.get(number) else {
+            return false;
+        };
+
+        let checksum = page_checksum(number, page);
+        let mut next = Arc::clone(newest);
+        while next.checksum != checksum {
+            let source = lock(&next.source).clone();
+            match source {
+                Source::Earlier(earlier) => next = earlier,
+                Source::Base | Source::Mismatch | Source::Resolved(_) => return false,
+            }
+        }
+
+        // The earlier differences are freed without the lock.
+        let resolved = Source::Resolved(Page::clone(page));
+        let _earlier = mem::replace(&mut *lock(&next.source), resolved);
+        newest.resolve(number, self.base.as_deref()).is_ok()
     }
 
     /// The pages whose differences are known to give a wrong checksum.

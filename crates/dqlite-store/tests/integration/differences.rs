@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering;
 use dqlite_log::names::PAGES;
 use dqlite_log::{BadBlock, SimulatedDirectory};
 use dqlite_store::{
-    Access, Expansion, PAGE_BYTES, Repair, check_entry, expanded_bytes, summarize_entry,
+    Access, BlockRequest, Expansion, PAGE_BYTES, Repair, check_entry, expanded_bytes,
+    summarize_entry,
 };
 
 use crate::formats::entry;
@@ -216,6 +217,45 @@ fn damaged_old_page_stops_no_checkpoint_and_is_mended_while_it_is_hot() {
     leader.writer().script(&update(2));
     replicate(&leader, &follower);
     mend(&leader, &follower);
+}
+
+#[test]
+fn peer_mends_a_chain_with_the_result_of_any_difference() {
+    let (leader, directory) = (leader(), SimulatedDirectory::new(0));
+    let follower = cold_follower(&leader, &directory);
+    let old = page(&leader, PAGE).unwrap();
+    directory.damage(PAGES, &old, BadBlock::WrongBytes, false);
+
+    leader.writer().script(&update(1));
+    let page_of_peer = page(&leader, PAGE).unwrap();
+    leader.writer().script(&update(2));
+    replicate(&leader, &follower);
+    page(&follower, PAGE).unwrap_err();
+
+    let answers = [vec![7; old.len()], page_of_peer];
+    let damage = follower.store.take_damage().pop().unwrap();
+    let repair = follower.store.repair(&damage, |_| answers.into_iter());
+    assert!(matches!(repair, Repair::Done), "{repair:?}");
+    assert!(follower.file() == leader.file());
+}
+
+#[test]
+fn member_that_catches_up_keeps_a_page_that_a_checkpoint_has_given_up() {
+    let (leader, directory) = (leader(), SimulatedDirectory::new(0));
+    let damaged = cold_follower(&leader, &directory);
+    let old = page(&leader, PAGE).unwrap();
+    directory.damage(PAGES, &old, BadBlock::WrongBytes, false);
+
+    leader.writer().script(&update(1));
+    replicate(&leader, &damaged);
+    let mut offer = damaged.store.snapshot();
+    let root = damaged.store.store_pages(&mut offer).unwrap();
+
+    let member = cold_follower(&leader, &SimulatedDirectory::new(1));
+    let mut fetch = |request: &BlockRequest| offer.read_blocks_or_marks(request);
+    let copy = member.store.catch_up(&root, &mut fetch).unwrap();
+    member.store.restore(&copy);
+    assert!(member.file() == leader.file());
 }
 
 #[test]

@@ -107,13 +107,9 @@ fn checksums(store: &Store) -> Checksums {
             continue;
         };
 
-        // A checkpoint between the two starts stores such a page as lost, with the checksum 0.
-        let lost = state.unresolvable_pages();
         let mut sum = 0_u64;
-        let read = state.visit_pages_not_in(&State::default(), |number, page| {
-            if lost.binary_search(&number).is_err() {
-                sum = sum.wrapping_add(page);
-            }
+        let read = state.visit_pages_not_in(&State::default(), |_, page| {
+            sum = sum.wrapping_add(page);
         });
         checksums.insert(name.to_owned(), read.ok().map(|()| sum));
     }

@@ -403,7 +403,7 @@ impl Host for ScriptedHost {
         done(Ok(Arc::new(Stateless)));
     }
 
-    fn expand(&self, indexes: RangeInclusive<u64>, done: Done<io::Result<WholeEntries>>) {
+    fn expand(&self, _: u64, indexes: RangeInclusive<u64>, done: Done<io::Result<WholeEntries>>) {
         let substitute = Entry {
             term: 2,
             kind: EntryKind::Command,
