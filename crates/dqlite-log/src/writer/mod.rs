@@ -19,7 +19,7 @@ use std::{io, mem};
 pub use self::spares::Spares;
 
 use crate::block_writer::{BlockWriter, Buffer};
-use crate::directory::{Directory, context, is_lack_of_space};
+use crate::directory::{Directory, context};
 use crate::encoding::{WORD, to_usize};
 use crate::entry::Entry;
 use crate::names::{self, SegmentName};
@@ -143,7 +143,12 @@ impl Writer {
     pub fn truncate(&mut self, index: u64) -> io::Result<()> {
         assert!(index > 0, "the log begins with entry 1");
 
-        if let Err(reason) = self.change_files(|directory| remove_entries(directory, index)) {
+        let spares = Arc::clone(&self.spares);
+        let removed = self.change_files(|directory| {
+            // The entries that stay in the last segment are copied, which needs space.
+            spares.yield_space_to(|| remove_entries(directory, index))
+        });
+        if let Err(reason) = removed {
             let action = format_args!("truncate the log at entry {index}");
             return Err(context(action, &reason));
         }
@@ -157,7 +162,7 @@ impl Writer {
     pub fn install(
         &mut self,
         last: u64,
-        mut write_snapshot: impl FnMut() -> io::Result<()>,
+        write_snapshot: impl FnMut() -> io::Result<()>,
     ) -> io::Result<()> {
         let spares = Arc::clone(&self.spares);
         self.change_files(|directory| {
@@ -165,18 +170,12 @@ impl Writer {
             // They go first, because a loader could take them for the log behind the snapshot. The
             // snapshot ends with entry 9 of term 2, and the log has `5-9` of term 1 and `10-12` of
             // term 3. After a crash, `10-12` would continue the snapshot by its indexes and terms.
-            remove_entries(directory, last)?;
+            spares.yield_space_to(|| remove_entries(directory, last))?;
 
             // The earlier entries may be committed, so they stay until the snapshot is durable.
-            match write_snapshot() {
-                // The spare segments may have taken the room since the snapshot has arrived. New
-                // ones get the space of the old log.
-                Err(reason) if is_lack_of_space(&reason) => {
-                    spares.remove_all()?;
-                    write_snapshot()?;
-                }
-                written => written?,
-            }
+            // The spare segments may have taken the room since the snapshot has arrived. New ones
+            // get the space of the old log.
+            spares.yield_space_to(write_snapshot)?;
 
             // The snapshot covers the remaining segments, so a crash may keep any of them.
             for name in names::segments(&directory.list()?) {

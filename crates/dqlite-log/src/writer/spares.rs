@@ -103,6 +103,20 @@ impl Spares {
         Ok(spare)
     }
 
+    /// Runs `write`. If the disk is full, removes the spare segments and runs it once more.
+    pub(super) fn yield_space_to(
+        &self,
+        mut write: impl FnMut() -> io::Result<()>,
+    ) -> io::Result<()> {
+        match write() {
+            Err(reason) if is_lack_of_space(&reason) => {
+                self.remove_all()?;
+                write()
+            }
+            written => written,
+        }
+    }
+
     /// Frees the space of the segments that are ready.
     pub fn remove_all(&self) -> io::Result<()> {
         let ready = mem::take(&mut self.pool.lock().ready);
