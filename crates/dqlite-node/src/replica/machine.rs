@@ -14,7 +14,7 @@ use dqlite_raft::{
     StateMachine, WholeEntries, memory_advice,
 };
 use dqlite_store::{
-    DiskClaim, EntryForm, Error, FetchBlocks, Interrupt, PageFile, Settings, Store,
+    BlockRequest, DiskClaim, EntryForm, Error, FetchBlocks, Interrupt, PageFile, Settings, Store,
 };
 use parking_lot::Mutex;
 
@@ -221,13 +221,17 @@ pub(super) fn compresses_snapshots(config: &NodeConfig) -> bool {
 }
 
 /// Stores a snapshot that raft offers to a member, so that it has hashes. Returns it with its root.
-pub(crate) fn store_offer(offer: &dyn Snapshot) -> io::Result<(dqlite_store::Snapshot, Vec<u8>)> {
+pub(crate) fn store_offer(
+    offer: &dyn Snapshot,
+    ask_peers: impl FnMut(BlockRequest) -> Vec<Vec<u8>>,
+) -> io::Result<(dqlite_store::Snapshot, Vec<u8>)> {
     let offer: &StoreSnapshot = (offer as &dyn Any)
         .downcast_ref()
         .expect("the machine made it");
 
+    // The member that has just returned may be the only one with a page that is damaged here.
     let states = offer.snapshot.lock().clone();
-    offer.host.damage.check_offer(&states)?;
+    states.mend_differences(ask_peers);
     drop(states);
 
     // The majority may need this member. Then no entry commits before the member has the snapshot,

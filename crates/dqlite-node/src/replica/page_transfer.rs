@@ -104,7 +104,12 @@ fn serve_offer(
         return write_piece(socket, &[]);
     };
 
-    let (snapshot, root) = store_offer(&*offer).inspect_err(|reason| {
+    let ask_peers = |request| {
+        let peers = replica.replicating_peers();
+        let answers = peers.iter().map(|peer| ask(replica, peer, &request));
+        answers.filter_map(Result::ok).collect()
+    };
+    let (snapshot, root) = store_offer(&*offer, ask_peers).inspect_err(|reason| {
         tracing::error!("store the snapshot for node {member}: {reason}");
     })?;
     write_piece(socket, &root)?;

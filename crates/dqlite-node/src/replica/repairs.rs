@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | one of two copies, or a block that is still in memory | this node, in place |
 //! | a page | a peer's page with the right hash, in place |
-//! | the old page of a difference | the same, or a peer's page with the checksum of the difference |
+//! | the old page of a difference | any version of a peer that gives the right checksum |
 //! | a lost inner node or first page, or a bad sector | an entry of the leader with the pages |
 //!
 //! The node keeps its vote and its other databases throughout. It never gives up a block, so an
@@ -16,9 +16,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use dqlite_store::{
-    BlockRequest, Damage, MAX_REQUESTED_BLOCKS, Repair, Snapshot, Store, in_database, is_draft,
-};
+use dqlite_store::{BlockRequest, Damage, MAX_REQUESTED_BLOCKS, Repair, Snapshot, Store, is_draft};
 use parking_lot::Mutex;
 
 /// An error of the system counts as damage when so many rounds in a row have met it.
@@ -139,30 +137,12 @@ impl DamagedDatabases {
         offer: &Snapshot,
         request: &BlockRequest,
     ) -> io::Result<Vec<u8>> {
-        if self.has_lasting_loss(&request.database) {
+        let record = self.records.lock().get(&request.database).cloned();
+        if record.is_some_and(|it| it.has_lost_pages && it.failed_rounds >= LASTING_ROUNDS) {
             offer.read_blocks_or_marks(request)
         } else {
             offer.read_blocks(request)
         }
-    }
-
-    /// Fails if storing this offer would give up a page that the repairs may still find. The member
-    /// that has just returned for the offer may be the one that has the page.
-    pub(crate) fn check_offer(&self, offer: &Snapshot) -> io::Result<()> {
-        for (name, state) in offer.databases() {
-            if !self.has_lasting_loss(name) {
-                state
-                    .check_differences()
-                    .map_err(|it| in_database(name, &it))?;
-            }
-        }
-        Ok(())
-    }
-
-    fn has_lasting_loss(&self, database: &[u8]) -> bool {
-        let records = self.records.lock();
-        let record = records.get(database);
-        record.is_some_and(|it| it.has_lost_pages && it.failed_rounds >= LASTING_ROUNDS)
     }
 
     /// Tries once to mend all known damage. Only one thread may call this.

@@ -73,11 +73,12 @@ impl World {
         let leader = Arc::clone(&leader.machine.host);
         self.history.counts.snapshots += 1;
         let machine = &self.servers[server].running().machine;
+        let ask_member = |request| Vec::from_iter(machine.store.snapshot().read_blocks(&request));
         let fetched = if machine.fetches_pages(fetch.ticket) {
             self.history.counts.paged_snapshots += 1;
             // The connection can break at any request.
             let mut requests = self.random.u8(..24);
-            store_offer(&*offered).and_then(|(snapshot, root)| {
+            store_offer(&*offered, ask_member).and_then(|(snapshot, root)| {
                 machine.catch_up(fetch.ticket, &root, &mut |request: &_| {
                     requests = requests.checked_sub(1).ok_or(io::ErrorKind::TimedOut)?;
                     leader.damage.read_offered_blocks(&snapshot, request)

@@ -153,8 +153,8 @@ impl Driver {
 
     /// See [`Status::backlog_bytes`](crate::Status::backlog_bytes).
     ///
-    /// A follower acknowledges an entry before it learns of the commit. If that answer told the room
-    /// without the entry, the leader would admit a second transaction for the same space.
+    /// A follower acknowledges an entry before it learns of the commit. If that answer told the
+    /// room without the entry, the leader would admit a second transaction for the same space.
     pub(super) fn backlog_bytes(&self) -> u64 {
         let mut unapplied = self.snapshots.unapplied.borrow_mut();
         unapplied.keep_only(self.raft.last_applied() + 1..=self.raft.last_index());

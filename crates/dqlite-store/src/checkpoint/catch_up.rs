@@ -411,8 +411,8 @@ impl CatchUp<'_, '_> {
         Ok(())
     }
 
-    /// Returns true if `our` block is the one for which `theirs` has only a checksum, or an indirect
-    /// link.
+    /// Returns true if `theirs` has only a checksum or an indirect link, and `our` block is the one
+    /// that it stands for.
     ///
     /// The latter is known if a tree of this node has the holder's content. The last checkpoint
     /// often does, where the newer `own` tree has a changed page beside the block.
@@ -522,6 +522,7 @@ impl CatchUp<'_, '_> {
             let Block { position, link } = block;
             match received.get(nth) {
                 Some(bytes) if position.checksum(bytes) == link.checksum => {
+                    self.is_provable &= !link.has_only_checksum();
                     checked.push((block, new_page(bytes)));
                 }
                 Some(bytes) if *bytes == LOST_MARK => self.lost.push(block),

@@ -20,6 +20,8 @@ use crate::store::Store;
 
 /// A check reads the slots of so many pages together.
 const CHECKED_PAGES: u32 = 1024;
+/// Each page costs a connection to each peer, so a search ends after so many misses in a row.
+const MAX_MISSES: u32 = 8;
 
 /// An inner node that cannot be reached or read, and the reason.
 type Obstacle = (TreePosition, io::Error);
@@ -125,6 +127,25 @@ impl Snapshot {
             }
         }
         Ok(())
+    }
+
+    /// Asks the peers for each page whose difference cannot be applied, until a few were asked for
+    /// in vain. Storing the snapshot would give those pages up.
+    pub fn mend_differences(&self, mut ask_peers: impl FnMut(BlockRequest) -> Vec<Vec<u8>>) {
+        for (name, state) in self.databases() {
+            let mut misses = 0;
+            for number in state.unresolvable_pages() {
+                let versions = pages_of_peers(name, TreePosition::of_page(number), &mut ask_peers);
+                if versions.iter().any(|it| state.resolve_with(number, it)) {
+                    misses = 0;
+                } else {
+                    misses += 1;
+                }
+                if misses == MAX_MISSES {
+                    break;
+                }
+            }
+        }
     }
 
     /// The slots of the page file in which a check or another read has met damage.
@@ -249,7 +270,8 @@ impl Store {
         damage: &Damage,
         ask_peers: impl FnOnce(BlockRequest) -> I,
     ) -> Repair {
-        let pages_of_peers = LazyCell::new(|| damage.pages_of_peers(ask_peers));
+        let pages_of_peers =
+            LazyCell::new(|| pages_of_peers(&damage.database, damage.position, ask_peers));
         let mut repair = self.try_repair(damage, &pages_of_peers);
 
         // Peers that have applied a difference no longer have its old page, but they have its
@@ -314,6 +336,15 @@ impl Store {
         let (on_disk, Some(reason)) = self.page_file.examine(block) else {
             return Repair::Needless;
         };
+        if block.link.has_only_checksum() {
+            // Only an entry gives the page slots. Its commit may need a member that waits for the
+            // page, so the cache serves the page until then.
+            let has_checksum = |page: &&Page| block.position.checksum(page) == block.link.checksum;
+            if let Some(page) = pages_of_peers.iter().find(has_checksum) {
+                self.page_file.cache(block, page);
+                return self.plan_move(damage);
+            }
+        }
         if !block.link.has_slots() {
             return Repair::Lost(reason);
         }
@@ -404,30 +435,31 @@ impl Damage {
         }
         tree.read(block.position).ok()
     }
+}
 
-    /// The peers' versions of the page. A peer may be ahead or behind.
-    fn pages_of_peers<I: Iterator<Item = Vec<u8>>>(
-        &self,
-        ask_peers: impl FnOnce(BlockRequest) -> I,
-    ) -> Vec<Page> {
-        // An inner node has the slots of this page file, so a peer's bytes are different.
-        if self.position.level > 0 {
-            return Vec::new();
-        }
-
-        let request = BlockRequest {
-            database: self.database.clone(),
-            level: 0,
-            indexes: vec![self.position.index],
-        };
-        let mut pages = Vec::new();
-        for answer in ask_peers(request) {
-            if let Ok(page) = <[u8; PAGE_BYTES]>::try_from(answer) {
-                pages.push(new_page(&page));
-            }
-        }
-        pages
+/// The peers' versions of the block in this position. A peer may be ahead or behind.
+fn pages_of_peers<I: IntoIterator<Item = Vec<u8>>>(
+    database: &[u8],
+    position: TreePosition,
+    ask_peers: impl FnOnce(BlockRequest) -> I,
+) -> Vec<Page> {
+    // An inner node has the slots of this page file, so a peer's bytes are different.
+    if position.level > 0 {
+        return Vec::new();
     }
+
+    let request = BlockRequest {
+        database: database.to_owned(),
+        level: 0,
+        indexes: vec![position.index],
+    };
+    let mut pages = Vec::new();
+    for answer in ask_peers(request) {
+        if let Ok(page) = <[u8; PAGE_BYTES]>::try_from(answer) {
+            pages.push(new_page(&page));
+        }
+    }
+    pages
 }
 
 impl fmt::Display for Damage {

@@ -266,6 +266,13 @@ impl PageFile {
         })
     }
 
+    /// Puts a block that has no slots into the cache, where readers find it for a while.
+    pub(crate) fn cache(&self, block: &Block, bytes: &Page) {
+        if let Some(blocks) = self.blocks.get() {
+            blocks.cache.insert(&block.link, bytes, true);
+        }
+    }
+
     /// Creates a tree that sweeps know of. No tree is created in any other way.
     pub(super) fn add_tree(&self, blocks: &Arc<Blocks>, top: Link, page_count: u32) -> Arc<Tree> {
         let tree = Arc::new(Tree::new(Arc::clone(blocks), top, page_count));

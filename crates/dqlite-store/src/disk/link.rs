@@ -111,9 +111,13 @@ impl Link {
         }
     }
 
+    pub(crate) fn has_only_checksum(self) -> bool {
+        self == Self::of_checksum(self.checksum)
+    }
+
     /// Returns true if this link has the page of which the `other` one knows only the checksum.
     pub(crate) fn has_page_of(self, other: Self) -> bool {
-        self.has_slots() && other == Self::of_checksum(self.checksum)
+        self.has_slots() && other.has_only_checksum() && other.checksum == self.checksum
     }
 
     /// The link to a block that another node has lost, and could not send.

@@ -154,27 +154,24 @@ impl State {
         matches!(self.overlay.get(number), Some(Content::Unresolved(it)) if it.page().is_none())
     }
 
-    /// Takes a page if it is the result of any difference in its chain. Returns true if the newest
-    /// difference is then resolved. All states that share the chain gain the page.
-    pub(crate) fn resolve_with(&self, number: u32, page: &Page) -> bool {
+    /// Resolves a difference from any version of its page since the checkpoint. Returns false if the
+    /// checksum refutes the result. All states that share the difference gain the page.
+    pub(crate) fn resolve_with(&self, number: u32, version: &Page) -> bool {
         let Some(Content::Unresolved(newest)) = self.overlay.get(number) else {
             return false;
         };
 
-        let checksum = page_checksum(number, page);
-        let mut next = Arc::clone(newest);
-        while next.checksum != checksum {
-            let source = lock(&next.source).clone();
-            match source {
-                Source::Earlier(earlier) => next = earlier,
-                Source::Base | Source::Mismatch | Source::Resolved(_) => return false,
-            }
+        // The walk ends at the difference that has made this version. Without one, the version can
+        // only be the old page.
+        let checksum = page_checksum(number, version);
+        let mut newest_first = Vec::new();
+        let mut next = Some(Arc::clone(newest));
+        while let Some(difference) = next.filter(|it| it.checksum != checksum) {
+            next = difference.earlier();
+            newest_first.push(difference);
         }
 
-        // The earlier differences are freed without the lock.
-        let resolved = Source::Resolved(Page::clone(page));
-        let _earlier = mem::replace(&mut *lock(&next.source), resolved);
-        newest.resolve(number, self.base.as_deref()).is_ok()
+        newest.complete(number, version, &newest_first).is_some()
     }
 
     /// The pages whose differences are known to give a wrong checksum.
@@ -297,18 +294,29 @@ impl Unresolved {
             return Ok(old);
         }
 
+        self.complete(number, &old, &newest_first)
+            .ok_or_else(|| self.mismatch(number))
+    }
+
+    /// Applies differences to an older page, and keeps the result if it has the right checksum.
+    fn complete(&self, number: u32, old: &Page, newest_first: &[Arc<Self>]) -> Option<Page> {
         let differences = newest_first.iter().rev().map(|it| Difference {
             encoding: it.encoding,
             bytes: &it.bytes,
         });
-        let Some(page) = apply(number, &old, differences, self.checksum) else {
-            return Err(self.mismatch(number));
-        };
+        let page = apply(number, old, differences, self.checksum)?;
 
         // The earlier differences are freed without the lock.
         let resolved = Source::Resolved(Page::clone(&page));
         let _earlier = mem::replace(&mut *lock(&self.source), resolved);
-        Ok(page)
+        Some(page)
+    }
+
+    fn earlier(&self) -> Option<Arc<Self>> {
+        match &*lock(&self.source) {
+            Source::Earlier(earlier) => Some(Arc::clone(earlier)),
+            _ => None,
+        }
     }
 
     /// The page, if somebody has resolved it.

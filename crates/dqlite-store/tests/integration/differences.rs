@@ -259,6 +259,44 @@ fn member_that_catches_up_keeps_a_page_that_a_checkpoint_has_given_up() {
 }
 
 #[test]
+fn offer_takes_the_old_page_of_a_member() {
+    let (leader, directory) = (leader(), SimulatedDirectory::new(0));
+    let damaged = cold_follower(&leader, &directory);
+    let old = page(&leader, PAGE).unwrap();
+    directory.damage(PAGES, &old, BadBlock::WrongBytes, false);
+    leader.writer().script(&update(1));
+    replicate(&leader, &damaged);
+
+    let mut offer = damaged.store.snapshot();
+    offer.mend_differences(|_| vec![old.clone()]);
+    damaged.store.store_pages(&mut offer).unwrap();
+    assert!(damaged.file() == leader.file());
+}
+
+#[test]
+fn page_that_a_checkpoint_has_given_up_is_served_from_a_peer_without_a_commit() {
+    let (leader, directory) = (leader(), SimulatedDirectory::new(0));
+    let damaged = cold_follower(&leader, &directory);
+    let member = cold_follower(&leader, &SimulatedDirectory::new(1));
+    let old = page(&leader, PAGE).unwrap();
+    directory.damage(PAGES, &old, BadBlock::WrongBytes, false);
+    leader.writer().script(&update(1));
+    replicate(&leader, &damaged);
+    let mut offer = damaged.store.snapshot();
+    let root = damaged.store.store_pages(&mut offer).unwrap();
+
+    let answers = [old, page(&leader, PAGE).unwrap()];
+    let damage = damaged.store.take_damage().pop().unwrap();
+    let repair = damaged.store.repair(&damage, |_| answers.into_iter());
+    assert!(matches!(repair, Repair::Move), "{repair:?}");
+
+    let mut fetch = |request: &BlockRequest| offer.read_blocks(request);
+    let copy = member.store.catch_up(&root, &mut fetch).unwrap();
+    member.store.restore(&copy);
+    assert!(member.file() == leader.file());
+}
+
+#[test]
 fn read_error_of_an_old_page_loses_no_difference_unless_it_lasts() {
     for lasts in [false, true] {
         let (leader, directory) = (leader(), SimulatedDirectory::new(0));
