@@ -104,13 +104,7 @@ impl Figures {
     /// The size of a reserve file with which the next snapshot fits, even if another program takes
     /// all free space now. An unusually large backlog has been admitted against the free space.
     pub(super) fn wanted_reserve(self, sizes: Sizes) -> u64 {
-        // Differences can change pages faster than the file grows, so it is there beforehand. On a
-        // small disk, checkpoints come before half of the space is needed.
-        let expected = match self.format {
-            Format::Whole { .. } => 0,
-            Format::Paged { .. } => self.data.min(self.free.saturating_add(self.reserved) / 2),
-        };
-        let changes = self.backlog.max(expected).min(sizes.checkpoint_bytes());
+        let changes = self.backlog.min(sizes.checkpoint_bytes());
 
         // The older snapshot makes way for the new one.
         let unchanged = match self.format {
