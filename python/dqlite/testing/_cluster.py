@@ -139,9 +139,11 @@ class Cluster:
 
     def resume(self, node: Node) -> None:
         """Continue a paused node; nothing happens if it is not paused."""
-        if node.pid is not None:
+        # The process may end at any moment, so its id is read once.
+        pid = node.pid
+        if pid is not None:
             with contextlib.suppress(ProcessLookupError):
-                os.kill(node.pid, signal.SIGCONT)
+                os.kill(pid, signal.SIGCONT)
 
     def __enter__(self) -> Cluster:
         """Start it."""
