@@ -232,6 +232,7 @@ pub(crate) fn store_offer(
     // The member that has just returned may be the only one with a page that is damaged here.
     let states = offer.snapshot.lock().clone();
     states.mend_differences(ask_peers);
+    offer.host.damage.check_offer(&states)?;
     drop(states);
 
     // The majority may need this member. Then no entry commits before the member has the snapshot,

@@ -35,7 +35,6 @@ pub(crate) struct Maintenance {
 /// The other members during one round of repairs.
 struct Peers<'a> {
     replica: &'a Replica,
-    /// A silent peer leaves this list, so that it delays the round only once.
     answering: Vec<Peer>,
     rewritten_position: &'a mut u64,
 }
@@ -142,20 +141,7 @@ impl Maintenance {
 
 impl Members for Peers<'_> {
     fn ask(&mut self, request: &BlockRequest) -> Vec<Vec<u8>> {
-        let mut answers = Vec::new();
-        self.answering.retain(
-            |peer| match page_transfer::ask(self.replica, peer, request) {
-                Ok(page) => {
-                    answers.push(page);
-                    true
-                }
-                Err(reason) => {
-                    tracing::debug!("ask {} for a page: {reason}", peer.address);
-                    reason.kind() != io::ErrorKind::TimedOut
-                }
-            },
-        );
-        answers
+        page_transfer::ask_all(self.replica, &mut self.answering, request)
     }
 
     fn rewrite(&mut self, request: &BlockRequest) -> io::Result<bool> {

@@ -104,11 +104,8 @@ fn serve_offer(
         return write_piece(socket, &[]);
     };
 
-    let ask_peers = |request| {
-        let peers = replica.replicating_peers();
-        let answers = peers.iter().map(|peer| ask(replica, peer, &request));
-        answers.filter_map(Result::ok).collect()
-    };
+    let mut peers = replica.replicating_peers();
+    let ask_peers = |request| ask_all(replica, &mut peers, &request);
     let (snapshot, root) = store_offer(&*offer, ask_peers).inspect_err(|reason| {
         tracing::error!("store the snapshot for node {member}: {reason}");
     })?;
@@ -247,8 +244,29 @@ impl BlockSource for Download<'_> {
     }
 }
 
+/// Returns the answers of those peers that have the pages. A silent peer leaves the list, so that
+/// it delays the caller only once.
+pub(super) fn ask_all(
+    replica: &Replica,
+    peers: &mut Vec<Peer>,
+    request: &BlockRequest,
+) -> Vec<Vec<u8>> {
+    let mut answers = Vec::new();
+    peers.retain(|peer| match ask(replica, peer, request) {
+        Ok(pages) => {
+            answers.push(pages);
+            true
+        }
+        Err(reason) => {
+            tracing::debug!("ask {} for a page: {reason}", peer.address);
+            reason.kind() != io::ErrorKind::TimedOut
+        }
+    });
+    answers
+}
+
 /// Asks a member for pages of its committed state.
-pub(super) fn ask(replica: &Replica, peer: &Peer, request: &BlockRequest) -> io::Result<Vec<u8>> {
+fn ask(replica: &Replica, peer: &Peer, request: &BlockRequest) -> io::Result<Vec<u8>> {
     Client::connect(dialer(replica)?, peer, [ANY_STATE, 0], PEER_TIMEOUT)?.blocks(request)
 }
 

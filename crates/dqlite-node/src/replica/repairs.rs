@@ -16,7 +16,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use dqlite_store::{BlockRequest, Damage, MAX_REQUESTED_BLOCKS, Repair, Snapshot, Store, is_draft};
+use dqlite_store::{
+    BlockRequest, Damage, MAX_REQUESTED_BLOCKS, Repair, Snapshot, Store, in_database, is_draft,
+};
 use parking_lot::Mutex;
 
 /// An error of the system counts as damage when so many rounds in a row have met it.
@@ -137,12 +139,30 @@ impl DamagedDatabases {
         offer: &Snapshot,
         request: &BlockRequest,
     ) -> io::Result<Vec<u8>> {
-        let record = self.records.lock().get(&request.database).cloned();
-        if record.is_some_and(|it| it.has_lost_pages && it.failed_rounds >= LASTING_ROUNDS) {
+        if self.has_lasting_loss(&request.database) {
             offer.read_blocks_or_marks(request)
         } else {
             offer.read_blocks(request)
         }
+    }
+
+    /// Storing an offer gives up the pages whose differences cannot be applied. So that needs
+    /// lasting damage, too.
+    pub(crate) fn check_offer(&self, offer: &Snapshot) -> io::Result<()> {
+        for (name, state) in offer.databases() {
+            if !self.has_lasting_loss(name) {
+                state
+                    .check_differences()
+                    .map_err(|it| in_database(name, &it))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn has_lasting_loss(&self, database: &[u8]) -> bool {
+        let records = self.records.lock();
+        let record = records.get(database);
+        record.is_some_and(|it| it.has_lost_pages && it.failed_rounds >= LASTING_ROUNDS)
     }
 
     /// Tries once to mend all known damage. Only one thread may call this.

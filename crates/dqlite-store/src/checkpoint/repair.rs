@@ -135,6 +135,11 @@ impl Snapshot {
         for (name, state) in self.databases() {
             let mut misses = 0;
             for number in state.unresolvable_pages() {
+                // The repairs run meanwhile.
+                if !state.has_unresolved(number) {
+                    continue;
+                }
+
                 let versions = pages_of_peers(name, TreePosition::of_page(number), &mut ask_peers);
                 if versions.iter().any(|it| state.resolve_with(number, it)) {
                     misses = 0;
@@ -342,7 +347,6 @@ impl Store {
             let has_checksum = |page: &&Page| block.position.checksum(page) == block.link.checksum;
             if let Some(page) = pages_of_peers.iter().find(has_checksum) {
                 self.page_file.cache(block, page);
-                return self.plan_move(damage);
             }
         }
         if !block.link.has_slots() {

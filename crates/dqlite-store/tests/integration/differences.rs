@@ -288,7 +288,7 @@ fn page_that_a_checkpoint_has_given_up_is_served_from_a_peer_without_a_commit() 
     let answers = [old, page(&leader, PAGE).unwrap()];
     let damage = damaged.store.take_damage().pop().unwrap();
     let repair = damaged.store.repair(&damage, |_| answers.into_iter());
-    assert!(matches!(repair, Repair::Move), "{repair:?}");
+    assert!(matches!(repair, Repair::Lost(_)), "{repair:?}");
 
     let mut fetch = |request: &BlockRequest| offer.read_blocks(request);
     let copy = member.store.catch_up(&root, &mut fetch).unwrap();
