@@ -154,8 +154,8 @@ impl State {
         matches!(self.overlay.get(number), Some(Content::Unresolved(it)) if it.page().is_none())
     }
 
-    /// Resolves a difference from any version of its page since the checkpoint. Returns false if the
-    /// checksum refutes the result. All states that share the difference gain the page.
+    /// Resolves a difference from any version of its page since the checkpoint. Returns false if
+    /// the checksum refutes the result. All states that share the difference gain the page.
     pub(crate) fn resolve_with(&self, number: u32, version: &Page) -> bool {
         let Some(Content::Unresolved(newest)) = self.overlay.get(number) else {
             return false;
