@@ -12,7 +12,7 @@
 //!
 //! The first page tells the new size of the database. Without it, the size stays.
 //!
-//! Two more types are ours alone. One has [differences](super::differences). The other gives a
+//! Two more types are ours alone. One has [differences]. The other gives a
 //! database the committed pages of another one, and is only written if that is too large for an
 //! entry:
 //!
