@@ -9,7 +9,6 @@ use std::time::Duration;
 use dqlite_store::rusqlite::ErrorCode::DatabaseBusy;
 use dqlite_store::{Access, Connection, Error, TargetDatabase};
 
-use super::SEGMENT_BYTES;
 use crate::resources::disk_health::assessment::Problem;
 use crate::simulation::World;
 use crate::simulation::clients::{NoInterrupt, is_refusal, open, query};
@@ -34,8 +33,6 @@ pub(super) struct Bulk {
     possible: BTreeSet<Rows>,
     /// What the table of each generation may have had at any time.
     former: BTreeSet<(u32, Rows)>,
-    /// Why the store has refused the last statement, if it has.
-    refusal: Option<Error>,
 }
 
 /// A change of so many rows.
@@ -119,29 +116,12 @@ impl World {
     pub(super) fn change_bulk(&mut self, change: Change) -> Outcome {
         let bulk = &mut self.storage().bulk;
         bulk.version += 1;
-        bulk.refusal = None;
         let sql = bulk.statement(change);
 
         let outcome = self.execute(BULK, &sql);
         self.trace(format_args!("{change:?}: {outcome:?}"));
         self.storage().bulk.record(change, outcome);
         outcome
-    }
-
-    /// Deletes one row, which each full disk must allow.
-    ///
-    /// A full disk promises room only for a small transaction, which has up to 256 pages on a real
-    /// node. Here it has 4, and a delete that balances the tree changes 5.
-    pub(super) fn delete_on_full_disks(&mut self) {
-        self.insist("a full disk refuses a delete", |world| {
-            let outcome = world.change_bulk(Change::Delete(1));
-            let exceeds_small = matches!(
-                world.storage().bulk.refusal,
-                Some(Error::LacksDiskSpace { grows: false, room_bytes, .. })
-                    if room_bytes >= SEGMENT_BYTES / 8
-            );
-            outcome == Outcome::Committed || exceeds_small
-        });
     }
 
     /// Inserts rows until the table has so many. Refused statements get smaller.
@@ -254,7 +234,6 @@ impl World {
             (Err(error), _) if is_refusal(&error) => {
                 self.trace(format_args!("server {leader} refuses: {error:?}"));
                 self.history.expect_refusal(database, &error);
-                self.storage().bulk.refusal = Some(error);
                 Outcome::Refused
             }
             unexpected => panic!("{sql}: {unexpected:?}"),

@@ -55,7 +55,9 @@ impl World {
         // Growth has left the room for these.
         self.expect_read();
         self.commit_elsewhere("a full disk refuses a small update");
-        self.delete_on_full_disks();
+        self.insist("a full disk refuses a delete", |world| {
+            world.change_bulk(Change::Delete(1)) == Outcome::Committed
+        });
         self.escape_by_drop();
 
         // The small disk is smaller than the reserve, so no database grows while its node leads.
