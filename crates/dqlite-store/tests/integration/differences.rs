@@ -48,6 +48,14 @@ fn cold_follower(leader: &Node, directory: &SimulatedDirectory) -> Node {
     follower
 }
 
+/// A cold follower whose only copy of [`PAGE`] has a wrong checksum.
+fn damaged_follower(leader: &Node, directory: &SimulatedDirectory) -> Node {
+    let follower = cold_follower(leader, directory);
+    let old = page(leader, PAGE).unwrap();
+    directory.damage(PAGES, &old, BadBlock::WrongBytes, false);
+    follower
+}
+
 /// Applies the new entries of the leader, and returns the last one.
 fn replicate(leader: &Node, follower: &Node) -> Vec<u8> {
     let mut entries = std::mem::take(&mut *leader.raft.log.lock().unwrap());
@@ -206,9 +214,7 @@ fn page_that_differs_from_the_leaders_is_never_served_and_is_mended() {
 #[test]
 fn damaged_old_page_stops_no_checkpoint_and_is_mended_while_it_is_hot() {
     let (leader, directory) = (leader(), SimulatedDirectory::new(0));
-    let follower = cold_follower(&leader, &directory);
-    let old = page(&leader, PAGE).unwrap();
-    directory.damage(PAGES, &old, BadBlock::WrongBytes, false);
+    let follower = damaged_follower(&leader, &directory);
 
     leader.writer().script(&update(1));
     replicate(&leader, &follower);
@@ -222,9 +228,8 @@ fn damaged_old_page_stops_no_checkpoint_and_is_mended_while_it_is_hot() {
 #[test]
 fn peer_mends_a_chain_with_the_result_of_any_difference() {
     let (leader, directory) = (leader(), SimulatedDirectory::new(0));
-    let follower = cold_follower(&leader, &directory);
+    let follower = damaged_follower(&leader, &directory);
     let old = page(&leader, PAGE).unwrap();
-    directory.damage(PAGES, &old, BadBlock::WrongBytes, false);
 
     leader.writer().script(&update(1));
     let page_of_peer = page(&leader, PAGE).unwrap();
@@ -242,9 +247,7 @@ fn peer_mends_a_chain_with_the_result_of_any_difference() {
 #[test]
 fn member_that_catches_up_keeps_a_page_that_a_checkpoint_has_given_up() {
     let (leader, directory) = (leader(), SimulatedDirectory::new(0));
-    let damaged = cold_follower(&leader, &directory);
-    let old = page(&leader, PAGE).unwrap();
-    directory.damage(PAGES, &old, BadBlock::WrongBytes, false);
+    let damaged = damaged_follower(&leader, &directory);
 
     leader.writer().script(&update(1));
     replicate(&leader, &damaged);
@@ -261,9 +264,8 @@ fn member_that_catches_up_keeps_a_page_that_a_checkpoint_has_given_up() {
 #[test]
 fn offer_takes_the_old_page_of_a_member() {
     let (leader, directory) = (leader(), SimulatedDirectory::new(0));
-    let damaged = cold_follower(&leader, &directory);
+    let damaged = damaged_follower(&leader, &directory);
     let old = page(&leader, PAGE).unwrap();
-    directory.damage(PAGES, &old, BadBlock::WrongBytes, false);
     leader.writer().script(&update(1));
     replicate(&leader, &damaged);
 
@@ -276,10 +278,9 @@ fn offer_takes_the_old_page_of_a_member() {
 #[test]
 fn page_that_a_checkpoint_has_given_up_is_served_from_a_peer_without_a_commit() {
     let (leader, directory) = (leader(), SimulatedDirectory::new(0));
-    let damaged = cold_follower(&leader, &directory);
+    let damaged = damaged_follower(&leader, &directory);
     let member = cold_follower(&leader, &SimulatedDirectory::new(1));
     let old = page(&leader, PAGE).unwrap();
-    directory.damage(PAGES, &old, BadBlock::WrongBytes, false);
     leader.writer().script(&update(1));
     replicate(&leader, &damaged);
     let mut offer = damaged.store.snapshot();
