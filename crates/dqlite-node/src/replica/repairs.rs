@@ -4,11 +4,12 @@
 //! | --- | --- |
 //! | one of two copies, or a block that is still in memory | this node, in place |
 //! | a page | a peer's page with the right hash, in place |
-//! | the old page of a difference | any version of a peer that gives the right checksum |
+//! | the old page of a difference | a peer's page from which the difference gets its checksum |
 //! | a lost inner node or first page, or a bad sector | an entry of the leader with the pages |
 //!
-//! The node keeps its vote and its other databases throughout. It never gives up a block, so an
-//! error that passes leaves no trace, however long it has lasted.
+//! The node keeps its vote and its other databases throughout. A repair never gives up a block, so
+//! an error that passes leaves no trace. Only a checkpoint does, for a difference whose old page
+//! stays damaged.
 //!
 //! A draft is repaired only in place, and is never reported: nobody can restore or drop it, and its
 //! damage shows in the database that gets its pages. It has a record for the sake of offers.
@@ -146,8 +147,8 @@ impl DamagedDatabases {
         }
     }
 
-    /// Storing an offer gives up the pages whose differences cannot be applied. So that needs
-    /// lasting damage, too.
+    /// Fails if a difference of the offer cannot be applied, unless that damage has lasted. Storing
+    /// the offer gives such a page up, and the error may still pass.
     pub(crate) fn check_offer(&self, offer: &Snapshot) -> io::Result<()> {
         for (name, state) in offer.databases() {
             if !self.has_lasting_loss(name) {
