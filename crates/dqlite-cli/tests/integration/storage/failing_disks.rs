@@ -389,6 +389,25 @@ fn deletes_go_on_after_another_program_has_filled_the_disk_of_data_in_format_1()
 }
 
 #[test]
+fn small_updates_wait_for_room_although_inserts_are_refused() {
+    let nodes = OnOwnDisks::start(1, "-rm", "mount -t tmpfs -o size=128m none DIR", |it| it);
+    let mut connection = nodes.connect();
+    let insert = "INSERT INTO t (data) VALUES (randomblob(500000))";
+    let refusal = (0..200).find_map(|_| connection.execute(insert, ()).err());
+    assert!(refusal.is_some());
+
+    // These updates outrun the snapshots, so some find no room at first.
+    let too_large = "INSERT INTO t (data) VALUES (zeroblob(30000000))";
+    let update = "UPDATE t SET data = randomblob(500000) WHERE id = 1";
+    for _ in 0..6 {
+        assert_refused(&mut connection, too_large, "refused: the disk of");
+        for _ in 0..20 {
+            connection.execute(update, ()).unwrap();
+        }
+    }
+}
+
+#[test]
 fn leader_that_refuses_a_large_row_hands_over_to_a_voter_with_room_for_it() {
     let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", |it| it);
     fs::write(nodes.directory(0).join("filler"), vec![0; 250 << 20]).unwrap();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_store::{DiskClaim, Error};
 
-use super::{DiskSpace, Disks, Refusal, room};
+use super::{Demand, DiskSpace, Disks, Refusal, room};
 
 /// A transaction measures the disk each time that it has grown by so much.
 const MEASURE_BYTES: u64 = 1 << 20;
@@ -37,8 +37,16 @@ impl DiskSpace {
             return Ok(());
         }
 
+        let demand = if grows || bytes > self.sizes.small_entry_bytes() {
+            Demand::Space
+        } else {
+            Demand::SmallChange
+        };
+
         // A waiting transaction claims nothing, or many would keep each other waiting.
-        self.wait_for_room(|| check(claim).inspect_err(|_| *claim = DiskClaim::default()))
+        self.wait_for_room(demand, || {
+            check(claim).inspect_err(|_| *claim = DiskClaim::default())
+        })
     }
 
     /// Fails unless a draft with so many new pages fits. It claims nothing: each piece does that.
@@ -66,7 +74,7 @@ impl DiskSpace {
 
         // The space of the last large transaction may be about to return.
         self.measure();
-        check().or_else(|_| self.wait_for_room(check))
+        check().or_else(|_| self.wait_for_room(Demand::Space, check))
     }
 
     /// Returns the size of the other claims that count against this one.
@@ -96,10 +104,14 @@ impl DiskSpace {
 
     /// Repeats `check` while snapshots and sweeps free space. The node frees all that it can
     /// meanwhile.
-    fn wait_for_room(&self, mut check: impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
+    fn wait_for_room(
+        &self,
+        demand: Demand,
+        mut check: impl FnMut() -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let began = Instant::now();
         let mut quiet_until = began;
-        let waits = self.recent_refusal().is_none();
+        let waits = self.recent_refusal(demand).is_none();
         if waits {
             quiet_until += QUIET_TIMEOUT;
         }
@@ -131,7 +143,7 @@ impl DiskSpace {
 
         if let Err(Error::LacksDiskSpace { is_own, grows, .. }) = result {
             // Only a wait renews the time. Otherwise steady refusals would end all waits for ever.
-            let mut last_refusal = self.last_refusal.lock();
+            let last_refusal = &mut self.refusals.lock()[demand as usize];
             let time = match *last_refusal {
                 Some((_, time)) if !waits => time,
                 _ => Instant::now(),

@@ -30,7 +30,8 @@ use crate::resources::disk_health::assessment::Problem;
 
 /// Less dropped data than this is not worth a snapshot.
 const OUTDATED_BYTES: u64 = 16 << 20;
-/// After a refusal, the node has freed what it can. So for this time, the next ones come at once.
+/// After a refusal, the node has freed what it can. So for this time, the next ones of the same
+/// [`Demand`] come at once.
 const REFUSAL_MEMORY: Duration = Duration::from_secs(10);
 
 /// The space on the disk of this node.
@@ -61,7 +62,18 @@ pub(crate) struct DiskSpace {
     large_claims: Arc<AtomicU64>,
     /// The number of transactions that wait for room.
     waiters: AtomicU32,
-    last_refusal: Mutex<Option<(Refusal, Instant)>>,
+    /// The last refusal of each [`Demand`], and when the last wait for that demand has failed.
+    refusals: Mutex<[Option<(Refusal, Instant)>; 2]>,
+}
+
+/// What a transaction needs of the disk.
+#[derive(Clone, Copy)]
+enum Demand {
+    /// It is large, or it makes a database larger.
+    Space,
+    /// It is small and does not grow, so the next checkpoint usually makes room for it. It still
+    /// waits for that checkpoint while an application keeps trying to insert into a full disk.
+    SmallChange,
 }
 
 /// The disks on which a draft must fit.
@@ -115,7 +127,7 @@ impl DiskSpace {
             small_claims: Arc::default(),
             large_claims: Arc::default(),
             waiters: AtomicU32::new(0),
-            last_refusal: Mutex::default(),
+            refusals: Mutex::default(),
         };
         space.measure_files();
         space
@@ -136,13 +148,14 @@ impl DiskSpace {
 
     /// Describes the room on this disk if the disk has just been too small for a transaction.
     pub(crate) fn problem(&self) -> Option<Problem> {
-        let Refusal { is_own, grows } = self.recent_refusal()?;
+        let small_change = self.recent_refusal(Demand::SmallChange);
+        let Refusal { is_own, grows } = small_change.or(self.recent_refusal(Demand::Space))?;
         let room_bytes = self.room().bytes(grows);
         is_own.then_some(Problem::Refused { grows, room_bytes })
     }
 
-    fn recent_refusal(&self) -> Option<Refusal> {
-        let (refusal, time) = (*self.last_refusal.lock())?;
+    fn recent_refusal(&self, demand: Demand) -> Option<Refusal> {
+        let (refusal, time) = self.refusals.lock()[demand as usize]?;
         (time.elapsed() < REFUSAL_MEMORY).then_some(refusal)
     }
 
