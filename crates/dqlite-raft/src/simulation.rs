@@ -67,6 +67,11 @@ impl Simulation {
         self.driver.receive(&packet.sender, packet.frame);
     }
 
+    /// Ends the stream to another node, whose process has ended.
+    pub fn end_stream(&self, id: u64) {
+        self.driver.stream_ended(id);
+    }
+
     /// Does what is due, and hands the new messages to `send`, which returns false if there is no
     /// stream to the recipient.
     pub fn settle(&mut self, mut send: impl FnMut(Packet) -> bool) {

@@ -263,6 +263,11 @@ impl StateMachine for Machine {
     }
 
     fn check(&self, entry: &[u8]) -> io::Result<()> {
+        // The leader may still believe a late answer of this node's former process. Without its
+        // mark, the directory would not keep an older version from that entry.
+        if self.differences() == Differences::Refused && self.expanded_bytes(entry).is_some() {
+            return Err(io::Error::other("this node takes only whole pages"));
+        }
         dqlite_store::check_entry(entry).map_err(io::Error::other)
     }
 

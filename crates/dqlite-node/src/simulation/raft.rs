@@ -19,6 +19,11 @@ const FETCH_TIME: Duration = Duration::from_millis(300);
 impl World {
     /// Starts raft on the disk of a server.
     pub(super) fn start_raft(&mut self, number: usize, id: u64) {
+        // No stream reaches the new process, even if its sender was silent since the old one ended.
+        for other in self.servers.iter().flat_map(|it| &it.process) {
+            other.simulation.end_stream(id);
+        }
+
         let server = &mut self.servers[number];
         let address = server.address.clone();
         server.disk.directory.heal();
