@@ -43,6 +43,8 @@ pub(super) enum Change {
     Update(u32),
     /// Of the last rows.
     Delete(u32),
+    /// Of all rows. SQLite writes only the root, the first page and a trunk of the freelist.
+    Clear,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +77,7 @@ impl Bulk {
                 format!("UPDATE {table} SET (version, filler) = ({values}) WHERE id <= {count}")
             }
             Change::Delete(count) => format!("DELETE FROM {table} WHERE id > {last} - {count}"),
+            Change::Clear => format!("DELETE FROM {table}"),
         }
     }
 
@@ -91,6 +94,7 @@ impl Bulk {
                 Change::Insert(count) => rows.extend((1..=count).map(|nth| (last + nth, version))),
                 Change::Update(count) => rows.range_mut(..=count).for_each(|row| *row.1 = version),
                 Change::Delete(count) => rows.retain(|id, _| id + count <= last),
+                Change::Clear => rows.clear(),
             }
             self.add_possible(rows);
         }

@@ -55,8 +55,16 @@ impl World {
         // Growth has left the room for these.
         self.expect_read();
         self.commit_elsewhere("a full disk refuses a small update");
+
+        // A small transaction has 256 pages on a real disk, and four here. The delete of one row
+        // changes five, so it counts as large, and the small disk need not have room for it.
+        let delete = if has_small_disk {
+            Change::Clear
+        } else {
+            Change::Delete(1)
+        };
         self.insist("a full disk refuses a delete", |world| {
-            world.change_bulk(Change::Delete(1)) == Outcome::Committed
+            world.change_bulk(delete) == Outcome::Committed
         });
         self.escape_by_drop();
 
