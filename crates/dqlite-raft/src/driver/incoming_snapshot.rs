@@ -161,6 +161,7 @@ impl Driver {
                 let delay = if is_lack_of_space(&reason) {
                     // The pages must fit beside the old log, which only the installation removes.
                     self.write_queue.push(WriteRequest::RemoveSpares);
+                    self.snapshot_without_entry();
                     FULL_DISK_DELAY
                 } else {
                     RETRY_DELAY

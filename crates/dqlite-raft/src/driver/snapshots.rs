@@ -11,6 +11,9 @@
 //! Raft does not learn of a failure, because it begins a snapshot only after another entry, and a
 //! full log takes none. The snapshot stays pending, and the job is repeated with the newest state.
 //!
+//! A follower with a full disk gets no entries, so raft never asks it for a snapshot. The driver
+//! then begins one itself, and does not tell raft; see `snapshot_without_entry`.
+//!
 //! The leader's snapshot comes from `incoming_snapshot.rs`. It replaces the log, so the write queue
 //! writes it, and raft then calls `install_snapshot`.
 
@@ -57,7 +60,8 @@ struct PendingSnapshot {
     replaced: Cost,
     /// The number of entries that stay in memory. `None` if the snapshot replaces the log.
     trailing: Option<u32>,
-    request: SnapshotWrite,
+    /// `None` if raft has not asked for the snapshot.
+    request: Option<SnapshotWrite>,
 }
 
 enum Attempt {
@@ -332,7 +336,37 @@ impl Driver {
             attempt: Attempt::Running(job, self.host.instant()),
             replaced: log.since_snapshot(),
             trailing,
-            request,
+            request: Some(request),
+        }));
+    }
+
+    /// Begins a snapshot if one is due, and only an entry is missing. Call this outside of raft's
+    /// callbacks, when the leader's snapshot has not fit.
+    ///
+    /// A follower may have applied a drop, while its last snapshot still holds the space of that
+    /// database. If the next entry is too large for the rest of the disk, neither that entry nor
+    /// the leader's snapshot ever arrives.
+    pub(super) fn snapshot_without_entry(&self) {
+        let index = self.raft.last_applied();
+        if !self.waits_for_entry() || index <= self.snapshots.newest() {
+            return;
+        }
+        let description = match self.describe_present_state() {
+            Ok(description) => description,
+            Err(reason) => return tracing::error!("take a snapshot: {reason}"),
+        };
+
+        // An entry may arrive after all, and raft must not ask for a second snapshot then.
+        self.raft.set_snapshot_due(false);
+
+        let (log, limits) = (self.snapshots.log.borrow(), self.snapshots.limits.get());
+        let job = self.queue_present_state(description);
+        self.snapshots.pending.replace(Some(PendingSnapshot {
+            index,
+            attempt: Attempt::Running(job, self.host.instant()),
+            replaced: log.since_snapshot(),
+            trailing: Some(log.trailing(index, limits).memory),
+            request: None,
         }));
     }
 
@@ -357,8 +391,7 @@ impl Driver {
         {
             // Raft refuses the leader's snapshot if it has begun another one of its own.
             self.raft.set_snapshot_due(false);
-            self.raft
-                .finish_snapshot(self, pending.request, WriteResult::Failed);
+            self.answer_raft(pending, WriteResult::Failed);
             self.publish_snapshot_result(None, false);
         }
     }
@@ -366,8 +399,13 @@ impl Driver {
     /// Returns the request of a closed raft.
     pub(super) fn cancel_snapshot(&self) {
         if let Some(pending) = self.snapshots.pending.take() {
-            self.raft
-                .finish_snapshot(self, pending.request, WriteResult::Canceled);
+            self.answer_raft(pending, WriteResult::Canceled);
+        }
+    }
+
+    fn answer_raft(&self, pending: PendingSnapshot, result: WriteResult) {
+        if let Some(request) = pending.request {
+            self.raft.finish_snapshot(self, request, result);
         }
     }
 
@@ -382,8 +420,7 @@ impl Driver {
             self.snapshots.log.borrow_mut().compact(index, kept);
             self.raft.set_trailing_entries(kept);
         }
-        self.raft
-            .finish_snapshot(self, pending.request, WriteResult::Stored);
+        self.answer_raft(pending, WriteResult::Stored);
     }
 
     /// The log still has all entries, so the node goes on until the log takes too much memory.

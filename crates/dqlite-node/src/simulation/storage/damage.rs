@@ -83,8 +83,7 @@ impl World {
         self.store_bulk();
         self.maybe_keep_one_off(None);
 
-        self.history.damaged.extend(DATABASES);
-        self.history.damaged.insert(BULK);
+        self.expect_damage_everywhere();
         self.fail_reads(true);
         self.begin_faults();
         self.change_bulk_at_random(6);
@@ -99,6 +98,11 @@ impl World {
         self.await_repair();
     }
 
+    pub(super) fn expect_damage_everywhere(&mut self) {
+        self.history.damaged.extend(DATABASES);
+        self.history.damaged.insert(BULK);
+    }
+
     /// Creates the large database, and brings it into the page files. Returns the number of rows.
     fn store_bulk(&mut self) -> u32 {
         let rows = pick(&mut self.random, &ROWS);
@@ -109,7 +113,7 @@ impl World {
         rows
     }
 
-    fn make_checkpoints(&mut self, count: u32) {
+    pub(super) fn make_checkpoints(&mut self, count: u32) {
         for _ in 0..count {
             for _ in 0..self.scenario.config.snapshot_threshold {
                 self.commit_elsewhere("damage stops another database");
@@ -154,7 +158,8 @@ impl World {
         ));
     }
 
-    fn fail_reads(&mut self, fails: bool) {
+    /// Also empties the caches.
+    pub(super) fn fail_reads(&mut self, fails: bool) {
         self.trace(format_args!("reads fail: {fails}"));
         self.history.counts.faults += u64::from(fails);
         for server in &mut self.servers {
@@ -218,7 +223,7 @@ impl World {
     }
 
     /// Waits until each running replica has all its rows, and knows of no damage.
-    fn await_repair(&mut self) {
+    pub(super) fn await_repair(&mut self) {
         self.await_replicas();
         self.insist("damage is not mended", |world| {
             let mut replicas = world.replicas().into_iter();

@@ -9,6 +9,7 @@
 mod bulk;
 mod damage;
 mod full_disks;
+mod rare_orders;
 mod upkeep;
 
 use std::time::Duration;

@@ -1,0 +1,75 @@
+//! Orders of lasting faults that random runs seldom reach.
+
+use std::time::Duration;
+
+use super::bulk::{Bulk, Change, Outcome};
+use super::{Storage, Trouble};
+use crate::simulation::World;
+use crate::simulation::scenario::Versions;
+
+const FOLLOWER: usize = 2;
+
+/// Idle clusters of three with different timing. Each has so many rows in its page files.
+fn clusters_with_rows(trouble: Trouble, rows: u32) -> impl Iterator<Item = World> {
+    (0..6).map(move |seed| {
+        let mut world = World::new(8 * seed, Versions::Current, false);
+        world.adapt_scenario(trouble);
+        world.scenario.members = 3;
+        world.scenario.thresholds = &[0];
+        world.storage = Some(Storage {
+            request_share: 1.0,
+            bulk: Bulk::default(),
+        });
+        for server in &world.servers {
+            server.disk.directory.set_capacity(Some(1 << 30));
+        }
+
+        world.form_cluster();
+        world.storage().request_share = 0.0;
+        world.create_bulk();
+        world.grow_bulk("a large disk refuses rows", rows);
+        world.await_replicas();
+        world.run_for(Duration::from_secs(2));
+        world
+    })
+}
+
+#[test]
+fn full_follower_frees_a_dropped_database_although_no_later_entry_fits() {
+    for mut world in clusters_with_rows(Trouble::OtherProgram, 300) {
+        assert_ne!(world.leader(), Some(FOLLOWER));
+        let directory = &world.servers[FOLLOWER].disk.directory;
+        directory.set_capacity(Some(directory.used_bytes() + (64 << 10)));
+        world.run_for(Duration::from_secs(1));
+
+        // The follower applies the drop. The insert arrives before its next look at the disk.
+        world.drop_bulk();
+        world.create_bulk();
+        assert_eq!(world.change_bulk(Change::Insert(150)), Outcome::Committed);
+
+        world.await_replicas();
+        assert!(world.read_bulk(FOLLOWER));
+    }
+}
+
+#[test]
+fn checkpoint_waits_for_old_pages_that_cannot_be_read() {
+    for mut world in clusters_with_rows(Trouble::ReadErrors, 20) {
+        world.make_checkpoints(2);
+
+        // Without its cache, a follower keeps the differences as they are.
+        world.fail_reads(false);
+        assert_eq!(world.change_bulk(Change::Update(20)), Outcome::Committed);
+        world.await_replicas();
+
+        world.expect_damage_everywhere();
+        world.fail_reads(true);
+        for _ in 0..world.scenario.config.snapshot_threshold {
+            world.commit_elsewhere("read errors stop a database that is in memory");
+        }
+        world.run_for(Duration::from_millis(500));
+        world.fail_reads(false);
+
+        world.await_repair();
+    }
+}
