@@ -13,6 +13,7 @@ use dqlite_raft::{
 use super::Signals;
 use super::dialer::Dialer;
 use super::machine::Machine;
+use super::snapshot_transfer::Fetched;
 use super::{page_transfer, snapshot_transfer};
 use crate::resources::disk_health::DiskHealth;
 use crate::resources::memory_budget::Need;
@@ -55,11 +56,7 @@ impl Host for Environment {
         let (raft, machine, leader) =
             (self.raft.clone(), Arc::clone(&self.machine), leader.clone());
         dialer.network.runtime.clone().spawn_blocking(move || {
-            done(if machine.fetches_pages(ticket) {
-                page_transfer::fetch(&dialer, &raft, &machine, &leader, ticket)
-            } else {
-                snapshot_transfer::fetch(&dialer, &raft, &*machine, &leader, ticket)
-            });
+            done(fetch_snapshot(&dialer, &raft, &machine, &leader, ticket));
         });
     }
 
@@ -117,4 +114,28 @@ impl Host for Environment {
     fn failed(&self, reason: Error) {
         self.signals.failure.get_or_init(|| reason);
     }
+}
+
+/// Fetches the snapshot of a ticket in format 1 if the member keeps its data in memory, and by
+/// pages otherwise.
+fn fetch_snapshot(
+    dialer: &Dialer,
+    raft: &Raft,
+    machine: &Machine,
+    leader: &Peer,
+    ticket: SnapshotTicket,
+) -> io::Result<Arc<dyn Snapshot>> {
+    if !machine.fetches_pages(ticket) {
+        match snapshot_transfer::fetch(dialer, raft, machine, leader, ticket)? {
+            Fetched::Whole(snapshot) => return Ok(snapshot),
+            // The majority may need this member, and then one page would stop all databases.
+            Fetched::LeaderIsDamaged => tracing::warn!(
+                "the leader {} has a damaged page, so this node takes its snapshot into the page \
+                 file (format 2)",
+                leader.address
+            ),
+        }
+    }
+
+    page_transfer::fetch(dialer, raft, machine, leader, ticket)
 }

@@ -7,6 +7,9 @@
 //!
 //! The member turns the pieces into pages as they come. After a broken connection it continues at
 //! its offset.
+//!
+//! Format 1 cannot say that a page is lost. So a leader with damage that it cannot mend ends the
+//! pieces with [`DAMAGE_MARK`], and the member turns to [`page_transfer`](super::page_transfer).
 
 use std::io::{self, BufWriter, Read, Write};
 use std::sync::Arc;
@@ -19,6 +22,7 @@ use dqlite_raft::{Peer, Raft, Snapshot, SnapshotTicket, State, StateMachine};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
+use super::Replica;
 use super::dialer::Dialer;
 use super::download_progress::Progress;
 use crate::channel::{Socket, Wait};
@@ -31,9 +35,23 @@ pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A member gives up after this time without a new piece.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Takes the place of the length of a piece. Earlier versions refuse it as too long.
+const DAMAGE_MARK: u32 = u32::MAX;
+
+/// How a transfer has ended, unless it is worth repeating.
+pub(super) enum Fetched {
+    Whole(Arc<dyn Snapshot>),
+    /// The leader cannot read a page, and its peers have not mended that page.
+    LeaderIsDamaged,
+}
+
+/// The error of [`read_piece`] for the [`DAMAGE_MARK`].
+#[derive(Debug, thiserror::Error)]
+#[error("the leader has a damaged page")]
+struct DamagedLeader;
 
 /// Answers the request of a member that has introduced itself.
-pub(crate) fn send(raft: &Raft, member: u64, socket: &mut Socket) -> io::Result<()> {
+pub(crate) fn send(replica: &Replica, member: u64, socket: &mut Socket) -> io::Result<()> {
     let mut request = [[0; 8]; 3];
     socket.read_exact(request.as_flattened_mut(), Wait::within(Some(STEP_TIMEOUT)))?;
     let [index, bytes, skipped] = request.map(u64::from_le_bytes);
@@ -42,12 +60,19 @@ pub(crate) fn send(raft: &Raft, member: u64, socket: &mut Socket) -> io::Result<
         bytes,
         is_paged: false,
     };
-    let Some(snapshot) = raft.offered(member, ticket) else {
+    let Some(snapshot) = replica.raft.offered(member, ticket) else {
         return write_piece(socket, &[]);
     };
+
     let mut pieces = BufWriter::with_capacity(PIECE_BYTES, Pieces { socket, skipped });
-    snapshot.write_to(&mut pieces)?;
-    pieces.flush()
+    let sent = snapshot.write_to(&mut pieces).and_then(|()| pieces.flush());
+    drop(pieces);
+
+    // The member would keep its page file for good, so damage that may end in a moment is no reason.
+    if sent.is_err() && snapshot.is_paged() && replica.resources.damage.unmended().is_some() {
+        socket.write_all([DAMAGE_MARK, 0].map(u32::to_le_bytes).as_flattened())?;
+    }
+    sent
 }
 
 /// Fetches and checks a snapshot. Gives up when another node leads, or raft stops.
@@ -57,7 +82,7 @@ pub(super) fn fetch(
     machine: &dyn StateMachine,
     leader: &Peer,
     ticket: SnapshotTicket,
-) -> io::Result<Arc<dyn Snapshot>> {
+) -> io::Result<Fetched> {
     let state = &dialer.network.state;
     let progress = Progress::new(
         state,
@@ -73,10 +98,17 @@ pub(super) fn fetch(
         progress,
         stream: None,
         piece: io::Cursor::default(),
+        has_damage_mark: false,
     };
-    let snapshot = machine.read_snapshot(&mut download)?;
+
+    let read = machine.read_snapshot(&mut download);
+    if download.has_damage_mark {
+        return Ok(Fetched::LeaderIsDamaged);
+    }
+
+    let snapshot = read?;
     tracing::info!("the snapshot from {} is complete", leader.address);
-    Ok(snapshot)
+    Ok(Fetched::Whole(snapshot))
 }
 
 pub(super) fn write_piece(socket: &mut Socket, piece: &[u8]) -> io::Result<()> {
@@ -92,6 +124,9 @@ pub(super) async fn read_piece(
     piece: &mut Vec<u8>,
 ) -> io::Result<()> {
     let (length, checksum) = (stream.read_u32_le().await?, stream.read_u32_le().await?);
+    if length == DAMAGE_MARK {
+        return Err(io::Error::other(DamagedLeader));
+    }
     if length as usize > max_bytes {
         return Err(io::Error::other(format!(
             "a piece of {length} bytes is too long"
@@ -166,6 +201,8 @@ struct Download<'a> {
     progress: Progress<'a>,
     stream: Option<Box<dyn Stream>>,
     piece: io::Cursor<Vec<u8>>,
+    /// The store replaces the errors of its input by its own, so the mark is recorded here.
+    has_damage_mark: bool,
 }
 
 impl Read for Download<'_> {
@@ -190,6 +227,10 @@ impl Download<'_> {
                     self.piece.set_position(0);
                     thread::sleep(self.progress.add(bytes as u64));
                     return Ok(());
+                }
+                Err(reason) if reason.get_ref().is_some_and(|it| it.is::<DamagedLeader>()) => {
+                    self.has_damage_mark = true;
+                    return Err(reason);
                 }
                 Err(reason) if begun.elapsed() >= PROGRESS_TIMEOUT => return Err(reason),
                 Err(reason) => reason,

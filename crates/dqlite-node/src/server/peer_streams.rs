@@ -78,7 +78,7 @@ pub(super) fn serve(
     let served = match purpose {
         Purpose::Raft => give_to_raft(&replica, sender, &mut socket),
         Purpose::Link => answer_link(shared, &replica, sender.id, &mut socket),
-        Purpose::Snapshot => snapshot_transfer::send(&replica.raft, sender.id, &mut socket),
+        Purpose::Snapshot => snapshot_transfer::send(&replica, sender.id, &mut socket),
         Purpose::Pages => page_transfer::serve(&replica, sender.id, &mut socket),
     };
     if let Err(reason) = served {
