@@ -28,6 +28,7 @@ mod sweep_schedule;
 pub(crate) mod thread_activity;
 pub(crate) mod traffic;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
@@ -203,10 +204,12 @@ impl Replica {
         self.view().members
     }
 
-    /// The other members that get the log.
+    /// The other members that get the log. Those that raft has heard last come first, so a request
+    /// waits for a silent member only if the others cannot help.
     fn replicating_peers(&self) -> Vec<Peer> {
         let mut members = self.raft.view().members;
         members.retain(|it| it.role != dqlite_raft::Role::Spare && it.id != self.own.id);
+        members.sort_by_cached_key(|it| Reverse(self.signals.traffic.last_message(it.id)));
         members.iter().map(Peer::from).collect()
     }
 
