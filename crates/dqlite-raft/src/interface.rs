@@ -149,6 +149,11 @@ pub trait StateMachine: Send + Sync {
     }
     /// When to take a snapshot, and how much of the log to keep.
     fn compaction(&self) -> Compaction;
+    /// The size of the present state. A leader asks for it with each heartbeat to a member that
+    /// needs a snapshot.
+    fn data_bytes(&self) -> u64 {
+        0
+    }
     /// How large a transaction the disk can take. This must be fast.
     fn disk_room(&self) -> DiskRoom {
         DiskRoom::UNLIMITED

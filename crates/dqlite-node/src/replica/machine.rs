@@ -108,14 +108,19 @@ impl Machine {
     /// its directory keeps older versions away.
     pub(crate) fn choose_differences(&self, are_wanted: bool) {
         let directory = &*self.directory;
-        let chosen = if are_wanted {
-            format_mark::set(directory, Mark::Differences).map(|_| Differences::Wanted)
-        } else {
-            match format_mark::is_set(directory, Mark::Differences) {
-                Ok(true) => Ok(Differences::Tolerated),
-                unmarked => unmarked.map(|_| Differences::Refused),
+        let is_marked = format_mark::is_set(directory, Mark::Differences);
+        let chosen = is_marked.and_then(|is_marked| match (are_wanted, is_marked) {
+            (true, true) => Ok(Differences::Wanted),
+            (true, false) => {
+                // Without the mark, a member with a full disk would need a snapshot instead of the
+                // log, and the snapshot would not fit.
+                let set_mark = || format_mark::set(directory, Mark::Differences);
+                self.host.space.store_with_reserve(&self.store, set_mark)?;
+                Ok(Differences::Wanted)
             }
-        };
+            (false, true) => Ok(Differences::Tolerated),
+            (false, false) => Ok(Differences::Refused),
+        });
 
         let differences = chosen.unwrap_or_else(|reason| {
             tracing::warn!("the log has whole pages until this node starts again: {reason}");
@@ -236,9 +241,10 @@ pub(crate) fn store_offer(
     drop(states);
 
     // The majority may need this member. Then no entry commits before the member has the snapshot,
-    // and so no checkpoint of this node frees any space.
+    // and so no checkpoint of this node frees any space. The next checkpoint needs no room for these
+    // pages.
     let store = || offer.store_with(Store::store_pages);
-    offer.host.space.store_offer(&offer.store, store)
+    offer.host.space.store_with_reserve(&offer.store, store)
 }
 
 impl StateMachine for Machine {
@@ -315,6 +321,10 @@ impl StateMachine for Machine {
             limits.after_bytes = 0;
         }
         limits
+    }
+
+    fn data_bytes(&self) -> u64 {
+        self.store.bytes()
     }
 
     fn disk_room(&self) -> DiskRoom {

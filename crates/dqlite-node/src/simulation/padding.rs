@@ -77,6 +77,10 @@ impl StateMachine for PaddedMachine {
         self.0.compaction()
     }
 
+    fn data_bytes(&self) -> u64 {
+        self.0.data_bytes()
+    }
+
     fn disk_room(&self) -> DiskRoom {
         self.0.disk_room()
     }

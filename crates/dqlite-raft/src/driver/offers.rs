@@ -8,6 +8,9 @@
 //! An offer ends when the member confirms its last entry, when the member stops working on it, or
 //! with the leadership. A member whose attempt has failed gets a new offer: the newest state may
 //! lack the database for which the member has no room, or have a page that was damaged before.
+//!
+//! A member that is between two attempts also gets a new offer as soon as the data has shrunk. A
+//! moment later, new data may have followed the drop, and would not fit beside the dropped data.
 
 use std::sync::Arc;
 use std::thread;
@@ -37,6 +40,8 @@ pub(super) struct Offer {
     pub(super) snapshot: Arc<dyn Snapshot>,
     header: SnapshotHeader,
     member: Peer,
+    /// See [`StateMachine::data_bytes`](crate::StateMachine::data_bytes).
+    data_bytes: u64,
     /// When it was made, or when the member last worked on it.
     used: Instant,
     sent: Option<Instant>,
@@ -55,9 +60,11 @@ impl Offer {
     }
 
     /// Returns true if a member whose last answer had these flags should get a newer state.
-    fn is_outdated(&self, flags: u64, now: Instant) -> bool {
+    /// An offer with more than `max_data_bytes` is too large.
+    fn is_outdated(&self, flags: u64, max_data_bytes: u64, now: Instant) -> bool {
         let is_idle = flags & features::TICKETS != 0 && flags & features::RECEIVING_SNAPSHOT == 0;
-        is_idle && (self.was_taken || now - self.used >= RENEWAL_INTERVAL)
+        let has_shrunk = self.data_bytes > max_data_bytes;
+        is_idle && (self.was_taken || now - self.used >= RENEWAL_INTERVAL || has_shrunk)
     }
 
     /// Returns true if a member whose last answer had these flags needs the message now.
@@ -175,9 +182,12 @@ impl Driver {
             return Ok(());
         };
 
+        // A new offer ends the ticket that may be on its way, so a few freed pages are no reason.
+        let max_data_bytes = self.machine.data_bytes() + self.config.segment_bytes;
+
         // Other threads look offers up, so the lock is not held while the state machine runs.
         let now = self.host.instant();
-        let is_outdated = |offer: &Offer| offer.is_outdated(flags, now);
+        let is_outdated = |offer: &Offer| offer.is_outdated(flags, max_data_bytes, now);
         let former = self.shared.offers.lock().get(&member.id).map(is_outdated);
         if former != Some(false) {
             let offer = self.new_offer(member)?;
@@ -220,6 +230,7 @@ impl Driver {
             snapshot: self.machine.snapshot(),
             header,
             member: member.clone(),
+            data_bytes: self.machine.data_bytes(),
             used: self.host.instant(),
             sent: None,
             was_taken: false,

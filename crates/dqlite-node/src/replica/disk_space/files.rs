@@ -67,9 +67,8 @@ impl DiskSpace {
         Ok(())
     }
 
-    /// Runs `write`, which stores the changed pages for a member that catches up. It may use the
-    /// reserve, because the next checkpoint then has those pages already.
-    pub(in crate::replica) fn store_offer<T>(
+    /// Runs `write`, which may use the reserve. It must leave the room for the next snapshot.
+    pub(in crate::replica) fn store_with_reserve<T>(
         &self,
         store: &Store,
         write: impl Fn() -> io::Result<T>,
@@ -80,9 +79,10 @@ impl DiskSpace {
 
     /// Runs `fetch`, which stores the pages of the leader's snapshot.
     ///
-    /// After a lack of space, the next attempt gets the reserve if the snapshot `shrinks` the data.
+    /// If space is short, the attempt gets the reserve if the snapshot `shrinks` the data.
     /// Otherwise a member that has missed a drop would keep the dropped database for ever, because
-    /// the few changed pages of the other databases do not fit beside it.
+    /// the few changed pages of the other databases do not fit beside it. The first attempt counts:
+    /// the offer for the next one may already have the data that has followed the drop.
     pub(in crate::replica) fn fetch_pages<T>(
         &self,
         store: &Store,
@@ -90,7 +90,8 @@ impl DiskSpace {
         fetch: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
         // The transfer may take long, so it does not hold the lock `files`.
-        let uses_reserve = shrinks && *self.fetch.lock() == Fetch::HasLackedSpace;
+        let has_lacked_space = *self.fetch.lock() == Fetch::HasLackedSpace;
+        let uses_reserve = shrinks && (self.is_short() || has_lacked_space);
         if uses_reserve {
             let _files = self.files.lock();
             *self.fetch.lock() = Fetch::UsesReserve;

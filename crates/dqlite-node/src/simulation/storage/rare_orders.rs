@@ -1,6 +1,9 @@
 //! Orders of lasting faults that random runs seldom reach.
 
+use std::sync::Arc;
 use std::time::Duration;
+
+use dqlite_raft::{Differences, StateMachine as _};
 
 use super::bulk::{Bulk, Change, Outcome};
 use super::{Storage, Trouble};
@@ -34,12 +37,16 @@ fn clusters_with_rows(trouble: Trouble, rows: u32) -> impl Iterator<Item = World
     })
 }
 
+fn fill_disk(world: &World, follower: usize, left_bytes: usize) {
+    assert_ne!(world.leader(), Some(follower));
+    let directory = &world.servers[follower].disk.directory;
+    directory.set_capacity(Some(directory.used_bytes() + left_bytes));
+}
+
 #[test]
 fn full_follower_frees_a_dropped_database_although_no_later_entry_fits() {
     for mut world in clusters_with_rows(Trouble::OtherProgram, 300) {
-        assert_ne!(world.leader(), Some(FOLLOWER));
-        let directory = &world.servers[FOLLOWER].disk.directory;
-        directory.set_capacity(Some(directory.used_bytes() + (64 << 10)));
+        fill_disk(&world, FOLLOWER, 64 << 10);
         world.run_for(Duration::from_secs(1));
 
         // The follower applies the drop. The insert arrives before its next look at the disk.
@@ -71,5 +78,43 @@ fn checkpoint_waits_for_old_pages_that_cannot_be_read() {
         world.fail_reads(false);
 
         world.await_repair();
+    }
+}
+
+#[test]
+fn follower_without_free_space_gets_the_state_between_a_drop_and_new_data() {
+    for (mut world, lags) in
+        clusters_with_rows(Trouble::OtherProgram, 300).zip([false, true].repeat(3))
+    {
+        fill_disk(&world, FOLLOWER, 0);
+        world.run_for(Duration::from_secs(1));
+        if lags {
+            world.commit_elsewhere("one full disk stops the majority");
+            world.run_for(Duration::from_secs(1));
+        }
+
+        world.drop_bulk();
+        world.run_for(Duration::from_millis(200));
+        world.create_bulk();
+        assert_eq!(world.change_bulk(Change::Insert(250)), Outcome::Committed);
+
+        world.await_replicas();
+        assert!(world.read_bulk(FOLLOWER));
+    }
+}
+
+#[test]
+fn follower_that_starts_on_a_full_disk_takes_differences() {
+    for mut world in clusters_with_rows(Trouble::OtherProgram, 30) {
+        // A clean stop removes the mark.
+        let stopped = Arc::clone(&world.servers[FOLLOWER].running().machine);
+        world.servers[FOLLOWER].is_kept_off = true;
+        world.kill(FOLLOWER, Duration::ZERO);
+        stopped.leave_whole_pages().unwrap();
+        fill_disk(&world, FOLLOWER, 0);
+
+        world.start_all();
+        let machine = &world.servers[FOLLOWER].running().machine;
+        assert_eq!(machine.differences(), Differences::Wanted);
     }
 }
