@@ -148,10 +148,11 @@ impl DiskSpace {
 
     /// Describes the room on this disk if the disk has just been too small for a transaction.
     pub(crate) fn problem(&self) -> Option<Problem> {
-        let small_change = self.recent_refusal(Demand::SmallChange);
-        let Refusal { is_own, grows } = small_change.or(self.recent_refusal(Demand::Space))?;
+        let refusals = [Demand::SmallChange, Demand::Space].map(|it| self.recent_refusal(it));
+        let Refusal { grows, .. } = refusals.into_iter().flatten().find(|it| it.is_own)?;
+
         let room_bytes = self.room().bytes(grows);
-        is_own.then_some(Problem::Refused { grows, room_bytes })
+        Some(Problem::Refused { grows, room_bytes })
     }
 
     fn recent_refusal(&self, demand: Demand) -> Option<Refusal> {
