@@ -86,8 +86,11 @@ fn follower_without_free_space_gets_the_state_between_a_drop_and_new_data() {
     for (mut world, lags) in
         clusters_with_rows(Trouble::OtherProgram, 300).zip([false, true].repeat(3))
     {
-        fill_disk(&world, FOLLOWER, 0);
-        world.run_for(Duration::from_secs(1));
+        // The other program also takes what the node frees at first.
+        for _ in 0..3 {
+            fill_disk(&world, FOLLOWER, 0);
+            world.run_for(Duration::from_secs(1));
+        }
         if lags {
             world.commit_elsewhere("one full disk stops the majority");
             world.run_for(Duration::from_secs(1));
