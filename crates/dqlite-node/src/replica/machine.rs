@@ -186,21 +186,20 @@ impl Machine {
         // Growing data leaves room for the snapshot after a drop, which is the way out.
         let growth = received.size().saturating_sub(self.store.snapshot().size());
         let margin = growth.min(CATCH_UP_MARGIN_SEGMENTS * self.host.sizes.segment_bytes);
-        let measure_room = || space.room_for_snapshot(is_paged).saturating_sub(margin);
 
-        if bytes > measure_room() {
+        if bytes + margin > space.room_for_snapshot(is_paged) {
             space.free_for_catching_up(&self.store);
             if !is_paged && self.compresses_snapshots {
                 bytes = snapshot::compressed_bytes(&*received)?;
             }
         }
 
-        let room = measure_room();
-        if bytes > room || (room == 0 && margin > 0) {
+        let (needed, room) = (bytes + margin, space.room_for_snapshot(is_paged));
+        if needed > room {
             let text = format!(
                 "it needs {} KiB, and the disk has room for {} KiB; free some space, or drop a \
                  database",
-                bytes >> 10,
+                needed >> 10,
                 room >> 10
             );
             return Err(io::Error::new(io::ErrorKind::StorageFull, text));
