@@ -92,14 +92,15 @@ fn follower_without_free_space_gets_the_state_between_a_drop_and_new_data() {
             world.run_for(Duration::from_secs(1));
         }
         if lags {
-            world.commit_elsewhere("one full disk stops the majority");
+            assert_eq!(world.change_bulk(Change::Update(100)), Outcome::Committed);
             world.run_for(Duration::from_secs(1));
         }
 
+        fill_disk(&world, FOLLOWER, 0);
         world.drop_bulk();
         world.run_for(Duration::from_millis(200));
         world.create_bulk();
-        assert_eq!(world.change_bulk(Change::Insert(250)), Outcome::Committed);
+        assert_eq!(world.change_bulk(Change::Insert(200)), Outcome::Committed);
 
         world.await_replicas();
         assert!(world.read_bulk(FOLLOWER));
