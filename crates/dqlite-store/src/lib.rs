@@ -67,11 +67,10 @@ mod whole;
 
 pub use rusqlite;
 
-pub use crate::checkpoint::catch_up::{
-    BlockRequest, BlockSource, FetchBlocks, MAX_REQUESTED_BLOCKS,
-};
+pub use crate::checkpoint::block_requests::{BlockRequest, MAX_REQUESTED_BLOCKS};
+pub use crate::checkpoint::catch_up::{BlockSource, FetchBlocks};
 pub use crate::checkpoint::inspect_snapshot;
-pub use crate::checkpoint::repair::{CheckPosition, Damage, Repair};
+pub use crate::checkpoint::repair::{CheckPosition, Damage, MAX_MISSES, Repair};
 pub use crate::commit::database::Watch;
 pub use crate::commit::progress::{Progress, ProgressProbe};
 pub use crate::commit::transaction::MAX_TRANSACTION_BYTES;

@@ -18,7 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use dqlite_store::{
-    BlockRequest, Damage, MAX_REQUESTED_BLOCKS, Repair, Snapshot, Store, in_database, is_draft,
+    BlockRequest, Damage, MAX_MISSES, MAX_REQUESTED_BLOCKS, Repair, Snapshot, Store, in_database,
+    is_draft,
 };
 use parking_lot::Mutex;
 
@@ -26,9 +27,6 @@ use parking_lot::Mutex;
 const PASSING_ROUNDS: u32 = 3;
 /// After so many rounds without progress, the peers probably cannot help.
 const LASTING_ROUNDS: u32 = 5;
-/// Each single block costs a connection to each peer. A round asks for no more blocks of a database
-/// after so many in a row were asked for in vain.
-const MAX_MISSES: u32 = 8;
 /// After so many rounds without progress, which take a minute, only one in a few asks the peers.
 const EAGER_ROUNDS: u32 = 30;
 const ROUNDS_PER_REQUEST: u32 = 8;

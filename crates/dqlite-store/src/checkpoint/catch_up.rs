@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use dqlite_log::is_lack_of_space;
 
+use super::block_requests::{BlockRequest, LOST_MARK, MAX_REQUESTED_BLOCKS};
 use super::{STEP_BYTES, closest};
 use crate::disk::{Block, Caching, Root, RootEntry, Tree, TreePosition};
 use crate::error::in_database;
@@ -29,27 +30,10 @@ use crate::state::State;
 use crate::store::Store;
 use crate::sync::lock;
 
-/// The most blocks in one request.
-pub const MAX_REQUESTED_BLOCKS: usize = 256;
-
 /// The member stores its pages in steps of this size, and meanwhile lets as many arrive.
 const STORED_BYTES: u64 = STEP_BYTES / 2;
 /// So many full requests ask for [`STORED_BYTES`].
 const MAX_OPEN_REQUESTS: usize = 8;
-
-/// Takes the place of a lost block in an answer. Earlier versions find a wrong checksum.
-pub(crate) const LOST_MARK: [u8; PAGE_BYTES] = [0xf1; PAGE_BYTES];
-
-/// Some blocks of one level of a database's tree. Level 0 has the pages, from index 0.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BlockRequest {
-    /// The name of the database.
-    pub database: Vec<u8>,
-    /// The level of all blocks.
-    pub level: u8,
-    /// The index of each block in its level.
-    pub indexes: Vec<u32>,
-}
 
 /// Asks another node for the results of [`Snapshot::read_blocks`].
 ///
@@ -76,46 +60,6 @@ impl<F: FnMut(&BlockRequest) -> io::Result<Vec<u8>>> BlockSource for F {
 
 /// The source of the blocks for [`Store::catch_up`].
 pub type FetchBlocks<'a> = &'a mut dyn BlockSource;
-
-impl Snapshot {
-    /// The requested blocks, one after the other. Only a stored snapshot has inner nodes.
-    pub fn read_blocks(&self, request: &BlockRequest) -> io::Result<Vec<u8>> {
-        self.read_blocks_with(request, Err)
-    }
-
-    /// The same, with a mark in place of each block that cannot be read.
-    pub fn read_blocks_or_marks(&self, request: &BlockRequest) -> io::Result<Vec<u8>> {
-        self.read_blocks_with(request, |_| Ok(Some(new_page(&LOST_MARK))))
-    }
-
-    fn read_blocks_with(
-        &self,
-        request: &BlockRequest,
-        on_damage: fn(io::Error) -> io::Result<Option<Page>>,
-    ) -> io::Result<Vec<u8>> {
-        let lacking = || io::Error::other("no such block");
-        let state = self.state(&request.database).ok_or_else(lacking)?;
-        let level = request.level;
-
-        let mut bytes = Vec::with_capacity(request.indexes.len() * PAGE_BYTES);
-        for &index in &request.indexes {
-            let read = match state.base() {
-                // The largest index wraps to page 0, which no state has.
-                _ if level == 0 => state.page_or_stored_first_page(index.wrapping_add(1)),
-                Some(base) if level <= base.top().position.level => {
-                    base.read(TreePosition { level, index }).map(Some)
-                }
-                _ => Ok(None),
-            };
-
-            let found =
-                read.or_else(|reason| on_damage(in_database(&request.database, &reason)))?;
-            let block = found.ok_or_else(lacking)?;
-            bytes.extend_from_slice(block.as_slice());
-        }
-        Ok(bytes)
-    }
-}
 
 impl Store {
     /// Returns the stored snapshot that equals the one with this root on another node.

@@ -5,7 +5,8 @@
 //! snapshot is a root. A store crosses the threshold once, and only when the disk has room.
 //!
 //! This file decides the form, and reads and writes both forms. [`catch_up`] builds the checkpoint
-//! of another member from the pages that differ. [`repair`] finds and mends damaged blocks.
+//! of another member from the pages that differ. [`repair`] finds and mends damaged blocks. The
+//! other member answers both through [`block_requests`].
 //!
 //! # Why a crash loses nothing
 //!
@@ -39,6 +40,7 @@
 //!
 //! An error in a step leaves the same on disk as a crash, and the next checkpoint begins again.
 
+pub(crate) mod block_requests;
 pub(crate) mod catch_up;
 mod closest;
 pub(crate) mod repair;

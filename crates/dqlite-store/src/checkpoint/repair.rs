@@ -10,7 +10,7 @@ use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering;
 use std::{fmt, iter};
 
-use super::catch_up::BlockRequest;
+use super::block_requests::BlockRequest;
 use crate::disk::{Block, Tree, TreePosition, page_hash};
 use crate::error::in_database;
 use crate::format::snapshot::Snapshot;
@@ -20,8 +20,9 @@ use crate::store::Store;
 
 /// A check reads the slots of so many pages together.
 const CHECKED_PAGES: u32 = 1024;
-/// Each page costs a connection to each peer, so a search ends after so many misses in a row.
-const MAX_MISSES: u32 = 8;
+/// Each single block costs a connection to each peer. So a search asks for no more blocks of a
+/// database after so many in a row were asked for in vain.
+pub const MAX_MISSES: u32 = 8;
 
 /// An inner node that cannot be reached or read, and the reason.
 type Obstacle = (TreePosition, io::Error);

@@ -5,7 +5,7 @@
 //! pages into each replica at the same position, and the next checkpoint gives them new slots.
 
 use super::exclusive::TargetDatabase;
-use crate::checkpoint::catch_up::{BlockRequest, LOST_MARK};
+use crate::checkpoint::block_requests::{BlockRequest, LOST_MARK};
 use crate::commit::outcome::Commit;
 use crate::error::Error;
 use crate::host::DiskClaim;
