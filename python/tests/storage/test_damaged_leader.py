@@ -57,6 +57,8 @@ def test_member_with_data_in_memory_completes_the_majority_of_a_damaged_leader(t
         with dqlite.connect(addresses, database="orders", connect_timeout=90) as orders:
             update(orders, 1)
             assert orders.fetchval("SELECT n FROM t") == 101
-        with dqlite.connect(addresses, database="idle") as idle:
-            with pytest.raises(dqlite.DatabaseError, match="damaged"):
-                idle.fetchval("SELECT v FROM t")
+        with (
+            dqlite.connect(addresses, database="idle") as idle,
+            pytest.raises(dqlite.DatabaseError, match="damaged"),
+        ):
+            idle.fetchval("SELECT v FROM t")

@@ -50,6 +50,12 @@ pub(super) enum Fetched {
 #[error("the leader has a damaged page")]
 struct DamagedLeader;
 
+impl DamagedLeader {
+    fn has_caused(reason: &io::Error) -> bool {
+        matches!(reason.get_ref(), Some(cause) if cause.is::<Self>())
+    }
+}
+
 /// Answers the request of a member that has introduced itself.
 pub(crate) fn send(replica: &Replica, member: u64, socket: &mut Socket) -> io::Result<()> {
     let mut request = [[0; 8]; 3];
@@ -68,7 +74,7 @@ pub(crate) fn send(replica: &Replica, member: u64, socket: &mut Socket) -> io::R
     let sent = snapshot.write_to(&mut pieces).and_then(|()| pieces.flush());
     drop(pieces);
 
-    // The member would keep its page file for good, so damage that may end in a moment is no reason.
+    // The member would keep its page file for good, so damage that may end soon is no reason.
     if sent.is_err() && snapshot.is_paged() && replica.resources.damage.unmended().is_some() {
         socket.write_all([DAMAGE_MARK, 0].map(u32::to_le_bytes).as_flattened())?;
     }
@@ -228,7 +234,7 @@ impl Download<'_> {
                     thread::sleep(self.progress.add(bytes as u64));
                     return Ok(());
                 }
-                Err(reason) if reason.get_ref().is_some_and(|it| it.is::<DamagedLeader>()) => {
+                Err(reason) if DamagedLeader::has_caused(&reason) => {
                     self.has_damage_mark = true;
                     return Err(reason);
                 }
