@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_log::snapshot::Description;
-use dqlite_log::{Entry, Position};
+use dqlite_log::{Entry, Position, is_lack_of_space};
 
 use super::snapshot_job::SnapshotJob;
 use super::write_queue::WriteRequest;
@@ -433,6 +433,12 @@ impl Driver {
         let is_log_full = since_snapshot.reaches_pause(4, limits);
         self.publish_snapshot_result(Some(job.data.unstored_bytes()), is_log_full);
         tracing::error!("{reason}");
+
+        // The job has had the host's reserve already. The log is of no use without a snapshot: the
+        // host admits no transaction while the snapshot does not fit.
+        if is_lack_of_space(reason) {
+            self.write_queue.push(WriteRequest::RemoveSpares);
+        }
 
         // The state of the job is dropped here. It could keep a database that is dropped next.
         let now = self.host.instant();

@@ -79,10 +79,10 @@ impl DiskSpace {
 
     /// Runs `fetch`, which stores the pages of the leader's snapshot.
     ///
-    /// If space is short, the attempt gets the reserve if the snapshot `shrinks` the data.
+    /// An attempt that lacks space gets the reserve if the snapshot `shrinks` the data.
     /// Otherwise a member that has missed a drop would keep the dropped database for ever, because
-    /// the few changed pages of the other databases do not fit beside it. The first attempt counts:
-    /// the offer for the next one may already have the data that has followed the drop.
+    /// the few changed pages of the other databases do not fit beside it. On a full disk, the
+    /// first attempt gets the reserve: the next offer may already have new data.
     pub(in crate::replica) fn fetch_pages<T>(
         &self,
         store: &Store,
@@ -91,7 +91,8 @@ impl DiskSpace {
     ) -> io::Result<T> {
         // The transfer may take long, so it does not hold the lock `files`.
         let has_lacked_space = *self.fetch.lock() == Fetch::HasLackedSpace;
-        let uses_reserve = shrinks && (self.is_short() || has_lacked_space);
+        let is_full = self.measure() < self.sizes.small_entry_bytes();
+        let uses_reserve = shrinks && (is_full || has_lacked_space);
         if uses_reserve {
             let _files = self.files.lock();
             *self.fetch.lock() = Fetch::UsesReserve;
