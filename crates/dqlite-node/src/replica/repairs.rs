@@ -85,6 +85,10 @@ pub(crate) struct Round {
 }
 
 impl Record {
+    const fn has_lasting_loss(&self) -> bool {
+        self.has_lost_pages && self.failed_rounds >= LASTING_ROUNDS
+    }
+
     /// Returns true if the present round may ask the other members for pages.
     const fn asks_peers(&self) -> bool {
         self.failed_rounds < EAGER_ROUNDS || self.failed_rounds.is_multiple_of(ROUNDS_PER_REQUEST)
@@ -158,10 +162,14 @@ impl DamagedDatabases {
         Ok(())
     }
 
+    /// Returns true if an offer would mark pages as lost, also those of a draft.
+    pub(crate) fn has_any_lasting_loss(&self) -> bool {
+        self.records.lock().values().any(Record::has_lasting_loss)
+    }
+
     fn has_lasting_loss(&self, database: &[u8]) -> bool {
         let records = self.records.lock();
-        let record = records.get(database);
-        record.is_some_and(|it| it.has_lost_pages && it.failed_rounds >= LASTING_ROUNDS)
+        records.get(database).is_some_and(Record::has_lasting_loss)
     }
 
     /// Tries once to mend all known damage. Only one thread may call this.
@@ -399,7 +407,7 @@ mod tests {
     }
 
     /// A store with one database, in which all pages but the first are damaged.
-    fn damaged_store() -> Store {
+    fn damaged_store(name: &[u8]) -> Store {
         let directory = SimulatedDirectory::new(0);
         let page_file = Arc::new(PageFile::new(Arc::new(directory.clone()), 0));
         let settings = Settings {
@@ -411,8 +419,10 @@ mod tests {
         let store = Store::new(settings, Arc::new(IdleHost), page_file);
 
         let bytes = u64::from(DAMAGED_PAGES + 1) * PAGE_BYTES as u64;
-        let head = [1, 1, u64::from(b'a'), bytes, 0].map(u64::to_le_bytes);
-        let mut snapshot = head.as_flattened().to_vec();
+        let mut snapshot = [1, 1].map(u64::to_le_bytes).concat();
+        snapshot.extend(name);
+        snapshot.resize((snapshot.len() + 1).next_multiple_of(8), 0);
+        snapshot.extend([bytes, 0].map(u64::to_le_bytes).concat());
         snapshot.extend((0..=DAMAGED_PAGES).flat_map(page));
         store.restore(&store.read_snapshot(&mut &snapshot[..]).unwrap());
 
@@ -426,7 +436,7 @@ mod tests {
 
     #[test]
     fn lasting_damage_costs_few_requests_and_is_mended_when_a_peer_returns() {
-        let (store, damaged) = (damaged_store(), DamagedDatabases::default());
+        let (store, damaged) = (damaged_store(b"a"), DamagedDatabases::default());
         let requests_in = |rounds, members: &mut OldMembers| {
             members.requests = 0;
             for _ in 0..rounds {
@@ -451,8 +461,21 @@ mod tests {
     }
 
     #[test]
+    fn damage_of_a_draft_has_no_name_but_counts_for_an_offer() {
+        let store = damaged_store(b"\xffdqlite-restore");
+        let damaged = DamagedDatabases::default();
+
+        for _ in 0..LASTING_ROUNDS {
+            assert!(!damaged.has_any_lasting_loss());
+            damaged.repair(&store, &mut OldMembers::default());
+        }
+        assert!(damaged.has_any_lasting_loss());
+        assert!(damaged.names().is_empty());
+    }
+
+    #[test]
     fn pages_that_nobody_has_hold_up_no_later_page() {
-        let (store, damaged) = (damaged_store(), DamagedDatabases::default());
+        let (store, damaged) = (damaged_store(b"a"), DamagedDatabases::default());
         let mut members = OldMembers::default();
         members.indexes.push(DAMAGED_PAGES);
 

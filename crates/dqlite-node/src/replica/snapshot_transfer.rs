@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! member:  HEARTBEAT of schema 2 with its introduction; u64 index, u64 size, u64 offset
-//! leader:  pieces from the offset on: u32 length, u32 CRC-32, data. Length 0: no such ticket
+//! leader:  pieces from the offset on: u32 length, u32 CRC-32, data. Length 0: a refusal
 //! ```
 //!
 //! The member turns the pieces into pages as they come. After a broken connection it continues at
@@ -74,9 +74,16 @@ pub(crate) fn send(replica: &Replica, member: u64, socket: &mut Socket) -> io::R
     let sent = snapshot.write_to(&mut pieces).and_then(|()| pieces.flush());
     drop(pieces);
 
-    // The member would keep its page file for good, so damage that may end soon is no reason.
-    if sent.is_err() && snapshot.is_paged() && replica.resources.damage.unmended().is_some() {
+    if sent.is_ok() {
+        return sent;
+    }
+
+    // The member would keep its page file for good, so damage that may end soon is no reason for the
+    // mark. A refusal makes the member ask for a new offer, which has the repairs since this one.
+    if snapshot.is_paged() && replica.resources.damage.has_any_lasting_loss() {
         socket.write_all([DAMAGE_MARK, 0].map(u32::to_le_bytes).as_flattened())?;
+    } else {
+        write_piece(socket, &[])?;
     }
     sent
 }
@@ -228,7 +235,7 @@ impl Download<'_> {
             check_leader(self.raft, self.leader)?;
             let received = runtime.block_on(async { timeout(STEP_TIMEOUT, self.receive()).await? });
             let reason = match received {
-                Ok(0) => return Err(io::Error::other("the leader does not offer it any more")),
+                Ok(0) => return Err(io::Error::other("the leader cannot send this offer")),
                 Ok(bytes) => {
                     self.piece.set_position(0);
                     thread::sleep(self.progress.add(bytes as u64));
