@@ -75,12 +75,14 @@ fn rare_storage_faults_with_differences_have_a_way_out() {
     let partial_copy_from_the_time_of_read_errors = 11_154;
     let room_that_the_log_has_just_taken = 11_746;
     let truncation_on_a_full_disk = 23_494;
+    let own_snapshot_before_an_installation = 17_006;
     for seed in [
         page_that_a_checkpoint_gives_up,
         two_transactions_for_the_same_room,
         partial_copy_from_the_time_of_read_errors,
         room_that_the_log_has_just_taken,
         truncation_on_a_full_disk,
+        own_snapshot_before_an_installation,
     ] {
         run(seed, false);
     }

@@ -87,6 +87,11 @@ impl Snapshots {
         self.pending.borrow().is_some()
     }
 
+    /// Returns true while a snapshot is being written, and does not wait for its next attempt.
+    pub(super) fn is_running(&self) -> bool {
+        self.is_writing() && self.retry_time().is_none()
+    }
+
     pub(super) fn since_snapshot(&self) -> Cost {
         self.log.borrow().since_snapshot()
     }
@@ -210,7 +215,9 @@ impl Driver {
             self.want_entry();
         }
 
-        if snapshots.retry_time().is_some_and(|time| now >= time) {
+        // The attempt would take the space that the host has measured for the leader's snapshot.
+        let is_retry_due = snapshots.retry_time().is_some_and(|time| now >= time);
+        if is_retry_due && !self.is_receiving_snapshot() {
             self.repeat_snapshot(now);
         }
     }
