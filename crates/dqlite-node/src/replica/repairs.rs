@@ -354,6 +354,7 @@ mod tests {
 
     use dqlite_log::names::PAGES;
     use dqlite_log::{BadBlock, SimulatedDirectory};
+    use dqlite_raft::Content as _;
     use dqlite_store::{CheckPosition, Host, PAGE_BYTES, PageFile, Settings};
 
     use super::*;
@@ -407,7 +408,7 @@ mod tests {
     }
 
     /// A store with one database, in which all pages but the first are damaged.
-    fn damaged_store(name: &[u8]) -> Store {
+    fn unchecked_damaged_store(name: &[u8]) -> Store {
         let directory = SimulatedDirectory::new(0);
         let page_file = Arc::new(PageFile::new(Arc::new(directory.clone()), 0));
         let settings = Settings {
@@ -430,6 +431,12 @@ mod tests {
         for index in 1..=DAMAGED_PAGES {
             directory.damage(PAGES, &page(index), BadBlock::WrongBytes, false);
         }
+        store
+    }
+
+    /// The same, after a check has found the damage.
+    fn damaged_store(name: &[u8]) -> Store {
+        let store = unchecked_damaged_store(name);
         assert_eq!(damaged_pages(&store), usize::from(DAMAGED_PAGES));
         store
     }
@@ -471,6 +478,26 @@ mod tests {
         }
         assert!(damaged.has_any_lasting_loss());
         assert!(damaged.names().is_empty());
+    }
+
+    #[test]
+    fn failed_transfer_finds_all_its_damaged_pages() {
+        let request = BlockRequest {
+            database: b"a".to_vec(),
+            level: 0,
+            indexes: (0..=DAMAGED_PAGES.into()).collect(),
+        };
+
+        for is_paged in [false, true] {
+            let store = unchecked_damaged_store(b"a");
+            let sent = if is_paged {
+                store.snapshot().read_blocks(&request)
+            } else {
+                store.snapshot().to_bytes()
+            };
+            assert_eq!(sent.unwrap_err().kind(), io::ErrorKind::InvalidData);
+            assert_eq!(store.take_damage().len(), usize::from(DAMAGED_PAGES));
+        }
     }
 
     #[test]

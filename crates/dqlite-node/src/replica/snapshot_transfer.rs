@@ -74,18 +74,19 @@ pub(crate) fn send(replica: &Replica, member: u64, socket: &mut Socket) -> io::R
     let sent = snapshot.write_to(&mut pieces).and_then(|()| pieces.flush());
     drop(pieces);
 
-    if sent.is_ok() {
-        return sent;
-    }
+    let Err(reason) = sent else {
+        return Ok(());
+    };
 
-    // The member would keep its page file for good, so damage that may end soon is no reason for the
-    // mark. A refusal makes the member ask for a new offer, which has the repairs since this one.
+    // The member would keep its page file for good, so damage that may end soon is no reason for
+    // the mark. After a refusal, the member gets a new offer, which has the repairs since this one.
+    // Any other error may pass, so the member keeps what it has, and continues at its offset.
     if snapshot.is_paged() && replica.resources.damage.has_any_lasting_loss() {
         socket.write_all([DAMAGE_MARK, 0].map(u32::to_le_bytes).as_flattened())?;
-    } else {
+    } else if reason.kind() == io::ErrorKind::InvalidData {
         write_piece(socket, &[])?;
     }
-    sent
+    Err(reason)
 }
 
 /// Fetches and checks a snapshot. Gives up when another node leads, or raft stops.
@@ -235,7 +236,11 @@ impl Download<'_> {
             check_leader(self.raft, self.leader)?;
             let received = runtime.block_on(async { timeout(STEP_TIMEOUT, self.receive()).await? });
             let reason = match received {
-                Ok(0) => return Err(io::Error::other("the leader cannot send this offer")),
+                Ok(0) => {
+                    return Err(io::Error::other(
+                        "the offer has ended, or has a damaged page",
+                    ));
+                }
                 Ok(bytes) => {
                     self.piece.set_position(0);
                     thread::sleep(self.progress.add(bytes as u64));

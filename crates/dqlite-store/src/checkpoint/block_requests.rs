@@ -44,17 +44,21 @@ impl Snapshot {
         let state = self.state(&request.database).ok_or_else(lacking)?;
         let level = request.level;
 
-        let mut bytes = Vec::with_capacity(request.indexes.len() * PAGE_BYTES);
-        for &index in &request.indexes {
-            let read = match state.base() {
-                // The largest index wraps to page 0, which no state has.
-                _ if level == 0 => state.page_or_stored_first_page(index.wrapping_add(1)),
-                Some(base) if level <= base.top().position.level => {
-                    base.read(TreePosition { level, index }).map(Some)
-                }
-                _ => Ok(None),
-            };
+        let read_block = |&index: &u32| match state.base() {
+            // The largest index wraps to page 0, which no state has.
+            _ if level == 0 => state.page_or_stored_first_page(index.wrapping_add(1)),
+            Some(base) if level <= base.top().position.level => {
+                base.read(TreePosition { level, index }).map(Some)
+            }
+            _ => Ok(None),
+        };
 
+        // All blocks are read before an error ends the request, so that one round of repairs gets
+        // all their damage. Otherwise each attempt of the member would find only the next block.
+        let reads: Vec<_> = request.indexes.iter().map(read_block).collect();
+
+        let mut bytes = Vec::with_capacity(reads.len() * PAGE_BYTES);
+        for read in reads {
             let found =
                 read.or_else(|reason| on_damage(in_database(&request.database, &reason)))?;
             let block = found.ok_or_else(lacking)?;

@@ -126,6 +126,14 @@ impl Snapshot {
     pub(crate) fn states_mut(&mut self) -> impl Iterator<Item = &mut State> {
         self.databases.values_mut()
     }
+
+    /// Reads all pages, so that one round of repairs gets all damage. Otherwise each attempt to
+    /// write the snapshot would find only the next damaged page.
+    fn note_all_damage(&self) {
+        for state in self.databases.values() {
+            state.pages().for_each(drop);
+        }
+    }
 }
 
 /// The uncompressed bytes of format 1.
@@ -145,8 +153,15 @@ impl Content for Snapshot {
         for (name, state) in self.databases() {
             output.write_all(&database_head(name, state))?;
             for page in state.pages() {
-                let page = page.map_err(|reason| in_database(name, &reason))?;
-                output.write_all(page.as_slice())?;
+                match page {
+                    Ok(page) => output.write_all(page.as_slice())?,
+                    Err(reason) => {
+                        if reason.kind() == ErrorKind::InvalidData {
+                            self.note_all_damage();
+                        }
+                        return Err(in_database(name, &reason));
+                    }
+                }
             }
         }
         Ok(())
