@@ -67,8 +67,8 @@ struct PendingSnapshot {
 enum Attempt {
     /// This job runs since then.
     Running(SnapshotJob, Instant),
-    /// The last job has failed, and the next one begins then.
-    Planned(Instant),
+    /// The last job has failed, and the next one begins at this time.
+    Planned { time: Instant, lacks_space: bool },
 }
 
 impl Snapshots {
@@ -109,7 +109,7 @@ impl Snapshots {
     /// When the pending snapshot is tried again, if its last attempt has failed.
     fn retry_time(&self) -> Option<Instant> {
         match self.pending.borrow().as_ref()?.attempt {
-            Attempt::Planned(time) => Some(time),
+            Attempt::Planned { time, .. } => Some(time),
             Attempt::Running(..) => None,
         }
     }
@@ -441,16 +441,13 @@ impl Driver {
         self.publish_snapshot_result(Some(job.data.unstored_bytes()), is_log_full);
         tracing::error!("{reason}");
 
-        // The job has had the host's reserve already. The log is of no use without a snapshot: the
-        // host admits no transaction while the snapshot does not fit.
-        if is_lack_of_space(reason) {
-            self.write_queue.push(WriteRequest::RemoveSpares);
-        }
-
         // The state of the job is dropped here. It could keep a database that is dropped next.
         let now = self.host.instant();
         let delay = (2 * (now - began)).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
-        pending.attempt = Attempt::Planned(now + delay);
+        pending.attempt = Attempt::Planned {
+            time: now + delay,
+            lacks_space: is_lack_of_space(reason),
+        };
         pending.replaced = since_snapshot;
         self.snapshots.pending.replace(Some(pending));
     }
@@ -465,10 +462,19 @@ impl Driver {
             Ok(description) => description,
             Err(reason) => return tracing::error!("repeat the snapshot: {reason}"),
         };
-        let job = self.queue_present_state(description);
-
         let mut pending = self.snapshots.pending.borrow_mut();
         let pending = pending.as_mut().expect("a snapshot has failed");
+
+        // The failed job has had the host's reserve already. The spare segments go only now: during
+        // the pause, the log or another program would have taken their space.
+        if let Attempt::Planned {
+            lacks_space: true, ..
+        } = pending.attempt
+        {
+            self.write_queue.push(WriteRequest::RemoveSpares);
+        }
+
+        let job = self.queue_present_state(description);
         pending.attempt = Attempt::Running(job, now);
         pending.replaced = self.snapshots.since_snapshot();
     }
