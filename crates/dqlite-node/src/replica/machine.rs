@@ -211,7 +211,7 @@ impl Machine {
         Arc::new(StoreSnapshot {
             size: snapshot.size(),
             data_bytes: snapshot.bytes(),
-            snapshot: Mutex::new(snapshot),
+            snapshot: Mutex::new(Arc::new(snapshot)),
             storing: Mutex::default(),
             store: Arc::clone(&self.store),
             host: Arc::clone(&self.host),
@@ -224,17 +224,20 @@ pub(super) fn compresses_snapshots(config: &NodeConfig) -> bool {
     config.snapshot_compression.unwrap_or(true)
 }
 
+/// The states of a snapshot that raft offers to a member.
+pub(super) fn offered_states(offer: &dyn Snapshot) -> Arc<dqlite_store::Snapshot> {
+    StoreSnapshot::of(offer).get()
+}
+
 /// Stores a snapshot that raft offers to a member, so that it has hashes. Returns it with its root.
 pub(crate) fn store_offer(
     offer: &dyn Snapshot,
     ask_peers: impl FnMut(BlockRequest) -> Vec<Vec<u8>>,
-) -> io::Result<(dqlite_store::Snapshot, Vec<u8>)> {
-    let offer: &StoreSnapshot = (offer as &dyn Any)
-        .downcast_ref()
-        .expect("the machine made it");
+) -> io::Result<(Arc<dqlite_store::Snapshot>, Vec<u8>)> {
+    let offer = StoreSnapshot::of(offer);
 
     // The member that has just returned may be the only one with a page that is damaged here.
-    let states = offer.snapshot.lock().clone();
+    let states = offer.get();
     states.mend_differences(ask_peers);
     offer.host.damage.check_offer(&states)?;
     drop(states);
@@ -415,7 +418,7 @@ impl dqlite_store::Host for StoreHost {
 
 struct StoreSnapshot {
     /// A checkpoint replaces the snapshot by an equal one that holds no pages in memory.
-    snapshot: Mutex<dqlite_store::Snapshot>,
+    snapshot: Mutex<Arc<dqlite_store::Snapshot>>,
     /// Held while the pages are stored. A second caller would store them again.
     storing: Mutex<()>,
     size: u64,
@@ -426,19 +429,26 @@ struct StoreSnapshot {
 }
 
 impl StoreSnapshot {
+    fn of(snapshot: &dyn Snapshot) -> &Self {
+        let snapshot: &dyn Any = snapshot;
+        snapshot.downcast_ref().expect("the machine made it")
+    }
+
     fn store_with(
         &self,
         store: fn(&Store, &mut dqlite_store::Snapshot) -> io::Result<Vec<u8>>,
-    ) -> io::Result<(dqlite_store::Snapshot, Vec<u8>)> {
+    ) -> io::Result<(Arc<dqlite_store::Snapshot>, Vec<u8>)> {
         let _storing = self.storing.lock();
-        let mut snapshot = self.get();
+        let mut snapshot = Arc::unwrap_or_clone(self.get());
         let root = store(&self.store, &mut snapshot)?;
-        let _unstored = std::mem::replace(&mut *self.snapshot.lock(), snapshot.clone());
-        Ok((snapshot, root))
+
+        let stored = Arc::new(snapshot);
+        let _unstored = std::mem::replace(&mut *self.snapshot.lock(), Arc::clone(&stored));
+        Ok((stored, root))
     }
 
-    fn get(&self) -> dqlite_store::Snapshot {
-        self.snapshot.lock().clone()
+    fn get(&self) -> Arc<dqlite_store::Snapshot> {
+        Arc::clone(&self.snapshot.lock())
     }
 }
 

@@ -109,10 +109,17 @@ fn serve_offer(
     let (snapshot, root) = store_offer(&*offer, ask_peers).inspect_err(|reason| {
         tracing::error!("store the snapshot for node {member}: {reason}");
     })?;
+
+    // Only raft keeps the pages from here on. A slow or frozen member must not keep the space of a
+    // dropped database after its offer has ended.
+    let offered = Arc::downgrade(&snapshot);
+    drop((snapshot, offer));
     write_piece(socket, &root)?;
 
     let damage = &replica.resources.damage;
     answer_requests(socket, |request| {
+        let snapshot = offered.upgrade();
+        let snapshot = snapshot.ok_or_else(|| io::Error::other("the offer has ended"))?;
         damage.read_offered_blocks(&snapshot, request)
     })
 }

@@ -16,6 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use dqlite_store::{
     BlockRequest, Damage, MAX_MISSES, MAX_REQUESTED_BLOCKS, Repair, Snapshot, Store, in_database,
@@ -46,6 +47,7 @@ pub(crate) trait Members {
 pub(crate) struct DamagedDatabases {
     records: Mutex<BTreeMap<Vec<u8>, Record>>,
     knowledge: Mutex<Knowledge>,
+    is_check_requested: AtomicBool,
 }
 
 /// Whether the store remembers all damage that reads have found.
@@ -113,13 +115,20 @@ impl DamagedDatabases {
         Some(String::from_utf8_lossy(name).into_owned())
     }
 
+    /// Call this when a transfer could not read a page. Without a check, each attempt of the member
+    /// would find only the next bad sector, and wait for its repair.
+    pub(crate) fn request_check(&self) {
+        self.is_check_requested.store(true, Relaxed);
+    }
+
     /// Returns true if only another check of all pages can tell which damage remains.
     pub(crate) fn needs_check(&self) -> bool {
-        *self.knowledge.lock() == Knowledge::Partial
+        *self.knowledge.lock() == Knowledge::Partial || self.is_check_requested.load(Relaxed)
     }
 
     /// Call this before a check reads its first page.
     pub(crate) fn begin_check(&self) {
+        self.is_check_requested.store(false, Relaxed);
         self.advance(Knowledge::Partial, Knowledge::Rechecking);
     }
 
@@ -145,7 +154,8 @@ impl DamagedDatabases {
         if self.has_lasting_loss(&request.database) {
             offer.read_blocks_or_marks(request)
         } else {
-            offer.read_blocks(request)
+            let read = offer.read_blocks(request);
+            read.inspect_err(|_| self.request_check())
         }
     }
 
@@ -481,22 +491,37 @@ mod tests {
     }
 
     #[test]
-    fn failed_transfer_finds_all_its_damaged_pages() {
+    fn failed_request_notes_all_its_damaged_pages_and_starts_a_check() {
+        let (store, damaged) = (unchecked_damaged_store(b"a"), DamagedDatabases::default());
         let request = BlockRequest {
             database: b"a".to_vec(),
             level: 0,
             indexes: (0..=DAMAGED_PAGES.into()).collect(),
         };
 
-        for is_paged in [false, true] {
-            let store = unchecked_damaged_store(b"a");
-            let sent = if is_paged {
-                store.snapshot().read_blocks(&request)
-            } else {
-                store.snapshot().to_bytes()
-            };
-            assert_eq!(sent.unwrap_err().kind(), io::ErrorKind::InvalidData);
-            assert_eq!(store.take_damage().len(), usize::from(DAMAGED_PAGES));
+        let read = damaged.read_offered_blocks(&store.snapshot(), &request);
+        assert_eq!(read.unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(store.take_damage().len(), usize::from(DAMAGED_PAGES));
+        assert!(damaged.needs_check());
+    }
+
+    #[test]
+    fn transfer_continues_at_any_offset_without_the_pages_before_it() {
+        let snapshot = damaged_store(b"a").snapshot();
+        let last_page = snapshot.size() - PAGE_BYTES as u64;
+        snapshot.write_from(last_page, &mut Vec::new()).unwrap_err();
+        snapshot
+            .write_from(snapshot.size(), &mut Vec::new())
+            .unwrap();
+
+        // The heads and the first page are intact.
+        let mut whole = Vec::new();
+        snapshot.write_from(0, &mut whole).unwrap_err();
+        assert!(whole.ends_with(&page(0)));
+        for offset in [1, 16, 17, 40, 41, whole.len() - 1, whole.len()] {
+            let mut rest = Vec::new();
+            snapshot.write_from(offset as u64, &mut rest).unwrap_err();
+            assert_eq!(rest, whole[offset..]);
         }
     }
 

@@ -25,6 +25,7 @@ use tokio::time::timeout;
 use super::Replica;
 use super::dialer::Dialer;
 use super::download_progress::Progress;
+use super::machine::offered_states;
 use crate::channel::{Socket, Wait};
 use crate::peer::client::{PeerClient, Stream};
 
@@ -60,33 +61,41 @@ impl DamagedLeader {
 pub(crate) fn send(replica: &Replica, member: u64, socket: &mut Socket) -> io::Result<()> {
     let mut request = [[0; 8]; 3];
     socket.read_exact(request.as_flattened_mut(), Wait::within(Some(STEP_TIMEOUT)))?;
-    let [index, bytes, skipped] = request.map(u64::from_le_bytes);
+    let [index, bytes, offset] = request.map(u64::from_le_bytes);
     let ticket = SnapshotTicket {
         index,
         bytes,
         is_paged: false,
     };
-    let Some(snapshot) = replica.raft.offered(member, ticket) else {
+    let Some(offer) = replica.raft.offered(member, ticket) else {
         return write_piece(socket, &[]);
     };
 
-    let mut pieces = BufWriter::with_capacity(PIECE_BYTES, Pieces { socket, skipped });
-    let sent = snapshot.write_to(&mut pieces).and_then(|()| pieces.flush());
-    drop(pieces);
-
-    let Err(reason) = sent else {
-        return Ok(());
+    let pieces = Pieces {
+        socket,
+        is_offered: &|| replica.raft.offered(member, ticket).is_some(),
+        has_failed: false,
     };
+    let mut buffered = BufWriter::with_capacity(PIECE_BYTES, pieces);
+    let sent = offered_states(&*offer).write_from(offset, &mut buffered);
+    buffered.flush()?;
+    let (pieces, _) = buffered.into_parts();
+    if sent.is_ok() || pieces.has_failed {
+        return sent;
+    }
+
+    let damage = &replica.resources.damage;
+    damage.request_check();
 
     // The member would keep its page file for good, so damage that may end soon is no reason for
     // the mark. After a refusal, the member gets a new offer, which has the repairs since this one.
     // Any other error may pass, so the member keeps what it has, and continues at its offset.
-    if snapshot.is_paged() && replica.resources.damage.has_any_lasting_loss() {
+    if offer.is_paged() && damage.has_any_lasting_loss() {
         socket.write_all([DAMAGE_MARK, 0].map(u32::to_le_bytes).as_flattened())?;
-    } else if reason.kind() == io::ErrorKind::InvalidData {
+    } else if matches!(&sent, Err(reason) if reason.kind() == io::ErrorKind::InvalidData) {
         write_piece(socket, &[])?;
     }
-    Err(reason)
+    sent
 }
 
 /// Fetches and checks a snapshot. Gives up when another node leads, or raft stops.
@@ -183,23 +192,29 @@ pub(super) fn check_leader(raft: &Raft, leader: &Peer) -> io::Result<()> {
     Ok(())
 }
 
-/// Sends each write as one piece, behind the bytes that the member has.
+/// Sends each write as one piece, while the offer lasts.
 struct Pieces<'a> {
     socket: &'a mut Socket,
-    skipped: u64,
+    is_offered: &'a dyn Fn() -> bool,
+    /// Tells its own errors from those of the pages.
+    has_failed: bool,
 }
 
 impl Write for Pieces<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let skip = bytes
-            .len()
-            .min(usize::try_from(self.skipped).unwrap_or(usize::MAX));
-        if skip > 0 || bytes.is_empty() {
-            self.skipped -= skip as u64;
-            return Ok(skip);
+        // An empty piece would be a refusal.
+        if bytes.is_empty() {
+            return Ok(0);
         }
+
         let piece = &bytes[..bytes.len().min(PIECE_BYTES)];
-        write_piece(self.socket, piece).map(|()| piece.len())
+        let written = if self.has_failed || !(self.is_offered)() {
+            Err(io::Error::other("the transfer has ended"))
+        } else {
+            write_piece(self.socket, piece)
+        };
+        self.has_failed = written.is_err();
+        written.map(|()| piece.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -5,9 +5,10 @@
 //! behind the data, and its size has no limit. Other members get the data in the message, as from
 //! an upstream leader.
 //!
-//! An offer ends when the member confirms its last entry, when the member stops working on it, or
-//! with the leadership. A member whose attempt has failed gets a new offer: the newest state may
-//! lack the database for which the member has no room, or have a page that was damaged before.
+//! An offer ends when the member confirms its last entry, when the member stops working on it, with
+//! a drop on a full disk, or with the leadership. A member whose attempt has failed gets a new
+//! offer: the newest state may lack the database for which the member has no room, or have a page
+//! that was damaged before.
 //!
 //! A member that is between two attempts also gets a new offer as soon as the data has shrunk. A
 //! moment later, new data may have followed the drop, and would not fit beside the dropped data.
@@ -158,8 +159,29 @@ impl Driver {
     }
 
     pub(super) fn expire_offers(&self) {
-        let mut offers = self.shared.offers.lock();
-        offers.retain(|_, offer| self.host.instant() - offer.used < OFFER_TIMEOUT);
+        if self.shared.offers.lock().is_empty() {
+            return;
+        }
+
+        // An offer keeps the space of a dropped database. That ends a running transfer only on a
+        // full disk, because a cluster that often drops databases would never complete one.
+        let is_full = self.machine.disk_room().growth_bytes < 2 * self.config.segment_bytes;
+        let max_data_bytes = if is_full {
+            self.max_offered_bytes()
+        } else {
+            u64::MAX
+        };
+
+        let now = self.host.instant();
+        self.shared.offers.lock().retain(|_, offer| {
+            now - offer.used < OFFER_TIMEOUT && offer.data_bytes <= max_data_bytes
+        });
+    }
+
+    /// An offer with more data has a database that was dropped since. A new offer ends the ticket
+    /// that may be on its way, so a few freed pages do not count.
+    fn max_offered_bytes(&self) -> u64 {
+        self.machine.data_bytes() + self.config.segment_bytes
     }
 
     /// The index after which the log must stay for members that get a snapshot, or just got one.
@@ -182,11 +204,8 @@ impl Driver {
             return Ok(());
         };
 
-        // A new offer ends the ticket that may be on its way, so a few freed pages are no reason.
-        let max_data_bytes = self.machine.data_bytes() + self.config.segment_bytes;
-
         // Other threads look offers up, so the lock is not held while the state machine runs.
-        let now = self.host.instant();
+        let (now, max_data_bytes) = (self.host.instant(), self.max_offered_bytes());
         let is_outdated = |offer: &Offer| offer.is_outdated(flags, max_data_bytes, now);
         let former = self.shared.offers.lock().get(&member.id).map(is_outdated);
         if former != Some(false) {

@@ -127,12 +127,27 @@ impl Snapshot {
         self.databases.values_mut()
     }
 
-    /// Reads all pages, so that one round of repairs gets all damage. Otherwise each attempt to
-    /// write the snapshot would find only the next damaged page.
-    fn note_all_damage(&self) {
-        for state in self.databases.values() {
-            state.pages().for_each(drop);
+    /// Writes format 1 from this offset on, and reads no page before it.
+    pub fn write_from(&self, offset: u64, output: &mut dyn Write) -> io::Result<()> {
+        let mut skipped = offset;
+        let head = [FORMAT, self.databases.len() as u64].map(u64::to_le_bytes);
+        output.write_all(skip(head.as_flattened(), &mut skipped))?;
+
+        for (name, state) in self.databases() {
+            output.write_all(skip(&database_head(name, state), &mut skipped))?;
+
+            for number in 1..=state.page_count() {
+                if skipped >= PAGE_BYTES as u64 {
+                    skipped -= PAGE_BYTES as u64;
+                    continue;
+                }
+
+                let page = state.page(number).map_err(|it| in_database(name, &it))?;
+                let page = page.expect("the state has that many pages");
+                output.write_all(skip(page.as_slice(), &mut skipped))?;
+            }
         }
+        Ok(())
     }
 }
 
@@ -147,25 +162,15 @@ impl Content for Snapshot {
     }
 
     fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
-        let head = [FORMAT, self.databases.len() as u64];
-        output.write_all(head.map(u64::to_le_bytes).as_flattened())?;
-
-        for (name, state) in self.databases() {
-            output.write_all(&database_head(name, state))?;
-            for page in state.pages() {
-                match page {
-                    Ok(page) => output.write_all(page.as_slice())?,
-                    Err(reason) => {
-                        if reason.kind() == ErrorKind::InvalidData {
-                            self.note_all_damage();
-                        }
-                        return Err(in_database(name, &reason));
-                    }
-                }
-            }
-        }
-        Ok(())
+        self.write_from(0, output)
     }
+}
+
+/// Returns what is left of `bytes` behind the first `skipped` ones, and counts those off.
+fn skip<'a>(bytes: &'a [u8], skipped: &mut u64) -> &'a [u8] {
+    let count = usize::try_from(*skipped).map_or(bytes.len(), |it| it.min(bytes.len()));
+    *skipped -= count as u64;
+    &bytes[count..]
 }
 
 fn database_head(name: &[u8], state: &State) -> Vec<u8> {

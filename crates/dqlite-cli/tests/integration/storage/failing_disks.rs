@@ -332,6 +332,36 @@ fn follower_without_room_for_a_database_catches_up_after_its_drop() {
 }
 
 #[test]
+fn drop_frees_a_full_leader_while_a_member_fetches_the_database() {
+    let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", |node| {
+        let node = node.copy_bytes_per_second(100_000);
+        node.page_file_threshold_bytes(0)
+            .memory_limit_bytes(128 << 20)
+    });
+    nodes.cluster.pause(2).unwrap();
+    load_old_database(&nodes, 60);
+    nodes.cluster.resume(2).unwrap();
+    await_that("the transfer", || {
+        let status = nodes.status(2).to_string();
+        status.contains("copies data").then_some(()).ok_or(status)
+    })
+    .unwrap();
+
+    // With a full follower, the leader cannot end the offer by a handover.
+    nodes.take_all_space(1);
+    nodes.take_all_space(0);
+    Admin::new(&nodes.config()).drop_database("old").unwrap();
+
+    await_that("the space of the database", || {
+        let pages = fs::metadata(nodes.directory(0).join("pages")).unwrap();
+        let bytes = pages.blocks() * 512;
+        (bytes < 20_000_000).then_some(()).ok_or(bytes)
+    })
+    .unwrap();
+    assert_eq!(nodes.leader(), 0);
+}
+
+#[test]
 fn follower_with_a_small_disk_keeps_the_room_for_the_snapshot_after_a_drop() {
     let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", |it| it);
     fs::write(nodes.directory(2).join("filler"), vec![0; 240 << 20]).unwrap();
