@@ -175,10 +175,11 @@ impl Machine {
     /// Refuses a snapshot of the leader that does not fit on the disk. Raft cannot undo a failed
     /// installation, and would stop.
     fn admit(&self, received: dqlite_store::Snapshot) -> io::Result<Arc<dyn Snapshot>> {
+        let page_file_bytes = received.needed_page_file_bytes();
         let (received, space) = (self.wrap(received), &self.host.space);
         let is_paged = received.is_paged();
         let mut bytes = if is_paged {
-            received.unstored_bytes()
+            page_file_bytes
         } else {
             received.size()
         };

@@ -76,6 +76,7 @@ fn rare_storage_faults_with_differences_have_a_way_out() {
     let room_that_the_log_has_just_taken = 11_746;
     let truncation_on_a_full_disk = 23_494;
     let own_snapshot_before_an_installation = 17_006;
+    let inner_nodes_of_an_installation = 48_974;
     for seed in [
         page_that_a_checkpoint_gives_up,
         two_transactions_for_the_same_room,
@@ -83,6 +84,7 @@ fn rare_storage_faults_with_differences_have_a_way_out() {
         room_that_the_log_has_just_taken,
         truncation_on_a_full_disk,
         own_snapshot_before_an_installation,
+        inner_nodes_of_an_installation,
     ] {
         run(seed, false);
     }

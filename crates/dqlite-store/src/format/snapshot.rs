@@ -94,6 +94,16 @@ impl Snapshot {
         self.databases.values().map(State::unstored_bytes).sum()
     }
 
+    /// The most that the page file needs for a snapshot that was read from format 1.
+    pub fn needed_page_file_bytes(&self) -> u64 {
+        // Inner nodes take a 64th of the pages, with both their copies. Twice that also covers the
+        // upper levels. The smallest database has one inner node, and a copy of its first page.
+        let with_tree = |bytes: u64| bytes + bytes / 32 + 3 * PAGE_BYTES as u64;
+
+        let unstored = self.databases.values().map(State::unstored_bytes);
+        unstored.filter(|bytes| *bytes > 0).map(with_tree).sum()
+    }
+
     /// Returns true if a state has pages in the page file.
     pub fn has_stored_pages(&self) -> bool {
         self.databases.values().any(|state| state.base().is_some())

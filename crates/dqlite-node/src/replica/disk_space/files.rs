@@ -144,7 +144,7 @@ impl DiskSpace {
             }
         }
 
-        // The margin is for the description, the root and the inner nodes.
+        // The margin is for the description and the root.
         let room = room.saturating_add(removable);
         room.saturating_sub(self.sizes.small_entry_bytes())
     }
