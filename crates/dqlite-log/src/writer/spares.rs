@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use crate::block_writer::{BlockWriter, Buffer};
 use crate::directory::{Directory, File, is_lack_of_space};
 use crate::encoding::WORD;
-use crate::names::SPARE_PREFIX;
+use crate::names::{RESERVE, SPARE_PREFIX};
 use crate::segment;
 
 /// So many segments are kept ready.
@@ -103,18 +103,23 @@ impl Spares {
         Ok(spare)
     }
 
-    /// Runs `write`. If the disk is full, removes the spare segments and runs it once more.
+    /// Runs `write`, whose failure would stop raft. If the disk is full, `write` gets the space of
+    /// the spare segments, and then that of the node's reserve file.
     pub(super) fn yield_space_to(
         &self,
         mut write: impl FnMut() -> io::Result<()>,
     ) -> io::Result<()> {
-        match write() {
-            Err(reason) if is_lack_of_space(&reason) => {
-                self.remove_all()?;
-                write()
-            }
-            written => written,
+        let mut written = write();
+
+        if written.as_ref().is_err_and(is_lack_of_space) {
+            self.remove_all()?;
+            written = write();
         }
+
+        if written.as_ref().is_err_and(is_lack_of_space) && self.directory.remove(RESERVE).is_ok() {
+            written = write();
+        }
+        written
     }
 
     /// Frees the space of the segments that are ready.

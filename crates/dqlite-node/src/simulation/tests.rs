@@ -77,6 +77,7 @@ fn rare_storage_faults_with_differences_have_a_way_out() {
     let truncation_on_a_full_disk = 23_494;
     let own_snapshot_before_an_installation = 17_006;
     let inner_nodes_of_an_installation = 48_974;
+    let truncation_without_spare_segments = 77_834;
     for seed in [
         page_that_a_checkpoint_gives_up,
         two_transactions_for_the_same_room,
@@ -85,6 +86,7 @@ fn rare_storage_faults_with_differences_have_a_way_out() {
         truncation_on_a_full_disk,
         own_snapshot_before_an_installation,
         inner_nodes_of_an_installation,
+        truncation_without_spare_segments,
     ] {
         run(seed, false);
     }
