@@ -149,8 +149,8 @@ pub trait StateMachine: Send + Sync {
     }
     /// When to take a snapshot, and how much of the log to keep.
     fn compaction(&self) -> Compaction;
-    /// The size of the present state. A leader asks for it with each heartbeat to a member that
-    /// needs a snapshot.
+    /// The size of the present state. A leader asks for it with each heartbeat while it offers a
+    /// snapshot.
     fn data_bytes(&self) -> u64 {
         0
     }

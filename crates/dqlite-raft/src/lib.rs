@@ -33,6 +33,7 @@ mod interface;
 mod libdqlite;
 #[expect(unsafe_code, reason = "calls of the C library")]
 pub mod memory_advice;
+mod offer_cost;
 #[expect(unsafe_code, reason = "two calls of the C library")]
 mod process;
 mod promise;

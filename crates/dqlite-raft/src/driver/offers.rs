@@ -5,10 +5,10 @@
 //! behind the data, and its size has no limit. Other members get the data in the message, as from
 //! an upstream leader.
 //!
-//! An offer ends when the member confirms its last entry, when the member stops working on it, with
-//! a drop on a full disk, or with the leadership. A member whose attempt has failed gets a new
-//! offer: the newest state may lack the database for which the member has no room, or have a page
-//! that was damaged before.
+//! An offer ends when the member confirms its last entry, when the member stops working on it, when
+//! its [cost](crate::offer_cost) is too high for the disk, or with the leadership. A member whose
+//! attempt has failed gets a new offer: the newest state may lack the database for which the member
+//! has no room, or have a page that was damaged before.
 //!
 //! A member that is between two attempts also gets a new offer as soon as the data has shrunk. A
 //! moment later, new data may have followed the drop, and would not fit beside the dropped data.
@@ -24,6 +24,7 @@ use super::{Call, Driver};
 use crate::error::Error;
 use crate::followers::features;
 use crate::interface::{Snapshot, SnapshotTicket};
+use crate::offer_cost::{OfferCost, StateSizes};
 use crate::status::Peer;
 
 /// No snapshot begins like this: its first word is its format.
@@ -41,8 +42,9 @@ pub(super) struct Offer {
     pub(super) snapshot: Arc<dyn Snapshot>,
     header: SnapshotHeader,
     member: Peer,
-    /// See [`StateMachine::data_bytes`](crate::StateMachine::data_bytes).
-    data_bytes: u64,
+    /// Only an offer in the page file takes space on the disk.
+    is_paged: bool,
+    cost: OfferCost,
     /// When it was made, or when the member last worked on it.
     used: Instant,
     sent: Option<Instant>,
@@ -61,10 +63,9 @@ impl Offer {
     }
 
     /// Returns true if a member whose last answer had these flags should get a newer state.
-    /// An offer with more than `max_data_bytes` is too large.
-    fn is_outdated(&self, flags: u64, max_data_bytes: u64, now: Instant) -> bool {
+    fn is_outdated(&self, flags: u64, segment_bytes: u64, now: Instant) -> bool {
         let is_idle = flags & features::TICKETS != 0 && flags & features::RECEIVING_SNAPSHOT == 0;
-        let has_shrunk = self.data_bytes > max_data_bytes;
+        let has_shrunk = self.cost.has_dropped_data(segment_bytes);
         is_idle && (self.was_taken || now - self.used >= RENEWAL_INTERVAL || has_shrunk)
     }
 
@@ -163,25 +164,20 @@ impl Driver {
             return;
         }
 
-        // An offer keeps the space of a dropped database. That ends a running transfer only on a
-        // full disk, because a cluster that often drops databases would never complete one.
-        let is_full = self.machine.disk_room().growth_bytes < 2 * self.config.segment_bytes;
-        let max_data_bytes = if is_full {
-            self.max_offered_bytes()
-        } else {
-            u64::MAX
-        };
-
-        let now = self.host.instant();
+        let (sizes, room) = (self.state_sizes(), self.machine.disk_room());
+        let (now, segment_bytes) = (self.host.instant(), self.config.segment_bytes);
         self.shared.offers.lock().retain(|_, offer| {
-            now - offer.used < OFFER_TIMEOUT && offer.data_bytes <= max_data_bytes
+            offer.cost.update(sizes);
+            let fills_disk = offer.is_paged && offer.cost.is_too_high(room, segment_bytes);
+            now - offer.used < OFFER_TIMEOUT && !fills_disk
         });
     }
 
-    /// An offer with more data has a database that was dropped since. A new offer ends the ticket
-    /// that may be on its way, so a few freed pages do not count.
-    fn max_offered_bytes(&self) -> u64 {
-        self.machine.data_bytes() + self.config.segment_bytes
+    fn state_sizes(&self) -> StateSizes {
+        StateSizes {
+            data_bytes: self.machine.data_bytes(),
+            changed_bytes: self.snapshots.changed_bytes(),
+        }
     }
 
     /// The index after which the log must stay for members that get a snapshot, or just got one.
@@ -205,8 +201,8 @@ impl Driver {
         };
 
         // Other threads look offers up, so the lock is not held while the state machine runs.
-        let (now, max_data_bytes) = (self.host.instant(), self.max_offered_bytes());
-        let is_outdated = |offer: &Offer| offer.is_outdated(flags, max_data_bytes, now);
+        let (now, segment_bytes) = (self.host.instant(), self.config.segment_bytes);
+        let is_outdated = |offer: &Offer| offer.is_outdated(flags, segment_bytes, now);
         let former = self.shared.offers.lock().get(&member.id).map(is_outdated);
         if former != Some(false) {
             let offer = self.new_offer(member)?;
@@ -245,11 +241,13 @@ impl Driver {
             snapshot: self.describe_present_state()?,
         };
 
+        let snapshot = self.machine.snapshot();
         Ok(Offer {
-            snapshot: self.machine.snapshot(),
+            is_paged: snapshot.is_paged(),
+            snapshot,
             header,
             member: member.clone(),
-            data_bytes: self.machine.data_bytes(),
+            cost: OfferCost::new(self.state_sizes()),
             used: self.host.instant(),
             sent: None,
             was_taken: false,

@@ -44,6 +44,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 pub(super) struct Snapshots {
     log: RefCell<AppliedLog>,
     unapplied: RefCell<UnappliedLog>,
+    /// The sum of the backlogs of all applied entries.
+    changed_bytes: Cell<u64>,
     limits: Cell<Compaction>,
     limits_read: Cell<Instant>,
     pending: RefCell<Option<PendingSnapshot>>,
@@ -76,6 +78,7 @@ impl Snapshots {
         Self {
             log: RefCell::default(),
             unapplied: RefCell::default(),
+            changed_bytes: Cell::new(0),
             limits: Cell::new(limits),
             limits_read: Cell::new(now),
             pending: RefCell::default(),
@@ -90,6 +93,10 @@ impl Snapshots {
     /// Returns true while a snapshot is being written, and does not wait for its next attempt.
     pub(super) fn is_running(&self) -> bool {
         self.is_writing() && self.retry_time().is_none()
+    }
+
+    pub(super) const fn changed_bytes(&self) -> u64 {
+        self.changed_bytes.get()
     }
 
     pub(super) fn since_snapshot(&self) -> Cost {
@@ -148,6 +155,8 @@ impl Driver {
         let is_unwanted = !self.machine.is_portable(entry);
         let cost = Cost::of_entry(entry.len() as u64, expansion, is_unwanted);
         self.snapshots.log.borrow_mut().push(index, cost);
+        let changed_bytes = &self.snapshots.changed_bytes;
+        changed_bytes.update(|sum| sum + cost.backlog_bytes);
         self.update_snapshot_due(index);
         true
     }
