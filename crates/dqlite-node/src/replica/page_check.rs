@@ -22,6 +22,8 @@ const PAUSE: Duration = Duration::from_hours(24);
 const PAUSE_AFTER_DAMAGE: Duration = Duration::from_mins(10);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A check that a transfer has requested takes so many steps, which read 128 MiB.
+const REQUESTED_STEPS: u32 = 128;
 /// A step waits about a minute for the page file. The error may never pass.
 const MAX_REPEATS: u32 = 300;
 /// The file keeps at most so many places with damage.
@@ -39,6 +41,8 @@ pub(super) struct PageCheck {
     damaged_places: Vec<Place>,
     /// Those of an earlier process. They come first, so that the status names the databases again.
     former_places: Vec<Place>,
+    /// The position of a check that a transfer has requested, and the steps that it has left.
+    requested: Option<(CheckPosition, u32)>,
     /// How often the present step has found the whole file out of reach.
     repeats: u32,
     next_check: Instant,
@@ -74,6 +78,7 @@ impl PageCheck {
             is_continued,
             damaged_places: Vec::new(),
             former_places,
+            requested: None,
             repeats: 0,
             next_check: Instant::now(),
             saved: Instant::now(),
@@ -82,6 +87,8 @@ impl PageCheck {
 
     /// Reads the next pages, if that is due. Each read notes its damage for the repair.
     pub(super) fn step(&mut self, store: &Store, damaged: &DamagedDatabases) {
+        self.take_requested_step(store, damaged);
+
         if let Some(place) = self.former_places.pop() {
             let position = position(place);
             let (damage, _) = store.snapshot().check(&position, CHECKED_PAGES);
@@ -117,6 +124,22 @@ impl PageCheck {
         self.position = next;
         if self.saved.elapsed() >= SAVE_INTERVAL {
             self.save();
+        }
+    }
+
+    /// A member waits for these pages, and the regular check may be days away from them.
+    fn take_requested_step(&mut self, store: &Store, damaged: &DamagedDatabases) {
+        // The member repeats its request while a sector is being repaired, so a running check
+        // stays at its place.
+        let request = damaged.take_check_request();
+        let request = request.map(|position| (position, REQUESTED_STEPS));
+        let Some((position, steps)) = self.requested.take().or(request) else {
+            return;
+        };
+
+        let (_, next) = store.snapshot().check(&position, CHECKED_PAGES);
+        if steps > 1 {
+            self.requested = next.map(|next| (next, steps - 1));
         }
     }
 

@@ -16,11 +16,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use dqlite_store::{
-    BlockRequest, Damage, MAX_MISSES, MAX_REQUESTED_BLOCKS, Repair, Snapshot, Store, in_database,
-    is_draft,
+    BlockRequest, CheckPosition, Damage, MAX_MISSES, MAX_REQUESTED_BLOCKS, Repair, Snapshot, Store,
+    in_database, is_draft,
 };
 use parking_lot::Mutex;
 
@@ -47,7 +46,8 @@ pub(crate) trait Members {
 pub(crate) struct DamagedDatabases {
     records: Mutex<BTreeMap<Vec<u8>, Record>>,
     knowledge: Mutex<Knowledge>,
-    is_check_requested: AtomicBool,
+    /// Where a transfer has last failed to read a page.
+    suspected: Mutex<Option<CheckPosition>>,
 }
 
 /// Whether the store remembers all damage that reads have found.
@@ -117,18 +117,21 @@ impl DamagedDatabases {
 
     /// Call this when a transfer could not read a page. Without a check, each attempt of the member
     /// would find only the next bad sector, and wait for its repair.
-    pub(crate) fn request_check(&self) {
-        self.is_check_requested.store(true, Relaxed);
+    pub(crate) fn request_check(&self, from: CheckPosition) {
+        *self.suspected.lock() = Some(from);
+    }
+
+    pub(crate) fn take_check_request(&self) -> Option<CheckPosition> {
+        self.suspected.lock().take()
     }
 
     /// Returns true if only another check of all pages can tell which damage remains.
     pub(crate) fn needs_check(&self) -> bool {
-        *self.knowledge.lock() == Knowledge::Partial || self.is_check_requested.load(Relaxed)
+        *self.knowledge.lock() == Knowledge::Partial
     }
 
     /// Call this before a check reads its first page.
     pub(crate) fn begin_check(&self) {
-        self.is_check_requested.store(false, Relaxed);
         self.advance(Knowledge::Partial, Knowledge::Rechecking);
     }
 
@@ -152,11 +155,19 @@ impl DamagedDatabases {
         request: &BlockRequest,
     ) -> io::Result<Vec<u8>> {
         if self.has_lasting_loss(&request.database) {
-            offer.read_blocks_or_marks(request)
-        } else {
-            let read = offer.read_blocks(request);
-            read.inspect_err(|_| self.request_check())
+            return offer.read_blocks_or_marks(request);
         }
+
+        let read = offer.read_blocks(request);
+        if read.is_err() {
+            // Only on level 0 are the indexes those of pages.
+            let first_page = request.indexes.first().filter(|_| request.level == 0);
+            self.request_check(CheckPosition {
+                database: request.database.clone(),
+                checked_pages: first_page.copied().unwrap_or(0),
+            });
+        }
+        read
     }
 
     /// Fails if a difference of the offer cannot be applied, unless that damage has lasted. Storing
@@ -365,7 +376,7 @@ mod tests {
     use dqlite_log::names::PAGES;
     use dqlite_log::{BadBlock, SimulatedDirectory};
     use dqlite_raft::Content as _;
-    use dqlite_store::{CheckPosition, Host, PAGE_BYTES, PageFile, Settings};
+    use dqlite_store::{Host, PAGE_BYTES, PageFile, Settings};
 
     use super::*;
 
@@ -502,7 +513,14 @@ mod tests {
         let read = damaged.read_offered_blocks(&store.snapshot(), &request);
         assert_eq!(read.unwrap_err().kind(), io::ErrorKind::InvalidData);
         assert_eq!(store.take_damage().len(), usize::from(DAMAGED_PAGES));
-        assert!(damaged.needs_check());
+        assert_eq!(damaged.take_check_request().unwrap().database, b"a");
+    }
+
+    #[test]
+    fn failed_transfer_in_format_1_notes_all_damaged_pages() {
+        let store = unchecked_damaged_store(b"a");
+        store.snapshot().to_bytes().unwrap_err();
+        assert_eq!(store.take_damage().len(), usize::from(DAMAGED_PAGES));
     }
 
     #[test]

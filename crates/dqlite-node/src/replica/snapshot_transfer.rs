@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use dqlite_proto::RequestKind;
 use dqlite_proto::framing::HANDSHAKE;
 use dqlite_raft::{Peer, Raft, Snapshot, SnapshotTicket, State, StateMachine};
+use dqlite_store::CheckPosition;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
@@ -85,7 +86,7 @@ pub(crate) fn send(replica: &Replica, member: u64, socket: &mut Socket) -> io::R
     }
 
     let damage = &replica.resources.damage;
-    damage.request_check();
+    damage.request_check(CheckPosition::default());
 
     // The member would keep its page file for good, so damage that may end soon is no reason for
     // the mark. After a refusal, the member gets a new offer, which has the repairs since this one.

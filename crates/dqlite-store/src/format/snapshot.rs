@@ -152,12 +152,27 @@ impl Snapshot {
                     continue;
                 }
 
-                let page = state.page(number).map_err(|it| in_database(name, &it))?;
-                let page = page.expect("the state has that many pages");
+                let page = match state.page(number) {
+                    Ok(page) => page.expect("the state has that many pages"),
+                    Err(reason) => {
+                        if reason.kind() == ErrorKind::InvalidData {
+                            self.note_damage_from(name);
+                        }
+                        return Err(in_database(name, &reason));
+                    }
+                };
                 output.write_all(skip(page.as_slice(), &mut skipped))?;
             }
         }
         Ok(())
+    }
+
+    /// Reads this database and the later ones, so that one round of repairs gets all their damage.
+    /// Otherwise each attempt to write the snapshot would find only the next damaged page.
+    fn note_damage_from(&self, first: &[u8]) {
+        for (_, state) in self.databases().skip_while(|(name, _)| *name != first) {
+            state.pages().for_each(drop);
+        }
     }
 }
 
