@@ -244,8 +244,8 @@ pub(crate) fn store_offer(
     drop(states);
 
     // The majority may need this member. Then no entry commits before the member has the snapshot,
-    // and so no checkpoint of this node frees any space. The next checkpoint needs no room for these
-    // pages.
+    // and so no checkpoint of this node frees any space. The next checkpoint needs no room for
+    // these pages.
     let store = || offer.store_with(Store::store_pages);
     offer.host.space.store_with_reserve(&offer.store, store)
 }

@@ -125,8 +125,8 @@ impl Driver {
             return self.deliver_header(sender, header);
         }
 
-        // The host checks that the snapshot fits. If an own snapshot took that space afterwards, the
-        // installation would fail, and raft would stop.
+        // The host checks that the snapshot fits. If an own snapshot took that space afterwards,
+        // the installation would fail, and raft would stop.
         let is_paused = self.incoming.paused_until.get() > Some(self.host.instant());
         if (is_paused || self.snapshots.is_running()) && !has_data {
             return;

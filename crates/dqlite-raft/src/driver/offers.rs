@@ -24,7 +24,7 @@ use super::{Call, Driver};
 use crate::error::Error;
 use crate::followers::features;
 use crate::interface::{Snapshot, SnapshotTicket};
-use crate::offer_cost::{OfferCost, StateSizes};
+use crate::offer_cost::OfferCost;
 use crate::status::Peer;
 
 /// No snapshot begins like this: its first word is its format.
@@ -164,20 +164,17 @@ impl Driver {
             return;
         }
 
-        let (sizes, room) = (self.state_sizes(), self.machine.disk_room());
-        let (now, segment_bytes) = (self.host.instant(), self.config.segment_bytes);
+        let (changes, data_bytes) = (self.snapshots.changes(), self.machine.data_bytes());
+        let (now, room) = (self.host.instant(), self.machine.disk_room());
         self.shared.offers.lock().retain(|_, offer| {
-            offer.cost.update(sizes);
-            let fills_disk = offer.is_paged && offer.cost.is_too_high(room, segment_bytes);
-            now - offer.used < OFFER_TIMEOUT && !fills_disk
+            offer.cost.update(changes, data_bytes);
+            if offer.is_paged && offer.cost.is_too_high(room, self.config.segment_bytes) {
+                let address = &offer.member.address;
+                tracing::info!("the disk needs the space of the snapshot for {address}");
+                return false;
+            }
+            now - offer.used < OFFER_TIMEOUT
         });
-    }
-
-    fn state_sizes(&self) -> StateSizes {
-        StateSizes {
-            data_bytes: self.machine.data_bytes(),
-            changed_bytes: self.snapshots.changed_bytes(),
-        }
     }
 
     /// The index after which the log must stay for members that get a snapshot, or just got one.
@@ -247,7 +244,7 @@ impl Driver {
             snapshot,
             header,
             member: member.clone(),
-            cost: OfferCost::new(self.state_sizes()),
+            cost: OfferCost::new(self.snapshots.changes(), self.machine.data_bytes()),
             used: self.host.instant(),
             sent: None,
             was_taken: false,

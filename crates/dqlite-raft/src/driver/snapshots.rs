@@ -32,6 +32,7 @@ use crate::compaction::{AppliedLog, Compaction, Cost, UnappliedLog};
 use crate::error::Error;
 use crate::interface::Snapshot;
 use crate::libdqlite::{SnapshotWrite, WriteResult};
+use crate::offer_cost::Changes;
 use crate::status::{Congestion, Role};
 
 /// How often the state machine is asked for the limits of the log.
@@ -44,8 +45,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 pub(super) struct Snapshots {
     log: RefCell<AppliedLog>,
     unapplied: RefCell<UnappliedLog>,
-    /// The sum of the backlogs of all applied entries.
-    changed_bytes: Cell<u64>,
+    changes: Cell<Changes>,
     limits: Cell<Compaction>,
     limits_read: Cell<Instant>,
     pending: RefCell<Option<PendingSnapshot>>,
@@ -78,7 +78,7 @@ impl Snapshots {
         Self {
             log: RefCell::default(),
             unapplied: RefCell::default(),
-            changed_bytes: Cell::new(0),
+            changes: Cell::default(),
             limits: Cell::new(limits),
             limits_read: Cell::new(now),
             pending: RefCell::default(),
@@ -95,8 +95,8 @@ impl Snapshots {
         self.is_writing() && self.retry_time().is_none()
     }
 
-    pub(super) const fn changed_bytes(&self) -> u64 {
-        self.changed_bytes.get()
+    pub(super) const fn changes(&self) -> Changes {
+        self.changes.get()
     }
 
     pub(super) fn since_snapshot(&self) -> Cost {
@@ -155,8 +155,10 @@ impl Driver {
         let is_unwanted = !self.machine.is_portable(entry);
         let cost = Cost::of_entry(entry.len() as u64, expansion, is_unwanted);
         self.snapshots.log.borrow_mut().push(index, cost);
-        let changed_bytes = &self.snapshots.changed_bytes;
-        changed_bytes.update(|sum| sum + cost.backlog_bytes);
+        self.snapshots.changes.update(|changes| Changes {
+            bytes: changes.bytes + cost.backlog_bytes,
+            references: changes.references + u64::from(is_unwanted),
+        });
         self.update_snapshot_due(index);
         true
     }

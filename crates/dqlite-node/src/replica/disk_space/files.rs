@@ -44,6 +44,8 @@ impl DiskSpace {
             && writes.failed_snapshot_bytes.is_none()
             && let Err(reason) = self.resize_reserve()
         {
+            // The log removes the file if a truncation needs the space.
+            self.measure_files();
             tracing::debug!("reserve space for the next snapshot: {reason}");
         }
     }

@@ -226,9 +226,10 @@
 //! 2. C is just writing a snapshot of its own, so raft drops the message of A.
 //! 3. C has to fetch the snapshot again.
 //!
+//! C does not even begin a fetch during its own snapshot, which takes space on the disk.
 //! The snapshot also waits for all appends, because it removes their entries; see rule 14.
 //!
-//! - Code: `deliver_snapshot` in `incoming_snapshot.rs`
+//! - Code: `hold_snapshot` and `deliver_snapshot` in `incoming_snapshot.rs`
 //! - Tests: `snapshot_of_the_leader_waits_for_an_own_one`
 //!
 //! # Leading

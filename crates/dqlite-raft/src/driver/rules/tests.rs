@@ -279,11 +279,15 @@ fn snapshot_of_the_leader_waits_for_an_own_one() {
     };
     let ticket = [*b"dqticket", 8_u64.to_le_bytes()].concat();
     let header = SnapshotHeader { term: 1, snapshot };
-    c.receive(A, &Message::InstallSnapshot(header, &ticket));
+    let offer = Message::InstallSnapshot(header, &ticket);
+    c.receive(A, &offer);
     assert_eq!(c.status().applied, 8);
+    assert!(!c.driver.is_receiving_snapshot());
 
+    // The leader repeats its ticket.
     c.holds_snapshots = false;
     c.settle();
+    c.receive(A, &offer);
     assert_eq!(c.status().applied, 20);
 }
 
