@@ -137,8 +137,10 @@ impl PageCheck {
             return;
         };
 
-        let (_, next) = store.snapshot().check(&position, CHECKED_PAGES);
-        if steps > 1 {
+        // While the whole file is out of reach, each step would note all its pages as damaged.
+        let (damage, next) = store.snapshot().check(&position, CHECKED_PAGES);
+        let is_out_of_reach = !damage.is_empty() && store.page_file().probe().is_err();
+        if steps > 1 && !is_out_of_reach {
             self.requested = next.map(|next| (next, steps - 1));
         }
     }

@@ -23,6 +23,9 @@ use crate::state::State;
 
 const SUBJECT: &str = "the snapshot";
 const FORMAT: u64 = 1;
+
+/// A member waits for an answer while the pages behind a damaged one are read, so they are few.
+const SUSPECTED_PAGES: usize = 256;
 /// Small enough to stay in the processor's cache.
 const BUFFER_BYTES: usize = 256 << 10;
 const WAL_HEADER_BYTES: usize = 32;
@@ -156,7 +159,7 @@ impl Snapshot {
                     Ok(page) => page.expect("the state has that many pages"),
                     Err(reason) => {
                         if reason.kind() == ErrorKind::InvalidData {
-                            self.note_damage_from(name);
+                            note_damage_behind(state, number);
                         }
                         return Err(in_database(name, &reason));
                     }
@@ -165,14 +168,6 @@ impl Snapshot {
             }
         }
         Ok(())
-    }
-
-    /// Reads this database and the later ones, so that one round of repairs gets all their damage.
-    /// Otherwise each attempt to write the snapshot would find only the next damaged page.
-    fn note_damage_from(&self, first: &[u8]) {
-        for (_, state) in self.databases().skip_while(|(name, _)| *name != first) {
-            state.pages().for_each(drop);
-        }
     }
 }
 
@@ -188,6 +183,15 @@ impl Content for Snapshot {
 
     fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
         self.write_from(0, output)
+    }
+}
+
+/// Reads the pages behind a damaged one, so that one round of repairs gets a whole bad area.
+/// Otherwise each attempt to write the snapshot would find only the next damaged page.
+fn note_damage_behind(state: &State, damaged: u32) {
+    for number in (damaged..=state.page_count()).take(SUSPECTED_PAGES) {
+        // The read notes the damage.
+        let _ = state.page(number);
     }
 }
 
