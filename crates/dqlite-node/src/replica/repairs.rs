@@ -536,6 +536,7 @@ mod tests {
         let mut whole = Vec::new();
         snapshot.write_from(0, &mut whole).unwrap_err();
         assert!(whole.ends_with(&page(0)));
+        assert_eq!(snapshot.page_at(whole.len() as u64), Some((&b"a"[..], 1)));
         for offset in [1, 16, 17, 40, 41, whole.len() - 1, whole.len()] {
             let mut rest = Vec::new();
             snapshot.write_from(offset as u64, &mut rest).unwrap_err();

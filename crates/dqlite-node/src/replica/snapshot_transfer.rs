@@ -75,10 +75,12 @@ pub(crate) fn send(replica: &Replica, member: u64, socket: &mut Socket) -> io::R
     let pieces = Pieces {
         socket,
         is_offered: &|| replica.raft.offered(member, ticket).is_some(),
+        offset,
         has_failed: false,
     };
+    let states = offered_states(&*offer);
     let mut buffered = BufWriter::with_capacity(PIECE_BYTES, pieces);
-    let sent = offered_states(&*offer).write_from(offset, &mut buffered);
+    let sent = states.write_from(offset, &mut buffered);
     buffered.flush()?;
     let (pieces, _) = buffered.into_parts();
     if sent.is_ok() || pieces.has_failed {
@@ -86,7 +88,12 @@ pub(crate) fn send(replica: &Replica, member: u64, socket: &mut Socket) -> io::R
     }
 
     let damage = &replica.resources.damage;
-    damage.request_check(CheckPosition::default());
+    if let Some((name, checked_pages)) = states.page_at(pieces.offset) {
+        damage.request_check(CheckPosition {
+            database: name.to_owned(),
+            checked_pages,
+        });
+    }
 
     // The member would keep its page file for good, so damage that may end soon is no reason for
     // the mark. After a refusal, the member gets a new offer, which has the repairs since this one.
@@ -197,6 +204,8 @@ pub(super) fn check_leader(raft: &Raft, leader: &Peer) -> io::Result<()> {
 struct Pieces<'a> {
     socket: &'a mut Socket,
     is_offered: &'a dyn Fn() -> bool,
+    /// The offset of the next piece in the snapshot.
+    offset: u64,
     /// Tells its own errors from those of the pages.
     has_failed: bool,
 }
@@ -215,7 +224,10 @@ impl Write for Pieces<'_> {
             write_piece(self.socket, piece)
         };
         self.has_failed = written.is_err();
-        written.map(|()| piece.len())
+        written?;
+
+        self.offset += piece.len() as u64;
+        Ok(piece.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -140,6 +140,19 @@ impl Snapshot {
         self.databases.values_mut()
     }
 
+    /// The name of the database at this offset of format 1, and the number of its earlier pages.
+    pub fn page_at(&self, offset: u64) -> Option<(&[u8], u32)> {
+        let mut left = offset.saturating_sub(2 * WORD_BYTES as u64);
+        for (name, state) in self.databases() {
+            left = left.saturating_sub(database_head(name, state).len() as u64);
+            if left < state.bytes() {
+                return Some((name, u32::try_from(left / PAGE_BYTES as u64).ok()?));
+            }
+            left -= state.bytes();
+        }
+        None
+    }
+
     /// Writes format 1 from this offset on, and reads no page before it.
     pub fn write_from(&self, offset: u64, output: &mut dyn Write) -> io::Result<()> {
         let mut skipped = offset;
