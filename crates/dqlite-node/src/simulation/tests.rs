@@ -78,6 +78,7 @@ fn rare_storage_faults_with_differences_have_a_way_out() {
     let own_snapshot_before_an_installation = 17_006;
     let inner_nodes_of_an_installation = 48_974;
     let truncation_without_spare_segments = 77_834;
+    let first_entry_behind_a_snapshot = 152_176;
     for seed in [
         page_that_a_checkpoint_gives_up,
         two_transactions_for_the_same_room,
@@ -87,6 +88,7 @@ fn rare_storage_faults_with_differences_have_a_way_out() {
         own_snapshot_before_an_installation,
         inner_nodes_of_an_installation,
         truncation_without_spare_segments,
+        first_entry_behind_a_snapshot,
     ] {
         run(seed, false);
     }

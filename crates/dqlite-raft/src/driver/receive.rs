@@ -221,7 +221,7 @@ impl Driver {
     }
 
     /// Rule 13. Removes the entries that are applied here from a message that begins with the first
-    /// entry. Returns false if the message has no others.
+    /// entry. Returns false if the message must be dropped.
     fn skip_compacted(&self, message: &mut AppendEntries<'_>) -> bool {
         if message.previous.index > 0 {
             return true;
@@ -233,15 +233,18 @@ impl Driver {
 
         // Applied entries are committed, so they are the same in the message.
         let applied = self.raft.last_applied();
-        let skipped = usize::try_from(applied).unwrap_or(usize::MAX);
-        if skipped == 0 || skipped >= message.entries.len() {
+        let Some(term) = self.raft.term_of(applied) else {
             return false;
-        }
+        };
+
+        // A message without later entries becomes a heartbeat. Without an answer, a leader that
+        // still has entry 1 would repeat the message for ever.
+        let skipped = usize::try_from(applied).unwrap_or(usize::MAX);
+        message.entries.drain(..skipped.min(message.entries.len()));
         message.previous = Position {
-            term: message.entries[skipped - 1].term,
+            term,
             index: applied,
         };
-        message.entries.drain(..skipped);
         true
     }
 }
