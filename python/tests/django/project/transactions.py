@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import sys
+import time
 import uuid
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -202,6 +203,10 @@ def ask(sql: str) -> Any:
 def lose_session() -> None:
     """End the session as a failover does."""
     connection.connection._core.session.terminate()  # noqa: SLF001 - nothing public does
+
+    # The node releases the lock a moment later, and no connection here waits for a lock.
+    while is_locked():
+        time.sleep(0.01)
 
 
 def foreign_keys() -> None:
