@@ -130,6 +130,17 @@ impl Writer {
         Ok(())
     }
 
+    /// Appends entries whose failure would stop raft. On a full disk, they get the space of the
+    /// spare segments and of the reserve file.
+    pub fn append_with_reserve(
+        &mut self,
+        first_index: u64,
+        entries: &[Entry<&[u8]>],
+    ) -> io::Result<()> {
+        let spares = Arc::clone(&self.spares);
+        spares.yield_space_to(|| self.append(first_index, entries))
+    }
+
     /// Closes the open segment.
     ///
     /// Call this before a snapshot is written, for the sake of libdqlite's loader. That loader

@@ -11,7 +11,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 
-use dqlite_log::Writer;
+use dqlite_log::{Writer, is_lack_of_space};
 
 use super::Driver;
 use super::snapshot_job::SnapshotJob;
@@ -47,11 +47,19 @@ pub(super) enum WriteRequest {
 /// driver is dropped.
 pub(crate) enum LogWrite {
     /// The index of the first entry, and the entries of each request.
-    Append(u64, Vec<LentEntries>),
+    Append(u64, Vec<LentEntries>, Space),
     Truncate(u64),
     CloseSegment,
     Install(SnapshotJob),
     RemoveSpares,
+}
+
+/// The space that an append may take.
+#[derive(Clone, Copy)]
+pub(crate) enum Space {
+    Free,
+    /// Also the space that is kept for the next snapshot.
+    Reserve,
 }
 
 /// The end of a [`LogWrite`].
@@ -59,6 +67,8 @@ pub(crate) struct FinishedWrite {
     result: io::Result<()>,
     /// True if the writer could not undo a failed write, so that nothing can follow it.
     is_log_broken: bool,
+    /// True for an append that has lacked space, and has left the reserve alone.
+    could_use_reserve: bool,
     watched_bytes: Option<u64>,
 }
 
@@ -66,7 +76,7 @@ impl LogWrite {
     /// Returns true if the write is expected to take long. Only a small append is not.
     pub(crate) fn is_large(&self) -> bool {
         match self {
-            Self::Append(_, batch) => batch.iter().map(size).sum::<u64>() >= LARGE_BYTES,
+            Self::Append(_, batch, _) => batch.iter().map(size).sum::<u64>() >= LARGE_BYTES,
             Self::Truncate(_) | Self::CloseSegment | Self::Install(_) | Self::RemoveSpares => true,
         }
     }
@@ -74,12 +84,15 @@ impl LogWrite {
     /// Writes and syncs.
     pub(crate) fn run(self, writer: &mut Writer) -> FinishedWrite {
         let result = match &self {
-            Self::Append(first_index, batch) => {
+            Self::Append(first_index, batch, space) => {
                 let mut entries = Vec::new();
                 for lent in batch {
                     entries.extend_from_slice(lent.as_slice());
                 }
-                writer.append(*first_index, &entries)
+                match space {
+                    Space::Free => writer.append(*first_index, &entries),
+                    Space::Reserve => writer.append_with_reserve(*first_index, &entries),
+                }
             }
             Self::Truncate(index) => writer.truncate(*index),
             Self::CloseSegment => writer.close_segment(),
@@ -91,8 +104,10 @@ impl LogWrite {
             }
         };
 
+        let lacks_space = result.as_ref().is_err_and(is_lack_of_space);
         FinishedWrite {
             result,
+            could_use_reserve: lacks_space && matches!(self, Self::Append(.., Space::Free)),
             is_log_broken: writer.is_broken(),
             watched_bytes: self.watched_bytes(),
         }
@@ -101,7 +116,7 @@ impl LogWrite {
     /// The size by which the host judges whether the disk stalls. A snapshot may take any time.
     fn watched_bytes(&self) -> Option<u64> {
         match self {
-            Self::Append(_, batch) => Some(batch.iter().map(size).sum()),
+            Self::Append(_, batch, _) => Some(batch.iter().map(size).sum()),
             Self::Truncate(_) | Self::CloseSegment => Some(0),
             Self::Install(_) | Self::RemoveSpares => None,
         }
@@ -141,7 +156,7 @@ impl WriteQueue {
     }
 
     /// The next write, and the number of requests that it serves.
-    fn next(&self) -> Option<(LogWrite, usize)> {
+    fn next(&self, space: Space) -> Option<(LogWrite, usize)> {
         let requests = self.requests.borrow();
         let first_index = match requests.front()? {
             WriteRequest::Append(first) => first.first_index(),
@@ -167,7 +182,7 @@ impl WriteQueue {
         }
 
         let count = batch.len();
-        Some((LogWrite::Append(first_index, batch), count))
+        Some((LogWrite::Append(first_index, batch, space), count))
     }
 }
 
@@ -177,7 +192,14 @@ impl Driver {
         if !self.is_running() {
             return None;
         }
-        let (write, count) = self.write_queue.next()?;
+
+        // The reserve is for the next snapshot, but a failure that cannot be undone stops raft.
+        let space = if self.can_undo_appends() {
+            Space::Free
+        } else {
+            Space::Reserve
+        };
+        let (write, count) = self.write_queue.next(space)?;
 
         assert_eq!(self.write_queue.running.get(), 0, "a write is running");
         self.write_queue.running.set(count);
@@ -211,6 +233,9 @@ impl Driver {
             Err(_) if !write.is_log_broken && self.can_undo_appends() => {
                 self.finish_all_appends(WriteResult::Failed);
             }
+            // The followers have committed the entries during the write. The requests stay in the
+            // queue, and the next write gets the reserve.
+            Err(_) if !write.is_log_broken && write.could_use_reserve => {}
             Err(reason) => {
                 self.record_failed_install();
                 self.fail(Error::Other(format!("write to the disk: {reason}")));

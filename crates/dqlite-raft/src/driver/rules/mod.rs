@@ -192,10 +192,12 @@
 //! 2. B and C store the entry. That is a majority, so A commits and applies it.
 //! 3. The write of A fails. Raft removes the entry from its log, although the state has it.
 //!
-//! The node stops instead, and gets the entry from the next leader after its restart.
+//! The node stops instead, and gets the entry from the next leader after its restart. If the write
+//! has only lacked space, it first gets the space that is reserved for the next snapshot.
 //!
 //! - Code: `can_undo_appends` in `write_queue.rs`
-//! - Tests: `failed_append_stops_a_leader_only_if_the_entry_is_committed`
+//! - Tests: `failed_append_stops_a_leader_only_if_the_entry_is_committed`,
+//!   `append_that_followers_have_committed_gets_the_reserve`
 //!
 //! ## 18. Raft is told that each message was sent
 //!

@@ -120,6 +120,12 @@ impl ScriptedNode {
         *self.host.fitness.lock() = fitness;
     }
 
+    /// Leaves no space for the next append, not even in an open segment.
+    pub(crate) fn fill_disk(&mut self) {
+        self.writer.close_segment().unwrap();
+        self.disk.set_capacity(Some(self.disk.used_bytes()));
+    }
+
     /// Lets time pass on all clocks, without a tick.
     pub(crate) fn wait(&self, time: Duration) {
         *self.host.elapsed.lock() += time;

@@ -2,6 +2,7 @@
 
 use dqlite_log::Position;
 use dqlite_log::message::{Message, RequestVote, SnapshotHeader};
+use dqlite_log::names::RESERVE;
 use dqlite_log::snapshot::Description;
 
 use super::scripted_node::{A, B, C, FIRST, HEARTBEAT, SUBSTITUTE, ScriptedNode, TIMEOUT, VOTERS};
@@ -239,6 +240,25 @@ fn failed_append_stops_a_leader_only_if_the_entry_is_committed() {
         a.holds_writes = false;
         a.settle();
         assert_eq!((a.status().state, a.log_end().index), (state, last_index));
+    }
+}
+
+#[test]
+fn append_that_followers_have_committed_gets_the_reserve() {
+    for (confirming, state) in [(&[][..], State::Follower), (&[B, C][..], State::Leader)] {
+        let mut a = ScriptedNode::leader(&VOTERS);
+        a.disk.put(RESERVE, &vec![1; 1 << 20]);
+        a.holds_writes = true;
+        a.append_barrier();
+        for follower in confirming {
+            a.receive_confirmation(*follower, 3);
+        }
+
+        a.fill_disk();
+        a.holds_writes = false;
+        a.settle();
+        assert_eq!(a.status().state, state);
+        assert_eq!(a.disk.files().contains_key(RESERVE), confirming.is_empty());
     }
 }
 
