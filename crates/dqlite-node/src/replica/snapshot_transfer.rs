@@ -47,17 +47,6 @@ pub(super) enum Fetched {
     LeaderIsDamaged,
 }
 
-/// The error of [`read_piece`] for the [`DAMAGE_MARK`].
-#[derive(Debug, thiserror::Error)]
-#[error("the leader has a damaged page")]
-struct DamagedLeader;
-
-impl DamagedLeader {
-    fn has_caused(reason: &io::Error) -> bool {
-        matches!(reason.get_ref(), Some(cause) if cause.is::<Self>())
-    }
-}
-
 /// Answers the request of a member that has introduced itself.
 pub(crate) fn send(replica: &Replica, member: u64, socket: &mut Socket) -> io::Result<()> {
     let mut request = [[0; 8]; 3];
@@ -154,10 +143,18 @@ pub(super) async fn read_piece(
     max_bytes: usize,
     piece: &mut Vec<u8>,
 ) -> io::Result<()> {
-    let (length, checksum) = (stream.read_u32_le().await?, stream.read_u32_le().await?);
-    if length == DAMAGE_MARK {
-        return Err(io::Error::other(DamagedLeader));
-    }
+    let length = stream.read_u32_le().await?;
+    read_piece_of(length, stream, max_bytes, piece).await
+}
+
+/// Reads what follows the length of a piece.
+async fn read_piece_of(
+    length: u32,
+    stream: &mut dyn Stream,
+    max_bytes: usize,
+    piece: &mut Vec<u8>,
+) -> io::Result<()> {
+    let checksum = stream.read_u32_le().await?;
     if length as usize > max_bytes {
         return Err(io::Error::other(format!(
             "a piece of {length} bytes is too long"
@@ -274,10 +271,7 @@ impl Download<'_> {
                     thread::sleep(self.progress.add(bytes as u64));
                     return Ok(());
                 }
-                Err(reason) if DamagedLeader::has_caused(&reason) => {
-                    self.has_damage_mark = true;
-                    return Err(reason);
-                }
+                Err(reason) if self.has_damage_mark => return Err(reason),
                 Err(reason) if begun.elapsed() >= PROGRESS_TIMEOUT => return Err(reason),
                 Err(reason) => reason,
             };
@@ -294,9 +288,16 @@ impl Download<'_> {
             Some(stream) => stream,
             None => connect(self.dialer, self.leader, SCHEMA, &[index, bytes, received]).await?,
         };
+
+        let length = stream.read_u32_le().await?;
+        if length == DAMAGE_MARK {
+            self.has_damage_mark = true;
+            return Err(io::Error::other("the leader has a damaged page"));
+        }
+
         let left = usize::try_from(bytes - received).unwrap_or(usize::MAX);
         let piece = self.piece.get_mut();
-        read_piece(&mut *stream, left.min(PIECE_BYTES), piece).await?;
+        read_piece_of(length, &mut *stream, left.min(PIECE_BYTES), piece).await?;
         self.stream = Some(stream);
         Ok(piece.len())
     }
