@@ -79,6 +79,8 @@ fn rare_storage_faults_with_differences_have_a_way_out() {
     let inner_nodes_of_an_installation = 48_974;
     let truncation_without_spare_segments = 77_834;
     let first_entry_behind_a_snapshot = 152_176;
+    let committed_append_on_a_full_disk = 104_566;
+    let reference_to_a_first_page_in_bad_sectors = 130_742;
     for seed in [
         page_that_a_checkpoint_gives_up,
         two_transactions_for_the_same_room,
@@ -89,6 +91,8 @@ fn rare_storage_faults_with_differences_have_a_way_out() {
         inner_nodes_of_an_installation,
         truncation_without_spare_segments,
         first_entry_behind_a_snapshot,
+        committed_append_on_a_full_disk,
+        reference_to_a_first_page_in_bad_sectors,
     ] {
         run(seed, false);
     }

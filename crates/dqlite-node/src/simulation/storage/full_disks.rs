@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dqlite_log::names::RESERVE;
 use dqlite_store::PAGE_BYTES;
 
 use super::NO_PAGE_FILE;
@@ -13,6 +14,8 @@ use crate::simulation::scenario::pick;
 const CAPACITIES: [usize; 2] = [1700 << 10, 2000 << 10];
 /// Such a disk holds few rows beside its log.
 const SMALL_CAPACITY: usize = 800 << 10;
+/// The pages and inner nodes of the small databases, and a root.
+const CHANGES_BYTES: usize = 8 * PAGE_BYTES;
 /// Each disk that was full has room for so many rows again after the drop.
 const REGROWN_ROWS: u32 = 60;
 /// Compressed snapshots of format 1 would let the data grow for a long time.
@@ -30,8 +33,8 @@ impl World {
         self.create_bulk();
 
         let has_small_disk = self.scenario.members >= 3 && self.random.u8(..3) == 0;
-        if has_small_disk {
-            let server = self.draw_member();
+        let small_disk = has_small_disk.then(|| self.draw_member());
+        if let Some(server) = small_disk {
             self.trace(format_args!("server {server} has a small disk"));
             let directory = &self.servers[server].disk.directory;
             directory.set_capacity(Some(SMALL_CAPACITY));
@@ -66,7 +69,7 @@ impl World {
         self.insist("a full disk refuses a delete", |world| {
             world.change_bulk(delete) == Outcome::Committed
         });
-        self.escape_by_drop();
+        self.escape_by_drop(small_disk);
 
         // The small disk is smaller than the reserve, so no database grows while its node leads.
         if !has_small_disk {
@@ -106,7 +109,7 @@ impl World {
         if only.is_some() && self.scenario.members >= 3 && are_all_on {
             self.commit_elsewhere("one full disk stops the majority");
         }
-        self.escape_by_drop();
+        self.escape_by_drop(None);
     }
 
     /// Any of the statements may be refused.
@@ -164,7 +167,7 @@ impl World {
     }
 
     /// After the drop, writes work, and each member has room for what is left.
-    fn escape_by_drop(&mut self) {
+    fn escape_by_drop(&mut self, small_disk: Option<usize>) {
         // A member that returns now begins to fetch the database that is dropped next.
         if self.random.bool() {
             self.start_all();
@@ -177,6 +180,20 @@ impl World {
             self.commit_elsewhere("writes do not work after a drop");
         }
         self.start_all();
+        if let Some(server) = small_disk {
+            self.leave_room_for_changes(server);
+        }
         self.await_replicas();
+    }
+
+    /// A disk that is too small for a reserve can fill up with entries that the majority needs. The
+    /// manual then asks for room for the changes beside the old data, which are a few pages here.
+    fn leave_room_for_changes(&self, server: usize) {
+        let disk = &self.servers[server].disk;
+        if !disk.file_sizes().contains_key(RESERVE) {
+            let needed_bytes = disk.directory.used_bytes() + CHANGES_BYTES;
+            let capacity = SMALL_CAPACITY.max(needed_bytes);
+            disk.directory.set_capacity(Some(capacity));
+        }
     }
 }
