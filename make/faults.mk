@@ -18,6 +18,13 @@ DURATION ?= 100
 chaos: build-tests build ## kills, freezes, cuts off and stops nodes of real clusters while clients work, for DURATION seconds; the verdict is the last line
 	$(STAGE) --show chaos target/debug/chaos $(EXECUTABLE) --python $(BIN)/python --duration $(DURATION) $(if $(SEED),--seed $(SEED))
 
+.PHONY: soak
+soak: DURATION = 3600
+soak: build-tests build-release test-tools $(DQLITE_RELEASED_EXECUTABLE) ## all features together, beside an upgrade and faults, for an hour or DURATION seconds (as root)
+	$(STAGE) --show soak target/debug/soak $(EXECUTABLE) --released $(DQLITE_RELEASED_EXECUTABLE) \
+	  --python $(BIN)/python --application tests/soak/application.py --logs target/logs \
+	  --duration $(DURATION) $(if $(SEED),--seed $(SEED))
+
 .PHONY: simulate
 simulate: build-tests ## 10,000 seeds of leader changes, partitions and crashes under the Rust client
 	DQLITE_SIM_SEEDS=$${DQLITE_SIM_SEEDS:-10000} $(STAGE) simulation cargo nextest run $(TESTED) -E 'test(/^sim::/)'

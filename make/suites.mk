@@ -15,6 +15,7 @@ test-all: test-tools build-tests build $(EMBEDDED) ## every test and check of al
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
 	$(MAKE) test-valgrind test-io-errors chaos drill-exact poison simulate simulate-cluster plant-faults
 	$(MAKE) test-wheel test-install test-systems test-arm64 $(if $(MUSL_ROOT),test-musl) test-wine
+	$(MAKE) soak
 
 .PHONY: test-compat
 test-compat: ## the deprecated crate in compat/, which nothing else builds

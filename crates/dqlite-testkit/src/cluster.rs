@@ -114,6 +114,12 @@ impl Cluster {
         &self.nodes[index]
     }
 
+    /// Puts another node in the place of a stopped one, for example with another executable.
+    pub fn replace(&mut self, index: usize, node: Node) {
+        assert!(!self.nodes[index].is_running(), "node {index} runs");
+        self.nodes[index] = node;
+    }
+
     /// All nodes.
     pub fn nodes(&self) -> &[Node] {
         &self.nodes

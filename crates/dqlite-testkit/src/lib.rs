@@ -6,6 +6,7 @@
 //! | [`cluster`] | real node processes, and functions that kill, pause and replace the leader |
 //! | [`libdqlite`] | programs that run an upstream libdqlite |
 //! | [`chaos`] | faults of nodes and networks while clients work, and checks of what these saw |
+//! | [`soak`] | one long trial of all features together, with the same faults |
 //! | [`crash_inputs`] | inputs that crash or block an upstream node |
 //! | [`sqlite_reader`] | an independent SQLite that reads database files |
 //! | [`stock_cluster`] | nodes of the upstream node, for comparison |
@@ -24,6 +25,7 @@ pub mod libdqlite;
 pub mod needs;
 pub mod ports;
 pub mod raw_client;
+pub mod soak;
 pub mod sqlite_reader;
 pub mod stock_cluster;
 

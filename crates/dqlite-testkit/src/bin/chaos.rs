@@ -17,9 +17,8 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::process::{self, ExitCode};
-use std::sync::mpsc::{Receiver, TryRecvError, channel};
-use std::thread;
+use std::process::ExitCode;
+use std::sync::mpsc::{Receiver, TryRecvError};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
@@ -27,15 +26,13 @@ use dqlite_testkit::chaos::clients::Mistake;
 use dqlite_testkit::chaos::disks::Disks;
 use dqlite_testkit::chaos::faults::Fault;
 use dqlite_testkit::chaos::network::Network;
+use dqlite_testkit::chaos::signals::stop_at_signal;
 use dqlite_testkit::chaos::{Error, Machines, Settings, run};
-use nix::sys::signal::{SigSet, Signal};
 
 /// The time in which the mistakes must be found.
 const SELF_TEST_TIMEOUT: Duration = Duration::from_mins(1);
 /// One attempt to find them.
 const SELF_TEST_TIME: Duration = Duration::from_secs(3);
-/// The exit status that shells use for Ctrl-C.
-const STOPPED: i32 = 130;
 
 /// Breaks nodes of real clusters while clients work, and checks what the clients saw.
 #[derive(Debug, Parser)]
@@ -87,7 +84,7 @@ fn chaos(arguments: &Arguments) -> Result<bool, Error> {
     // Before any other thread starts: they inherit network, mounts and signals.
     let most = arguments.nodes.iter().copied().max().unwrap_or_default();
     let machines = machines(most, &mut faults);
-    let stop = signals()?;
+    let stop = stop_at_signal()?;
     let seed = arguments.seed.unwrap_or_else(|| fastrand::u64(..1_000_000));
     let sizes = u32::try_from(arguments.nodes.len())?;
     let settings = Settings {
@@ -178,24 +175,6 @@ fn missed_mistakes(
         });
     }
     Ok(missed)
-}
-
-/// Closes the channel at the first Ctrl-C or SIGTERM, which ends the current run. The second one
-/// ends the process.
-fn signals() -> Result<Receiver<()>, Error> {
-    let mut signals = SigSet::empty();
-    signals.add(Signal::SIGINT);
-    signals.add(Signal::SIGTERM);
-    signals.thread_block()?;
-    let (open, stop) = channel();
-    thread::spawn(move || {
-        let first = signals.wait();
-        drop(open);
-        if first.and_then(|_| signals.wait()).is_ok() {
-            process::exit(STOPPED);
-        }
-    });
-    Ok(stop)
 }
 
 fn is_stopped(stop: &Receiver<()>) -> bool {

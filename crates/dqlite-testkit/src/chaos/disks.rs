@@ -15,8 +15,8 @@ use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sched::{CloneFlags, unshare};
 
-/// Only the written part takes space.
-const DISK_BYTES: u32 = 2 << 30;
+/// The usual size of a disk. Only the written part takes space.
+pub const DISK_BYTES: u32 = 2 << 30;
 const BLOCK_BYTES: i64 = 4096;
 const FLIPPED_BLOCKS: u64 = 200;
 /// A frozen file system outlives its users, who cannot even be killed. So a process of its own
@@ -54,17 +54,17 @@ impl Disks {
         unshare(CloneFlags::CLONE_NEWNS)?;
         run(Command::new("mount").args(["--make-rprivate", "/"]))?;
         let (disks, directory) = (Self(()), tempfile::tempdir()?);
-        let disk = disks.mount(&directory.path().join("disk"))?;
+        let disk = disks.mount(&directory.path().join("disk"), DISK_BYTES)?;
         drop(disk.fill()?);
         drop(disk.stall()?);
         Ok(disks)
     }
 
     /// Mounts an empty disk at a new directory.
-    pub fn mount(&self, path: &Path) -> io::Result<Disk> {
+    pub fn mount(&self, path: &Path, bytes: u32) -> io::Result<Disk> {
         fs::create_dir(path)?;
         let image = tempfile::NamedTempFile::new()?;
-        image.as_file().set_len(DISK_BYTES.into())?;
+        image.as_file().set_len(bytes.into())?;
         let options = "-q -m 0 -N 4096 -J size=4 -E lazy_journal_init=1".split(' ');
         run(Command::new("mkfs.ext4").args(options).arg(image.path()))?;
         let mut mount = Command::new("mount");

@@ -10,7 +10,8 @@ use serde_json::Value;
 use super::disks::{Disk, Filling, Stall, flip_bits};
 use super::faults::{Fault, Step, node_id};
 use super::network::Network;
-use crate::cluster::{Cluster, ClusterError};
+use super::report::PastFault;
+use crate::cluster::{Cluster, ClusterError, await_that};
 
 /// The time in which a cluster must be complete after a fault.
 const COMPLETE_TIMEOUT: Duration = Duration::from_mins(1);
@@ -28,28 +29,64 @@ type Result<T, E = ClusterError> = std::result::Result<T, E>;
 
 /// Carries out the faults.
 #[derive(Debug)]
-pub(super) struct Injector<'a> {
+pub(crate) struct Injector<'a> {
     /// The cluster, whose nodes are not restarted by their supervisors.
-    pub(super) cluster: &'a Cluster,
+    pub(crate) cluster: &'a Cluster,
     /// Its network, if it has one of its own.
-    pub(super) network: Option<&'a Network>,
+    pub(crate) network: Option<&'a Network>,
     /// The disk of each node, or none.
-    pub(super) disks: &'a [Disk],
+    pub(crate) disks: &'a [Disk],
     /// The database of the large transactions.
-    pub(super) large: Config,
+    pub(crate) large: Config,
 }
 
 /// What keeps disks full or stalled until it is dropped.
 #[derive(Debug, Default)]
-pub(super) struct DiskFaults {
+struct DiskFaults {
     fillings: Vec<Filling>,
     stalls: Vec<Stall>,
 }
 
 impl Injector<'_> {
+    /// Begins a fault, lets it last by `rest`, ends it, and waits until the cluster is complete.
+    /// The times count from `origin`.
+    pub(crate) fn carry_out(
+        &self,
+        step: &Step,
+        origin: Instant,
+        rest: impl Fn(Duration) -> bool,
+    ) -> Result<PastFault> {
+        self.check_processes()?;
+        let victims = self.victims(step)?;
+
+        let from = origin.elapsed();
+        let begun = self.begin(step, &victims);
+        if begun.is_ok() && step.fault != Fault::LargeTransaction {
+            rest(step.lasts);
+        }
+
+        // This frees and thaws the disks.
+        let begun = begun.map(drop);
+        let ended = self.end(step.fault, &victims);
+        let until = origin.elapsed();
+
+        let restarts = ended.as_deref().unwrap_or_default();
+        announce(step, &victims, from, until, restarts);
+        begun.and(ended)?;
+        Ok(PastFault {
+            fault: step.fault,
+            from,
+            until,
+        })
+    }
+
     /// Chooses the victims of a step.
-    pub(super) fn victims(&self, step: &Step) -> Result<Vec<usize>> {
-        let leader = self.cluster.wait_for_leader()?;
+    fn victims(&self, step: &Step) -> Result<Vec<usize>> {
+        // The supervisors know the leader, whether or not the cluster has TLS.
+        let leader = await_that("leader", || {
+            let leader = self.cluster.nodes().iter().position(Node::is_leader);
+            leader.ok_or("none")
+        })?;
         let size = self.cluster.nodes().len();
         let nodes = (leader + step.distance..).map(|n| n % size);
         let suits = |node: &usize| match step.fault {
@@ -61,7 +98,7 @@ impl Injector<'_> {
     }
 
     /// Begins the fault.
-    pub(super) fn begin(&self, step: &Step, victims: &[usize]) -> Result<DiskFaults> {
+    fn begin(&self, step: &Step, victims: &[usize]) -> Result<DiskFaults> {
         let mut held = DiskFaults::default();
         for node in victims {
             self.begin_one(step.fault, *node, &mut held)?;
@@ -103,7 +140,7 @@ impl Injector<'_> {
 
     /// Ends the fault, and waits until the cluster is complete. Returns the restarts that the fault
     /// has caused without ending a process itself.
-    pub(super) fn end(&self, fault: Fault, victims: &[usize]) -> Result<Vec<String>> {
+    fn end(&self, fault: Fault, victims: &[usize]) -> Result<Vec<String>> {
         match (fault, self.network) {
             (Fault::Partition, Some(network)) => network.reunite(victims)?,
             (Fault::CutOff | Fault::PowerLoss, Some(network)) => {
@@ -124,7 +161,7 @@ impl Injector<'_> {
 
     /// Waits until the cluster survives the next fault. Of the nodes whose disks had trouble, it
     /// starts those that have given up, as their supervisors would, and returns their reasons.
-    pub(super) fn wait_until_complete(&self, troubled: &[usize]) -> Result<Vec<String>> {
+    pub(crate) fn wait_until_complete(&self, troubled: &[usize]) -> Result<Vec<String>> {
         let deadline = Instant::now() + COMPLETE_TIMEOUT;
         let positions = self.cluster.nodes().iter().map(status);
         let committed = positions.map(|it| it["raft"]["committed"].as_u64()).max();
@@ -148,13 +185,13 @@ impl Injector<'_> {
     }
 
     /// Fails if a node has ended. To be called while there is no fault.
-    pub(super) fn check_processes(&self) -> Result<()> {
+    pub(crate) fn check_processes(&self) -> Result<()> {
         let first = self.ended().into_iter().next();
         first.map_or(Ok(()), |(index, why)| Err(unexplained(index, &why)))
     }
 
     /// Starts a node in its network.
-    pub(super) fn start(&self, node: usize) -> Result<()> {
+    pub(crate) fn start(&self, node: usize) -> Result<()> {
         let start = || self.cluster.start_node(node);
         match self.network {
             Some(network) => network.within(node, start)?,
@@ -211,6 +248,20 @@ impl Injector<'_> {
         committed.map_err(|error| {
             io::Error::other(format!("a transaction of {rows} MiB failed: {error}"))
         })
+    }
+}
+
+#[expect(clippy::print_stdout, reason = "shows the progress of a program")]
+fn announce(step: &Step, victims: &[usize], from: Duration, until: Duration, restarts: &[String]) {
+    println!(
+        "{:7.1} s  {:18} nodes {victims:?} for {:.1} s, complete after {:.1} s",
+        from.as_secs_f64(),
+        step.fault,
+        step.lasts.as_secs_f64(),
+        until.saturating_sub(from).as_secs_f64(),
+    );
+    for restart in restarts {
+        println!("{:11}{}", "", restart.lines().next().unwrap_or_default());
     }
 }
 

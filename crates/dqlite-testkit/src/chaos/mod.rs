@@ -19,11 +19,12 @@ pub mod disks;
 pub mod faults;
 mod feed;
 mod http;
-mod injector;
+pub(crate) mod injector;
 pub mod network;
 pub mod read_levels;
 pub mod report;
 pub mod serializability;
+pub mod signals;
 pub mod workloads;
 
 use std::cell::Cell;
@@ -40,7 +41,7 @@ use dqlite::{Config, LogLevel};
 use self::clients::ClientKind;
 use self::coordination::Role;
 use self::disks::Disks;
-use self::faults::{Fault, Schedule, Step};
+use self::faults::{Fault, Schedule};
 use self::feed::Follower;
 use self::injector::Injector;
 use self::network::Network;
@@ -115,7 +116,7 @@ pub fn run(settings: &Settings, machines: &Machines, stop: &Receiver<()>) -> Res
         && settings.faults.iter().any(|fault| fault.needs_disk())
     {
         for node in cluster.nodes() {
-            disks.push(maker.mount(node.data_dir())?);
+            disks.push(maker.mount(node.data_dir(), disks::DISK_BYTES)?);
         }
     }
     let config = Config::parse(&addresses.join(","))?;
@@ -292,41 +293,9 @@ fn break_nodes(
         if Instant::now() + step.quiet > until || !rest(step.quiet) {
             return Ok(());
         }
-        injector.check_processes()?;
-        let victims = injector.victims(&step)?;
-        let from = shared.now();
-        let begun = injector.begin(&step, &victims);
-        let goes_on = begun.is_err() || step.fault == Fault::LargeTransaction || rest(step.lasts);
-        // This frees and thaws the disks.
-        let begun = begun.map(drop);
-        let ended = injector.end(step.fault, &victims);
-        let until = shared.now();
-        past.push(PastFault {
-            fault: step.fault,
-            from,
-            until,
-        });
-        let restarts = ended.as_deref().unwrap_or_default();
-        announce(&step, &victims, from, until, restarts);
-        begun.and(ended)?;
-        if !goes_on {
-            return Ok(());
-        }
+
+        past.push(injector.carry_out(&step, shared.begun, rest)?);
     }
     rest(until.saturating_duration_since(Instant::now()));
     Ok(())
-}
-
-#[expect(clippy::print_stdout, reason = "shows the progress of a program")]
-fn announce(step: &Step, victims: &[usize], from: Duration, until: Duration, restarts: &[String]) {
-    println!(
-        "{:7.1} s  {:18} nodes {victims:?} for {:.1} s, complete after {:.1} s",
-        from.as_secs_f64(),
-        step.fault,
-        step.lasts.as_secs_f64(),
-        until.saturating_sub(from).as_secs_f64(),
-    );
-    for restart in restarts {
-        println!("{:11}{}", "", restart.lines().next().unwrap_or_default());
-    }
 }

@@ -1,0 +1,277 @@
+//! One long trial of all features together, on three nodes with little memory and disk.
+//!
+//! ```text
+//! rolling upgrade │ all faults of `chaos` │ the faults that end no process │ checks
+//!                                          samples of memory, disk, threads and files
+//! ```
+//!
+//! The [`application`] works throughout, and checks the data at the end. A leak would never show in
+//! processes that are killed every few seconds, so they live through the second half.
+//!
+//! The program `soak` runs it.
+
+mod application;
+mod usage;
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use dqlite::{Config, Event, Node, NodeBuilder};
+
+use self::application::Application;
+use self::usage::Usage;
+use crate::chaos::Error;
+use crate::chaos::disks::{Disk, Disks};
+use crate::chaos::faults::{self, Fault, Schedule};
+use crate::chaos::injector::Injector;
+use crate::chaos::network::Network;
+use crate::cluster::Cluster;
+
+/// The number of nodes.
+pub const NODES: usize = 3;
+const MEMORY_LIMIT_BYTES: u64 = 96 << 20;
+/// That is about what the manual asks for this data.
+const DISK_BYTES: u32 = 1 << 30;
+/// Files of the archive expire during the run.
+const ARCHIVE_KEEP: Duration = Duration::from_mins(5);
+/// Each step of the rolling upgrade takes this part of the time.
+const UPGRADE_PARTS: u32 = 60;
+/// The pauses are so many times those of `chaos`, so that a migration can end between two faults.
+const PAUSE_FACTOR: u32 = 8;
+
+/// One run.
+#[derive(Debug)]
+pub struct Settings {
+    /// The executable `dqlite`.
+    pub executable: PathBuf,
+    /// That of the released commit, with which the nodes begin.
+    pub released: PathBuf,
+    /// An interpreter that has the packages `dqlite` and Django.
+    pub python: PathBuf,
+    /// The program with the clients.
+    pub application: PathBuf,
+    /// How long the clients work.
+    pub time: Duration,
+    /// Determines the faults.
+    pub seed: u64,
+    /// The directory for the logs of the nodes.
+    pub logs: PathBuf,
+}
+
+/// The surroundings of the cluster.
+struct Trial<'a> {
+    settings: &'a Settings,
+    network: &'a Network,
+    stop: &'a Receiver<()>,
+    /// Has the secret, the archive and the files of the application.
+    directory: &'a Path,
+    begun: Instant,
+}
+
+/// Returns true if all is correct. The run ends early when the sender of `stop` is dropped.
+#[expect(clippy::print_stdout, reason = "shows the progress of a program")]
+pub fn run(
+    settings: &Settings,
+    network: &Network,
+    maker: &Disks,
+    stop: &Receiver<()>,
+) -> Result<bool, Error> {
+    let directory = tempfile::tempdir()?;
+    let trial = Trial {
+        settings,
+        network,
+        stop,
+        directory: directory.path(),
+        begun: Instant::now(),
+    };
+    trial.create_secret()?;
+
+    let addresses: Vec<_> = (0..NODES).map(|index| network.address(index)).collect();
+    let mut cluster = Cluster::describe_at(&settings.released, &addresses, |it| it)?;
+    let mut disks = Vec::new();
+    for index in 0..NODES {
+        disks.push(maker.mount(cluster.node(index).data_dir(), DISK_BYTES)?);
+        let released = trial.describe(&cluster, index, &settings.released);
+        cluster.replace(index, trial.build(released, index)?);
+        trial.injector(&cluster, &disks)?.start(index)?;
+    }
+    trial.injector(&cluster, &disks)?.wait_until_complete(&[])?;
+
+    let mut application = Application::start(&mut trial.application(&addresses))?;
+    let half_time = Instant::now() + settings.time / 2;
+    let end = Instant::now() + settings.time;
+    trial.upgrade(&mut cluster, &disks)?;
+    application.announce_upgrade()?;
+
+    let injector = trial.injector(&cluster, &disks)?;
+    let mut faults = Fault::ALL.to_vec();
+    trial.break_nodes(&injector, faults.clone(), half_time, || ())?;
+
+    let mut usage = Usage::default();
+    faults.retain(|fault| !fault.ends_process());
+    let sample = || usage.sample(cluster.nodes(), application.pid());
+    trial.break_nodes(&injector, faults, end, sample)?;
+
+    let is_data_correct = application.finish()?;
+    injector.check_processes()?;
+
+    print!("{usage}");
+    let mut violations = usage.violations();
+    for node in cluster.nodes() {
+        if !node.data_dir().join("pages").exists() {
+            violations.push(format!("{} has no page file", node.address()));
+        }
+    }
+    for violation in &violations {
+        println!("VIOLATION: {violation}");
+    }
+    Ok(is_data_correct && violations.is_empty())
+}
+
+// The cluster and its clients.
+impl Trial<'_> {
+    fn secret(&self) -> PathBuf {
+        self.directory.join("secret")
+    }
+
+    fn archive(&self) -> PathBuf {
+        self.directory.join("archive")
+    }
+
+    fn create_secret(&self) -> Result<(), Error> {
+        let mut command = Command::new(&self.settings.executable);
+        let created = command
+            .args(["secret", "new"])
+            .arg(self.secret())
+            .output()?;
+        if !created.status.success() {
+            return Err(String::from_utf8_lossy(&created.stderr).into());
+        }
+        Ok(())
+    }
+
+    /// The options that both versions know.
+    fn describe(&self, cluster: &Cluster, index: usize, executable: &Path) -> NodeBuilder {
+        let builder = Node::builder(cluster.address(index), cluster.node(index).data_dir())
+            .executable(executable)
+            .cluster(cluster.addresses())
+            .restart(false)
+            .ready_grace(Duration::ZERO)
+            .secret_file(self.secret())
+            .memory_limit_bytes(MEMORY_LIMIT_BYTES)
+            .archive(self.archive())
+            .archive_keep(ARCHIVE_KEEP);
+
+        match faults::node_id(index) {
+            Some(id) => builder.node_id(id),
+            None => builder,
+        }
+    }
+
+    fn build(&self, builder: NodeBuilder, index: usize) -> Result<Node, Error> {
+        let node = builder.build()?;
+
+        fs::create_dir_all(&self.settings.logs)?;
+        let name = format!("soak-{}-node-{index}.log", self.settings.seed);
+        let mut options = File::options();
+        options.create(true).append(true);
+        let mut log = options.open(self.settings.logs.join(name))?;
+
+        let begun = self.begun;
+        node.on_event(move |event| {
+            // A log that cannot be written must not end the run.
+            if let Event::Log(line) = event {
+                let _ = writeln!(log, "{:7.1} s {line}", begun.elapsed().as_secs_f64());
+            }
+        });
+        Ok(node)
+    }
+
+    fn injector<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+        disks: &'a [Disk],
+    ) -> Result<Injector<'a>, Error> {
+        let (hosts, secret) = (cluster.addresses().join(","), self.secret());
+        let url = format!("dqlites://{hosts}/large?secret_file={}", secret.display());
+
+        Ok(Injector {
+            cluster,
+            network: Some(self.network),
+            disks,
+            large: Config::parse(&url)?,
+        })
+    }
+
+    fn application(&self, addresses: &[String]) -> Command {
+        let settings = self.settings;
+        let mut command = Command::new(&settings.python);
+        command.arg(&settings.application);
+        command.arg("--executable").arg(&settings.executable);
+        command.arg("--directory").arg(self.directory);
+        command.arg("--secret").arg(self.secret());
+        command.arg("--archive").arg(self.archive());
+        command.arg(format!("--duration={}", settings.time.as_secs()));
+        command.arg("--nodes").args(addresses);
+        command.arg("--http");
+        command.args((0..NODES).map(|index| self.network.http_address(index)));
+        command
+    }
+}
+
+// What happens to the cluster.
+impl Trial<'_> {
+    /// Returns false if the run is stopped.
+    fn rest(&self, time: Duration) -> bool {
+        self.stop.recv_timeout(time) == Err(RecvTimeoutError::Timeout)
+    }
+
+    #[expect(clippy::print_stdout, reason = "shows the progress of a program")]
+    fn upgrade(&self, cluster: &mut Cluster, disks: &[Disk]) -> Result<(), Error> {
+        for index in 0..NODES {
+            self.rest(self.settings.time / UPGRADE_PARTS);
+            self.injector(cluster, disks)?.check_processes()?;
+            cluster.stop_node(index)?;
+
+            let upgraded = self
+                .describe(cluster, index, &self.settings.executable)
+                .http_address(&self.network.http_address(index))
+                .http_behind_proxy(true);
+            cluster.replace(index, self.build(upgraded, index)?);
+
+            let injector = self.injector(cluster, disks)?;
+            injector.start(index)?;
+            injector.wait_until_complete(&[])?;
+            let seconds = self.begun.elapsed().as_secs_f64();
+            println!("{seconds:7.1} s  node {index} is upgraded");
+        }
+        Ok(())
+    }
+
+    /// Begins and ends these faults until the deadline. Calls `sample` before each fault, when the
+    /// cluster is complete and has had a pause.
+    fn break_nodes(
+        &self,
+        injector: &Injector<'_>,
+        faults: Vec<Fault>,
+        deadline: Instant,
+        mut sample: impl FnMut(),
+    ) -> Result<(), Error> {
+        for step in Schedule::new(self.settings.seed, NODES, faults) {
+            if !self.rest(step.quiet * PAUSE_FACTOR) {
+                break;
+            }
+            sample();
+            if Instant::now() >= deadline {
+                break;
+            }
+
+            injector.carry_out(&step, self.begun, |time| self.rest(time))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,116 @@
+"""What all clients of the long trial share: the cluster, the clock, and what they were told."""
+
+import collections
+import enum
+import os
+import subprocess
+import threading
+import time
+from pathlib import Path
+
+import dqlite
+
+DATABASE = "shop"
+COMMAND_TIMEOUT_S = 300
+
+
+class Told(enum.IntEnum):
+    """What a client has learned of its write."""
+
+    APPLIED = 1
+    REFUSED = 2
+    UNKNOWN = 3
+
+
+class Trial:
+    def __init__(self, arguments):
+        self.directory: Path = arguments.directory
+        self.executable: Path = arguments.executable
+        self.secret: Path = arguments.secret
+        self.archive: Path = arguments.archive
+        self.addresses: list[str] = arguments.nodes
+        self.http_addresses: list[str] = arguments.http
+        self.hosts = ",".join(self.addresses)
+        # A short run also needs some migrations and revocations.
+        self.long_pause_s: float = min(30, arguments.duration / 20)
+
+        self.is_upgraded = threading.Event()
+        self.is_over = threading.Event()
+        self.violations: list[str] = []
+        # One byte for each write of a client, so that the trial's own memory stays flat.
+        self.ledgers: dict[str, bytearray] = {}
+        self.counts = collections.Counter()
+        self.errors = collections.Counter()
+        self.examples: dict[tuple[str, str], str] = {}
+        self.longest_outage_s = 0.0
+
+        self._lock = threading.Lock()
+        self._last_order = None
+
+    def connect(self, **options):
+        options.setdefault("secret", self.secret)
+        return dqlite.connect(f"{self.hosts}/{DATABASE}", **options)
+
+    def command(self, *arguments):
+        """Run the executable with the rights of an operator."""
+        return subprocess.run(
+            [self.executable, *arguments],
+            env={**os.environ, "DQLITE_SECRET_FILE": str(self.secret)},
+            capture_output=True,
+            text=True,
+            timeout=COMMAND_TIMEOUT_S,
+            check=False,
+        )
+
+    def issue(self, name):
+        """Return a new credential for the database."""
+        done = self.command("secret", "issue", self.secret, "--name", name, "--database", DATABASE)
+        assert done.returncode == 0, done.stderr
+        return done.stdout.strip()
+
+    def rest(self, seconds):
+        """Pause. Return False once the trial is over."""
+        return not self.is_over.wait(seconds)
+
+    def count(self, what):
+        with self._lock:
+            self.counts[what] += 1
+
+    def note_order(self):
+        with self._lock:
+            now = time.monotonic()
+            if self._last_order is not None:
+                self.longest_outage_s = max(self.longest_outage_s, now - self._last_order)
+            self._last_order = now
+
+    def note_error(self, work, kind, text):
+        with self._lock:
+            self.errors[work, kind] += 1
+            self.examples.setdefault((work, kind), text.strip().partition("\n")[0][:200])
+
+    def note_exception(self, work, error):
+        """Record an error of the driver or of Django. No fault explains some of them."""
+        cause = driver_error(error)
+        kind = type(cause).__name__
+        if name := getattr(cause, "sqlite_errorname", None):
+            kind += f" {name}"
+        self.note_error(work, kind, str(error))
+
+        if isinstance(cause, dqlite.IntegrityError | dqlite.ProgrammingError):
+            self.violate(f"{work}: {kind}: {error}")
+
+    def violate(self, text):
+        with self._lock:
+            if text not in self.violations:
+                self.violations.append(text)
+                print(f"VIOLATION: {text}", flush=True)
+
+
+def driver_error(error):
+    """Return the driver's error behind one of Django, or else that error itself."""
+    return error.__cause__ if isinstance(error.__cause__, dqlite.Error) else error
+
+
+def told_by(error):
+    outcome = getattr(driver_error(error), "outcome", None)
+    return Told.UNKNOWN if outcome == dqlite.Outcome.UNKNOWN else Told.REFUSED
