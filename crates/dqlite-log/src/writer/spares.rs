@@ -116,10 +116,20 @@ impl Spares {
             written = write();
         }
 
-        if written.as_ref().is_err_and(is_lack_of_space) && self.directory.remove(RESERVE).is_ok() {
+        if written.as_ref().is_err_and(is_lack_of_space) && self.remove_reserve().is_ok() {
             written = write();
         }
         written
+    }
+
+    /// The node may be extending the file just now, and an open file keeps its space after its
+    /// removal. So the file is emptied first.
+    fn remove_reserve(&self) -> io::Result<()> {
+        // The node may also have removed the file already.
+        if let Ok(file) = self.directory.edit(RESERVE) {
+            file.truncate(0)?;
+        }
+        self.directory.remove(RESERVE)
     }
 
     /// Frees the space of the segments that are ready.

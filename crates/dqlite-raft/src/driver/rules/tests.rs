@@ -1,9 +1,9 @@
 //! Plays the example of each rule to one node, in the order of the list.
 
-use dqlite_log::Position;
 use dqlite_log::message::{Message, RequestVote, SnapshotHeader};
 use dqlite_log::names::RESERVE;
 use dqlite_log::snapshot::Description;
+use dqlite_log::{Directory as _, Position};
 
 use super::scripted_node::{A, B, C, FIRST, HEARTBEAT, SUBSTITUTE, ScriptedNode, TIMEOUT, VOTERS};
 use crate::disk_writes::DiskFitness;
@@ -248,6 +248,7 @@ fn append_that_followers_have_committed_gets_the_reserve() {
     for (confirming, state) in [(&[][..], State::Follower), (&[B, C][..], State::Leader)] {
         let mut a = ScriptedNode::leader(&VOTERS);
         a.disk.put(RESERVE, &vec![1; 1 << 20]);
+        let open_reserve = a.disk.edit(RESERVE).unwrap();
         a.holds_writes = true;
         a.append_barrier();
         for follower in confirming {
@@ -259,6 +260,9 @@ fn append_that_followers_have_committed_gets_the_reserve() {
         a.settle();
         assert_eq!(a.status().state, state);
         assert_eq!(a.disk.files().contains_key(RESERVE), confirming.is_empty());
+
+        // A file that is still open would keep its space.
+        assert_eq!(open_reserve.size().unwrap() > 0, confirming.is_empty());
     }
 }
 
