@@ -7,12 +7,13 @@
 //! disk. So if one of the two is missing, the new state gets a stand-in, too, and remembers the
 //! [`Replacement`]. A repair or the next checkpoint makes the page, with the same bytes as on the
 //! other members. No root is written before that, because the log is the only record of the entry.
-//! A checkpoint gives the page up only if its read error has [lasted](super::failed_rounds).
+//!
+//! Unlike for a difference, that also holds if the read error lasts. A lost first page costs the
+//! whole database. And it has no checksum, so a member that catches up would give up its own copy.
 
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, OnceLock};
 
-use super::failed_rounds::FailedRounds;
 use super::{Content, State};
 use crate::disk::Tree;
 use crate::page::header;
@@ -30,8 +31,6 @@ pub(super) struct Replacement {
     depth: u32,
     /// Both origins can lead to one earlier replacement, so each link would double the work.
     made: OnceLock<Page>,
-    /// The rounds of repairs that could not make the page.
-    pub(super) failed_rounds: FailedRounds,
 }
 
 /// Where a first page comes from.
@@ -76,7 +75,6 @@ impl State {
             before: former,
             depth,
             made: OnceLock::new(),
-            failed_rounds: FailedRounds::default(),
         }));
         state
     }
@@ -104,14 +102,13 @@ impl State {
     }
 
     /// Makes the page of a replacement before a checkpoint, which would store a stand-in as lost.
-    /// Fails only for an error of the system that may still pass.
+    /// Fails only for an error of the system, which may pass.
     pub(crate) fn complete_first_page(&mut self) -> io::Result<()> {
         let Some(replacement) = &self.replacement else {
             return Ok(());
         };
 
-        let made = replacement.make();
-        match made.map_err(|reason| replacement.failed_rounds.judge(reason)) {
+        match replacement.make() {
             Ok(page) => *self = self.with_stored_first_page(page),
             Err(reason) if reason.kind() == ErrorKind::InvalidData => {}
             Err(reason) => return Err(reason),

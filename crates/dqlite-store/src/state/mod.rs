@@ -15,7 +15,6 @@
 //!
 //! Only the methods that return `io::Result` read the disk, and raft's thread calls none of them.
 
-mod failed_rounds;
 mod first_page;
 mod overlay;
 pub(crate) mod read_set;

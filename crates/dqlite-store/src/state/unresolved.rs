@@ -16,10 +16,10 @@
 
 use std::io::{self, ErrorKind};
 use std::mem;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use super::failed_rounds::FailedRounds;
 use super::{Content, State};
 use crate::disk::{Block, Link, Tree, TreePosition, page_checksum};
 use crate::page::difference::{Difference, Encoding};
@@ -29,6 +29,8 @@ use crate::sync::lock;
 
 /// The memory of an unresolved difference, without its bytes.
 pub(crate) const OVERHEAD_BYTES: u64 = 128;
+/// A read error of an old page is damage once so many rounds of repairs in a row have met it.
+const LASTING_ROUNDS: u64 = 8;
 
 /// What an entry does to one page.
 pub(crate) enum PageChange<'a> {
@@ -67,8 +69,8 @@ enum Source {
 /// What all differences of a chain share.
 struct Chain {
     has_mismatch: AtomicBool,
-    /// The rounds of repairs that could not read the old page.
-    failed_rounds: FailedRounds,
+    /// The numbers of the last rounds of repairs in a row that could not read the old page.
+    failed_rounds: Mutex<Range<u64>>,
     alarm: MismatchAlarm,
 }
 
@@ -193,17 +195,21 @@ impl State {
     }
 
     /// Records that this round of repairs could not read the stored block in this position.
+    ///
+    /// Without this count, a bad sector below a difference would stop the checkpoints of all
+    /// databases for as long as no peer supplies the page.
     pub(crate) fn count_failed_round(&self, round: u64, position: TreePosition) {
         for (number, _, unresolved) in self.differences() {
             if position.covers(TreePosition::of_page(number)) {
-                unresolved.chain.failed_rounds.count(round);
+                // The copies of a database share their chains, so a round can come here twice.
+                let mut failed = lock(&unresolved.chain.failed_rounds);
+                let first = if round > failed.end {
+                    round
+                } else {
+                    failed.start
+                };
+                *failed = first..round + 1;
             }
-        }
-
-        if let Some(replacement) = &self.replacement
-            && position == TreePosition::of_page(1)
-        {
-            replacement.failed_rounds.count(round);
         }
     }
 
@@ -246,7 +252,7 @@ impl State {
             Source::Earlier(earlier) => Arc::clone(&earlier.chain),
             Source::Base | Source::Mismatch => Arc::new(Chain {
                 has_mismatch: AtomicBool::new(false),
-                failed_rounds: FailedRounds::default(),
+                failed_rounds: Mutex::default(),
                 alarm: Arc::clone(alarm),
             }),
         };
@@ -322,8 +328,12 @@ impl Unresolved {
     }
 
     fn read_old_page(&self, number: u32, base: &Tree) -> io::Result<Page> {
-        let read = base.page(number);
-        read.map_err(|reason| self.chain.failed_rounds.judge(reason))
+        let failed = lock(&self.chain.failed_rounds).clone();
+        let is_lasting = failed.end - failed.start >= LASTING_ROUNDS;
+        match base.page(number) {
+            Err(reason) if is_lasting => Err(io::Error::new(ErrorKind::InvalidData, reason)),
+            read => read,
+        }
     }
 
     /// Asks for a repair, and returns the error for the reader.

@@ -271,40 +271,33 @@ fn reference_to_a_lost_first_page_stops_no_checkpoint() {
 }
 
 #[test]
-fn reference_to_a_first_page_in_bad_sectors_stops_checkpoints_only_until_the_error_has_lasted() {
+fn reference_outlasts_a_read_error_of_any_length_in_its_first_page() {
     let directory = SimulatedDirectory::new(0);
     let before = with_pages(&directory, 3);
     checkpoint(&before, &directory, 1).unwrap();
     let copied = target(&before, "copy").copy(NAME, IfExists::Fail, Transfer::Reference);
     copied.unwrap();
     let page = before.store.state(NAME).unwrap().page(1).unwrap().unwrap();
-    directory.damage(PAGES, &page[..], BadBlock::Unrepairable, false);
+    let copies = first_page(&directory, &before);
+    directory.damage(PAGES, &page[..], BadBlock::Unreadable, false);
 
     let (node, _) = restart(&directory);
     node.store.apply(&before.log().pop().unwrap()).unwrap();
-    for _ in 0..8 {
-        checkpoint(&node, &directory, 2).unwrap_err();
-        mend(&node, None);
-    }
-
-    checkpoint(&node, &directory, 2).unwrap();
-    for node in [node, restart(&directory).0] {
-        assert!(node.store.state("copy").unwrap().page(1).is_err());
-    }
-}
-
-#[test]
-fn reference_outlasts_any_outage_of_the_whole_page_file() {
-    let directory = SimulatedDirectory::new(0);
-    let (node, peer) = with_references_during_read_errors(&directory);
     for _ in 0..20 {
         mend(&node, None);
         checkpoint(&node, &directory, 2).unwrap_err();
     }
 
-    directory.fail_reads(PAGES, false);
+    // The sectors become readable again.
+    let file = directory.edit(PAGES).unwrap();
+    for slot in copies {
+        file.write_at(&page[..], (slot * PAGE_BYTES) as u64)
+            .unwrap();
+    }
     checkpoint(&node, &directory, 2).unwrap();
-    assert!(restart(&directory).0.file() == peer.file());
+    let (node, _) = restart(&directory);
+    let copy = node.open("copy", Access::ReadOnly, TIMEOUT);
+    assert_eq!(copy.value(SUM), before.reader().value(SUM));
 }
 
 #[test]
