@@ -29,6 +29,21 @@ class Cursor(StreamedCursor):
 
     Attributes and methods follow PEP 249. Without a result, the fetch methods return None or an
     empty list, as in ``sqlite3``.
+
+    .. rubric:: After a failed fetch
+
+    - If the fetch was refused or cancelled, or a signal handler raised, the next fetch goes on. A
+      failed ``fetchmany`` or ``fetchall`` has consumed no rows. A handler that raises can cost
+      ``fetchone`` and iteration the row of that moment.
+    - If a row factory or converter raised, the next fetch goes on. ``fetchone`` and iteration skip
+      that row, as in ``sqlite3``; ``fetchmany`` and ``fetchall`` try it again.
+    - If the session was lost, the wait timed out, or the rest was dropped, for example by
+      ``close()`` in another thread, the next fetch raises the error again, after the rows that had
+      arrived.
+    - If the SQL failed, as with an integer overflow, the next fetch finds no more rows, as in
+      ``sqlite3``.
+
+    After a failed Arrow fetch of a large result, run the query again. The same holds for asyncio.
     """
 
     def __init__(self, connection: Connection) -> None:

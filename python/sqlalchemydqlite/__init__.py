@@ -5,6 +5,23 @@
     from sqlalchemydqlite import insert
 
     statement = insert(users).values(name="ann").on_conflict_do_nothing()
+
+This package and sqlalchemy-dqlite 0.8 store values in the same form, but read some of them
+differently:
+
+- An aware value in ``DateTime`` or ``TIMESTAMP`` without ``timezone=True``. There: returned in UTC,
+  and naive. Here: returned aware, so comparing it with a naive value raises ``TypeError``.
+- An aware value in ``Time`` without ``timezone=True``. There: returned naive. Here: returned aware.
+- A naive value in ``Time(timezone=True)``. There: returned aware, in UTC. Here: returned naive.
+- A date, a timestamp or a boolean from ``text()``. There: ``datetime`` and ``bool``. Here: ``str``
+  and ``int``, unless ``text().columns()`` names the types.
+- A ``str`` as the parameter of a ``DateTime``. There: stored. Here: ``StatementError``.
+- Types in new tables. There: ``DATE``, ``DATETIME``, ``TIMESTAMP``, ``BOOLEAN``. Here:
+  ``DATE_CHAR``, ``DATETIME_CHAR``, ``TIMESTAMP_CHAR``, ``BOOL``; ``ddl_types=native`` keeps the
+  former.
+- Defaults of ``timeout`` and ``max_total_rows``. There: 10 s, 10,000,000. Here: 60 s, no limit.
+- ``max_continuation_frames``, ``close_timeout``, ``trust_server_heartbeat``, ``check_same_thread``.
+  There: apply. Here: ignored.
 """
 
 from __future__ import annotations

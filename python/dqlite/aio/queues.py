@@ -27,6 +27,28 @@ class Queue:
     """A job queue; see `Connection.queue`. Several workers may share this object.
 
     All calls but `get` take part in the open transaction of the connection that has made it.
+
+    .. rubric:: Wrong clocks
+
+    After the leader's clock has gone back by more than a minute, a worker adjusts the stored times:
+
+    - The next run of a schedule: The schedule goes on at its next time by the present clock, so it
+      may repeat a scheduled time. If the clock jumps forward again before that time, nothing
+      changes. Until a worker has seen the step, the schedule counts as due, for as long as it would
+      stand still.
+    - A next run that is the first or second scheduled time from now: It stays. So a single run that
+      was early or cancelled is not repeated.
+    - The deadline of a claim: It starts again. A live worker keeps its job, and the claim of a dead
+      one expires after ``ttl``.
+    - A pause of up to an hour after ``fail`` or ``release``: It starts again. If the clock then
+      jumps forward, the pause ends early.
+    - The place of a job that was due: It stays, so jobs of the same priority that become due later
+      pass the job. It starts when none of them is left.
+    - A ``delay`` of ``put``, or a longer pause: It stays, so a job that was put under a clock that
+      was ahead starts late.
+
+    Until a worker has seen the step, claims, pauses and new jobs without a delay count as due, too.
+    Workers of version 0.1 adjust nothing; one newer worker for each queue is enough.
     """
 
     def __init__(self, owner: Owner, core: QueueCore) -> None:
@@ -83,6 +105,20 @@ class Queue:
         It fires when the seconds since 1970 in UTC are `offset` after a multiple of `every`. Or it
         follows the expression `cron`, such as ``"0 9 * * MON-FRI"``, in `zone`, by default UTC.
         Its jobs have the `priority` of `put`.
+
+        .. rubric:: Changes and missed runs
+
+        - Runs are missed: They give one job, whose ``due_at`` is the first missed time.
+        - The next job is cancelled or deleted: Only that run is skipped. It stays skipped if the
+          schedule is defined again, also with other times. A schedule remembers one skipped run.
+        - The times change: An overdue run keeps its job and payload, and the new times start from
+          now. So a daily run that you move from 9:00 to 10:00 at 9:30 runs twice on that day.
+        - The payload or the priority changes: The next job gets it, even if that job is overdue.
+        - ``unschedule``: It also removes the next job, and each overdue run that has not started.
+        - A job lasts until the next run: The two overlap. Take a lease in the handler to prevent
+          that.
+        - A worker does not know the zone: Any worker tries that schedule again a minute later, and
+          runs what is overdue. Zones come from the worker's system, or else from a built-in copy.
         """
         times = schedule_times(every, offset, cron, zone)
         async with self._caller() as caller:
@@ -145,6 +181,33 @@ class Job:
 
         async with job:
             await send_mail(job.payload)
+
+    .. rubric:: Failures
+
+    - A migration holds the write lock for minutes: The node lets no claim expire whose renewals
+      wait for the lock. ``job.transaction()``, ``complete``, ``fail`` and ``release`` wait for up
+      to an hour, so do not call them while your thread has a transaction open on another
+      connection. The job's ``timeout`` keeps running, and a handler's other writes to that database
+      fail after ``busy_timeout``.
+    - A worker is paused or times out inside ``job.transaction()``: The node rolls back, as for a
+      lease.
+    - A job kills its process: All jobs of that process lose an attempt; see below.
+    - Ctrl-C, a cancelled task or ``sys.exit(0)`` ends a job's block: The job is put back. The first
+      two such interruptions do not count as attempts. Later ones do, because they may be timeouts
+      of ``asyncio.wait_for``. An exit with an error always counts.
+    - The pool has no connection for ``job.transaction()``: The job is put back for a second, and
+      the attempt does not count.
+    - A worker forks: The parent keeps the job.
+    - ``get`` is cancelled during its claim: The job is put back without counting the attempt. Rust
+      keeps it for the next ``get``, until the ``Queue`` is dropped.
+    - The reply to a claim is lost: ``get`` repeats the claim, and gets the same job.
+    - The reply to the commit is lost: The client looks the job up. It raises
+      ``AmbiguousCommitError`` only after 30 s without a leader, or if the job has left the history.
+    - A failover aborts the transaction: The attempt fails.
+
+    For example, jobs A and B run in one process, and A kills it twice. After two such losses in a
+    row, or after one before its last attempt, a job is *suspect*. A process runs one suspect job at
+    a time. So B now runs without A and completes, while A uses up its attempts.
     """
 
     def __init__(self, owner: Owner, core: JobCore) -> None:

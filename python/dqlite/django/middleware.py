@@ -4,6 +4,33 @@
 ::
 
     MIDDLEWARE = ["dqlite.django.middleware.RetryMiddleware", ...]
+
+The transactions of the next run take the write lock at the start. If several aliases have the same
+``NAME``, that applies only to those that have tried to write in the request. A connection that
+cannot write takes no lock.
+
+A request never runs again once it has:
+
+- committed a write, or had an unknown outcome of a write or a commit;
+- committed a transaction that has a savepoint or was not begun by ``atomic()``;
+- called a function of ``on_commit``;
+- used a database of another backend, even for a read or through ``ATOMIC_REQUESTS``;
+- used ``request.META["wsgi.input"]`` instead of ``request.body`` or ``request.read()``;
+- changed, saved or deleted its session, unless ``SESSION_ENGINE`` is Django's ``db`` or
+  ``signed_cookies``;
+- closed an upload that earlier middleware has parsed;
+- had a timeout of the lock, or left a transaction open.
+
+Its later transactions take the lock at the start instead, by the same rule, but one that is open
+already can still have a conflict. Errors of streamed responses are not retried.
+
+A task or thread can outlive a failed run, as with ``asyncio.gather``. Once the retry is decided,
+its statements and commits through Django raise ``OperationalError``. A write that is already on its
+way, an enqueued task and a call of the driver's connection are not stopped, and can repeat. So wait
+for all tasks before the view ends.
+
+Under WSGI, the middleware keeps a copy of what the view reads of the body. Above
+``FILE_UPLOAD_MAX_MEMORY_SIZE``, that copy is a temporary file.
 """
 
 from __future__ import annotations

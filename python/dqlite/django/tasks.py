@@ -5,6 +5,25 @@
 
     INSTALLED_APPS = [..., "dqlite.django"]  # for ``manage.py dqlite_worker``
     TASKS = {"default": {"BACKEND": "dqlite.django.tasks.TaskBackend"}}
+
+With the option ``schedules``, a worker stores the schedules of its queues at its start and every
+5 s:
+
+- A schedule stays while a running worker has it in its settings. A stopped or killed worker counts
+  as running for 35 to 50 s, so a shorter restart loses no run. But a starting worker does not wait
+  for stopped ones, and waits only 8 s for one that has been silent for 20 s. If that worker lacks a
+  schedule, it removes the schedule with its next job.
+- Workers remove a schedule when no running worker has it any more, and log a warning to
+  ``django.tasks``. A starting worker also removes those that no worker has had. To end a schedule,
+  remove it from the settings. After the last one, keep ``"schedules": {}``: a worker without that
+  option removes nothing.
+- If running workers define a schedule differently, the one that started last decides.
+- A schedule with another name or queue is another schedule. Both fire while workers of both
+  releases run, so remove the old one in an earlier deployment.
+- Workers of version 0.1 do not count in these rules. At its start, such a worker stores its own
+  schedules and removes all others. A newer worker restores its own within 5 s, with a cancelled or
+  overdue run. A schedule that no worker restores within an hour starts anew. When you go back to
+  0.1, stop the newer workers first, or their schedules stay.
 """
 
 from __future__ import annotations

@@ -91,6 +91,45 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         Statements commit on their own, unless a `transaction` groups them. `timeout` limits a whole
         call, in seconds; None means no limit, and the default is the timeout of the connection.
         `dqlite.exceptions` lists the errors.
+
+        .. rubric:: Sharing a connection
+
+        - Threads that share a connection share its transaction. ``commit()`` commits the rows of
+          all of them, and does nothing if another thread was faster. It raises ``OperationalError``
+          if the transaction fails or is rolled back while it waits, but a later one may not notice.
+          So give each thread a connection if it must know that its rows are stored.
+        - Other threads and tasks wait while a ``transaction()`` block or ``run_transaction`` runs.
+          But if a transaction is already open, the block is a savepoint in it, even if another
+          thread or task has begun it. The end of the block then commits nothing, and a later
+          ``rollback()`` of any caller undoes the block. So use only blocks on a shared connection,
+          without ``begin()`` and implicit transactions, or use a pool.
+
+        .. rubric:: Signal handlers, finalizers and callbacks
+
+        Signal handlers and ``__del__`` also run in the middle of a call. That call cannot finish
+        before the handler returns. So in the handler:
+
+        - A statement on the same connection, or the end of its transaction, raises
+          ``InterfaceError`` at once. If the handler catches it, the interrupted call and its
+          ``transaction()`` block go on.
+        - A fetch from the cursor that waits for rows raises ``InterfaceError`` at once, also in
+          another thread or task. The cursor keeps its rows.
+        - ``interrupt()`` and ``close()`` let the interrupted call fail.
+
+        ``executemany``, ``executescript``, ``execute_batch``, ``bulk_load`` and ``run_transaction``
+        each count as one call. The function of ``run_transaction`` and the ``progress`` callback of
+        ``bulk_load`` can use the connection, and so can a handler that interrupts them. Neither can
+        end the transaction of a load with ``atomic=True``, or release or roll back to a savepoint
+        from before the callback. If the transaction ends nevertheless, as with
+        ``INSERT OR ROLLBACK``, the load stops with ``OperationalError``.
+
+        A query logger or trace callback of a synchronous connection can run statements inside a
+        ``transaction()`` block, and inside the transaction of a call such as ``execute_batch``. It
+        cannot end the transaction during such a call. Elsewhere its statements raise
+        ``InterfaceError``.
+
+        An exception that leaves the handler cancels the interrupted statement. A write may then
+        have taken effect, and an open transaction can only be rolled back.
         """
 
     @async_only

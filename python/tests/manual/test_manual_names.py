@@ -16,7 +16,8 @@ from dqlite._node.diagnostics import executable
 
 ROOT = Path(__file__).parents[3]
 PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", *sorted((ROOT / "docs").glob("*.md"))]
-each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+HELP_TEXTS = sorted(ROOT.glob("crates/dqlite-cli/src/**/*.txt"))
+each_page = pytest.mark.parametrize("page", [*PAGES, *HELP_TEXTS], ids=lambda page: page.stem)
 
 FENCED = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.DOTALL | re.MULTILINE)
 FILE_ENDINGS = {"pem", "key", "lock", "sock", "toml"}

@@ -25,6 +25,7 @@ With --every 1h, the last two forms repeat the backup until the command is stopp
 /// Options of `dqlite backup`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
+#[command(after_long_help = [include_str!("help/backup.txt"), EXAMPLES].join("\n"))]
 #[expect(clippy::struct_excessive_bools, reason = "options of the command line")]
 pub(crate) struct BackupCommand {
     #[command(flatten)]

@@ -23,6 +23,7 @@ A second run keeps the rows that were copied.";
 /// Options of `dqlite import`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
+#[command(after_long_help = [include_str!("help/import.txt"), EXAMPLES].join("\n"))]
 pub(crate) struct Import {
     /// An SQLite database, a backup, SQL text of `.dump`, or a file with rows: CSV, TSV or JSON.
     /// `-` reads stdin.

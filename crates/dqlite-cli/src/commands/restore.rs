@@ -36,6 +36,7 @@ Examples:
 /// Options of `dqlite restore`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
+#[command(after_long_help = [include_str!("help/restore.txt"), EXAMPLES].join("\n"))]
 pub(crate) struct Restore {
     /// A backup, any SQLite database, or the place of an archive. With --all, no single file.
     file: PathBuf,

@@ -25,6 +25,7 @@ safety, 64 usage error, 130 Ctrl-C.";
 /// Run SQL and dot commands, from a terminal, the command line, files or stdin.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
+#[command(after_long_help = [include_str!("help.txt"), EXAMPLES].join("\n"))]
 #[expect(clippy::struct_excessive_bools, reason = "options of a command line")]
 pub(crate) struct ShellArgs {
     /// The cluster, the database, and a statement to run instead of an interactive shell.

@@ -30,6 +30,7 @@ S3 takes AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_U
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = EXAMPLES,
+    after_long_help = [include_str!("../help/archive.txt"), EXAMPLES].join("\n"),
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true
 )]

@@ -51,6 +51,7 @@ pub(crate) enum Secret {
     ///
     /// The revocation is replicated and archived. The exit status is 1 if a member that answers
     /// does not follow it, or refuses the check.
+    #[command(after_long_help = include_str!("../help/revoke.txt"))]
     Revoke(revoke::Revoke),
     /// Print the CA certificate that is derived from a secret.
     ///
