@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from functools import partial
 
 from clusters import Nodes, our_nodes
-from measure import OURS, Bench, Figures, Sides, digits, duration, rate_and_latency
+from measure import OURS, Bench, Figures, Sides, digits, duration, rate
 from orm import ARTICLES
 from postgres import Postgres, postgres_nodes
 from writes import ORDERS
@@ -37,18 +37,19 @@ def applications(bench: Bench) -> None:
             for column, work in SESSIONS.items()
         }
         sessions = bench.in_turns(sides)
-        bench.grid("sessions", "8 processes", sessions, rate_and_latency)
-        # Only a tenth of the requests write, so their percentiles need more time.
+        bench.grid("sessions", "8 processes", sessions, rate)
         sides = {
             (f"{name}, `{mode}`", REQUESTS): partial(
-                run, bench, cluster, "requests", 2 * bench.seconds, "--mode", mode
+                run, bench, cluster, "requests", bench.seconds, "--mode", mode
             )
             for clusters, modes in [(ours, MODES), (servers, ["SERIALIZABLE"])]
             for name, cluster in clusters.items()
             for mode in modes
         }
         requests = bench.in_turns(sides)
-    head = ["requests/s", "readers", "failed readers", "writers", "failed writers"]
+    head = ["requests/s"]
+    for who in ("readers", "writers"):
+        head += [f"{who}: median", "p99", "failed"]
     rows = [
         [name, digits(one["per_second"]), *cells(one, "readers"), *cells(one, "writers")]
         for (name, _), one in requests.items()
@@ -65,4 +66,4 @@ def run(bench: Bench, cluster: Nodes | Postgres, work: str, seconds: float, *mor
 
 def cells(figures: Figures, who: str) -> list[str]:
     times = (duration(figures[f"{who}_{name}_ms"]) for name in ("median", "p99"))
-    return [", ".join(times), digits(100 * figures[f"{who}_failed"], " %")]
+    return [*times, digits(100 * figures[f"{who}_failed"], " %")]

@@ -2,7 +2,7 @@
 
 Eight processes begin each round together, and pause for 1 ms after each statement. Each cell has a
 new database, so the node learns anew. The first second is not counted. Then the cells of a row take
-short turns. Only the middleware retries. The table has the median rate of the turns, and the share
+turns. Only the middleware retries. The table has the median rate of the turns, and the share
 of failures among all their calls.
 """
 
@@ -29,6 +29,7 @@ from typing import Any, NamedTuple
 import django
 import sqlalchemy as sa
 from django.conf import settings
+from measure import digits
 from sqlalchemy import orm
 from sqlalchemy.dialects.sqlite import insert
 
@@ -422,20 +423,20 @@ def print_row(work: str, sides: list[Side], turns: int, seconds: float) -> None:
             for side in measured[first:] + measured[:first]:
                 taken[side].append(measure(pools[side], seconds))
 
-    cells = dict.fromkeys(sides, "-")
+    cells = dict.fromkeys(sides, "- | -")
     for side, tallies in taken.items():
         rate = statistics.median((one.calls - one.failures) / one.seconds for one in tallies)
         # A median would hide a single failure.
         share = sum(one.failures for one in tallies) / sum(one.calls for one in tallies)
-        cells[side] = f"{rate:.0f}/s, {100 * share:.1f} %"
+        cells[side] = f"{digits(rate, '/s')} | {digits(100 * share, ' %')}"
     print(f"| {work} | {' | '.join(cells.values())} |", flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("words", nargs="*", help="measure only the rows with one of these words")
-    parser.add_argument("--turns", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=0.25, help="of each turn")
+    parser.add_argument("--turns", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=3, help="of each turn")
     parser.add_argument("--other", type=Path, help="another executable, for one more column")
     given = parser.parse_args()
 
@@ -455,8 +456,8 @@ def main() -> None:
         if given.other:
             sides.append(Side("other, `CONCURRENT`", start(executable=given.other), "CONCURRENT"))
 
-        print(f"| successful calls, failed calls | {' | '.join(side.name for side in sides)} |")
-        print("|---" * (1 + len(sides)) + "|")
+        print(f"| calls | {' | '.join(f'{side.name} | failed' for side in sides)} |")
+        print("|---" * (1 + 2 * len(sides)) + "|")
         for work in (*DJANGO, *SQLALCHEMY):
             if not given.words or any(word in work for word in given.words):
                 print_row(work, sides, given.turns, given.seconds)

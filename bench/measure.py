@@ -45,7 +45,7 @@ class Target:
     def cells(self) -> list[str]:
         verdict = "not measured" if math.isnan(self.ratio) else "met" if self.is_met else "MISSED"
         limit = f"{'at most' if self.at_most else 'at least'} {self.limit:.3g}"
-        return [self.text, digits(self.ratio), limit, verdict]
+        return [self.text, f"{self.ratio:.2f}", limit, verdict]
 
 
 @dataclass
@@ -176,11 +176,15 @@ def markdown(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 
 def digits(value: float, unit: str = "") -> str:
-    """At least three significant digits, without an exponent."""
+    """Two significant digits, without an exponent. The machine's noise allows no more."""
     if math.isnan(value):
         return "-"
-    places = 0 if value >= 100 or value == 0 else 1 if value >= 10 else 2
-    return f"{value:,.{places}f}{unit}"
+    if value == 0:
+        return f"0{unit}"
+
+    rounded = float(f"{value:.2g}")
+    places = max(0, 1 - math.floor(math.log10(abs(rounded))))
+    return f"{rounded:,.{places}f}{unit}"
 
 
 def duration(milliseconds: float) -> str:
@@ -195,7 +199,5 @@ def latency(figures: Figures) -> str:
     return duration(figures["median_ms"])
 
 
-def rate_and_latency(figures: Figures) -> str:
-    if math.isnan(figures["per_second"]):
-        return "-"
-    return f"{digits(figures['per_second'])}/s, {latency(figures)}"
+def rate(figures: Figures) -> str:
+    return digits(figures["per_second"], "/s")

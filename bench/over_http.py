@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from functools import partial
 
 from clusters import DATABASE, Nodes
-from measure import Bench, Sides, rate_and_latency
+from measure import Bench, Sides, rate
 from writes import ORDERS, ROWS
 
 CLIENTS = 16
@@ -42,7 +42,7 @@ def http(bench: Bench) -> None:
                 sides[row, column] = partial(bench.rust, f"http-{work}", target, CLIENTS)
         taken = bench.in_turns(sides)
 
-    bench.grid("http", f"{CLIENTS} clients", taken, rate_and_latency)
+    bench.grid("http", f"{CLIENTS} clients", taken, rate)
     for column, (_, share) in WORKS.items():
         bench.faster(taken, (LEADER, column), WIRE, share)
         bench.faster(taken, (FOLLOWER, column), LEADER, 0.6)

@@ -11,7 +11,7 @@ from functools import partial
 
 from clients import MANY
 from clusters import DATABASE, FLOOR, HIQLITE, directory, echo_server, hiqlite_nodes, our_nodes
-from measure import OURS, Bench, Figures, Sides, digits, duration, latency, rate_and_latency
+from measure import OURS, Bench, Figures, Sides, duration, latency, rate
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 100000)"
 TABLES = [
@@ -39,26 +39,25 @@ PACKAGES = "dqlite-client and dqlite-dbapi 0.8.0"
 
 def reads(bench: Bench) -> None:
     """point queries by 1 and 64 clients and 100,000 rows, beside hiqlite and SQLite"""
-    brief = replace(bench, seconds=bench.seconds / 2)
     with ExitStack() as stack:
         sides: Sides = {}
         for name, cluster in our_nodes(stack, bench, TABLES).items():
             for way, url in {UNIX: cluster.unix_url(), TCP: cluster.url()}.items():
                 for column, (work, clients) in READS.items():
-                    sides[f"{name}, {way}", column] = partial(brief.rust, work, url, clients)
-        for peer in hiqlite_nodes(stack, brief, TABLES, [HIQLITE]).values():
+                    sides[f"{name}, {way}", column] = partial(bench.rust, work, url, clients)
+        for peer in hiqlite_nodes(stack, bench, TABLES, [HIQLITE]).values():
             for column, (work, clients) in READS.items():
                 sides[IN_PROCESS, column] = partial(peer.run, work, clients)
         echo = echo_server(stack, bench)
-        sides[f"{FLOOR}, {TCP}", MANY_CLIENTS] = partial(brief.rust, "echo", echo, 64)
+        sides[f"{FLOOR}, {TCP}", MANY_CLIENTS] = partial(bench.rust, "echo", echo, 64)
         file = directory(stack) / "sqlite.db"
         with closing(sqlite3.connect(file)) as connection:
             connection.executescript(";".join(TABLES))
-        sides[SQLITE, SCAN] = partial(brief.rust, "sqlite-rows", str(file))
+        sides[SQLITE, SCAN] = partial(bench.rust, "sqlite-rows", str(file))
         taken = bench.in_turns(sides)
     scans = {side: one for side, one in taken.items() if side[1] == SCAN}
     points = {side: one for side, one in taken.items() if side not in scans}
-    bench.grid("points", "point queries", points, rate_and_latency)
+    bench.grid("points", "point queries", points, rate)
     bench.grid("rows", "large result", scans, latency)
     for other in bench.others:
         for way in (UNIX, TCP):
@@ -72,17 +71,17 @@ def reads(bench: Bench) -> None:
 
 def python(bench: Bench) -> None:
     """the Python clients, beside dqlite-client and dqlite-dbapi; at most 3 turns"""
-    brief = replace(bench, seconds=bench.seconds / 2, others={})
+    alone = replace(bench, others={})
     probe = [bench.python, "-I", "-c", "import dqlitedbapi"]
     has_packages = subprocess.run(probe, check=False, capture_output=True).returncode == 0
     if not has_packages:
         print("dqlite-client is skipped: it needs CPython 3.13", file=sys.stderr)
     with ExitStack() as stack:
-        cluster = our_nodes(stack, brief, TABLES)[OURS]
+        cluster = our_nodes(stack, alone, TABLES)[OURS]
         unix, tcp = cluster.unix_url(), f"dqlite://{cluster.leader().address}/{DATABASE}"
         sides: Sides = {}
         for row, (own, other, work, clients) in PYTHON_WORK.items():
-            run = partial(run_client, brief, work=work, clients=clients)
+            run = partial(run_client, alone, work=work, clients=clients)
             sides[row, f"{OURS}, {UNIX}"] = partial(run, own, unix)
             sides[row, f"{OURS}, {TCP}"] = partial(run, own, tcp)
             if has_packages:
@@ -107,5 +106,5 @@ def run_client(bench: Bench, client: str, url: str, *, work: str, clients: int) 
 
 def python_cell(figures: Figures) -> str:
     if "per_second" in figures:
-        return digits(figures["per_second"], "/s")
+        return rate(figures)
     return duration(figures["median_ms"])

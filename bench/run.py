@@ -89,7 +89,7 @@ def options(arguments: list[str]) -> tuple[argparse.Namespace, Bench]:
     add = parser.add_argument
     add("parts", nargs="*", metavar="PART", help="parts to run, by default all but the last two")
     add("--turns", type=int, default=5, help="turns of each table; 5")
-    add("--seconds", type=float, default=0.7, help="of each measurement; 0.7")
+    add("--seconds", type=float, default=3, help="of each measurement; 3")
     add("--mebibytes", type=int, default=2000, help="the data for the part start; 2000")
     add("--scale-mebibytes", type=int, default=10_240, help="the data for the part scale; 10240")
     add("--orders", type=int, default=300_000, help="that the shop has at first; 300000")

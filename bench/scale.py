@@ -16,7 +16,7 @@ from pathlib import Path
 from statistics import quantiles
 
 from clusters import DATABASE, Cluster, Nodes, directory
-from measure import OURS, Bench, Figures, Sides, digits, duration, latency, rate_and_latency
+from measure import OURS, Bench, Figures, Sides, Taken, digits, duration, latency, rate
 from memory_group import MemoryGroup, evict
 from postgres import POSTGRES, Postgres
 
@@ -95,7 +95,8 @@ def scale(bench: Bench) -> None:
         ):
             with bench.attempt(step.func.__name__):
                 rows += step()
-        bench.table("scale", [f"{mebibytes:,} MiB", "result"], rows)
+    head = [f"{mebibytes:,} MiB", OURS, "compared with", "its result"]
+    bench.table("scale", head, [row + [""] * (len(head) - len(row)) for row in rows])
 
 
 def fill(connection: dqlite.Connection, mebibytes: int) -> None:
@@ -141,7 +142,7 @@ def starts(bench: Bench, small: LimitedNodes, large: LimitedNodes) -> list[list[
     for node in small.nodes:
         node.stop(TIMEOUT_S)
     bench.shorter(taken, ours, "100 MiB", 2)
-    return [["start of a member; with 100 MiB", "; ".join(map(latency, taken.values()))]]
+    return [compared(taken, "start of a member", "100 MiB", latency)]
 
 
 def replacement(bench: Bench, cluster: LimitedNodes) -> list[list[str]]:
@@ -166,7 +167,7 @@ def replacement(bench: Bench, cluster: LimitedNodes) -> list[list[str]]:
     ours = (OURS, "replacement")
     taken = bench.in_turns({ours: replace, ("cp", ours[1]): copy}, most_turns=3)
     bench.shorter(taken, ours, "cp", 2)
-    return [["replacing a machine; `cp` and `sync`", "; ".join(map(latency, taken.values()))]]
+    return [compared(taken, "replacing a machine", "`cp` and `sync`", latency)]
 
 
 def reads(bench: Bench, cluster: LimitedNodes, tool: Path) -> list[list[str]]:
@@ -196,7 +197,7 @@ def reads(bench: Bench, cluster: LimitedNodes, tool: Path) -> list[list[str]]:
     bench.shorter(taken, (OURS, point), SQLITE, 1.2)
     bench.shorter(taken, (OURS, "cold scan"), SQLITE, 1.5)
     rows = [
-        [f"{column}; {SQLITE}", "; ".join(latency(taken[it, column]) for it in (OURS, SQLITE))]
+        [column, latency(taken[OURS, column]), SQLITE, latency(taken[SQLITE, column])]
         for column in (point, "cold scan")
     ]
     return [["`dqlite backup`, with its check", duration(backup * 1000)], *rows]
@@ -217,8 +218,8 @@ def updates(bench: Bench, cluster: LimitedNodes) -> list[list[str]]:
     during, outside = checkpoint_latencies(cluster, rows)
     bench.target("update: p99 during a checkpoint over outside", during / outside, 2, at_most=True)
     return [
-        [f"{column}; {POSTGRES}", "; ".join(map(rate_and_latency, taken.values()))],
-        ["p99 of one writer during a checkpoint; outside", f"{during:.1f} ms; {outside:.1f} ms"],
+        compared(taken, column, POSTGRES, rate),
+        ["p99 of one writer during a checkpoint", duration(during), "outside", duration(outside)],
     ]
 
 
@@ -251,8 +252,9 @@ def sizes(cluster: LimitedNodes) -> list[list[str]]:
 
     disk = max(node.status()["disk"]["data_dir_bytes"] for node in cluster.nodes) >> 20
     return [
-        ["memory of a node: idle; peak", f"{memory('VmRSS')} MiB; {memory('VmHWM')} MiB"],
-        ["disk of a node", f"{disk:,} MiB"],
+        ["memory of an idle node", digits(memory("VmRSS"), " MiB")],
+        ["peak memory of a node", digits(memory("VmHWM"), " MiB")],
+        ["disk of a node", digits(disk, " MiB")],
     ]
 
 
@@ -269,9 +271,15 @@ def cached(bench: Bench) -> None:
             command = [bench.workload, "run", *arguments, "--seconds", bench.seconds]
             sides[name, "1 reader, 1 GiB"] = lambda it=command: json.loads(bench.output(it))
         taken = bench.in_turns(sides)
-    bench.grid("cached", "point queries", taken, rate_and_latency)
+    bench.grid("cached", "point queries", taken, rate)
     for other in bench.others:
         bench.faster(taken, (OURS, "1 reader, 1 GiB"), other, 0.9)
+
+
+def compared(taken: Taken, work: str, other: str, cell: Callable[[Figures], str]) -> list[str]:
+    """The row for two sides, of which ours is the first."""
+    ours, theirs = map(cell, taken.values())
+    return [work, ours, other, theirs]
 
 
 def at_random(bench: Bench, workload: Path, work: str, target: object, clients: int = 1) -> Figures:

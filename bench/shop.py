@@ -250,10 +250,10 @@ def report_bytes(bench: Bench, part: str, counted: Counted) -> None:
     for (name, load), figures in counted.items():
         bench.figures[f"{part}: {name}: bytes, {load}"] = [figures]
         sizes = [digits(figures.get(place, math.nan)) for place in ("follower", "disk", "archive")]
-        run = f"{figures['commits']:,.0f}; {figures['checkpoints']}"
-        rows.append([name, str(load), *sizes, run])
+        run = [digits(figures["commits"]), str(figures["checkpoints"])]
+        rows.append([name, str(load), *sizes, *run])
     places = ["to one follower", "to one disk", "to an archive"]
-    head = ["bytes for each commit", "work", *places, "commits; checkpoints"]
+    head = ["bytes for each commit", "work", *places, "commits", "checkpoints"]
     bench.table(f"{part}-bytes", head, rows)
 
     for load in LOADS:

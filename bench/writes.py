@@ -16,7 +16,7 @@ from clusters import (
     our_nodes,
     upstream_nodes,
 )
-from measure import OURS, Bench, Sides, digits, duration, latency, rate_and_latency
+from measure import OURS, Bench, Sides, digits, duration, latency, rate
 from postgres import POSTGRES, postgres_nodes
 
 ROWS = ["CREATE TABLE t (id INTEGER PRIMARY KEY, v)"]
@@ -47,7 +47,7 @@ def writers(bench: Bench) -> None:
                 sides[name, column] = partial(peer.run, "insert", clients)
         sides[FLOOR, "1 writer"] = partial(bench.rust, "floor", str(directory(stack)))
         taken = bench.in_turns(sides)
-    bench.grid("writers", "single inserts", taken, rate_and_latency)
+    bench.grid("writers", "single inserts", taken, rate)
     for other in bench.others:
         for column, limit in {"8 writers": 1.3, SPREAD: 1.3, "64 writers": 1.15}.items():
             bench.faster(taken, (OURS, column), other, limit)
