@@ -217,7 +217,7 @@ fn damage_problem(report: &Report) -> Option<Problem> {
     }
 
     let detail = format!(
-        "{}. Check its disk; if no other member supplies the pages, restore or drop each",
+        "{}. Check its disk; if no other member supplies the pages, drop and restore each",
         names.join(", ")
     );
     Some(Problem::new("has damaged databases", detail))

@@ -210,7 +210,7 @@ tests:
           - exp_labels: { job: db, instance: a, database: app, severity: critical }
             exp_annotations:
               summary: "The database app is damaged on a."
-              description: "Start the other members, or restore or drop the database. Check the disk."
+              description: "Start the other members, or drop and restore the database. Check the disk."
 
   - name: less free space than data
     interval: 1m

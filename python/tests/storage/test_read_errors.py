@@ -184,7 +184,7 @@ def test_convert_names_the_way_around_a_bad_sector(stopped, unreadable, tmp_path
     environment = unreadable(tmp_path / "nothing") | {"BAD_SECTOR": str(marked_block(stopped))}
     refusal = command(environment, "convert", stopped.data_dir).stderr
     assert '"app"' in refusal
-    assert "restore or drop" in refusal
+    assert "drop and restore" in refusal
 
 
 def test_damage_is_reported_for_no_draft(stopped, caplog, until):

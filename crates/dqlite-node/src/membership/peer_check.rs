@@ -108,8 +108,8 @@ impl PeerCheck<'_> {
         (self.behind_since?.elapsed() >= FIRST_ENTRY_TIMEOUT).then(|| {
             format!(
                 "this node is behind the leader {leader}, and its log has ended at entry {end} \
-                 since its start; if its machine was restored, stop it, move its directory aside, \
-                 and start it again; otherwise check that the leader can reach it"
+                 since its start; check that its disk has room, and that the leader can reach it; \
+                 if its machine was restored, stop it, move its directory aside, and start it again"
             )
         })
     }

@@ -128,7 +128,7 @@ impl Maintenance {
         }
 
         for damage in round.damaged {
-            let advice = "if that lasts, start the other members, or restore or drop the database";
+            let advice = "if that lasts, start the other members, or drop and restore the database";
             self.state
                 .warn("page_damaged", format!("{damage}; {advice}"));
         }

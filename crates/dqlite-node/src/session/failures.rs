@@ -303,7 +303,7 @@ pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
             Code::CORRUPT,
             format!(
                 "{reason}, on {}; the node repairs it if another member has it, so try again, or \
-                 restore or drop the database",
+                 drop and restore the database",
                 replica.own.address
             ),
         ),

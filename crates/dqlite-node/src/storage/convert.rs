@@ -42,7 +42,8 @@ pub fn to_format_1(path: &Path) -> Result<Option<u64>, HostError> {
         return Err(fail(io::Error::other(format!(
             "entry {index} of the log is a large copy, restore or transaction, which older \
              versions cannot apply; nothing was converted. Start the node, stop it after its next \
-             snapshot, a few seconds later, and convert again"
+             snapshot, a few seconds later, and convert again. If no snapshot comes, the node's \
+             log names the database that prevents it"
         ))));
     }
 
@@ -111,7 +112,7 @@ fn last_reference<T>(loaded: &Loaded<T>) -> Option<u64> {
 
 /// Adds the next step to the reason why the snapshot of format 1 could not be written.
 fn with_advice(reason: &io::Error) -> io::Error {
-    let repair = "start the node, so that another member repairs that database, or restore or drop \
+    let repair = "start the node, so that another member repairs that database, or drop and restore \
                   it. Stop the node after its next snapshot, a few seconds later";
     let advice = if is_lack_of_space(reason) {
         "free space for a compressed copy of the data, or start the node and drop a database"

@@ -196,7 +196,7 @@ impl Inspection {
     /// Reads all pages and tables of the newest root. A start reads only the first pages.
     fn check_pages(&mut self, stored: &dqlite_store::Snapshot) {
         let advice = "check the disk; a running node repairs this from a second copy or another \
-                      member; without one, restore or drop the database";
+                      member; without one, drop and restore the database";
         for (name, state) in stored.databases() {
             let is_draft = dqlite_store::is_draft(name);
             let max_listed = if is_draft { 0 } else { MAX_LISTED_PAGES };

@@ -121,7 +121,7 @@ impl Snapshot {
         for name in names {
             if let Err(reason) = self.state_mut(&name).complete_first_page() {
                 let text = format!(
-                    "{}; if that lasts, start the other members, or restore or drop the database",
+                    "{}; if that lasts, start the other members, or drop and restore the database",
                     in_database(&name, &reason)
                 );
                 return Err(io::Error::new(reason.kind(), text));

@@ -1,8 +1,8 @@
 //! A hidden database that collects pages, so that one small entry can then publish all of them.
 //!
 //! ```text
-//! draft := database │ pages │ pages │ … │ database := draft
-//! (a reference)       (ordinary entries)  (a reference)
+//! draft := database │ pages │ pages │ … │ database := draft │ its first page
+//! (a reference)       (ordinary entries)  (a reference)       (an ordinary entry)
 //! ```
 //!
 //! A large commit and a large restore use a draft. The restore begins with an empty one.

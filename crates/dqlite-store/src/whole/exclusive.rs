@@ -259,7 +259,32 @@ impl Exclusive {
     /// Commits an entry that takes the pages of another database.
     pub(crate) fn refer_to(&self, source: &[u8]) -> Result<(), Error> {
         self.state_to_replace()?;
-        self.publish_reference(source)?.wait()
+        self.finish_reference(&self.publish_reference(source)?)
+    }
+
+    /// Waits for a reference, and then for its first page.
+    pub(crate) fn finish_reference(&self, reference: &Commit) -> Result<(), Error> {
+        reference.wait()?;
+
+        if let Some(commit) = self.repeat_first_page() {
+            let _ = commit.wait();
+        }
+        Ok(())
+    }
+
+    /// Publishes the first page that a committed reference has just made. The reference stands
+    /// whatever becomes of this entry.
+    ///
+    /// A reference makes that page from two stored ones. If a start could not read one of those,
+    /// the node could neither write a checkpoint nor offer a snapshot, for any database.
+    pub(crate) fn repeat_first_page(&self) -> Option<Commit> {
+        let state = self.database.committed().state;
+        let page = state.page(1).ok()??;
+
+        // Like a drop, the entry fits into the margin of each log.
+        let claim = DiskClaim::default();
+        let appended = self.append_with_claim(vec![(1, page)], state.page_count(), claim);
+        appended.ok()
     }
 
     /// Publishes such an entry. The tip is committed, and the caller keeps the lock until the

@@ -45,6 +45,8 @@ enum Step {
     AwaitPieces,
     Swap,
     /// The swap is on its way.
+    RepeatFirstPage,
+    /// The swap is committed.
     Finish,
     Ended(Result<(), Error>),
 }
@@ -111,8 +113,8 @@ impl LargeCommit {
 
     /// `outcome` is that of the commit that the last step has returned.
     fn take_step(&mut self, outcome: Result<(), Error>) -> Result<(), Error> {
-        // Whatever has become of an earlier entry, the database has not changed by it.
-        if outcome.is_err() && !matches!(self.next, Step::Finish) {
+        // Whatever has become of an entry before the swap, the database has not changed by it.
+        if outcome.is_err() && !matches!(self.next, Step::RepeatFirstPage | Step::Finish) {
             return Err(Error::NotLeader);
         }
 
@@ -122,12 +124,13 @@ impl LargeCommit {
             Step::Copy => (self.copy()?, Step::Send { after: 1 }),
             Step::Send { after } => self.send_piece(after)?,
             Step::AwaitPieces => (self.draft.last_commit(), Step::Swap),
-            Step::Swap => (Some(self.swap()?), Step::Finish),
-            Step::Finish => {
+            Step::Swap => (Some(self.swap()?), Step::RepeatFirstPage),
+            Step::RepeatFirstPage => {
                 outcome?;
                 self.database.publish_rowids();
-                (None, Step::Ended(Ok(())))
+                (self.database.repeat_first_page(), Step::Finish)
             }
+            Step::Finish => (None, Step::Ended(Ok(()))),
             Step::Ended(_) => unreachable!("no step follows the end"),
         };
         Ok(())

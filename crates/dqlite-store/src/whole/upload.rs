@@ -112,7 +112,7 @@ impl<'a> Upload<'a> {
 
         let exclusive = self.target.lock_for(self.existing)?;
         exclusive.state_to_replace()?;
-        draft.swap_into(&exclusive)?.wait()
+        exclusive.finish_reference(&draft.swap_into(&exclusive)?)
     }
 
     /// The first page of the file, as it is stored.

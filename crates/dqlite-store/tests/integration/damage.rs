@@ -6,7 +6,7 @@ use dqlite_log::names::PAGES;
 use dqlite_log::{BadBlock, Directory as _, SimulatedDirectory};
 use dqlite_store::{
     Access, BlockRequest, Connection, Error, IfExists, PAGE_BYTES, PageFile, Repair, Snapshot,
-    Transfer,
+    Transfer, is_portable,
 };
 
 use crate::node::{NAME, Node, TIMEOUT, insert_pages, snapshot_bytes};
@@ -188,6 +188,22 @@ fn copy_of_a_database_whose_first_page_is_lost_leaves_the_target() {
     }
 }
 
+/// The log of an earlier version, which does not repeat the first page behind a reference.
+fn without_first_pages(log: &[Vec<u8>]) -> Vec<&[u8]> {
+    let mut entries = vec![&log[0][..]];
+    for (former, entry) in log.iter().zip(&log[1..]) {
+        if is_portable(former) {
+            entries.push(entry);
+        }
+    }
+    entries
+}
+
+fn last_reference(node: &Node) -> Vec<u8> {
+    let mut log = node.log().into_iter();
+    log.rfind(|entry| !is_portable(entry)).unwrap()
+}
+
 /// A node that has started while its page file failed, and has then applied 80 references between
 /// two databases. Also returns a sound member.
 fn with_references_during_read_errors(directory: &SimulatedDirectory) -> (Node, Node) {
@@ -205,7 +221,7 @@ fn with_references_during_read_errors(directory: &SimulatedDirectory) -> (Node, 
 
     directory.fail_reads(PAGES, true);
     let (node, _) = restart(directory);
-    for entry in &before.log()[stored_entries..] {
+    for entry in without_first_pages(&before.log()[stored_entries..]) {
         node.store.apply(entry).unwrap();
     }
     assert!(read_error(&node).contains("page 1 cannot be read"));
@@ -265,9 +281,45 @@ fn reference_to_a_lost_first_page_stops_no_checkpoint() {
     flip_both(&directory, first_page(&directory, &before));
 
     let (node, _) = restart(&directory);
-    node.store.apply(&before.log().pop().unwrap()).unwrap();
+    node.store.apply(&last_reference(&before)).unwrap();
     checkpoint(&node, &directory, 2).unwrap();
     assert!(node.store.state("copy").unwrap().page(1).is_err());
+}
+
+#[test]
+fn copy_needs_no_stored_first_page_after_a_start() {
+    let directory = SimulatedDirectory::new(0);
+    let before = with_pages(&directory, 3);
+    checkpoint(&before, &directory, 1).unwrap();
+    let stored_entries = before.log().len();
+    let copied = target(&before, "copy").copy(NAME, IfExists::Fail, Transfer::Reference);
+    copied.unwrap();
+
+    let node = restart_without_first_page(&directory, &before, stored_entries);
+    let copy = node.open("copy", Access::ReadOnly, TIMEOUT);
+    assert_eq!(copy.value(SUM), before.reader().value(SUM));
+}
+
+/// Starts a node whose stored first page is unreadable, applies the log, and writes a checkpoint.
+fn restart_without_first_page(
+    directory: &SimulatedDirectory,
+    before: &Node,
+    stored_entries: usize,
+) -> Node {
+    let page = restart(directory).0.store.state(NAME).unwrap().page(1);
+    directory.damage(
+        PAGES,
+        &page.unwrap().unwrap()[..],
+        BadBlock::Unrepairable,
+        false,
+    );
+
+    let (node, _) = restart(directory);
+    for entry in &before.log()[stored_entries..] {
+        node.store.apply(entry).unwrap();
+    }
+    checkpoint(&node, directory, 2).unwrap();
+    node
 }
 
 #[test]
@@ -282,7 +334,7 @@ fn reference_outlasts_a_read_error_of_any_length_in_its_first_page() {
     directory.damage(PAGES, &page[..], BadBlock::Unreadable, false);
 
     let (node, _) = restart(&directory);
-    node.store.apply(&before.log().pop().unwrap()).unwrap();
+    node.store.apply(&last_reference(&before)).unwrap();
     for _ in 0..20 {
         mend(&node, None);
         checkpoint(&node, &directory, 2).unwrap_err();

@@ -74,7 +74,7 @@ fn leader_that_ends_between_any_two_entries_leaves_the_old_state_or_the_new_one(
         if commit_entries(&node, &mut pending, entries) {
             break;
         }
-        assert_eq!(node.reader().value(UPDATED), "0");
+        let visible = node.reader().value(UPDATED);
 
         // The next leader has the entry that was on its way, too.
         let mut log = node.log();
@@ -85,14 +85,18 @@ fn leader_that_ends_between_any_two_entries_leaves_the_old_state_or_the_new_one(
         let successor = successor(&log);
         assert!(!has_draft(&successor));
         assert_eq!(successor.reader().value("PRAGMA integrity_check"), "ok");
-        outcomes.push((result.unwrap_err(), successor.reader().value(UPDATED)));
+        assert_eq!(visible, if result.is_ok() { "12" } else { "0" });
+        outcomes.push((result, successor.reader().value(UPDATED)));
     }
 
-    let (swap, earlier) = outcomes.split_last().unwrap();
+    let [earlier @ .., swap, first_page] = &outcomes[..] else {
+        panic!("too few entries: {outcomes:?}");
+    };
     assert!(earlier.len() > 6);
-    assert!(matches!(swap, (Error::LeadershipLost, rows) if rows == "12"));
+    assert!(matches!(swap, (Err(Error::LeadershipLost), rows) if rows == "12"));
+    assert!(matches!(first_page, (Ok(()), rows) if rows == "12"));
     for outcome in earlier {
-        assert!(matches!(outcome, (Error::NotLeader, rows) if rows == "0"));
+        assert!(matches!(outcome, (Err(Error::NotLeader), rows) if rows == "0"));
     }
 }
 

@@ -101,7 +101,7 @@ groups:
           severity: critical
         annotations:
           summary: The database {{ $labels.database }} is damaged on {{ $labels.instance }}.
-          description: Start the other members, or restore or drop the database. Check the disk.
+          description: Start the other members, or drop and restore the database. Check the disk.
 
       # A new snapshot is written before an old one is deleted.
       - alert: DqliteDiskNearlyFull

@@ -394,7 +394,7 @@ fn single_node_names_a_database_without_its_first_page_and_drops_it() {
     let (status, report) = run("convert", node);
     assert_ne!(status, Some(0));
     assert!(
-        report.contains("\"app\"") && report.contains("restore or drop"),
+        report.contains("\"app\"") && report.contains("drop and restore"),
         "{report}"
     );
 

@@ -1,7 +1,6 @@
 //! Damages the page files, and checks that the damage stays in its database until it is mended.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::time::Duration;
 
 use dqlite_log::BadBlock;
@@ -190,7 +189,7 @@ impl World {
 
         // A repair that succeeds meanwhile needs slots, too, but only once.
         let mut attempts = 0..4;
-        while !self.may_await_first_page() && self.grows_by_checkpoints() {
+        while self.grows_by_checkpoints() {
             let may_repeat = attempts.next().is_some();
             assert!(may_repeat, "a page file grows without end beside damage");
         }
@@ -198,17 +197,6 @@ impl World {
         self.drop_bulk();
         self.create_bulk();
         self.grow_bulk("a new database inherits damage", 2);
-    }
-
-    /// A large transaction in the log needs its first page. While a read error hides that page, the
-    /// node writes no checkpoint, and the manual asks for a drop.
-    fn may_await_first_page(&mut self) -> bool {
-        let has_references = self.scenario.spill_pages.is_some();
-        self.replicas().into_iter().any(|server| {
-            let state = self.servers[server].running().machine.store.state(BULK);
-            let read_error = state.and_then(|it| it.page(1).err());
-            has_references && read_error.is_some_and(|it| it.kind() != ErrorKind::InvalidData)
-        })
     }
 
     /// Returns true if small commits make a page file larger.

@@ -123,8 +123,8 @@ fn damaged_pages(directory: &Inspection) -> Vec<(&'static str, String)> {
     }
 
     if !lines.is_empty() {
-        let text =
-            "the other databases are recovered; if errors remain in yours, drop and restore them";
+        let text = "the other databases are recovered, but a recent copy of a damaged one can have \
+             the same damage; drop and restore each database in which errors remain";
         lines.push(("", text.to_owned()));
     }
     lines
