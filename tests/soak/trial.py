@@ -96,7 +96,9 @@ class Trial:
             kind += f" {name}"
         self.note_error(work, kind, str(error))
 
-        if isinstance(cause, dqlite.IntegrityError | dqlite.ProgrammingError):
+        if isinstance(
+            cause, dqlite.IntegrityError | dqlite.ProgrammingError | dqlite.InterfaceError
+        ):
             self.violate(f"{work}: {kind}: {error}")
 
     def violate(self, text):

@@ -8,7 +8,6 @@ from types import TracebackType
 from typing import Any
 
 from django.db import Error
-from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.backends.sqlite3 import schema as sqlite
 
 
@@ -32,14 +31,27 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
     ) -> None:
         """Check the foreign keys and commit, or roll back after an error."""
         with self._migrating:
-            if exc_type is None:
-                super().__exit__(None, None, None)
-                return
-
             # SQLite's editor would first check the foreign keys. That reads all tables, and fails
             # if the error has ended the transaction, which would hide that error.
-            BaseDatabaseSchemaEditor.__exit__(self, exc_type, exc_value, traceback)
+            if exc_value is not None:
+                self._abort(exc_value)
+                return
+
+            # It also stays in its atomic block if that check or the deferred SQL fails. After a
+            # failover there, each later query of the connection would fail.
             try:
-                self.connection.enable_constraint_checking()
-            except Error:
-                self.connection.close()  # the next connection enforces foreign keys
+                super().__exit__(None, None, None)
+            except BaseException as error:
+                self._abort(error)
+                raise
+
+    def _abort(self, error: BaseException) -> None:
+        """Roll back, unless a failed commit has done that, and enforce foreign keys again."""
+        wrapper: Any = self.connection
+        if self.atomic_migration and self.atomic in wrapper.atomic_blocks:
+            self.atomic.__exit__(type(error), error, error.__traceback__)
+
+        try:
+            wrapper.enable_constraint_checking()
+        except Error:
+            wrapper.close()  # the next connection enforces foreign keys

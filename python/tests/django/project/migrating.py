@@ -57,4 +57,21 @@ for connection, error in (
     assert value(connection, "PRAGMA foreign_keys") == 1
     assert value(connection, "SELECT count(*) FROM t") == 2
 
+
+def lose_session(*_):
+    default.connection._core.session.terminate()  # noqa: SLF001 - as a failover does
+
+
+def defer_endless(_, editor):
+    editor.deferred_sql.append(f"INSERT INTO t {ENDLESS}")
+
+
+# The editor checks the foreign keys and runs deferred SQL at its end. An error there ends it, too.
+for last in (lose_session, defer_endless):
+    with pytest.raises(OperationalError, match=r"was lost|^interrupted: over"):
+        migrate(default, migrations.RunSQL("DELETE FROM t"), migrations.RunPython(last))
+    assert not default.in_atomic_block
+    assert value(default, "PRAGMA foreign_keys") == 1
+    assert value(default, "SELECT count(*) FROM t") == 2
+
 connections.close_all()
