@@ -54,6 +54,6 @@ pub use interface::{
     Change, Config, Content, Differences, Done, Host, Snapshot, SnapshotTicket, StateMachine,
     WholeEntries,
 };
-pub use process::{exit_now, release_free_memory, release_large_blocks};
+pub use process::{exit_now, limit_heaps, release_free_memory, release_large_blocks};
 pub use simulation::{Packet, Simulation};
 pub use status::{Congestion, Member, Peer, Role, State, Status, View};

@@ -17,6 +17,23 @@ pub fn release_free_memory() {
     }
 }
 
+/// Lets the threads share at most so many heaps. Call this before most threads exist.
+///
+/// glibc makes up to eight heaps for each CPU. Each keeps up to 4 MiB of free memory at its end,
+/// which [`release_free_memory`] does not return. That is two thirds of a limit of 96 MiB.
+pub fn limit_heaps(count: u64) {
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    if count >= 8 * cpus as u64 {
+        return;
+    }
+
+    #[cfg(target_env = "gnu")]
+    if let Ok(count) = count.try_into() {
+        // SAFETY: the function can be called at any time.
+        unsafe { libc::mallopt(libc::M_ARENA_MAX, count) };
+    }
+}
+
 /// Lets the heap return large blocks as soon as they are freed. After the first such block, glibc
 /// would keep up to 64 MiB for each thread, which even [`release_free_memory`] does not return.
 pub fn release_large_blocks() {

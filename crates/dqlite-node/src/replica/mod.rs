@@ -156,6 +156,7 @@ impl Replica {
         let (raft, times) = (Raft::default(), RaftTimes::new(config.network_latency_ms));
         let affiliation = Arc::new(Affiliation::new(cluster_id_file::read(&directory, own.id)));
         let memory = Arc::new(memory_limit::budget(&config));
+        memory_limit::limit_heaps(&memory);
         let sizes = Sizes::new(&config, &extra, memory.limit());
         let files = Arc::new(SystemDirectory::at(&directory)?);
         let machine = Machine::new(&config, sizes, raft.clone(), Arc::clone(&memory), files);

@@ -24,6 +24,9 @@ const WARN_PERCENT: u64 = 85;
 /// Databases may grow again below this share of the limit.
 const CALM_PERCENT: u64 = 95;
 
+/// The C library gets one heap for so much of the limit, so its free memory takes an eighth.
+const BYTES_PER_HEAP: u64 = 32 << 20;
+
 /// How often the memory is compared with the limit. A load can add 15 MB meanwhile.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval while the limit is further away than any load gets meanwhile.
@@ -77,6 +80,13 @@ pub(crate) fn budget(config: &NodeConfig) -> MemoryBudget {
         None => available().map(|bytes| bytes / 100 * DEFAULT_PERCENT),
     };
     MemoryBudget::new(limit, available())
+}
+
+/// Keeps the free memory of the process small beside a small limit.
+pub(crate) fn limit_heaps(budget: &MemoryBudget) {
+    if let Some(limit) = budget.limit() {
+        dqlite_raft::limit_heaps((limit / BYTES_PER_HEAP).max(2));
+    }
 }
 
 impl Level {

@@ -10,7 +10,7 @@ use dqlite::Node;
 
 const MIB: u64 = 1 << 20;
 /// A resource may grow by this part, plus its [margin](Resource::margin).
-const GROWTH_PARTS: u64 = 10;
+const GROWTH_PARTS: u64 = 20;
 
 /// Whose resource it is. The nodes count together, because the leader takes more than the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +36,7 @@ impl Resource {
     /// What a migration or a few more connections change.
     const fn margin(self) -> u64 {
         match self {
-            Self::MemoryMib => 24,
+            Self::MemoryMib => 8,
             Self::DiskMib => 128,
             Self::Threads => 8,
             Self::OpenFiles | Self::StoredFiles => 16,
