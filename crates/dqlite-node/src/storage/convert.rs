@@ -112,8 +112,8 @@ fn last_reference<T>(loaded: &Loaded<T>) -> Option<u64> {
 
 /// Adds the next step to the reason why the snapshot of format 1 could not be written.
 fn with_advice(reason: &io::Error) -> io::Error {
-    let repair = "start the node, so that another member repairs that database, or drop and restore \
-                  it. Stop the node after its next snapshot, a few seconds later";
+    let repair = "start the node, so that another member repairs that database, or drop and \
+                  restore it. Stop the node after its next snapshot, a few seconds later";
     let advice = if is_lack_of_space(reason) {
         "free space for a compressed copy of the data, or start the node and drop a database"
             .to_owned()
