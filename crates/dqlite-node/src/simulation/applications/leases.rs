@@ -24,7 +24,7 @@ const NAME: &str = "scheduler";
 pub(super) struct Ledger {
     /// The holder of each token.
     tokens: BTreeMap<i64, i64>,
-    /// Until when each holder was frozen or dead.
+    /// Until when each holder was frozen, dead or releasing the lease.
     absences: BTreeMap<i64, Duration>,
 }
 
@@ -140,6 +140,9 @@ impl Competitor<'_> {
         assert_eq!(token, newest, "a former holder has committed");
         environment.sleep(renewal_interval(TTL)).await;
         if environment.is_ending() || environment.one_in(12) {
+            // A holder no longer renews while its release fails, so a waiter may take over.
+            let mut ledger = self.ledger.borrow_mut();
+            ledger.absences.insert(self.id, Duration::MAX);
             self.holder.begin(Call::Release, environment.instant());
             return Ok(State::Releasing);
         }
