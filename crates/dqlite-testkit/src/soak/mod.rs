@@ -5,7 +5,7 @@
 //!                                          samples of memory, disk, threads and files
 //! ```
 //!
-//! The [`application`] works throughout, and checks the data at the end. A leak would never show in
+//! The application works throughout, and checks the data at the end. A leak would never show in
 //! processes that are killed every few seconds, so they live through the second half.
 //!
 //! The program `soak` runs it.

@@ -36,9 +36,8 @@ impl Resource {
     /// What a migration or a few more connections change.
     const fn margin(self) -> u64 {
         match self {
-            Self::MemoryMib => 8,
             Self::DiskMib => 128,
-            Self::Threads => 8,
+            Self::MemoryMib | Self::Threads => 8,
             Self::OpenFiles | Self::StoredFiles => 16,
         }
     }
