@@ -33,8 +33,8 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
         with self._migrating:
             # SQLite's editor would first check the foreign keys. That reads all tables, and fails
             # if the error has ended the transaction, which would hide that error.
-            if exc_value is not None:
-                self._abort(exc_value)
+            if exc_type is not None:
+                self._abort(exc_type, exc_value, traceback)
                 return
 
             # It also stays in its atomic block if that check or the deferred SQL fails. After a
@@ -42,14 +42,19 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
             try:
                 super().__exit__(None, None, None)
             except BaseException as error:
-                self._abort(error)
+                self._abort(type(error), error, error.__traceback__)
                 raise
 
-    def _abort(self, error: BaseException) -> None:
+    def _abort(
+        self,
+        exc_type: type[BaseException],
+        exc_value: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
         """Roll back, unless a failed commit has done that, and enforce foreign keys again."""
         wrapper: Any = self.connection
         if self.atomic_migration and self.atomic in wrapper.atomic_blocks:
-            self.atomic.__exit__(type(error), error, error.__traceback__)
+            self.atomic.__exit__(exc_type, exc_value, traceback)
 
         try:
             wrapper.enable_constraint_checking()

@@ -74,4 +74,10 @@ for last in (lose_session, defer_endless):
     assert value(default, "PRAGMA foreign_keys") == 1
     assert value(default, "SELECT count(*) FROM t") == 2
 
+# A program that ends the editor itself may name only the class of its error.
+editor = default.schema_editor().__enter__()
+editor.execute("DELETE FROM t")
+editor.__exit__(RuntimeError, None, None)
+assert value(default, "SELECT count(*) FROM t") == 2
+
 connections.close_all()
