@@ -20,7 +20,7 @@ pub fn release_free_memory() {
 /// Lets the threads share at most so many heaps. Call this before most threads exist.
 ///
 /// glibc makes up to eight heaps for each CPU. Each keeps up to 4 MiB of free memory at its end,
-/// which [`release_free_memory`] does not return. That is two thirds of a limit of 96 MiB.
+/// which [`release_free_memory`] does not return. That is up to 64 MiB on 2 CPUs.
 pub fn limit_heaps(count: u64) {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     if count >= 8 * cpus as u64 {

@@ -1,7 +1,7 @@
 //! Changes of a whole database: it is dropped, or gets the pages of another one or of a file.
 //!
-//! Each is one entry, so clients see the old database or the new one. Its author holds the write
-//! lock from a committed tip until the outcome.
+//! Each takes effect with one entry, so clients see the old database or the new one. Its author
+//! holds the write lock from a committed tip until the outcome.
 
 use std::io;
 use std::sync::Arc;
@@ -266,6 +266,7 @@ impl Exclusive {
     pub(crate) fn finish_reference(&self, reference: &Commit) -> Result<(), Error> {
         reference.wait()?;
 
+        // The change has taken effect, so a failure of this entry is no error of the caller's.
         if let Some(commit) = self.repeat_first_page() {
             let _ = commit.wait();
         }
