@@ -184,14 +184,22 @@ def test_clean_stop_leaves_no_mark_and_no_differences(
 
 
 def store_balance(conn, node, until):
-    """Bring a table with one row into the page file of a node."""
+    """Bring a table with one row into both checkpoints of a node. No third one is due then."""
     conn.execute("CREATE TABLE t AS SELECT 'the balance' AS name, 1000 AS n")
-    conn.execute("CREATE TABLE large AS SELECT randomblob(3000000) AS v")
+    conn.execute("CREATE TABLE large AS SELECT NULL AS v")
 
-    # The move to the page file takes two checkpoints, and the second one needs another entry.
+    # Only a node that has a snapshot of format 1 must make two checkpoints to move its data.
+    def has_snapshot():
+        conn.execute("UPDATE large SET v = randomblob(400000)")
+        return snapshot_indexes(node)
+
+    (in_memory,) = until(has_snapshot)
+    conn.execute("UPDATE large SET v = randomblob(3000000)")
+
+    # The second checkpoint needs another entry.
     def has_moved():
         conn.execute("PRAGMA user_version = 1")
-        return len(snapshot_indexes(node)) == 2
+        return sum(index > in_memory for index in snapshot_indexes(node)) == 2
 
     until(has_moved)
 
