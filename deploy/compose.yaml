@@ -5,6 +5,7 @@
 #
 # Clients connect to the address that the leader advertises, so it must be the same for the nodes
 # and for the host. That is why the nodes share one network, whose ports the host publishes.
+# Another service in this file reaches the nodes with `network_mode: service:network`.
 name: dqlite
 
 x-node: &node

@@ -3,6 +3,19 @@
 #   dqlite secret new secret
 #   kubectl create secret generic dqlite --from-file=secret
 #   kubectl apply -f kubernetes.yaml
+#
+# These events need no operator:
+#
+# - At the first start, dqlite-0 bootstraps once the first three pods, and all others behind the
+#   service, report that they have no cluster.
+# - Members are known by name, so pods can get new IP addresses.
+# - In a rolling restart, a pod hands over its leadership and its vote. The restarted pod is ready
+#   once the leader has reached it.
+# - dqlite-3 and higher pods leave the cluster whenever they stop.
+# - A pod without its volume replaces its former member. A removed pod that returns joins with a
+#   new id.
+#
+# For five voters, list five pods in DQLITE_NODE_CLUSTER, and set DQLITE_NODE_VOTERS.
 apiVersion: v1
 kind: Service
 metadata:

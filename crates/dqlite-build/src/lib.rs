@@ -10,13 +10,16 @@
 //! 3. The cache, `dqlite/packages` in `XDG_CACHE_HOME` or `~/.cache`.
 //! 4. The mirror `DQLITE_DEBIAN_MIRROR`, or else Debian's mirrors in apt's configuration, and then
 //!    the default mirror that the package `python-apt-common` names. Ubuntu has that package too.
+//!    If it is not installed, the build downloads it with apt.
 //!
 //! If the mirrors have dropped a locked version, the build takes the current one of the same series
-//! and prints a warning. apt then checks Debian's signature in place of the lock file.
+//! from Debian sid, and prints a warning. That needs apt, which then checks Debian's signature in
+//! place of the lock file, and only against `debian-archive-keyring`.
 //!
 //! Such a package, like a static library of the user, is *unpinned*. A node calls private functions
 //! of libdqlite, and the linker does not notice if their signatures change. So wheels and images
-//! are built with `DQLITE_PINNED_ONLY`, which refuses unpinned libraries.
+//! are built with `DQLITE_PINNED_ONLY`, which refuses unpinned libraries, also one that an earlier
+//! build has left.
 
 mod deb;
 mod lock;

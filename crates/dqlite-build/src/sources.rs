@@ -1,5 +1,9 @@
 //! The id of a build: a hash of the sources of the executable.
 //!
+//! The hash covers the executable's crates, `Cargo.toml` and `Cargo.lock`. So it is the same for
+//! every copy of a commit, on every platform and compiler, and changes with an uncommitted edit.
+//! The packaged crate `dqlite-cli` has an id of its own.
+//!
 //! The id does not come from git. A source distribution has no commit, two edited checkouts of one
 //! commit differ, and a commit that changes no source should compile nothing.
 

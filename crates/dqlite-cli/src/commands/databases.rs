@@ -44,7 +44,7 @@ pub(crate) struct CopyDatabase {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  dqlite drop localhost:9001 trial --force")]
 pub(crate) struct DropDatabase {
-    /// The cluster and the database.
+    /// The cluster and the database. The name is never taken from a profile or the environment.
     #[arg(value_name = "[TARGET] DATABASE", num_args = 1..=2, required = true)]
     words: Vec<String>,
     /// Do not ask for confirmation.

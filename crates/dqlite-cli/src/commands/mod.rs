@@ -97,6 +97,8 @@ pub(crate) enum Command {
     Restore(Restore),
     Archive(ArchiveCommand),
     /// Create, show and check certificates.
+    ///
+    /// The exit status is 1 if the reader of the output closes the pipe.
     #[command(subcommand)]
     Tls(Tls),
     /// Create the secret of a cluster, and issue, show or revoke limited credentials.

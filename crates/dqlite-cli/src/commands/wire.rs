@@ -13,6 +13,8 @@ use crate::cli::failure::{Context as _, Result};
 #[derive(Debug, Subcommand)]
 pub(crate) enum Wire {
     /// Print a capture of one direction of a connection, message by message.
+    ///
+    /// The exit status is 0 if the reader of the output closes the pipe.
     Decode(Decode),
 }
 

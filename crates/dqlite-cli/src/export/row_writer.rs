@@ -13,9 +13,10 @@ use crate::format::{self, Delimiters, Format, Mode, Record, Style, formulas};
 /// The formats of exported files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ExportFormat {
-    /// Comma-separated values, for spreadsheets.
+    /// Comma-separated values, for spreadsheets. Text that looks like a number is quoted.
     Csv,
-    /// Values separated by tabs.
+    /// Values separated by tabs. Tabs, line breaks and backslashes are escaped. Only empty strings
+    /// and text that starts with a quote are quoted.
     Tsv,
     /// A JSON object per line.
     Jsonl,

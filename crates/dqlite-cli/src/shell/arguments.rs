@@ -31,7 +31,8 @@ pub(crate) struct ShellArgs {
     /// The cluster, the database, and a statement to run instead of an interactive shell.
     ///
     /// The cluster is a URL, a list of HOST:PORT, a cluster.yaml, the data directory of a node, or
-    /// @NAME for a profile of the configuration file.
+    /// @NAME for a profile of the configuration file. A single argument without `:`, `/` or `,` is
+    /// a database name, so paths need a slash.
     #[arg(value_names = ["TARGET", "DATABASE", "COMMAND"], num_args = 0..=3)]
     words: Vec<String>,
     /// Run this statement or dot command. Can be repeated.
@@ -53,6 +54,8 @@ pub(crate) struct ShellArgs {
     #[arg(long, value_name = "TEXT")]
     pub(crate) null: Option<String>,
     /// A value for the parameter :NAME of statements. Can be repeated.
+    ///
+    /// Numbers, `NULL`, `'text'` and `x'00'` are SQL literals, and anything else is a string.
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = parameter)]
     pub(crate) param: Vec<(String, String)>,
     /// Continue after an error. The exit status still reports it.

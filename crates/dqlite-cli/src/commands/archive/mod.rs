@@ -44,6 +44,9 @@ pub(crate) struct ArchiveCommand {
 #[derive(Debug, clap::Subcommand)]
 enum Action {
     /// Show the databases and the times that can be restored, and the gaps.
+    ///
+    /// The exit status is 2 for a missing or corrupt file, but only `verify` finds a corrupt file
+    /// in `pages`. Neither command can notice that the oldest or newest files are missing.
     List(Inspect),
     /// Read and check every file, and restore and check the newest state of each database.
     Verify(Inspect),

@@ -31,6 +31,7 @@ pub(crate) enum NodeCommand {
     Serve(Serve),
     Play(Play),
     /// Run a node for the application that starts this process.
+    // Its exit statuses are its own; `dqlite-control/src/exit.rs` lists them.
     Node(Node),
     /// Supervise the node that several workers share. The first worker starts this command.
     #[command(hide = true)]

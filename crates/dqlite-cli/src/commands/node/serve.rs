@@ -14,10 +14,14 @@ use crate::service::{self, OptionSources};
 /// Run a node as a service, without an application.
 ///
 /// Options come from flags, from variables such as `DQLITE_NODE_DATA_DIR`, and from the file, in
-/// this order.
+/// this order. Secrets have no flag, because other users can see a command line. The option
+/// `start_timeout` defaults to one hour here, and is ten times as long while the node loads its
+/// data.
 ///
 /// SIGTERM stops the node after it has transferred leadership. SIGHUP reloads the configuration
-/// file and the certificates.
+/// file and the certificates. A reload during the start takes effect after it, and reloaded options
+/// survive a crash of the node. But SIGHUP ends a process that has no signal handler yet, as while
+/// Python starts the package's command.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -27,6 +27,9 @@ pub(crate) enum Secret {
     ///
     /// Nodes and clients that have the same secret encrypt their connections and accept nobody
     /// else. Set it as `DQLITE_SECRET`, as the option `secret`, or as `secret_file`.
+    ///
+    /// Each process derives a CA key from the secret (HKDF-SHA256, Ed25519), and issues itself a
+    /// certificate. A node logs a client that has a wrong or missing secret.
     New {
         /// A new file, which only its owner can read.
         #[arg(value_name = "FILE")]
@@ -34,9 +37,17 @@ pub(crate) enum Secret {
     },
     /// Create a limited credential, which a client uses in the place of the secret.
     ///
-    /// A credential never administers the cluster, and does not reveal the secret.
+    /// A credential never administers the cluster, and does not reveal the secret. If the nodes
+    /// have `tls_admin`, it cannot list, dump, back up, archive, copy, restore or drop whole
+    /// databases either.
+    ///
+    /// Warnings begin 14 days before a credential or certificate expires. The client warns when it
+    /// connects, at most once a day: in Python's logger `dqlite`, the `tracing` target `dqlite`, or
+    /// on stderr. Each node that it has used within the last hour has the event
+    /// `credential_expiring`, and `credentials` in its status. `dqlite cluster status` names the
+    /// credential to an administrator, and the cluster stays `healthy`.
     Issue(Credential),
-    /// Print the name, the rights and the expiry of a credential.
+    /// Print the name, the rights, the databases and the expiry of a credential.
     ///
     /// The exit status is 3 if it is not valid today. Only a cluster knows whether it is revoked.
     Show {
@@ -75,7 +86,7 @@ pub(crate) struct Credential {
     /// A database that the credential covers; by default all. Repeat the option for several.
     #[arg(long = "database", value_name = "NAME", value_parser = database)]
     databases: Vec<String>,
-    /// Allow no writes.
+    /// Allow no writes, except to temporary tables. Such a session never takes the write lock.
     #[arg(long)]
     read_only: bool,
     /// How long the credential is valid, such as 12h or 90d; at most 3650d.
