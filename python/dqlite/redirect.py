@@ -1,5 +1,8 @@
 """Sends ``sqlite3.connect`` to a cluster, for libraries that take only the path of a file.
 
+The connections have the defaults, adapters and converters of ``sqlite3``, pass its ``isinstance``
+checks, and keep their PRAGMAs through a failover.
+
 .. rubric:: Differences from a local file
 
 - If a failover loses temporary tables or attached databases, one statement fails and names them.

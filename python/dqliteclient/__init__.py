@@ -1,6 +1,23 @@
 """Drop-in replacement for the package dqlite-client, implemented with `dqlite`.
 
-Each connection and pool belongs to one event loop. Use `dqlite.aio` in new code.
+Each connection and pool belongs to one event loop. Use `dqlite.aio` in new code. Its rows are
+records; pass ``row_factory=dqlite.rows.dict_row`` for dictionaries.
+
+The differences from dqlite-client are:
+
+- The exception classes are those of `dqlite`. So in your own subclasses, ``raw_message`` defaults
+  to the message instead of None.
+- A redirect policy is asked about the leader before each session and each administrative request.
+  If the leader changes during such a request, the request may follow it to another node of the
+  store. The ``policy`` of ``cluster_info`` only selects members, so it may leave out a leader of
+  the store.
+
+These published names are missing:
+
+- in ``dqliteclient.protocol``, the class ``DqliteProtocol``;
+- in ``dqliteclient.sql``, ``blank_literals_and_comments`` and ``is_keyword_boundary``;
+- in ``sqlalchemydqlite``, the modules ``provision`` and ``requirements``, which serve SQLAlchemy's
+  own test suite.
 """
 
 from __future__ import annotations

@@ -1,6 +1,13 @@
 """Drop-in replacement for the package dqlitepy, implemented with `dqlite`.
 
-Use `dqlite.Node` and `dqlite.Client` in new code.
+Use `dqlite.Node` and `dqlite.Client` in new code. The manual's page "Migrating to dqlite" has the
+main differences from dqlitepy. The small ones are:
+
+- ``exec`` and ``query`` take parameters as a second argument.
+- ``DQLITEPY_BYPASS_STOP`` is unnecessary.
+- ``Client.add`` changes nothing unless the node is reachable.
+- ``dqlitepy.sqlalchemy.JSON`` declares its columns as ``JSON`` instead of ``TEXT``.
+- The dialect has no class method ``DQLiteDialect.dbapi``; call ``import_dbapi``.
 """
 
 from __future__ import annotations

@@ -22,6 +22,13 @@ differently:
 - Defaults of ``timeout`` and ``max_total_rows``. There: 10 s, 10,000,000. Here: 60 s, no limit.
 - ``max_continuation_frames``, ``close_timeout``, ``trust_server_heartbeat``, ``check_same_thread``.
   There: apply. Here: ignored.
+
+The default ``session_mode`` is ``immediate`` there, and ``auto`` here, which can lose updates. So
+an engine logs one warning if it names neither a session mode nor an isolation level.
+``DQLITE_SESSION_MODE`` gives the default mode in both packages.
+
+``max_total_rows`` and ``max_message_size`` are other names of ``max_rows`` and ``max_frame_bytes``.
+The latter must be at least 4096.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@
 //!
 //! A cluster is healthy if it has just committed an entry, and all members answer, have stored that
 //! entry and report no problem. Only the surveyor does I/O.
+//!
+//! A limited credential gets the same verdict, without the names of sessions, databases and paths.
 
 mod credentials;
 mod diagnosis;

@@ -3,7 +3,8 @@
 use dqlite_proto::activity::{SessionInfo, StatementInfo};
 use serde_json::{Value, json};
 
-/// A session. Times are seconds.
+/// A session: a client connection that has opened a database, or that dumps, copies, restores or
+/// archives. Times are seconds.
 pub fn describe_session(session: &SessionInfo) -> Value {
     json!({
         "id": session.id,

@@ -12,6 +12,35 @@
 //! the request again. So such a status always means that nothing has run, and a lost transaction is
 //! an error inside a 200. `stream` has the rules for transactions, and `summary` those for a
 //! request whose answer is lost.
+//!
+//! # Details for authors of clients
+//!
+//! The manual's page "SQL over HTTP" has the errors and the limits.
+//!
+//! - Integers are strings, so they keep their 64 bits.
+//! - A result has the rowid 0 as null. As in SQLite, an upsert that updates, or an insert into a
+//!   table without rowid, repeats the last rowid of its own stream.
+//! - In a batch, the condition `error` also holds for a skipped step, as in Turso's protocol.
+//! - `ROLLBACK` always succeeds as text. A lost stream no longer has its stored SQL.
+//! - A script (`sequence`) counts as one step for the limit of a body. If it fails before its
+//!   `BEGIN`, that counts as a failed `BEGIN`. If it is cut off after a commit, it gets
+//!   `DQLITE_OUTCOME_UNKNOWN`, and the message says at which statement.
+//! - A request that closes its stream is refused if it only begins a transaction, begins with a
+//!   savepoint and has no `RELEASE`, `COMMIT` or `ROLLBACK`, or has only PRAGMAs that switch
+//!   foreign keys off. Its client would believe that this state lasts. For the same reason,
+//!   `get_autocommit` is true just before `close`.
+//! - In a transaction, a malformed or oversized body gets its error with status 200, and its baton
+//!   stays valid.
+//! - `dqlite sessions` shows the address and the credential of a stream's client, and
+//!   `dqlite statements` counts its statements. `dqlite kill` also ends the rest of the request. A
+//!   running statement fails with `SQLITE_INTERRUPT`, and what a script has committed before stays.
+//!
+//! A cursor with more than 64 KiB of results sends its baton before its batch has ended. If the
+//! batch leaves no state, that baton does not expire. A new leader does not know it, though, nor
+//! does one that has dropped it to make room for other streams. The next request then fails with
+//! `DQLITE_SESSION_LOST`. If the batch had `BEGIN` or `COMMIT`, statements fail until `ROLLBACK`,
+//! although its commit stands. A long cursor that a follower cannot finish gets
+//! `DQLITE_OUTCOME_UNKNOWN`, and its transaction may still be open.
 
 #![forbid(unsafe_code)]
 

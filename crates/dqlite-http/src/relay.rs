@@ -3,6 +3,9 @@
 //! The reply to a PIPELINE is ROWS. Each message has one row: the HTTP status, and a part of the
 //! body. A request may be sent again only after the status [`REFUSED`] or [`NO_PLACE`], whose body
 //! is the reason. A FAILURE proves nothing: a node also sends one when it closes a connection.
+//!
+//! The leader takes twice `max_connections` links, or fewer if it lacks descriptors, but at
+//! least 16. They take no place of a client or an operator, and close after [`IDLE_TIMEOUT`].
 
 use std::fmt::Display;
 use std::io;

@@ -1,10 +1,14 @@
 //! The [sqlx](https://docs.rs/sqlx) driver for dqlite.
 //!
 //! A program for `sqlx::Sqlite` uses [`Dqlite`] and [`DqlitePool`] instead. Values are stored as
-//! sqlx's own SQLite driver stores them. The `query!` macros are not supported.
+//! sqlx's own SQLite driver stores them. The `query!` macros are not supported. sqlx derives `Type`
+//! for an enum without `repr` only for its own drivers; use `sqlx::types::Text` instead.
 //!
 //! After a failover, a connection repeats a statement if it has not taken effect and is outside of
 //! a transaction. For any other error, [`outcome`] tells whether the statement has taken effect.
+//!
+//! If a program runs `BEGIN` as SQL and returns the connection without ending the transaction, the
+//! pool closes the connection.
 //!
 //! The tests are in `tests/sqlx`. They link a second SQLite, which one workspace cannot.
 

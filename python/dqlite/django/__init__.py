@@ -14,9 +14,39 @@
 Without HOST the address of the cluster comes from the environment (``DQLITE_URL``,
 ``DQLITE_HOSTS``). OPTIONS accepts the options of `dqlite.connect` and ``transaction_mode``. Its
 default is ``"IMMEDIATE"``: `atomic` takes the write lock at its beginning, so nobody changes what
-the block has read.
+the block has read. ``manage.py dbshell`` passes the arguments after ``--`` to the shell.
+
+.. rubric:: Transactions
+
+Django's own blocks take the lock at the start in each mode, unless they are inside another block.
+So ``get_or_create()``, ``delete()``, ``add()``, sessions and the admin have no conflicts. With
+``"CONCURRENT"``, the leader learns locks by the first query of a block. With ``ATOMIC_REQUESTS``,
+that query often loads the session, so all views can wait for the same learned lock.
+
+The outermost ``atomic()`` raises a caught error that has ended its transaction as
+``OperationalError``, unless the block has called ``set_rollback(True)``. Django's database cache
+catches such errors.
+
+In autocommit mode, ``select_for_update()`` is a plain read. After ``set_autocommit(False)`` it
+takes the write lock, unless the transaction is deferred. In every mode, a transaction is deferred
+if it begins with a savepoint, as an ``atomic()`` does that comes first after
+``set_autocommit(False)`` or a commit.
+
+As on SQLite, ``set_autocommit(True)`` commits an open transaction, also one whose ``commit()`` has
+timed out. After a conflict or a failover, it raises until the program has called ``rollback()``.
+Only then can the middleware retry the request.
+
+.. rubric:: Queries and schemas
 
 Django's SQLite backend registers Python functions with SQLite. This backend uses plain SQL for
 dates, durations, padding and similar functions. REGEXP lookups, hashes, standard deviation and
 variance are built into nodes; upstream servers lack them, and NotSupportedError is raised.
+
+- In ``db_default``, ``GeneratedField``, indexes and constraints, the nodes' built-in functions do
+  time zone conversion, date arithmetic, ``LPad``, ``RPad``, ``Repeat`` and ``Reverse``.
+- Time zones work for the years 1 to 9999. If a node lacks a zone, queries use Python's.
+- ``UUID7`` uses the leader's clock, is unordered within a millisecond, and takes no ``shift``.
+- Bulk operations use 999 parameters per statement.
+- A migration has no default ``timeout``, also in ``RunPython`` and ``RunSQL``. If it fails, it
+  raises its first error.
 """

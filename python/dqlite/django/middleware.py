@@ -7,7 +7,7 @@
 
 The transactions of the next run take the write lock at the start. If several aliases have the same
 ``NAME``, that applies only to those that have tried to write in the request. A connection that
-cannot write takes no lock.
+cannot write takes no lock. Each retry is logged to ``dqlite.django`` at level ``INFO``.
 
 A request never runs again once it has:
 
@@ -24,13 +24,17 @@ A request never runs again once it has:
 Its later transactions take the lock at the start instead, by the same rule, but one that is open
 already can still have a conflict. Errors of streamed responses are not retried.
 
+Later middleware sees a failed run as a response with status 500. A write at that point prevents
+the retry, and ``dqlite.django`` logs a warning.
+
 A task or thread can outlive a failed run, as with ``asyncio.gather``. Once the retry is decided,
 its statements and commits through Django raise ``OperationalError``. A write that is already on its
 way, an enqueued task and a call of the driver's connection are not stopped, and can repeat. So wait
 for all tasks before the view ends.
 
 Under WSGI, the middleware keeps a copy of what the view reads of the body. Above
-``FILE_UPLOAD_MAX_MEMORY_SIZE``, that copy is a temporary file.
+``FILE_UPLOAD_MAX_MEMORY_SIZE``, that copy is a temporary file. The middleware is synchronous, so
+under ASGI each request takes a thread.
 """
 
 from __future__ import annotations

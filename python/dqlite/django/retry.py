@@ -51,7 +51,9 @@ def run_atomic(
     It cannot be called inside another atomic block, which would have to be repeated as a whole.
 
     The result is returned only after a commit, unless `work` has called ``set_rollback(True)``. An
-    error that has ended the transaction counts even if `work` has caught it.
+    error that has ended the transaction counts even if `work` has caught it. If `work` catches the
+    IntegrityError of a ``save()`` without an inner ``atomic()``, Django rolls back, and this
+    function raises TransactionManagementError.
 
     If the connection breaks during the COMMIT, the transaction may have taken effect. With a
     `token`, which must be unique for the intended effect (see `dqlite.new_token`), that is checked

@@ -12,7 +12,41 @@ declares Date, DateTime and Boolean columns as ``DATE_CHAR``, ``DATETIME_CHAR`` 
 A transaction begins with the first write, as with ``sqlite3``. Reads before it are not part of it.
 With ``isolation_level="SERIALIZABLE"`` they are. A session that reads a row in order to change it
 can also lock first, with ``with_for_update()``, or use `run_transaction`, which retries the work
-after a failover.
+after a failover. An engine survives a fork, and several ``asyncio.run()`` calls.
+
+.. rubric:: Transactions
+
+``isolation_level`` is set in ``create_engine`` or in execution options. The recipes in SQLAlchemy's
+SQLite documentation work too: ``connect_args={"autocommit": False}``, or ``isolation_level = None``
+on the driver with ``BEGIN`` in a ``begin`` event. `run_transaction` and the execution option
+``dqlite_session_mode`` override the ``session_mode`` of the URL.
+
+``with_for_update()``, which ``sqlite://`` ignores, takes the write lock. It takes none inside an
+open deferred transaction: after a read with ``SERIALIZABLE`` or ``session_mode=deferred``, and
+after a ``begin_nested()`` that has begun the transaction.
+
+After a failover, a ``Connection`` gets its isolation level and session mode back with its next
+statement. A raw cursor before that lacks them.
+
+The connection of an Alembic migration has no default timeout until it returns to its pool. A failed
+batch raises its first error.
+
+.. rubric:: Caught errors
+
+If the program catches an error that has ended the transaction, the commit raises that error again,
+also after ``begin_nested()``. If the error came from a flush, ``commit()`` and the end of
+``with session.begin()`` raise ``PendingRollbackError``, which quotes it. `run_transaction` retries
+in both cases, if the error allows it.
+
+A failed flush rolls back by itself, as on any database. If its error is caught, the commit has
+nothing to commit, and **raises nothing**, in these cases:
+
+- The session has joined a transaction that you end with ``connection.commit()``.
+- The session has ``join_transaction_mode="control_fully"``.
+- The engine is ``sqlite://`` on a path of ``redirect_sqlite3``.
+
+The same holds if an error leaves the ``begin()`` block of a joined session, unless the session has
+``join_transaction_mode="create_savepoint"``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
 //! Counts the jobs in the queues of this node's databases, for the console and the metrics.
+//!
+//! The node counts them every 5 s, or less often if that takes more than 2 % of its time.
 
 use std::sync::Arc;
 

@@ -2,6 +2,8 @@
 //!
 //! These facts take requests to all members, and queries. So the node gathers them only while
 //! somebody asks for the page, and a request gets the last result without waiting.
+//!
+//! Sessions are listed with the busy ones first, and the page names the members that do not answer.
 
 mod coordination;
 mod sessions;
