@@ -67,6 +67,8 @@ class Node(NodeProperties):
     order. A crashed process is restarted. The node ends when this process ends, for whatever
     reason. Threads may share a node, and processes may with ``shared=True``.
 
+    A worker of a shared node adds its names to ``tls_revoked``, also those that it had when it
+    stopped, and takes none away. A supervisor of version 0.1.0 refuses a worker with other names.
     """
 
     def __init__(

@@ -22,7 +22,8 @@ const PAUSE: Duration = Duration::from_hours(24);
 const PAUSE_AFTER_DAMAGE: Duration = Duration::from_mins(10);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A check that a transfer has requested takes so many steps, which read 128 MiB.
+/// A check that a transfer has requested takes so many steps, which read 128 MiB behind the
+/// unreadable page. A transfer to an upstream or older node requests none.
 const REQUESTED_STEPS: u32 = 128;
 /// A step waits about a minute for the page file. The error may never pass.
 const MAX_REPEATS: u32 = 300;

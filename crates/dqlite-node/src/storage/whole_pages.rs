@@ -3,6 +3,9 @@
 //! A node does this when it stops, and `dqlite convert` after a crash, so that older versions open
 //! the directory. A leader does it in memory, for a member that takes no differences.
 //!
+//! A stop has `stop_timeout` for it, or 3 s if the application has ended. If the rewrite fails, or
+//! the node stops during its start, the directory keeps the mark of format 3.
+//!
 //! All three apply the log to a store of their own, because readers can see the node's store. A
 //! leader begins with its present states. A rewrite begins with the snapshot on the disk, because
 //! the node's store may have entries that the disk lacks.

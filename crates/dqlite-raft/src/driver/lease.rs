@@ -29,6 +29,9 @@
 //!    clock. So the lease also ends if raft's thread hangs, or the machine is suspended.
 //! 5. **A follower cannot forget a promise.** After a restart it assumes the longest one.
 //!
+//! A promise lasts 2.25 times `network_latency_ms`, or four round trips if that is longer, up to an
+//! election timeout.
+//!
 //! A successor that the leader has chosen need not wait for the promises. The leader ends its lease
 //! before it hands over; rule 24 covers a transfer that fails. Writes and barriers need no lease,
 //! because a deposed leader commits nothing.

@@ -1,4 +1,8 @@
 //! The damaged blocks that wait for a repair, in bounded memory. PURE.
+//!
+//! The list has up to 32 MiB of blocks, and keeps 16 MiB from one round of repairs to the next.
+//! Once it has forgotten a block, the node checks all pages without a pause. Its damaged databases
+//! count as such until a check has found less.
 
 use std::collections::BTreeSet;
 use std::mem;

@@ -1,4 +1,6 @@
 //! Admits a transaction or a draft if it fits on the disks, and lets it wait for room.
+//!
+//! Upstream nodes and earlier versions do not report their space.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;

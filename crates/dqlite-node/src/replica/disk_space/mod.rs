@@ -8,7 +8,15 @@
 //!    the disk. It is removed when a write has failed for lack of space, and not earlier, because
 //!    that program would take the space.
 //! 3. While space is short, snapshots come early, and the node gives up its *fallback*: the older
-//!    snapshot and the log behind the newest one.
+//!    snapshot and the log behind the newest one. It also does so if that log would exceed
+//!    `snapshot_trailing` or twice its usual size.
+//!
+//! The reserve file usually has 12 to 52 MiB, and 150 MiB or more if commits change many different
+//! pages. It grows five times a second, so a large entry or a burst of updates can exceed it for a
+//! moment. An entry that is already committed can take its space.
+//!
+//! A sweep frees dropped data only after snapshots, and those need entries. So in an idle cluster,
+//! a slow follower may return the space of a drop only after two more commits.
 
 mod admission;
 mod files;

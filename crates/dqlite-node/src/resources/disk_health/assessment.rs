@@ -2,6 +2,7 @@
 //!
 //! A write that takes long does not prove a stall. The write may be large, or raft's thread may be
 //! too busy to notice its end. So another thread then tests the disk with a small write.
+//! A node that does not write notices no stall.
 
 use std::fmt;
 use std::time::{Duration, Instant};
