@@ -83,8 +83,8 @@ class Connection(SharedConnection[BlockingExecutor]):
 
     .. rubric:: Signal handlers, finalizers and callbacks
 
-    Signal handlers and ``__del__`` also run in the middle of a call. That call cannot finish
-    before the handler returns. So in the handler:
+    Signal handlers and ``__del__`` also run in the middle of a call, so that Ctrl-C works. That
+    call cannot finish before the handler returns. So in the handler:
 
     - A statement on the same connection, or the end of its transaction, raises
       ``InterfaceError`` at once. If the handler catches it, the interrupted call and its
@@ -278,7 +278,8 @@ class Connection(SharedConnection[BlockingExecutor]):
 
         An error has the number of the statement in `.index` (from 0) and its line in `.line`.
         Earlier statements stay in effect. With `LEGACY_TRANSACTION_CONTROL`, an open transaction is
-        committed first. `timeout` limits each statement.
+        committed first. `timeout` limits each statement. Other users of a shared connection can run
+        their statements in between.
         """
         finish(run_script(self._core, script, timeout, self._implicit(), self.count_changes))
         return self.cursor()
@@ -301,6 +302,13 @@ class Connection(SharedConnection[BlockingExecutor]):
         All statements take effect or none. An error has the number of the statement in `.index`,
         and its outcome is that of a single write. Our nodes get all statements at once, so that
         this takes one round trip. Inside a transaction, the statements become part of it.
+
+        The client sends the statements one by one, with the same results, if:
+
+        - a statement fails, contains ``OR ROLLBACK``, needs a function of the client, or is not an
+          INSERT, REPLACE, UPDATE, DELETE, SELECT or VALUES;
+        - no statement writes, or the returned rows exceed 1 MiB;
+        - SQL and parameters together exceed 64 KiB.
         """
         results = finish(batch.execute_batch(self._core, statements, timeout, self._implicit()))
         self._total_changes += sum(max(result.rowcount, 0) for result in results)
@@ -480,7 +488,7 @@ class Connection(SharedConnection[BlockingExecutor]):
 
         Later reads see the commits up to there, also those of connections from
         `with_consistency`. StatementTimeoutError if the node lags, ProgrammingError if the text is
-        no position.
+        no position. A wrong position has no other effect.
         """
         finish(watch.wait_for_position(self._core, position, timeout))
 
@@ -498,7 +506,7 @@ class Connection(SharedConnection[BlockingExecutor]):
         """Make the leader record the changes of a table from now on, whichever client makes them.
 
         Nothing happens if it does so already. NotSupportedError on upstream servers and older
-        nodes.
+        nodes. Row counts and ``last_insert_rowid()`` ignore the feed's own writes.
         """
         finish(changes.track(self._core, table, self._implicit()))
 
@@ -507,7 +515,10 @@ class Connection(SharedConnection[BlockingExecutor]):
         finish(changes.untrack(self._core, table, self._implicit()))
 
     def set_change_retention(self, size: int) -> None:
-        """Set how many bytes of the newest changes the database keeps; 64 MiB by default."""
+        """Set how many bytes of the newest changes the database keeps; 64 MiB by default.
+
+        The feed can exceed that by a 64th, plus two transactions.
+        """
         finish(changes.retain(self._core, size, self._implicit()))
 
     def change_cursor(self) -> str:
@@ -535,7 +546,8 @@ class Connection(SharedConnection[BlockingExecutor]):
                     conn.execute("DELETE FROM sessions WHERE expired")
 
         The lease is renewed in the background. If the renewals stop, a waiter takes it over after
-        `ttl` seconds. A wait of more than `timeout` seconds raises StatementTimeoutError.
+        `ttl` seconds. A wait of more than `timeout` seconds raises StatementTimeoutError, but the
+        call waits at least 1 s for the write lock.
         """
         return Lease(self, LeaseCore(self._companions(), name, ttl), timeout)
 

@@ -381,7 +381,10 @@ class ClusterPolicyError(ClusterError):
 
 
 class BusyError(OperationalError):
-    """The wait for the write lock timed out, or a transaction had read stale data."""
+    """The wait for the write lock timed out, or a transaction had read stale data.
+
+    After a wait, a note in ``__notes__`` describes the session that holds the lock.
+    """
 
     outcome = Outcome.REFUSED
     retry: Retry = "here"
@@ -394,7 +397,10 @@ class LeaseLostError(OperationalError):
 
 
 class PoisonStatementError(OperationalError):
-    """Two sessions in a row were lost during this statement; it was not sent again."""
+    """Two sessions in a row were lost during this statement; it was not sent again.
+
+    No server has answered it in between, so it may crash servers. The client rejects it for 10 s.
+    """
 
     outcome = Outcome.NOT_SENT
 
@@ -415,7 +421,12 @@ class LeadershipLostError(OutcomeUnknownError):
 
 
 class StatementTimeoutError(OutcomeUnknownError, _TimeoutError):
-    """The timeout has passed. `outcome` tells whether the statement may have taken effect."""
+    """The timeout has passed. `outcome` tells whether the statement may have taken effect.
+
+    To learn that, the client waits a little longer for the node's answer: 5 s for a COMMIT, and
+    0.2 s for most statements. A write outside a transaction gets a tenth of the time that it has
+    run, within these bounds.
+    """
 
 
 class AmbiguousCommitError(OutcomeUnknownError):

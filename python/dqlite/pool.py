@@ -180,7 +180,11 @@ class ConnectionPool(SharedPool[Lender]):
     def execute(
         self, sql: str, params: Params | Any = (), /, *more: Any, timeout: Timeout = ...
     ) -> Cursor:
-        """Call `Connection.execute` on a connection of the pool; the cursor has all rows."""
+        """Call `Connection.execute` on a connection of the pool; the cursor has all rows.
+
+        It gives Arrow data only if the result fits one message, and otherwise raises
+        NotSupportedError; use a connection from `acquire`. ``bulk_load`` takes one of any size.
+        """
         connection = self._lender.lend(self, self._acquire_timeout)
         with connection:
             return connection.execute_whole(sql, (params, *more), timeout)

@@ -26,6 +26,38 @@ class Transaction:
     If the connection has a transaction open, the block is a savepoint in it, even if another thread
     has begun it. The end of the block then commits nothing: its changes are committed or rolled
     back with that transaction.
+
+    .. rubric:: Conflicts of deferred transactions
+
+    At the first write, the node repeats the queries if a page that they have read has changed.
+    After a conflict, the transaction keeps its snapshot until it is rolled back. Any change to such
+    a page is a conflict if:
+
+    - the transaction has run more than 1,000 statements, 256 KiB of SQL and parameters, 16 MiB of
+      results, 1 s of work or a million SQLite instructions;
+    - it has run a failed statement, an ``EXPLAIN`` or a ``PRAGMA`` that returns rows;
+    - one of its results depends on ``random()``, the time, or a function of the client.
+
+    A transaction that has changed a temporary table conflicts with any other commit.
+
+    .. rubric:: Rare cases of concurrent transactions
+
+    - The transaction takes the write lock early at the limits in the first item above, and at
+      16 MiB of changed pages. It also does so at a large write while the changed pages of all
+      concurrent transactions take an eighth of ``memory_limit_bytes``. Both limits on pages include
+      the growth of SQLite's page cache beyond 512 KiB. Beyond them, a timeout of the lock rolls the
+      transaction back.
+    - The node cannot repeat a query that calls a function of the client. If the transaction reads a
+      row that way and then updates it, any change to a row on the same page is a conflict.
+      Replacing a function or collation that the transaction has used can cause a conflict too.
+    - ``Queue.put`` has no conflict, unless it has a ``key``, and another client adds, starts or
+      ends a job with that key meanwhile.
+    - In a table that has the largest possible rowid, SQLite chooses ids at random. If a trigger
+      inserts there and the transaction reads that id, even a lone client has a conflict.
+    - Reservations of rowids know a table by its name. So ``AUTOINCREMENT`` can repeat the id of a
+      row that was inserted and deleted meanwhile, while the table had another name.
+    - If another client has committed meanwhile, a trigger can see ``changes()`` as 0 in the first
+      write of a transaction that cannot run again. The same holds for a deferred transaction.
     """
 
     def __init__(

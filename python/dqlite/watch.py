@@ -16,6 +16,9 @@ class Watch(LiveQuery):
     Results are committed states, and never go back in time. The query runs only while a call
     waits, so a slow reader gets the newest result. It has a connection of its own, and reconnects
     by itself. After an error or a cancelled call, the next call continues.
+
+    A call raises an error if the query fails, or if no node is found within ``connect_timeout``. An
+    idle watch exchanges a message every 5 s, and notices a frozen node within 7 s.
     """
 
     def next(self, timeout: float | None = None) -> list[Any] | None:

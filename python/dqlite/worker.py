@@ -25,6 +25,9 @@ def run_worker(
     A job is completed when its handler returns, and its attempt fails when the handler raises.
     After SIGTERM or Ctrl-C, running jobs finish and the call returns; a second signal ends the
     process. With `burst`, the call returns when no job is due. Take the queues from a pool.
+
+    If a handler keeps running after its job was cancelled or has timed out, another thread takes
+    its place. Once 100 such handlers are running, this call raises an exception.
     """
     check_arguments(handlers, concurrency)
     if any(map(inspect.iscoroutinefunction, handlers.values())):

@@ -19,15 +19,18 @@ use crate::discovery::cache::LeaderCache;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Consistency {
-    /// The leader answers. A leader that was replaced and does not know it yet can answer with
-    /// older data.
+    /// The leader answers. Our nodes do so only while they hold the lease, so the read sees every
+    /// acknowledged write unless clocks drift. An upstream leader that was replaced and does not
+    /// know it yet can answer with older data.
     #[default]
     Leader,
     /// The leader answers, after a majority has confirmed that it leads. Each statement sees every
     /// write that was acknowledged before the call, or before its transaction began.
     ///
     /// The confirmation takes one round of replication and no lock. With a server that knows no
-    /// barriers, it is a write to the table `_dqlite_fence`, which is created when needed.
+    /// barriers, it is a write to the table `_dqlite_fence`, which is created when needed. If the
+    /// confirmation fails, the statement has not run. A transaction needs only one confirmation,
+    /// unless it starts with the SQL statement `BEGIN`.
     Linearizable,
     /// Any node answers from its own memory, also without a leader: the one behind a Unix socket if
     /// the configuration has one, else the first that answers. The read sees the writes that were

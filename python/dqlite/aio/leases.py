@@ -34,7 +34,20 @@ class Owner(Protocol):
 
 
 class Lease:
-    """A lease, which is held inside its block; see `Connection.lease`."""
+    """A lease, which is held inside its block; see `Connection.lease`.
+
+    A native thread renews it, and leases with the same ttl share that commit. The thread needs the
+    GIL only for a ``dial_func`` or a ``redirect_policy``.
+
+    .. rubric:: Failures
+
+    - A transaction holds the write lock for longer than the ttl: The node refuses a takeover while
+      renewals wait for the lock, but ``wait_until_lost()`` returns. Against waiters of version 0.1,
+      the holder has a quarter of the ttl after the transaction.
+    - The leader's clock is set back by more than a minute: A call with a short ``timeout`` counts
+      the holder's silence from the time at which it first sees that step.
+    - The holder forks: The parent keeps the lease, and the child cannot release it.
+    """
 
     def __init__(self, owner: Owner, core: LeaseCore, timeout: float | None) -> None:
         """Made by `Connection.lease`; nothing is sent."""

@@ -120,7 +120,11 @@ class Pool(SharedPool[ExecutorPool]):
             return await connection.fetchmany(sql, sets, timeout=timeout)
 
     async def execute(self, sql: str, *args: Any, timeout: Timeout = ...) -> Cursor:
-        """Call `Connection.execute` on a connection of the pool."""
+        """Call `Connection.execute` on a connection of the pool; the cursor has all rows.
+
+        It gives no Arrow data, and raises NotSupportedError; use a connection from `acquire`.
+        ``bulk_load`` takes the cursor all the same.
+        """
         request = (self._result, sql, args, timeout)
         return gathered(await self._lender.run(request, self._acquire_timeout), self._made)
 

@@ -75,6 +75,9 @@ class Queue:
         The job may start after `delay` seconds; those with a higher `priority` start first. While
         another job with the same `key` is waiting or running, nothing is added and None returned.
         With `rerun`, one job is still added beside a running one, and starts after that one.
+
+        `priority` is a 64-bit integer. A delayed or retried job takes a commit beside its claim and
+        its completion, which up to 1,000 jobs share.
         """
         async with self._caller() as caller:
             return await self._core.put(
@@ -84,7 +87,8 @@ class Queue:
     async def get(self, timeout: float | None = None) -> Job | None:
         """Wait for the next job and claim it; return None after `timeout` seconds.
 
-        The wait uses a separate connection, and continues during failovers.
+        The wait uses a separate connection, and continues during failovers. The call can exceed
+        `timeout` during a failover, or by ``busy_timeout``.
         """
         core = await self._core.get(self._owner._own_executor(), timeout)
         return None if core is None else Job(self._owner, core)
@@ -105,6 +109,37 @@ class Queue:
         It fires when the seconds since 1970 in UTC are `offset` after a multiple of `every`. Or it
         follows the expression `cron`, such as ``"0 9 * * MON-FRI"``, in `zone`, by default UTC.
         Its jobs have the `priority` of `put`.
+
+        .. rubric:: Cron expressions
+
+        The fields are the minute (0 to 59), the hour (0 to 23), the day (1 to 31), the month (1 to
+        12, or ``JAN`` to ``DEC``) and the weekday (0 to 7, or ``SUN`` to ``SAT``). A sixth field in
+        front is the second, by default 0. There is no year. Names ignore case. A month without the
+        given day is left out. Each field takes these forms:
+
+        - ``*`` is every value. Day and weekday also take ``?``.
+        - ``1,15`` is a list. Its items can have the other forms.
+        - ``MON-FRI`` is a range. It cannot wrap around as in ``FRI-MON``, but can end with ``SUN``.
+        - ``*/15`` and ``10-40/15`` are every 15th value, from the first of the field or range. The
+          count starts again in each hour, day, week, month or year. ``5/15`` is invalid.
+
+        The day and the weekday have more:
+
+        - ``L`` is the last day of the month, and ``LW`` its last day from Monday to Friday.
+        - ``15W`` is the day from Monday to Friday that is nearest to the 15th, in the same month.
+        - ``MON#2`` is the second Monday of the month; ``#1`` to ``#5`` are valid. ``FRI#L`` and
+          ``5L`` are the last Friday.
+        - If neither day nor weekday is ``*``, it is enough that one of them matches. So
+          ``0 9 */2 * MON`` fires on odd days and on Mondays. With a ``+`` in front of the whole
+          weekday field, both must match.
+
+        ``@yearly`` or ``@annually``, ``@monthly``, ``@weekly``, ``@daily`` or ``@midnight``, and
+        ``@hourly`` fire at the start of their period. A week starts on Sunday.
+
+        If daylight saving time skips a fixed time, the job runs when the gap ends. If a fixed time
+        occurs twice, the job runs at the first. A schedule with ``*``, ``*/N`` or a range with a
+        step above 1 in its second, minute or hour has no fixed time, and also fires in the repeated
+        hour. Lists and other ranges, such as ``0-23`` and ``0-23/1``, are fixed times.
 
         .. rubric:: Changes and missed runs
 
@@ -189,6 +224,8 @@ class Job:
       to an hour, so do not call them while your thread has a transaction open on another
       connection. The job's ``timeout`` keeps running, and a handler's other writes to that database
       fail after ``busy_timeout``.
+    - There is an outage, or the leader's clock jumps: Another worker first marks the claim as
+      overdue, and its owner then has half of ``ttl`` to renew it.
     - A worker is paused or times out inside ``job.transaction()``: The node rolls back, as for a
       lease.
     - A job kills its process: All jobs of that process lose an attempt; see below.
@@ -239,7 +276,8 @@ class Job:
     def is_cancelled(self) -> bool:
         """Whether the job was cancelled or deleted, has timed out, or has gone to another worker.
 
-        Stop working on it then. The next renewal of the claim finds this out.
+        Stop working on it then. The next renewal of the claim finds this out, within a quarter of
+        the ttl.
         """
         return self._core.is_cancelled
 

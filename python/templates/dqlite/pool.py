@@ -271,7 +271,11 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
 
     @async_only
     async def execute(self, sql: str, *args: Any, timeout: Timeout = ...) -> Cursor:
-        """Call `Connection.execute` on a connection of the pool."""
+        """Call `Connection.execute` on a connection of the pool; the cursor has all rows.
+
+        It gives no Arrow data, and raises NotSupportedError; use a connection from `acquire`.
+        ``bulk_load`` takes the cursor all the same.
+        """
         request = (self._result, sql, args, timeout)
         return gathered(await self._lender.run(request, self._acquire_timeout), self._made)
 
@@ -279,7 +283,11 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
     def execute(
         self, sql: str, params: Params | Any = (), /, *more: Any, timeout: Timeout = ...
     ) -> Cursor:
-        """Call `Connection.execute` on a connection of the pool; the cursor has all rows."""
+        """Call `Connection.execute` on a connection of the pool; the cursor has all rows.
+
+        It gives Arrow data only if the result fits one message, and otherwise raises
+        NotSupportedError; use a connection from `acquire`. ``bulk_load`` takes one of any size.
+        """
         connection = self._lender.lend(self, self._acquire_timeout)
         with connection:
             return connection.execute_whole(sql, (params, *more), timeout)

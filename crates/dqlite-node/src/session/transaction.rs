@@ -13,6 +13,9 @@
 //! COMMIT and ROLLBACK lead back to `Idle`. A failure that rolls the transaction back leads to
 //! `Aborted`, unless the failed statement was the COMMIT or ROLLBACK itself. A COMMIT that does not
 //! get the lock in time, or violates a deferred foreign key, leaves the transaction open.
+//!
+//! In `Aborted`, every statement fails, also one that the client had already sent. A new BEGIN ends
+//! that state too; the Python client requires a rollback or a commit first.
 
 use std::mem;
 

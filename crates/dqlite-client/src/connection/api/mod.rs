@@ -48,9 +48,10 @@ pub use watch::Watch;
 /// Every call ends at its deadline: the configured `timeout`, or the time set with
 /// [`within`](Self::within). With tokio, dropping the future also cancels the call. In both cases
 /// nodes of this project end the statement; on other servers it continues to run. At a deadline our
-/// nodes get 200 ms to report the outcome, which the error contains. The rest of the reply is read
-/// before the next call. An open transaction in which a write was cancelled can only be rolled
-/// back.
+/// nodes get 200 ms to report the outcome, which the error contains. A commit gets 5 s, and a write
+/// outside a transaction a tenth of the time that it has run, within these bounds. The rest of the
+/// reply is read before the next call. An open transaction in which a write was cancelled can only
+/// be rolled back.
 ///
 /// # Prepared statements
 ///

@@ -99,7 +99,8 @@ impl Queue {
     }
 
     /// Adds or changes a schedule. It gives one job whenever the time since 1970 in UTC is `offset`
-    /// after a multiple of `every`, however many processes make this call.
+    /// after a multiple of `every`, however many processes make this call. A schedule keeps the
+    /// priority that Python has stored.
     pub fn schedule(
         &self,
         db: &mut impl GenericClient,
@@ -115,7 +116,7 @@ impl Queue {
     }
 
     /// Like [`schedule`](Self::schedule), with a cron expression such as `0 9 * * MON-FRI` in a
-    /// time zone such as `Europe/Berlin`.
+    /// time zone such as `Europe/Berlin`. The syntax is that of Python's `Queue.schedule`.
     pub fn schedule_cron(
         &self,
         db: &mut impl GenericClient,

@@ -1,7 +1,13 @@
 //! Tells the node how the concurrent transactions of one session begin and end.
 //!
 //! [`statement_conflicts`](crate::status::statement_conflicts) decides from that which
-//! transactions take the write lock at their start.
+//! transactions take the write lock at their start. A group is the first statement after the token,
+//! without its values, and needs at least eight conflicts. Each node learns for itself and for each
+//! database, and only for the statements whose totals it keeps.
+//!
+//! A transaction stops waiting for its learned lock if one holder keeps the lock for 250 ms. If
+//! that is a learned lock too, the holder loses it. While the lock changes hands, the wait can last
+//! for `busy_timeout`, or a quarter of `statement_timeout`.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;

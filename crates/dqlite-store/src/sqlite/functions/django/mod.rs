@@ -1,7 +1,18 @@
 //! The functions of dates and times that Django's SQLite backend puts into queries and schemas.
 //!
 //! A value that is no date or time gives NULL, as in SQLite's own functions. Durations are
-//! microseconds.
+//! microseconds. The functions have the prefix `django_`:
+//!
+//! - `date_extract(part, x)`, `time_extract(part, x)` and `datetime_extract(part, x, zone, stored)`
+//!   give a part, named as in Django's `Extract`.
+//! - `date_trunc`, `time_trunc` and `datetime_trunc` take `(period, x, zone, stored)`, and give the
+//!   start of a period, named as in Django's `Trunc`.
+//! - `datetime_cast_date` and `datetime_cast_time` take `(x, zone, stored)`.
+//! - `timestamp_diff(a, b)` and `time_diff(a, b)` give `a` minus `b`.
+//! - `format_dtdelta(operator, a, b)` gives a date plus or minus a duration, or a duration times or
+//!   divided by a number.
+//!
+//! `x` is converted from the time zone `stored` to `zone`, unless `zone` is NULL.
 
 mod calendar;
 mod time_zone;
