@@ -64,6 +64,16 @@ class TransactionAttempts:
         self.deadline = monotonic() + timeout
         """The latest end of all attempts."""
 
+    @property
+    def has_token(self) -> bool:
+        """Whether the transaction must take effect exactly once."""
+        return self._token is not None
+
+    @property
+    def has_unanswered_commit(self) -> bool:
+        """Whether an attempt may have been committed. A used token then counts as its own."""
+        return self._unanswered is not None
+
     def mode(self, wanted: M) -> M:
         """Return the mode of the next attempt. A retry holds the lock, so it has no conflict."""
         return cast("M", "immediate") if wanted == "concurrent" and self.is_retry else wanted
@@ -115,7 +125,7 @@ class TransactionAttempts:
 
     def result_of_used_token(self, result: Any) -> Any:
         """Return `result` if an attempt of this call has used the token, else ``if_applied``."""
-        if self._unanswered is not None:
+        if self.has_unanswered_commit:
             return result
         if self._if_applied is not UNSET:
             return self._if_applied

@@ -49,6 +49,7 @@ def run_atomic(
     `transaction.on_commit` for those. It runs again if the database was locked or the leader was
     lost before the COMMIT: at most `attempts` times, with no new attempt after `timeout` seconds.
     It cannot be called inside another atomic block, which would have to be repeated as a whole.
+    With autocommit off, it becomes a part of an open transaction, which the caller must commit.
 
     The result is returned only after a commit, unless `work` has called ``set_rollback(True)``. An
     error that has ended the transaction counts even if `work` has caught it. If `work` catches the
@@ -60,23 +61,33 @@ def run_atomic(
     and the transaction takes effect exactly once. Without one, OperationalError is raised; its
     ``__cause__`` is an AmbiguousCommitError. If an earlier call has already used the token, the
     result is `if_applied`, by default an AlreadyAppliedError.
+
+    The functions of ``on_commit`` also run if only the token proves the commit. A token does not
+    tell who has stored it. So if another call uses the token while this one is in doubt, both
+    calls return their results and run their functions.
     """
     alias = DEFAULT_DB_ALIAS if using is None else using
     state = TransactionAttempts(attempts, timeout, token, if_applied)
+    connection = cast("DatabaseWrapper", connections[alias])
     result: Any = None
+    hooks: list[Any] = []
     while True:
         committed: list[bool] = []
         block: Any = django_transaction.atomic(alias, durable=True)
         try:
             with block:
                 django_transaction.on_commit(lambda done=committed: done.append(True), alias)
-                connection = cast("DatabaseWrapper", connections[alias])
                 if state.is_retry or not connection.is_concurrent():
                     connection.take_write_lock()
                 finish(state.store_token(partial(_run, alias)))
                 with connection.raising_first_error():
                     result = work(*args)
+                hooks = list(connection.run_on_commit)
         except TokenUsed:
+            # Django has rolled back after the unanswered commit, and has dropped its functions.
+            if state.has_unanswered_commit:
+                connection.run_on_commit = hooks
+                connection.run_and_clear_commit_hooks()
             return cast("T", state.result_of_used_token(result))
         except Error as error:
             cause = error.__cause__

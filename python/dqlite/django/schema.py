@@ -19,7 +19,13 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
         wrapper: Any = self.connection
         with ExitStack() as stack:
             stack.enter_context(wrapper.migrating())
-            editor = super().__enter__()
+            try:
+                editor = super().__enter__()
+            except BaseException:
+                # SQLite's editor switches the foreign keys off before it waits for the write lock.
+                if wrapper.connection is not None:
+                    self._enforce_foreign_keys()
+                raise
             self._migrating = stack.pop_all()
         return editor
 
@@ -55,8 +61,14 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
         wrapper: Any = self.connection
         if self.atomic_migration and self.atomic in wrapper.atomic_blocks:
             self.atomic.__exit__(exc_type, exc_value, traceback)
+        self._enforce_foreign_keys()
 
+    def _enforce_foreign_keys(self) -> None:
+        wrapper: Any = self.connection
         try:
             wrapper.enable_constraint_checking()
         except Error:
-            wrapper.close()  # the next connection enforces foreign keys
+            # The next connection enforces foreign keys. But an outer block would end without an
+            # exception on a closed connection, although its writes are lost.
+            if not wrapper.in_atomic_block:
+                wrapper.close()

@@ -114,6 +114,15 @@ def test_run_atomic_stores_the_time_of_its_token(check: Check) -> None:
     check("token_has_its_time")
 
 
+def test_run_atomic_calls_the_hooks_of_an_unanswered_commit(check: Check) -> None:
+    check("hooks_after_a_lost_commit")
+
+
+@pytest.mark.parametrize("name", ["editor_without_the_lock", "editor_in_atomic"])
+def test_failed_editor_leaves_the_connection_as_it_was(check: Check, name: str) -> None:
+    check(name)
+
+
 def test_blocks_of_djangos_own_calls_are_not_concurrent(check: Check) -> None:
     check("blocks_of_django", transaction_mode="CONCURRENT")
 

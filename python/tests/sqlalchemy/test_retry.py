@@ -26,6 +26,13 @@ class Order(Base):
     __tablename__ = "orders"
     id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
     name: orm.Mapped[str]
+    lines: orm.Mapped[list[Line]] = orm.relationship()
+
+
+class Line(Base):
+    __tablename__ = "lines"
+    id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+    order_id: orm.Mapped[int] = orm.mapped_column(sa.ForeignKey(Order.id))
 
 
 @pytest.fixture
@@ -69,7 +76,8 @@ class Work:
 
 async def run_with_asyncio(sessions: Any, work: Any, *args: Any, **options: Any) -> Any:
     engine = sessions.kw["bind"]
-    other = create_async_engine(engine.url.set(drivername="dqlite+aio"))
+    url = engine.url.set(drivername="dqlite+aio")
+    other = create_async_engine(url, execution_options=engine.get_execution_options())
 
     async def coroutine(session: AsyncSession, *args: Any) -> Any:
         return await session.run_sync(work, *args)
@@ -108,6 +116,78 @@ async def test_lost_commit_with_token_takes_effect_once(
     work = Work(relay, "commit")
     assert await run(sessions, work, "ann", token=dqlite.new_token()) == "ann"
     assert (work.calls, names(sessions)) == (1, ["ann"])
+
+
+@both
+async def test_lost_commit_returns_the_objects_of_a_commit(sessions, relay, run):
+    await run(sessions, Work(relay), "ann")
+
+    def rename(session):
+        old, new = session.get(Order, 1), Order(name="bob", lines=[Line()])
+        old.name = "anna"
+        session.add(new)
+        session.flush()
+        relay.swallows = True
+        return old, new
+
+    old, new = await run(sessions, rename, token="t")
+    assert (old.name, new.name, [line.order_id for line in new.lines]) == ("anna", "bob", [2])
+
+    # A transient object would be inserted again.
+    with sessions.begin() as session:
+        session.add_all([old, new])
+    assert names(sessions) == ["anna", "bob"]
+
+
+@pytest.mark.parametrize("expires", [False, True])
+def test_lost_commit_keeps_new_objects_in_the_callers_session(engine, relay, expires):
+    order = Order(name="ann")
+
+    def add(session):
+        session.add(order)
+        session.flush()
+        relay.swallows = True
+
+    with orm.Session(engine, expire_on_commit=expires) as session:
+        run_transaction(session, add, token="t")
+        assert not session.in_transaction()
+        assert sa.inspect(order).expired == expires
+        order.name = "anna"
+        session.commit()
+    assert names(orm.sessionmaker(engine)) == ["anna"]
+
+
+@both
+@pytest.mark.parametrize("end", ["rollback", "commit"])
+async def test_token_outlasts_the_end_of_the_first_transaction(sessions, run, end):
+    def work(session):
+        getattr(session, end)()
+        session.add(Order(name="ann"))
+
+    await run(sessions, work, token="t")
+    assert await run(sessions, work, token="t", if_applied="before") == "before"
+    assert names(sessions) == ["ann"]
+
+
+@both
+async def test_work_that_ends_with_a_rollback_uses_no_token(sessions, relay, run):
+    await run(sessions, orm.Session.rollback, token="t")
+    assert await run(sessions, Work(relay), "ann", token="t") == "ann"
+
+
+@both
+@pytest.mark.parametrize("mode", ["immediate", "concurrent", "auto"])
+async def test_work_is_a_transaction_also_with_autocommit(engine, relay, run, mode):
+    sessions = orm.sessionmaker(engine.execution_options(isolation_level="AUTOCOMMIT"))
+
+    def fail(session):
+        Work(relay)(session, "bob")
+        raise KeyError
+
+    with pytest.raises(KeyError):
+        await run(sessions, fail, mode=mode, token="t")
+    await run(sessions, Work(relay), "ann", mode=mode, token="t")
+    assert names(sessions) == ["ann"]
 
 
 @both

@@ -221,6 +221,28 @@ def foreign_keys() -> None:
     assert ask("PRAGMA foreign_keys") == 1
 
 
+def editor_without_the_lock() -> None:
+    """A migration that cannot begin leaves the foreign keys on."""
+    with dqlite.connect(f"dqlite://{HOST}/{NAME}") as other, other.transaction():
+        with pytest.raises(OperationalError, match="is locked"):
+            connection.schema_editor().__enter__()
+        assert ask("PRAGMA foreign_keys") == 1
+
+
+def editor_in_atomic() -> None:
+    """A block does not end quietly if it has caught the failover of an editor."""
+
+    @transaction.atomic
+    def work() -> None:
+        add_one(Item.objects)
+        with contextlib.suppress(OperationalError), connection.schema_editor():
+            end_by_failover()
+
+    with connection.constraint_checks_disabled(), pytest.raises(OperationalError):
+        work()
+    assert ask("PRAGMA foreign_keys") == 1
+
+
 def lost_transaction() -> None:
     """A block that ignores the loss of its session commits nothing."""
     errors = []
@@ -404,6 +426,29 @@ def run_atomic_returns_only_after_a_commit() -> None:
 
     assert run_atomic(lambda: (add_one(Item.objects), transaction.set_rollback(True)))
     assert list(Item.objects.values_list("name", "n")) == [("first", 0)]
+
+
+def hooks_after_a_lost_commit() -> None:
+    """The functions of `on_commit` run once, whether or not the unanswered commit took effect."""
+    from dqlite.django.retry import run_atomic  # noqa: PLC0415 - needs the settings
+
+    def lose_answer(end: str) -> None:
+        del connection.commit
+        getattr(connection, end)()
+        with connection.wrap_database_errors:
+            raise dqlite.AmbiguousCommitError("no answer", outcome="unknown", retry="no")
+
+    def work(ends: list[str]) -> None:
+        add_one(Item.objects)
+        transaction.on_commit(lambda: seen.append(Item.objects.get().n))
+        if ends:
+            connection.commit = partial(lose_answer, ends.pop())
+
+    seen: list[int] = []
+    for end in "commit", "rollback":
+        run_atomic(work, [end], token=end)
+        run_atomic(work, [], token=end, if_applied=None)
+    assert seen == [1, 2]
 
 
 def read_and_change_nothing() -> None:
