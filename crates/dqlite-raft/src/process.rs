@@ -22,8 +22,10 @@ pub fn release_free_memory() {
 /// glibc makes up to eight heaps for each CPU. Each keeps up to 4 MiB of free memory at its end,
 /// which [`release_free_memory`] does not return. That is up to 64 MiB on 2 CPUs.
 pub fn limit_heaps(count: u64) {
-    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    if count >= 8 * cpus as u64 {
+    // glibc counts the CPUs of the machine, also if the process may use only one of them.
+    // SAFETY: the function can be called at any time.
+    let cpus = unsafe { libc::sysconf(libc::_SC_NPROCESSORS_ONLN) };
+    if count >= 8 * u64::try_from(cpus).unwrap_or(1) {
         return;
     }
 

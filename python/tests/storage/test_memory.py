@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import platform
 import re
 from pathlib import Path
@@ -24,13 +25,22 @@ def heaps(pid):
     )
 
 
+@pytest.fixture
+def one_cpu():
+    """Child processes may use one CPU, as in a small container on a large machine."""
+    cpus = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, [min(cpus)])
+    yield
+    os.sched_setaffinity(0, cpus)
+
+
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other C libraries have one heap")
-def test_sessions_of_a_small_node_share_its_heaps(addresses, tmp_path):
+def test_sessions_of_a_small_node_share_its_heaps(addresses, tmp_path, one_cpu):
     (address,) = addresses(1)
     with contextlib.ExitStack() as stack:
-        node = stack.enter_context(dqlite.Node(address, tmp_path, memory_limit_bytes=64 << 20))
+        node = stack.enter_context(dqlite.Node(address, tmp_path, memory_limit_bytes=256 << 20))
         for _ in range(20):
             stack.enter_context(node.connect("app")).fetchval("SELECT 1")
 
-        # The first threads of the process have their heaps before the node knows its limit.
+        # The limit is eight heaps, of which the main thread's is not counted.
         assert 0 < heaps(node.pid) < 8
