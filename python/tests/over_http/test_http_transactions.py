@@ -318,6 +318,29 @@ def test_follower_does_not_call_the_transaction_of_a_broken_cursor_lost(own_clus
     assert "ROLLBACK" in error["message"]
 
 
+def test_rowid_of_an_insert_with_returning_can_conflict(stream, cluster):
+    other = cluster.stream(stream.database)
+    upsert = "INSERT INTO t VALUES (1) ON CONFLICT DO UPDATE SET x = x RETURNING x"
+    for client in stream, other:
+        client.result("BEGIN CONCURRENT")
+        assert client.result(upsert)["last_insert_rowid"]
+
+    # The second upsert would return the same row, but insert none.
+    assert stream.codes("COMMIT") == ["ok"]
+    assert other.codes("COMMIT") == ["SQLITE_BUSY"]
+
+
+def test_inserts_with_returning_commit_their_rowids(stream, cluster):
+    other = cluster.stream(stream.database)
+    rowids = []
+    for client, insert in (stream, ONE), (other, TWO):
+        client.send("BEGIN CONCURRENT", "SELECT 1")
+        rowids.append(client.result(f"{insert} RETURNING x")["last_insert_rowid"])
+
+    assert other.codes("COMMIT") == stream.codes("COMMIT") == ["ok"]
+    assert stream.column("SELECT rowid FROM t ORDER BY x") == rowids
+
+
 def test_frozen_leader_leaves_only_commits_unknown(own_cluster, threads):
     follower = own_cluster.follower()
     streams = [own_cluster.stream("app", follower) for _ in range(4)]

@@ -538,6 +538,14 @@ def test_insert_takes_no_lock_after_another_client_has_renamed_the_key(ordinary,
     mine.commit()
 
 
+def test_key_that_is_not_a_number_gets_a_reserved_id(ordinary, mine):
+    """SQLite binds NaN as NULL."""
+    sql, key = "INSERT INTO plain (id) VALUES (?)", [float("nan")]
+    mine.execute("BEGIN CONCURRENT")
+    assert [conn.execute(sql, key).lastrowid for conn in (mine, ordinary)] == [1, 2]
+    mine.commit()
+
+
 def test_insert_that_is_rolled_back_takes_no_reserved_id(ordinary, mine):
     mine.execute("BEGIN CONCURRENT")
     assert insert(mine, "serial") == 1

@@ -147,6 +147,19 @@ def test_private_pages_of_all_sessions_have_one_budget(tmp_path, setting):
         assert holder.fetchval("SELECT sum(length(x)) FROM t") == 1 + (17 << 20)
 
 
+def test_large_inserts_of_idle_sessions_leave_their_memory_to_others(tmp_path):
+    insert = "INSERT INTO t VALUES " + ", ".join(["(1, 1, 1)"] * 8000)
+    with Cluster(tmp_path, size=1, memory_limit_bytes=96 << 20) as cluster, ExitStack() as stack:
+        writer, *pool = (stack.enter_context(dqlite.connect(cluster.url("a"))) for _ in range(25))
+        writer.execute("CREATE TABLE t (a, b, c)")
+        for conn in pool:
+            with conn.transaction("concurrent"):
+                conn.execute(insert)
+                conn.execute("DELETE FROM t")
+
+        assert writer.execute("INSERT INTO t (a) VALUES (zeroblob(2000000))").rowcount == 1
+
+
 def test_later_commits_return_the_rest_of_a_large_drop_with_auto_vacuum(conn):
     conn.executescript("PRAGMA auto_vacuum = FULL; CREATE TABLE old (x); CREATE TABLE new (x)")
     for table in ("old", "new"):

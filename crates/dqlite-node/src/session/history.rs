@@ -89,6 +89,8 @@ pub(super) enum Reply {
     Rows {
         digest: u64,
         bytes: usize,
+        /// The rowid and the count of a write, if the client gets them behind the rows.
+        result: Option<Response>,
     },
     Result(Response),
     Failure(Failure),
@@ -288,6 +290,7 @@ impl Digest {
         Reply::Rows {
             digest: self.hasher.finish(),
             bytes: self.bytes,
+            result: None,
         }
     }
 }

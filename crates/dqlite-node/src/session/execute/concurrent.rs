@@ -407,7 +407,7 @@ impl Executor<'_> {
         };
 
         // A limit on private pages or held rows has ended the statement, for example.
-        let Some(reply) = self.comparable_reply(is_query, stepped) else {
+        let Some(reply) = self.comparable_reply(call.write, is_query, stepped) else {
             return Attempt::NeedsLock;
         };
         let has_room = concurrent.history.record_step(run, reply);

@@ -201,12 +201,16 @@ impl<'a> Executor<'a> {
             let ending = ending_without_conflict(self.connection.take_lock_outcome());
             self.learning.end_transaction(ending);
         }
+        if !self.in_transaction() {
+            self.plans.borrow_mut().shrink();
+        }
         result
     }
 
     /// Rolls back a transaction of which the client knows nothing, so that none stays aborted.
     pub(super) fn abandon_transaction(&self) -> Result<(), Failure> {
         self.transaction.replace(Transaction::Idle);
+        self.plans.borrow_mut().shrink();
         self.roll_back()
     }
 

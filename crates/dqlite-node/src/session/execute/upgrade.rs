@@ -20,6 +20,7 @@ use super::{Executor, Output};
 use crate::session::failures;
 use crate::session::history::{Basis, History, Observed, Reads, Reply, Step};
 use crate::session::transaction::{Concurrent, Phase, Transaction};
+use crate::session::verbs::Write;
 use crate::status::statement_conflicts::Ending;
 
 impl Executor<'_> {
@@ -124,11 +125,21 @@ impl Executor<'_> {
     /// the same way only by chance, or if the rows have no digest.
     pub(super) fn comparable_reply(
         &self,
+        write: Write,
         is_query: bool,
         stepped: Result<Observed, Failure>,
     ) -> Option<Reply> {
         match stepped {
-            Ok(observed) if is_query => observed.rows,
+            Ok(Observed { mut rows, .. }) if is_query => {
+                // Over HTTP, `INSERT ... RETURNING name` also tells the rowid.
+                if self.serves_http()
+                    && write.counts_rows()
+                    && let Some(Reply::Rows { result, .. }) = &mut rows
+                {
+                    *result = Some(self.result());
+                }
+                rows
+            }
             Ok(_) => Some(Reply::Result(self.result())),
             Err(failure) if is_about_data(&failure) => Some(Reply::Failure(failure)),
             Err(_) => None,
@@ -227,7 +238,7 @@ impl Executor<'_> {
         if !self.in_transaction() || call.has_called {
             return Ok(false);
         }
-        let reply = self.comparable_reply(step.is_query, stepped);
+        let reply = self.comparable_reply(step.write, step.is_query, stepped);
         Ok(reply.as_ref() == Some(&step.reply))
     }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use dqlite_client::changes::sql::LOG;
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{ParamsRef, ValueRef};
-use dqlite_store::rusqlite::{Connection, Result, Statement};
+use dqlite_store::rusqlite::{Connection, Result, Statement, StatementStatus};
 use dqlite_store::{NewRows, ReservedRowids, Use, is_own_function};
 
 use self::insert::{Key, Shape};
@@ -22,6 +22,10 @@ use super::verbs::kind;
 /// So many plans stay prepared, with so much SQL.
 const MAX_PLANS: usize = 128;
 pub(super) const MAX_SQL_BYTES: usize = 256 << 10;
+/// Between transactions, the clients' statements in the plans of a session take at most so much
+/// memory. The rewritten statements take about as much again. No shared budget counts either, and
+/// an INSERT of 8,000 rows needs 5 MiB.
+const MAX_IDLE_BYTES: usize = 256 << 10;
 
 /// The plans of a session, for one version of its schema.
 #[derive(Default)]
@@ -29,12 +33,15 @@ pub(super) struct Plans<'a> {
     schema_changes: u64,
     by_sql: HashMap<Box<str>, Plan<'a>>,
     sql_bytes: usize,
+    statement_bytes: usize,
     tables: HashMap<String, Table>,
 }
 
 pub(super) struct Plan<'a> {
     /// The client's own statement.
     pub(super) statement: Statement<'a>,
+    /// The memory of that statement, with the programs of its triggers.
+    statement_bytes: usize,
     method: Method<'a>,
     /// The tables that get rows from its triggers, or from an INSERT that cannot be rewritten.
     numbered_by_sqlite: Vec<Numbering<'a>>,
@@ -85,6 +92,20 @@ impl<'a> Plans<'a> {
         self.by_sql.clear();
         self.tables.clear();
         self.sql_bytes = 0;
+        self.statement_bytes = 0;
+    }
+
+    /// Forgets the largest plans, until the others may stay in a session without a transaction.
+    pub(super) fn shrink(&mut self) {
+        while self.statement_bytes > MAX_IDLE_BYTES {
+            let largest = self.by_sql.iter().max_by_key(|(_, it)| it.statement_bytes);
+            let (sql, plan) = largest.expect("only plans add to the sum");
+            self.sql_bytes -= sql.len();
+            self.statement_bytes -= plan.statement_bytes;
+
+            let sql = sql.clone();
+            self.by_sql.remove(&sql);
+        }
     }
 
     pub(super) fn get(&mut self, sql: &str) -> Option<&mut Plan<'a>> {
@@ -103,13 +124,16 @@ impl<'a> Plans<'a> {
         let method = self.method(sqlite, &statement, sql, &uses)?;
         let numbered_by_sqlite = self.numberings(sqlite, sql, &method, &uses)?;
 
+        let statement_bytes = statement.get_status(StatementStatus::MemUsed);
         let plan = Plan {
             statement,
+            statement_bytes: usize::try_from(statement_bytes).unwrap_or(0),
             method,
             numbered_by_sqlite,
             needs_real_changes: needs_real_changes(&uses),
         };
         self.sql_bytes += sql.len();
+        self.statement_bytes += plan.statement_bytes;
         self.by_sql.insert(sql.into(), plan);
         Ok(())
     }
@@ -312,7 +336,7 @@ fn can_change_own_ids(shape: &Shape, uses: &[Use]) -> bool {
 fn missing_keys(keys: &[Key], params: ParamsRef<'_>) -> usize {
     // Parameters can only be read in their order, so they are read once, and only if needed.
     let mut nulls: Option<Vec<bool>> = None;
-    let read_nulls = || params.values().map(|it| it == ValueRef::Null).collect();
+    let read_nulls = || params.values().map(binds_null).collect();
 
     let mut missing = 0;
     for key in keys {
@@ -330,4 +354,12 @@ fn missing_keys(keys: &[Key], params: ParamsRef<'_>) -> usize {
         }
     }
     missing
+}
+
+/// SQLite also binds NaN as NULL.
+const fn binds_null(value: ValueRef<'_>) -> bool {
+    match value {
+        ValueRef::Float(number) => number.is_nan(),
+        other => matches!(other, ValueRef::Null),
+    }
 }
