@@ -435,8 +435,9 @@ def hooks_after_a_lost_commit() -> None:
     def lose_answer(end: str) -> None:
         del connection.commit
         getattr(connection, end)()
+        lost = dqlite.AmbiguousCommitError("no answer", outcome="unknown", retry="no")
         with connection.wrap_database_errors:
-            raise dqlite.AmbiguousCommitError("no answer", outcome="unknown", retry="no")
+            raise lost
 
     def work(ends: list[str]) -> None:
         add_one(Item.objects)
