@@ -90,6 +90,16 @@ def refuse_if_abandoned() -> None:
         raise OperationalError(message)
 
 
+class CommitMarker:
+    """A function for ``on_commit`` that only notes the commit, and so prevents no retry."""
+
+    has_committed = False
+
+    def __call__(self) -> None:
+        """Note the commit."""
+        self.has_committed = True
+
+
 def forbid_retry() -> None:
     """Keep the present request, if there is one, from running again. Raise if that is too late."""
     refuse_if_abandoned()

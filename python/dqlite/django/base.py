@@ -31,6 +31,7 @@ from dqlite._core.transaction_control import (
 )
 from dqlite._query_log import LoggedQuery
 from dqlite.django._attempt import (
+    CommitMarker,
     ReportingErrorWrapper,
     current_attempt,
     forbid_retry,
@@ -196,7 +197,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def run_and_clear_commit_hooks(self) -> None:
         """Call the functions of `on_commit`. They are an effect even if the block has only read."""
-        if self.run_on_commit:
+        hooks: list[Any] = self.run_on_commit
+        if any(not isinstance(function, CommitMarker) for _, function, _ in hooks):
             forbid_retry()
         super().run_and_clear_commit_hooks()
 

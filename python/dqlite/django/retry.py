@@ -23,6 +23,7 @@ from django.db import transaction as django_transaction
 from dqlite import exceptions
 from dqlite._blocking.executor import finish
 from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts
+from dqlite.django._attempt import CommitMarker
 from dqlite.django.base import DatabaseWrapper
 
 __all__ = ["run_atomic"]
@@ -72,11 +73,11 @@ def run_atomic(
     result: Any = None
     hooks: list[Any] = []
     while True:
-        committed: list[bool] = []
+        marker = CommitMarker()
         block: Any = django_transaction.atomic(alias, durable=True)
         try:
             with block:
-                django_transaction.on_commit(lambda done=committed: done.append(True), alias)
+                django_transaction.on_commit(marker, alias)
                 if state.is_retry or not connection.is_concurrent():
                     connection.take_write_lock()
                 finish(state.store_token(partial(_run, alias)))
@@ -91,8 +92,8 @@ def run_atomic(
             return cast("T", state.result_of_used_token(result))
         except Error as error:
             cause = error.__cause__
-            if committed or not isinstance(cause, exceptions.Error):
-                raise  # committed: the error belongs to another function of on_commit
+            if marker.has_committed or not isinstance(cause, exceptions.Error):
+                raise  # after the commit, the error belongs to another function of on_commit
             pause = state.pause_after(error, cause)
         else:
             return cast("T", result)

@@ -21,7 +21,14 @@ from dqlite._core.transaction_control import SessionMode
 from dqlite._discovery.dial_bridge import DialBridgeThread, RedirectPolicy, reject_all
 from dqlite._discovery.leader_request import DialFunc
 from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS, OWN_PREFIX
-from dqlite.sqlalchemy import _errors, _foreign_keys, _options, _pool_events, _transactions
+from dqlite.sqlalchemy import (
+    _commit_check,
+    _errors,
+    _foreign_keys,
+    _options,
+    _pool_events,
+    _transactions,
+)
 from dqlite.sqlalchemy._connection import EngineConnection, session_state
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
 from dqlite.sqlalchemy._url import arguments, target_of
@@ -201,12 +208,13 @@ class BaseDialect(SQLiteDialect_pysqlite):
         """Commit, and enforce foreign keys again if a DROP TABLE has suspended that."""
         try:
             super().do_commit(dbapi_connection)
-        except exceptions.Error:
+        except exceptions.Error as error:
             # SQLAlchemy takes the transaction for ended, and rolls nothing back. The next user of
             # this connection would find the transaction still open.
             with suppress(exceptions.Error):
                 self.do_rollback(dbapi_connection)
-            raise
+            if not _commit_check.has_committed(dbapi_connection, error):
+                raise
         _foreign_keys.resume(dbapi_connection.dbapi_connection, "transaction")
 
     def do_rollback(self, dbapi_connection: Any) -> None:

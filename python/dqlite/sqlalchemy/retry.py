@@ -16,8 +16,9 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar, cast
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, cast
 
 from sqlalchemy import Connection, event, exc
 from sqlalchemy.orm import Session, SessionTransaction
@@ -26,9 +27,10 @@ from dqlite import exceptions
 from dqlite._blocking.executor import finish
 from dqlite._core.transaction_control import SessionMode, begin_statement
 from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts
+from dqlite.sqlalchemy._commit_check import CommitCheck, checking
 from dqlite.sqlalchemy._errors import commit_error
+from dqlite.sqlalchemy._foreign_keys import fetch
 from dqlite.sqlalchemy._transactions import begins_at_write
-from dqlite.sqlalchemy._unanswered import FlushedObjects
 
 if TYPE_CHECKING:  # it needs greenlet, which SQLAlchemy 2.1 does not install by itself
     from sqlalchemy.ext.asyncio import AsyncSession
@@ -36,6 +38,9 @@ if TYPE_CHECKING:  # it needs greenlet, which SQLAlchemy 2.1 does not install by
 __all__ = ["run_async_transaction", "run_transaction"]
 
 T = TypeVar("T")
+
+_MAX_TOKEN_CHECKS: Final = 3
+"""The first check after a failover can still reach the former leader."""
 
 Sessions: TypeAlias = Session | Callable[[], Session]
 """A `sessionmaker`, or a session without an open transaction."""
@@ -70,8 +75,12 @@ def run_transaction(
     `token`, which must be unique for the intended effect (see `dqlite.new_token`), that is checked
     and the transaction takes effect exactly once. Without one, the error is raised: its ``orig`` is
     an AmbiguousCommitError. If an earlier call has already used the token, the result is
-    `if_applied`, by default an AlreadyAppliedError. If only the token proves the commit, the
-    session's event handlers have seen a rollback, and ``after_commit`` does not fire.
+    `if_applied`, by default an AlreadyAppliedError.
+
+    The session usually sees an ordinary commit if the token proves it. If the check fails too, as
+    in a long outage, the session rolls back, and the next attempt finds the token. The returned
+    objects are expired then, and ``after_commit`` does not fire. A token does not tell who has
+    stored it. So if another call uses it while this one is in doubt, both return their results.
 
     With a `sessionmaker`, each attempt has its own session, which is closed afterwards. Set
     ``expire_on_commit=False`` to use returned objects after that.
@@ -85,10 +94,10 @@ def run_transaction(
                     state.begin(session, mode)
                     result = work(session, *args)
                     session.flush()
-                    state.prepare_commit(session)
-                    session.commit()
-                except BaseException as error:
-                    state.roll_back(session, error)
+                    with checking(state.prepare_commit(session)):
+                        session.commit()
+                except BaseException:
+                    _roll_back(session)
                     raise
         except TokenUsed:
             return cast("T", state.result_of_used_token(result))
@@ -120,10 +129,10 @@ async def run_async_transaction(
                     await session.run_sync(state.begin, mode)
                     result = await work(session, *args)
                     await session.flush()
-                    await session.run_sync(state.prepare_commit)
-                    await session.commit()
-                except BaseException as error:
-                    await session.run_sync(state.roll_back, error)
+                    with checking(await session.run_sync(state.prepare_commit)):
+                        await session.commit()
+                except BaseException:
+                    await session.run_sync(_roll_back)
                     raise
         except TokenUsed:
             return cast("T", state.result_of_used_token(result))
@@ -142,8 +151,6 @@ class _Attempts(TransactionAttempts):
     """The connection of the latest attempt."""
     _with_token: SessionTransaction | None = None
     """The transaction that has the token, until it commits."""
-    _flushed: FlushedObjects | None = None
-    """The objects of the latest attempt whose commit has failed."""
 
     def begin(self, session: Session, mode: SessionMode) -> None:
         """Begin a transaction and store the token in it; TokenUsed if it is stored already."""
@@ -159,34 +166,46 @@ class _Attempts(TransactionAttempts):
             connection.exec_driver_sql(begin_statement(mode if has_own_begin else "deferred"))
 
         if self.has_token:
-            self._store_token_on(connection)
+            self._store_token_by(connection.exec_driver_sql)
             self._with_token = transaction
             event.listen(connection, "commit", self._note_commit, once=True)
 
-    def prepare_commit(self, session: Session) -> None:
-        """Store the token again if the work has rolled it back, and has gone on."""
+    def prepare_commit(self, session: Session) -> CommitCheck | None:
+        """Return the check for an unanswered commit, if the transaction has the token."""
         transaction = session.get_transaction()
-        if self._with_token is not None and transaction not in {None, self._with_token}:
-            self._connection = session.connection()
-            self._store_token_on(self._connection)
+        check = None
+        if self._with_token is not None and transaction is not None:
+            connection = self._connection = session.connection()
+            check = CommitCheck(connection.connection, self._is_token_stored)
+
+            # The work has rolled the token back, and has gone on.
+            if transaction is not self._with_token:
+                self._store_token_by(connection.exec_driver_sql)
+
         self._is_committing = True
+        return check
 
-    def roll_back(self, session: Session, error: BaseException) -> None:
-        """End a failed attempt. If its token proves an earlier commit, restore those objects."""
-        if self._is_committing and self.has_token:
-            self._flushed = FlushedObjects(session)
+    def _is_token_stored(self, driver: Any) -> bool:
+        """Try to store the token, and roll back. A query would miss a commit that is in flight."""
+        for _ in range(_MAX_TOKEN_CHECKS):
+            try:
+                fetch(driver, begin_statement("immediate"))
+                self._store_token_by(partial(fetch, driver))
+            except TokenUsed:
+                return True
+            except exceptions.Error:
+                if time.monotonic() >= self.deadline:
+                    return False
+            else:
+                return False
+            finally:
+                with suppress(exceptions.Error):
+                    driver.rollback()
+        return False
 
-        try:
-            session.rollback()
-        except exc.InvalidRequestError:  # an event handler has failed after the commit
-            session.close()
-
-        if isinstance(error, TokenUsed) and self.has_unanswered_commit and self._flushed:
-            self._flushed.restore(session)
-
-    def _store_token_on(self, connection: Connection) -> None:
+    def _store_token_by(self, execute: Callable[[str, tuple[Any, ...]], object]) -> None:
         async def run(sql: str, params: tuple[Any, ...]) -> None:
-            connection.exec_driver_sql(sql, params)
+            execute(sql, params)
 
         finish(self.store_token(run))
 
@@ -208,6 +227,13 @@ class _Attempts(TransactionAttempts):
         if not isinstance(error.orig, exceptions.Error) or is_from_handler:
             raise error
         return self.pause_after(error, error.orig)
+
+
+def _roll_back(session: Session) -> None:
+    try:
+        session.rollback()
+    except exc.InvalidRequestError:  # an event handler has failed after the commit
+        session.close()
 
 
 def _opened(sessions: Sessions) -> AbstractContextManager[Session]:

@@ -130,13 +130,49 @@ async def test_lost_commit_returns_the_objects_of_a_commit(sessions, relay, run)
         relay.swallows = True
         return old, new
 
-    old, new = await run(sessions, rename, token="t")
+    commits = []
+
+    def rename_and_listen(session):
+        event.listen(session, "after_commit", commits.append)
+        return rename(session)
+
+    old, new = await run(sessions, rename_and_listen, token="t")
+    assert len(commits) == 1
     assert (old.name, new.name, [line.order_id for line in new.lines]) == ("anna", "bob", [2])
 
     # A transient object would be inserted again.
     with sessions.begin() as session:
         session.add_all([old, new])
     assert names(sessions) == ["anna", "bob"]
+
+
+@both
+async def test_lost_commit_returns_deleted_and_renumbered_objects(sessions, relay, run):
+    for name in "ann", "bob":
+        await run(sessions, Work(relay), name)
+
+    def replace(session):
+        deleted, moved = session.get(Order, 1), session.get(Order, 2)
+        session.delete(deleted)
+        moved.id = 3
+        session.flush()
+        relay.swallows = True
+        return deleted, moved
+
+    deleted, moved = await run(sessions, replace, token="t")
+    assert (deleted.name, sa.inspect(moved).identity) == ("ann", (3,))
+
+
+@both
+async def test_commit_that_never_arrives_is_repeated(sessions, relay, run):
+    work = Work(relay)
+
+    def add(session):
+        relay.poison_once = b"COMMIT" if work.calls == 0 else None
+        return work(session, "ann")
+
+    assert await run(sessions, add, token="t") == "ann"
+    assert (work.calls, names(sessions)) == (2, ["ann"])
 
 
 @pytest.mark.parametrize("expires", [False, True])

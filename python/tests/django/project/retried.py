@@ -159,6 +159,14 @@ def failover_is_retried() -> None:
         assert (len(runs), logged()) == (2, 1)
 
 
+def run_atomic_that_only_reads_is_no_effect() -> None:
+    """It uses `on_commit` itself."""
+    from dqlite.django.retry import run_atomic  # noqa: PLC0415 - needs the settings
+
+    send(lambda _: (run_atomic(run, "SELECT 1"), fail_over_once()), "/plain")
+    assert (len(runs), logged()) == (2, 1)
+
+
 def attempts_are_limited() -> None:
     """The error of the last run is reported."""
     with pytest.raises(OperationalError, match="lost"):
@@ -544,6 +552,7 @@ def main() -> None:
     other.executescript("CREATE TABLE counter AS SELECT 0 AS n; CREATE TABLE log (x)")
     conflict_is_retried_with_the_lock()
     failover_is_retried()
+    run_atomic_that_only_reads_is_no_effect()
     attempts_are_limited()
     timeout_of_the_lock_is_not_retried()
     unknown_outcome_is_not_retried()
