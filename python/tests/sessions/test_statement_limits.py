@@ -147,15 +147,22 @@ def test_private_pages_of_all_sessions_have_one_budget(tmp_path, setting):
         assert holder.fetchval("SELECT sum(length(x)) FROM t") == 1 + (17 << 20)
 
 
-def test_large_inserts_of_idle_sessions_leave_their_memory_to_others(tmp_path):
+@pytest.mark.parametrize("end", ["COMMIT", "PRAGMA dqlite_write_lock"])
+def test_large_inserts_of_idle_sessions_leave_their_memory_to_others(tmp_path, end):
+    """A PRAGMA takes the lock while it is prepared, and so has its conflict before it runs."""
     insert = "INSERT INTO t VALUES " + ", ".join(["(1, 1, 1)"] * 8000)
     with Cluster(tmp_path, size=1, memory_limit_bytes=96 << 20) as cluster, ExitStack() as stack:
         writer, *pool = (stack.enter_context(dqlite.connect(cluster.url("a"))) for _ in range(25))
         writer.execute("CREATE TABLE t (a, b, c)")
-        for conn in pool:
-            with conn.transaction("concurrent"):
-                conn.execute(insert)
-                conn.execute("DELETE FROM t")
+        for number, conn in enumerate(pool):
+            # Each first statement differs, so the node learns no lock.
+            conn.begin("concurrent")
+            conn.fetchval(f"SELECT count(*) AS c{number} FROM t")
+            conn.execute(insert)
+            writer.execute("INSERT INTO t (a) VALUES (1)")
+            with pytest.raises(dqlite.OperationalError, match="another transaction"):
+                conn.execute(end)
+            conn.rollback()
 
         assert writer.execute("INSERT INTO t (a) VALUES (zeroblob(2000000))").rowcount == 1
 

@@ -183,6 +183,7 @@ impl<'a> Session<'a> {
         if self.executor.is_local() && result.as_ref().is_err_and(|it| it.code == Code::SCHEMA) {
             result = self.dispatch(request);
         }
+        self.executor.shrink_plans();
 
         let status = self.executor.transaction_status();
         self.record_statistics(result.is_err(), status);

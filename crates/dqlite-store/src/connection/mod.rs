@@ -461,6 +461,12 @@ impl Connection {
         self.wait(self.end_statement(succeeded))
     }
 
+    /// Waits for the commits that an open write transaction has seen. Returns false if they may be
+    /// lost. The transaction keeps the write lock.
+    pub fn wait_for_seen_commits(&self) -> bool {
+        lock(&self.view).wait_for_seen_commits()
+    }
+
     /// The first half of [`Self::finish_statement`], which never blocks. Call [`Self::wait`] next.
     pub fn end_statement(&self, succeeded: bool) -> PendingCommit {
         lock(&self.view).end_statement(succeeded, !self.sqlite.is_autocommit())

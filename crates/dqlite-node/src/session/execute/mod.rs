@@ -44,7 +44,9 @@ use super::plans::Plans;
 use super::rows::{RowFormat, encode_columns};
 use super::transaction::Transaction;
 use super::vacuum;
-use super::verbs::{Write, changes_triggers, for_sqlite, is_inspection, kind, may_free_memory};
+use super::verbs::{
+    Write, changes_triggers, for_sqlite, is_about_token, is_inspection, kind, may_free_memory,
+};
 use crate::channel::Channel;
 use crate::replica::Replica;
 use crate::status::statement_totals::{RequestStatistics, StatementFinder};
@@ -163,6 +165,11 @@ impl<'a> Executor<'a> {
         self.feed.counts().last
     }
 
+    /// Frees the plans that must not outlast a request.
+    pub(super) fn shrink_plans(&self) {
+        self.plans.borrow_mut().shrink();
+    }
+
     /// The statistics of the statements since the last call.
     pub(super) fn take_statistics(&self, has_failed: bool) -> RequestStatistics {
         let total_changes = self.feed.counts().total;
@@ -201,16 +208,12 @@ impl<'a> Executor<'a> {
             let ending = ending_without_conflict(self.connection.take_lock_outcome());
             self.learning.end_transaction(ending);
         }
-        if !self.in_transaction() {
-            self.plans.borrow_mut().shrink();
-        }
         result
     }
 
     /// Rolls back a transaction of which the client knows nothing, so that none stays aborted.
     pub(super) fn abandon_transaction(&self) -> Result<(), Failure> {
         self.transaction.replace(Transaction::Idle);
-        self.plans.borrow_mut().shrink();
         self.roll_back()
     }
 
@@ -236,7 +239,15 @@ impl<'a> Executor<'a> {
         let mut buffer = self.buffer.borrow_mut();
         let mut call = Call::new(sql, Write::of(sql, !may_write), params, output, &mut buffer);
 
-        let stepped = self.run_in(transaction, statement, &mut call);
+        let mut stepped = self.run_in(transaction, statement, &mut call);
+
+        // A client takes a duplicate token for the proof of a commit, and rolls back. But that
+        // commit may still be in flight, and a failover could lose it.
+        let is_duplicate =
+            (stepped.as_ref()).is_err_and(|it| it.code.primary() == Code::CONSTRAINT);
+        if is_duplicate && is_about_token(sql) && !self.connection.wait_for_seen_commits() {
+            stepped = Err(failures::not_leader());
+        }
         let finished = self.finish(stepped, may_write);
 
         // The last rows are sent only now. `INSERT ... RETURNING id` must not show its id before

@@ -22,7 +22,7 @@ use super::verbs::kind;
 /// So many plans stay prepared, with so much SQL.
 const MAX_PLANS: usize = 128;
 pub(super) const MAX_SQL_BYTES: usize = 256 << 10;
-/// Between transactions, the clients' statements in the plans of a session take at most so much
+/// Between requests, the clients' statements in the plans of a session take at most so much
 /// memory. The rewritten statements take about as much again. No shared budget counts either, and
 /// an INSERT of 8,000 rows needs 5 MiB.
 const MAX_IDLE_BYTES: usize = 256 << 10;
@@ -95,7 +95,7 @@ impl<'a> Plans<'a> {
         self.statement_bytes = 0;
     }
 
-    /// Forgets the largest plans, until the others may stay in a session without a transaction.
+    /// Forgets the largest plans, until the others may stay in an idle session.
     pub(super) fn shrink(&mut self) {
         while self.statement_bytes > MAX_IDLE_BYTES {
             let largest = self.by_sql.iter().max_by_key(|(_, it)| it.statement_bytes);

@@ -173,6 +173,11 @@ impl View {
         }
     }
 
+    /// See [`Connection::wait_for_seen_commits`](crate::Connection::wait_for_seen_commits).
+    pub(crate) fn wait_for_seen_commits(&self) -> bool {
+        self.seen.as_ref().is_none_or(|seen| seen.wait().is_ok())
+    }
+
     /// Returns true once if SQLite must forget its schema.
     pub(crate) fn take_stale_schema(&mut self) -> bool {
         let is_stale = self.cache.take_stale_schema();
