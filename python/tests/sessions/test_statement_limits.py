@@ -147,7 +147,7 @@ def test_private_pages_of_all_sessions_have_one_budget(tmp_path, setting):
         assert holder.fetchval("SELECT sum(length(x)) FROM t") == 1 + (17 << 20)
 
 
-@pytest.mark.parametrize("end", ["COMMIT", "PRAGMA dqlite_write_lock"])
+@pytest.mark.parametrize("end", ["COMMIT", "PRAGMA no_such_name"])
 def test_large_inserts_of_idle_sessions_leave_their_memory_to_others(tmp_path, end):
     """A PRAGMA takes the lock while it is prepared, and so has its conflict before it runs."""
     insert = "INSERT INTO t VALUES " + ", ".join(["(1, 1, 1)"] * 8000)
