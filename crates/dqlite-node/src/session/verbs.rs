@@ -53,8 +53,9 @@ pub(super) fn is_lock_request(text: &str) -> bool {
 
 /// Returns true for the statements by which the clients store a token, and remove old ones.
 pub(super) fn is_about_token(text: &str) -> bool {
-    text.starts_with("INSERT INTO _dqlite_tokens ")
-        || text.starts_with("DELETE FROM _dqlite_tokens ")
+    // They begin with `INSERT INTO` or `DELETE FROM`. A hook of an ORM may put a comment in front.
+    let mut tokens = Tokens::new(text.as_bytes()).filter(|it| it.kind != TokenKind::Comment);
+    tokens.nth(2).is_some_and(|it| it.is("_dqlite_tokens"))
 }
 
 /// Returns true for a PRAGMA or an EXPLAIN that a second run can compare like a query.

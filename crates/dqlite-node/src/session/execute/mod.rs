@@ -44,9 +44,7 @@ use super::plans::Plans;
 use super::rows::{RowFormat, encode_columns};
 use super::transaction::Transaction;
 use super::vacuum;
-use super::verbs::{
-    Write, changes_triggers, for_sqlite, is_about_token, is_inspection, kind, may_free_memory,
-};
+use super::verbs::{Write, changes_triggers, for_sqlite, is_inspection, kind, may_free_memory};
 use crate::channel::Channel;
 use crate::replica::Replica;
 use crate::status::statement_totals::{RequestStatistics, StatementFinder};
@@ -241,11 +239,11 @@ impl<'a> Executor<'a> {
 
         let mut stepped = self.run_in(transaction, statement, &mut call);
 
-        // A client takes a duplicate token for the proof of a commit, and rolls back. But that
-        // commit may still be in flight, and a failover could lose it.
-        let is_duplicate =
+        // A client takes a duplicate token or key for the proof of a commit, and rolls back. But
+        // that commit may still be in flight, and a failover could lose it.
+        let is_violation =
             (stepped.as_ref()).is_err_and(|it| it.code.primary() == Code::CONSTRAINT);
-        if is_duplicate && is_about_token(sql) && !self.connection.wait_for_seen_commits() {
+        if is_violation && !self.connection.wait_for_seen_commits() {
             stepped = Err(failures::not_leader());
         }
         let finished = self.finish(stepped, may_write);
