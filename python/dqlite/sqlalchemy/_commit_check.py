@@ -11,8 +11,6 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
-from dqlite import exceptions
-
 
 class CommitCheck(NamedTuple):
     """The check for the transaction of one connection."""
@@ -36,13 +34,14 @@ def checking(check: CommitCheck | None) -> Generator[None]:
         _CHECK.reset(former)
 
 
-def has_committed(pooled_connection: Any, error: exceptions.Error) -> bool:
-    """Return True if the commit that has raised `error` has certainly taken effect."""
-    check = _CHECK.get()
-    if check is None or not isinstance(error, exceptions.AmbiguousCommitError):
-        return False
+def take(pooled_connection: Any) -> CommitCheck | None:
+    """Return the check for the commit that begins on this connection.
 
-    # An event handler of the session may commit a transaction of its own.
-    if check.pooled_connection is not pooled_connection:
-        return False
-    return check.has_committed(pooled_connection.dbapi_connection)
+    The check applies once, because an event handler of the session may commit again.
+    """
+    check = _CHECK.get()
+    if check is None or check.pooled_connection is not pooled_connection:
+        return None
+
+    _CHECK.set(None)
+    return check

@@ -206,6 +206,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def do_commit(self, dbapi_connection: Any) -> None:
         """Commit, and enforce foreign keys again if a DROP TABLE has suspended that."""
+        check = _commit_check.take(dbapi_connection)
         try:
             super().do_commit(dbapi_connection)
         except exceptions.Error as error:
@@ -213,7 +214,10 @@ class BaseDialect(SQLiteDialect_pysqlite):
             # this connection would find the transaction still open.
             with suppress(exceptions.Error):
                 self.do_rollback(dbapi_connection)
-            if not _commit_check.has_committed(dbapi_connection, error):
+
+            if check is None or not isinstance(error, exceptions.AmbiguousCommitError):
+                raise
+            if not check.has_committed(dbapi_connection.dbapi_connection):
                 raise
         _foreign_keys.resume(dbapi_connection.dbapi_connection, "transaction")
 

@@ -28,9 +28,11 @@ from dqlite._blocking.executor import finish
 from dqlite._core.transaction_control import SessionMode, begin_statement
 from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts
 from dqlite.sqlalchemy._commit_check import CommitCheck, checking
+from dqlite.sqlalchemy._connection import session_state
 from dqlite.sqlalchemy._errors import commit_error
 from dqlite.sqlalchemy._foreign_keys import fetch
 from dqlite.sqlalchemy._transactions import begins_at_write
+from dqlite.sqlalchemy.base import BaseDialect
 
 if TYPE_CHECKING:  # it needs greenlet, which SQLAlchemy 2.1 does not install by itself
     from sqlalchemy.ext.asyncio import AsyncSession
@@ -77,10 +79,13 @@ def run_transaction(
     an AmbiguousCommitError. If an earlier call has already used the token, the result is
     `if_applied`, by default an AlreadyAppliedError.
 
-    The session usually sees an ordinary commit if the token proves it. If the check fails too, as
-    in a long outage, the session rolls back, and the next attempt finds the token. The returned
-    objects are expired then, and ``after_commit`` does not fire. A token does not tell who has
-    stored it. So if another call uses it while this one is in doubt, both return their results.
+    The session usually sees an ordinary commit if the token proves it. In a long outage, or if the
+    connection has temporary objects, the session rolls back, and the next attempt finds the token.
+    The returned objects are expired then, and ``after_commit`` does not fire. A token does not tell
+    who has stored it. So if another call uses it while this one is in doubt, both return.
+
+    **Write to one database only.** The mode and the token apply to the session's default bind. A
+    commit of several databases is not atomic, so its error is raised without a retry.
 
     With a `sessionmaker`, each attempt has its own session, which is closed afterwards. Set
     ``expire_on_commit=False`` to use returned objects after that.
@@ -147,6 +152,8 @@ class _Attempts(TransactionAttempts):
     """The attempts of one unit of work."""
 
     _is_committing = False
+    _may_commit_in_part = False
+    """Whether the session commits several databases, which it does one after the other."""
     _connection: Connection | None = None
     """The connection of the latest attempt."""
     _with_token: SessionTransaction | None = None
@@ -154,7 +161,7 @@ class _Attempts(TransactionAttempts):
 
     def begin(self, session: Session, mode: SessionMode) -> None:
         """Begin a transaction and store the token in it; TokenUsed if it is stored already."""
-        self._is_committing = False
+        self._is_committing = self._may_commit_in_part = False
         transaction, mode = session.begin(), self.mode(mode)
         connection = session.connection(execution_options={"dqlite_session_mode": mode})
         self._connection = connection
@@ -176,13 +183,18 @@ class _Attempts(TransactionAttempts):
         check = None
         if self._with_token is not None and transaction is not None:
             connection = self._connection = session.connection()
-            check = CommitCheck(connection.connection, self._is_token_stored)
 
             # The work has rolled the token back, and has gone on.
             if transaction is not self._with_token:
                 self._store_token_by(connection.exec_driver_sql)
 
+            # The check would continue without a temporary trigger of the `connect` event. After
+            # the error of the commit, SQLAlchemy makes a new connection.
+            if not session_state(connection).temporary_objects:
+                check = CommitCheck(connection.connection, self._is_token_stored)
+
         self._is_committing = True
+        self._may_commit_in_part = transaction is not None and _open_transactions(transaction) > 1
         return check
 
     def _is_token_stored(self, driver: Any) -> bool:
@@ -214,6 +226,9 @@ class _Attempts(TransactionAttempts):
 
     def pause_or_raise(self, error: exc.DBAPIError | exc.PendingRollbackError) -> float:
         """Return the pause before the next attempt; raise the error if there must be none."""
+        if self._may_commit_in_part:
+            raise error
+
         if not isinstance(error, exc.DBAPIError):
             # The work has caught an error and gone on. That error decides about a retry.
             first = None if self._connection is None else commit_error(self._connection)
@@ -227,6 +242,16 @@ class _Attempts(TransactionAttempts):
         if not isinstance(error.orig, exceptions.Error) or is_from_handler:
             raise error
         return self.pause_after(error, error.orig)
+
+
+def _open_transactions(transaction: Any) -> int:
+    """Count the connections to dqlite on which a session's transaction has begun."""
+    connections = {entry[0] for entry in transaction._connections.values()}  # noqa: SLF001 - no call lists them
+    count = 0
+    for connection in connections:
+        if isinstance(connection.dialect, BaseDialect) and not connection.invalidated:
+            count += connection.connection.dbapi_connection.in_transaction
+    return count
 
 
 def _roll_back(session: Session) -> None:

@@ -163,6 +163,40 @@ async def test_lost_commit_returns_deleted_and_renumbered_objects(sessions, rela
     assert (deleted.name, sa.inspect(moved).identity) == ("ann", (3,))
 
 
+def test_lost_commit_replaces_a_connection_with_temporary_objects(engine, sessions, relay):
+    @event.listens_for(engine, "connect")
+    def create(driver, _record):
+        driver.execute("CREATE TEMP TABLE own (x)")
+        driver.commit()
+
+    engine.dispose()
+    assert run_transaction(sessions, Work(relay, "commit"), "ann", token="t") == "ann"
+    with engine.connect() as connection:
+        assert connection.exec_driver_sql("SELECT count(*) FROM own").scalar() == 0
+
+
+def test_failed_commit_of_a_second_database_is_not_repeated(engine, server, database):
+    """The first database may have committed."""
+    name = f"{server.address}/{database}_other"
+    other = sa.create_engine(f"dqlite://{name}?session_mode=concurrent")
+    counter = sa.Table("counter", sa.MetaData(), sa.Column("n", sa.Integer))
+    counter.create(other)
+    calls = []
+
+    def work(session):
+        session.add(Order(name="ann"))
+        calls.append(session.scalar(sa.select(sa.func.count()).select_from(counter)))
+        session.execute(counter.insert().values(n=1))
+        if len(calls) == 1:
+            with dqlite.connect(name) as rival:
+                rival.execute("INSERT INTO counter VALUES (2)")
+
+    with pytest.raises(exc.OperationalError, match="is locked"):
+        run_transaction(orm.sessionmaker(engine, binds={counter: other}), work, token="t")
+    other.dispose()
+    assert calls == [0]
+
+
 @both
 async def test_commit_that_never_arrives_is_repeated(sessions, relay, run):
     work = Work(relay)
