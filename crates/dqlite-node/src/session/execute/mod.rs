@@ -240,10 +240,11 @@ impl<'a> Executor<'a> {
         let mut stepped = self.run_in(transaction, statement, &mut call);
 
         // A client takes a duplicate token or key for the proof of a commit, and rolls back. But
-        // that commit may still be in flight, and a failover could lose it.
+        // that commit may still be in flight, and a failover could lose it. Outside a
+        // transaction, `finish` waits for that commit, and passes the write lock on first.
         let is_violation =
             (stepped.as_ref()).is_err_and(|it| it.code.primary() == Code::CONSTRAINT);
-        if is_violation && !self.connection.wait_for_seen_commits() {
+        if is_violation && self.in_transaction() && !self.connection.wait_for_seen_commits() {
             stepped = Err(failures::not_leader());
         }
         let finished = self.finish(stepped, may_write);
