@@ -22,7 +22,6 @@ from dqlite._discovery.dial_bridge import DialBridgeThread, RedirectPolicy, reje
 from dqlite._discovery.leader_request import DialFunc
 from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS, OWN_PREFIX
 from dqlite.sqlalchemy import (
-    _commit_check,
     _errors,
     _foreign_keys,
     _options,
@@ -32,6 +31,7 @@ from dqlite.sqlalchemy import (
 from dqlite.sqlalchemy._connection import EngineConnection, session_state
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
 from dqlite.sqlalchemy._url import arguments, target_of
+from dqlite.sqlalchemy._watched_commit import watched_commit
 from dqlite.sqlalchemy.compiler import DqliteCompiler, DqliteTypeCompiler
 from dqlite.sqlalchemy.types import Date, DateTime, Time
 
@@ -206,7 +206,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def do_commit(self, dbapi_connection: Any) -> None:
         """Commit, and enforce foreign keys again if a DROP TABLE has suspended that."""
-        check = _commit_check.take(dbapi_connection)
+        watched = watched_commit(dbapi_connection)
         try:
             super().do_commit(dbapi_connection)
         except exceptions.Error as error:
@@ -214,11 +214,11 @@ class BaseDialect(SQLiteDialect_pysqlite):
             # this connection would find the transaction still open.
             with suppress(exceptions.Error):
                 self.do_rollback(dbapi_connection)
+            if watched is None or not watched.is_proven(error):
+                raise
 
-            if check is None or not isinstance(error, exceptions.AmbiguousCommitError):
-                raise
-            if not check.has_committed(dbapi_connection.dbapi_connection):
-                raise
+        if watched is not None:
+            watched.has_succeeded = True
         _foreign_keys.resume(dbapi_connection.dbapi_connection, "transaction")
 
     def do_rollback(self, dbapi_connection: Any) -> None:

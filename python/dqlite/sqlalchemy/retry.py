@@ -27,12 +27,11 @@ from dqlite import exceptions
 from dqlite._blocking.executor import finish
 from dqlite._core.transaction_control import SessionMode, begin_statement
 from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts
-from dqlite.sqlalchemy._commit_check import CommitCheck, checking
 from dqlite.sqlalchemy._connection import session_state
 from dqlite.sqlalchemy._errors import commit_error
 from dqlite.sqlalchemy._foreign_keys import fetch
 from dqlite.sqlalchemy._transactions import begins_at_write
-from dqlite.sqlalchemy.base import BaseDialect
+from dqlite.sqlalchemy._watched_commit import WatchedCommit, watching
 
 if TYPE_CHECKING:  # it needs greenlet, which SQLAlchemy 2.1 does not install by itself
     from sqlalchemy.ext.asyncio import AsyncSession
@@ -84,8 +83,8 @@ def run_transaction(
     The returned objects are expired then, and ``after_commit`` does not fire. A token does not tell
     who has stored it. So if another call uses it while this one is in doubt, both return.
 
-    **Write to one database only.** The mode and the token apply to the session's default bind. A
-    commit of several databases is not atomic, so its error is raised without a retry.
+    **Write to one database only.** The mode and the token apply to the session's default bind, and
+    no retry follows its commit. Writes to another bind can repeat, or fail after that commit.
 
     With a `sessionmaker`, each attempt has its own session, which is closed afterwards. Set
     ``expire_on_commit=False`` to use returned objects after that.
@@ -99,7 +98,7 @@ def run_transaction(
                     state.begin(session, mode)
                     result = work(session, *args)
                     session.flush()
-                    with checking(state.prepare_commit(session)):
+                    with watching(state.prepare_commit(session)):
                         session.commit()
                 except BaseException:
                     _roll_back(session)
@@ -134,7 +133,7 @@ async def run_async_transaction(
                     await session.run_sync(state.begin, mode)
                     result = await work(session, *args)
                     await session.flush()
-                    with checking(await session.run_sync(state.prepare_commit)):
+                    with watching(await session.run_sync(state.prepare_commit)):
                         await session.commit()
                 except BaseException:
                     await session.run_sync(_roll_back)
@@ -152,8 +151,7 @@ class _Attempts(TransactionAttempts):
     """The attempts of one unit of work."""
 
     _is_committing = False
-    _may_commit_in_part = False
-    """Whether the session commits several databases, which it does one after the other."""
+    _commit: WatchedCommit | None = None
     _connection: Connection | None = None
     """The connection of the latest attempt."""
     _with_token: SessionTransaction | None = None
@@ -161,7 +159,7 @@ class _Attempts(TransactionAttempts):
 
     def begin(self, session: Session, mode: SessionMode) -> None:
         """Begin a transaction and store the token in it; TokenUsed if it is stored already."""
-        self._is_committing = self._may_commit_in_part = False
+        self._is_committing, self._commit = False, None
         transaction, mode = session.begin(), self.mode(mode)
         connection = session.connection(execution_options={"dqlite_session_mode": mode})
         self._connection = connection
@@ -177,25 +175,24 @@ class _Attempts(TransactionAttempts):
             self._with_token = transaction
             event.listen(connection, "commit", self._note_commit, once=True)
 
-    def prepare_commit(self, session: Session) -> CommitCheck | None:
-        """Return the check for an unanswered commit, if the transaction has the token."""
+    def prepare_commit(self, session: Session) -> WatchedCommit | None:
+        """Return the commit of the default bind, or None if the work has ended the transaction."""
         transaction = session.get_transaction()
-        check = None
-        if self._with_token is not None and transaction is not None:
+        if transaction is not None:
             connection = self._connection = session.connection()
+            self._commit = WatchedCommit(connection.connection)
 
-            # The work has rolled the token back, and has gone on.
-            if transaction is not self._with_token:
+            # The work may have rolled the token back, and have gone on.
+            if self._with_token not in {None, transaction}:
                 self._store_token_by(connection.exec_driver_sql)
 
             # The check would continue without a temporary trigger of the `connect` event. After
             # the error of the commit, SQLAlchemy makes a new connection.
-            if not session_state(connection).temporary_objects:
-                check = CommitCheck(connection.connection, self._is_token_stored)
+            if self._with_token is not None and not session_state(connection).temporary_objects:
+                self._commit.check = self._is_token_stored
 
         self._is_committing = True
-        self._may_commit_in_part = transaction is not None and _open_transactions(transaction) > 1
-        return check
+        return self._commit
 
     def _is_token_stored(self, driver: Any) -> bool:
         """Try to store the token, and roll back. A query would miss a commit that is in flight."""
@@ -226,7 +223,8 @@ class _Attempts(TransactionAttempts):
 
     def pause_or_raise(self, error: exc.DBAPIError | exc.PendingRollbackError) -> float:
         """Return the pause before the next attempt; raise the error if there must be none."""
-        if self._may_commit_in_part:
+        # The error is that of another database, which the session commits afterwards.
+        if self._commit is not None and self._commit.has_succeeded:
             raise error
 
         if not isinstance(error, exc.DBAPIError):
@@ -242,16 +240,6 @@ class _Attempts(TransactionAttempts):
         if not isinstance(error.orig, exceptions.Error) or is_from_handler:
             raise error
         return self.pause_after(error, error.orig)
-
-
-def _open_transactions(transaction: Any) -> int:
-    """Count the connections to dqlite on which a session's transaction has begun."""
-    connections = {entry[0] for entry in transaction._connections.values()}  # noqa: SLF001 - no call lists them
-    count = 0
-    for connection in connections:
-        if isinstance(connection.dialect, BaseDialect) and not connection.invalidated:
-            count += connection.connection.dbapi_connection.in_transaction
-    return count
 
 
 def _roll_back(session: Session) -> None:

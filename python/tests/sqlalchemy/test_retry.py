@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -175,26 +176,52 @@ def test_lost_commit_replaces_a_connection_with_temporary_objects(engine, sessio
         assert connection.exec_driver_sql("SELECT count(*) FROM own").scalar() == 0
 
 
-def test_failed_commit_of_a_second_database_is_not_repeated(engine, server, database):
-    """The first database may have committed."""
-    name = f"{server.address}/{database}_other"
-    other = sa.create_engine(f"dqlite://{name}?session_mode=concurrent")
-    counter = sa.Table("counter", sa.MetaData(), sa.Column("n", sa.Integer))
-    counter.create(other)
-    calls = []
+COUNTER = sa.Table("counter", sa.MetaData(), sa.Column("n", sa.Integer))
 
-    def work(session):
-        session.add(Order(name="ann"))
-        calls.append(session.scalar(sa.select(sa.func.count()).select_from(counter)))
-        session.execute(counter.insert().values(n=1))
-        if len(calls) == 1:
-            with dqlite.connect(name) as rival:
-                rival.execute("INSERT INTO counter VALUES (2)")
+# SQLAlchemy warns if a session rolls back after one of its connections has committed.
+commits_in_part = pytest.mark.filterwarnings("ignore:transaction already deassociated")
 
-    with pytest.raises(exc.OperationalError, match="is locked"):
-        run_transaction(orm.sessionmaker(engine, binds={counter: other}), work, token="t")
-    other.dispose()
-    assert calls == [0]
+
+@pytest.fixture
+def second_engine(server, database):
+    engine = sa.create_engine(f"dqlite://{server.address}/{database}_2?session_mode=concurrent")
+    COUNTER.create(engine)
+    yield engine
+    engine.dispose()
+
+
+@commits_in_part
+def test_committed_work_is_not_repeated_for_a_second_database(engine, second_engine):
+    """SQLAlchemy commits the two in any order, so one call proves little."""
+    sessions = orm.sessionmaker(engine, binds={COUNTER: second_engine})
+
+    def work(session, name, rivals):
+        session.add(Order(name=name))
+        session.scalar(sa.select(sa.func.count().label(name)).select_from(COUNTER))
+        session.execute(COUNTER.insert().values(n=1))
+        if rivals:
+            with rivals.pop().begin() as rival:
+                rival.execute(COUNTER.insert().values(n=2))
+
+    calls = [f"call{number}" for number in range(16)]
+    for name in calls:
+        with contextlib.suppress(exc.OperationalError):
+            run_transaction(sessions, work, name, [second_engine])
+    assert names(sessions) == calls
+
+
+@commits_in_part
+def test_read_of_a_second_database_prevents_no_retry(engine, second_engine, relay):
+    sessions, work = orm.sessionmaker(engine, binds={COUNTER: second_engine}), Work(relay)
+
+    def read_and_add(session):
+        session.execute(COUNTER.select())
+        work(session, "ann")
+        if work.calls == 1:
+            relay.cut()
+
+    run_transaction(sessions, read_and_add, token="t")
+    assert (work.calls, names(sessions)) == (2, ["ann"])
 
 
 @both
