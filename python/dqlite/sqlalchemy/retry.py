@@ -87,7 +87,8 @@ def run_transaction(
     no retry follows its commit. Writes to another bind can repeat, or fail after that commit.
 
     With a `sessionmaker`, each attempt has its own session, which is closed afterwards. Set
-    ``expire_on_commit=False`` to use returned objects after that.
+    ``expire_on_commit=False`` to use returned objects after that. A ``Connection`` to which the
+    session is bound keeps the mode of the last attempt, as its ``dqlite_session_mode``.
     """
     state = _Attempts(attempts, timeout, token, if_applied)
     result: Any = None
@@ -223,10 +224,6 @@ class _Attempts(TransactionAttempts):
 
     def pause_or_raise(self, error: exc.DBAPIError | exc.PendingRollbackError) -> float:
         """Return the pause before the next attempt; raise the error if there must be none."""
-        # The error is that of another database, which the session commits afterwards.
-        if self._commit is not None and self._commit.has_succeeded:
-            raise error
-
         if not isinstance(error, exc.DBAPIError):
             # The work has caught an error and gone on. That error decides about a retry.
             first = None if self._connection is None else commit_error(self._connection)
@@ -234,12 +231,23 @@ class _Attempts(TransactionAttempts):
                 raise error
             error = first
 
-        # A statement that fails during the commit belongs to an event handler of the session. The
-        # transaction may have been committed before.
-        is_from_handler = self._is_committing and error.statement
-        if not isinstance(error.orig, exceptions.Error) or is_from_handler:
+        if not isinstance(error.orig, exceptions.Error):
             raise error
-        return self.pause_after(error, error.orig)
+
+        commit = self._commit
+        if commit is None and self._is_committing:
+            raise error  # the work has ended the transaction itself, and may have committed
+        if commit is None or not commit.has_succeeded:
+            return self.pause_after(error, error.orig)
+
+        # The failover that has taken the answer also fails the commit of a database that the work
+        # has only read. The next attempt finds the token, and returns the result.
+        if commit.lost_answer is not None and not error.statement:
+            unanswered = exc.OperationalError(None, None, commit.lost_answer)
+            return self.pause_after(unanswered, commit.lost_answer)
+
+        error.add_detail("the work is committed; an event handler or another database has failed")
+        raise error
 
 
 def _roll_back(session: Session) -> None:

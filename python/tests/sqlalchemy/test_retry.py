@@ -224,6 +224,41 @@ def test_read_of_a_second_database_prevents_no_retry(engine, second_engine, rela
     assert (work.calls, names(sessions)) == (2, ["ann"])
 
 
+@commits_in_part
+def test_proven_commit_outlasts_a_second_database_that_was_only_read(engine, relay, database):
+    """The order of the commits varies here, too."""
+    second = sa.create_engine(f"dqlite:///{database}_2?node=relay&session_mode=concurrent")
+    COUNTER.create(second)
+    sessions = orm.sessionmaker(engine, binds={COUNTER: second})
+
+    def lose_answer(_connection):
+        relay.swallows = True
+
+    def lose_session(connection):
+        connection.connection.driver_connection._core.session.terminate()  # noqa: SLF001 - as a failover does
+
+    def work(session, name):
+        session.execute(COUNTER.select())
+        session.add(Order(name=name))
+        reading = session.connection(bind_arguments={"bind": second})
+        event.listen(session.connection(), "commit", lose_answer)
+        event.listen(session.connection(), "commit", lambda _: lose_session(reading))
+        return name
+
+    calls = [f"call{number}" for number in range(12)]
+    assert [run_transaction(sessions, work, name, token=name) for name in calls] == calls
+    assert names(sessions) == calls
+    second.dispose()
+
+
+def test_lost_statement_of_a_handler_before_the_commit_is_repeated(sessions, relay):
+    audit = Work(relay, "statement")
+    event.listen(sessions, "before_commit", lambda session: audit(session, "audit"))
+
+    run_transaction(sessions, Work(relay), "ann")
+    assert (audit.calls, names(sessions)) == (2, ["ann", "audit"])
+
+
 @both
 async def test_commit_that_never_arrives_is_repeated(sessions, relay, run):
     work = Work(relay)
