@@ -25,15 +25,14 @@ class WatchedCommit:
     check: Callable[[Any], bool] | None = None
     """Takes the driver's connection, and returns True if it can prove the commit."""
     has_succeeded: bool = False
-    lost_answer: exceptions.AmbiguousCommitError | None = None
-    """The error of the commit, if it has been checked."""
+    has_lost_answer: bool = False
 
     def is_proven(self, error: exceptions.Error) -> bool:
         """Return True if the commit has taken effect despite its error. Roll back first."""
         if self.check is None or not isinstance(error, exceptions.AmbiguousCommitError):
             return False
 
-        self.lost_answer = error
+        self.has_lost_answer = True
         return self.check(self.pooled_connection.dbapi_connection)
 
 

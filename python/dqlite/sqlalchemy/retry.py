@@ -84,7 +84,7 @@ def run_transaction(
     who has stored it. So if another call uses it while this one is in doubt, both return.
 
     **Write to one database only.** The mode and the token apply to the session's default bind, and
-    no retry follows its commit. Writes to another bind can repeat, or fail after that commit.
+    no retry follows its commit. Writes to another bind can repeat, or be lost after that commit.
 
     With a `sessionmaker`, each attempt has its own session, which is closed afterwards. Set
     ``expire_on_commit=False`` to use returned objects after that. A ``Connection`` to which the
@@ -102,11 +102,13 @@ def run_transaction(
                     with watching(state.prepare_commit(session)):
                         session.commit()
                 except BaseException:
-                    _roll_back(session)
+                    state.roll_back(session)
                     raise
         except TokenUsed:
             return cast("T", state.result_of_used_token(result))
         except (exc.DBAPIError, exc.PendingRollbackError) as error:
+            if state.has_only_lost_another_bind():
+                return cast("T", result)
             pause = state.pause_or_raise(error)
         else:
             return cast("T", result)
@@ -137,11 +139,13 @@ async def run_async_transaction(
                     with watching(await session.run_sync(state.prepare_commit)):
                         await session.commit()
                 except BaseException:
-                    await session.run_sync(_roll_back)
+                    await session.run_sync(state.roll_back)
                     raise
         except TokenUsed:
             return cast("T", state.result_of_used_token(result))
         except (exc.DBAPIError, exc.PendingRollbackError) as error:
+            if state.has_only_lost_another_bind():
+                return cast("T", result)
             pause = state.pause_or_raise(error)
         else:
             return cast("T", result)
@@ -153,6 +157,8 @@ class _Attempts(TransactionAttempts):
 
     _is_committing = False
     _commit: WatchedCommit | None = None
+    _has_rolled_back = False
+    """Whether the session was still in its transaction when the latest attempt failed."""
     _connection: Connection | None = None
     """The connection of the latest attempt."""
     _with_token: SessionTransaction | None = None
@@ -222,6 +228,24 @@ class _Attempts(TransactionAttempts):
     def _note_commit(self, _connection: Connection) -> None:
         self._with_token = None
 
+    def roll_back(self, session: Session) -> None:
+        """End a failed attempt."""
+        self._has_rolled_back = session.in_transaction()
+        try:
+            session.rollback()
+        except exc.InvalidRequestError:  # an event handler has failed after the commit
+            self._has_rolled_back = False
+            session.close()
+
+    def has_only_lost_another_bind(self) -> bool:
+        """Return True if the commit is proven, and its failover has then failed another bind.
+
+        The session also commits a database that the work has only read.
+        """
+        commit = self._commit
+        is_proven = commit is not None and commit.has_succeeded and commit.has_lost_answer
+        return is_proven and self._has_rolled_back
+
     def pause_or_raise(self, error: exc.DBAPIError | exc.PendingRollbackError) -> float:
         """Return the pause before the next attempt; raise the error if there must be none."""
         if not isinstance(error, exc.DBAPIError):
@@ -240,21 +264,8 @@ class _Attempts(TransactionAttempts):
         if commit is None or not commit.has_succeeded:
             return self.pause_after(error, error.orig)
 
-        # The failover that has taken the answer also fails the commit of a database that the work
-        # has only read. The next attempt finds the token, and returns the result.
-        if commit.lost_answer is not None and not error.statement:
-            unanswered = exc.OperationalError(None, None, commit.lost_answer)
-            return self.pause_after(unanswered, commit.lost_answer)
-
         error.add_detail("the work is committed; an event handler or another database has failed")
         raise error
-
-
-def _roll_back(session: Session) -> None:
-    try:
-        session.rollback()
-    except exc.InvalidRequestError:  # an event handler has failed after the commit
-        session.close()
 
 
 def _opened(sessions: Sessions) -> AbstractContextManager[Session]:

@@ -251,6 +251,17 @@ def test_proven_commit_outlasts_a_second_database_that_was_only_read(engine, rel
     second.dispose()
 
 
+def test_failed_commit_of_a_handler_is_raised_after_a_proven_commit(sessions, relay):
+    def fail(_session):
+        conflict = dqlite.BusyError("database is locked", outcome="refused", retry="transaction")
+        raise exc.OperationalError(None, None, conflict)
+
+    event.listen(sessions, "after_commit", fail)
+    with pytest.raises(exc.OperationalError, match="the work is committed"):
+        run_transaction(sessions, Work(relay, "commit"), "ann", token="t")
+    assert names(sessions) == ["ann"]
+
+
 def test_lost_statement_of_a_handler_before_the_commit_is_repeated(sessions, relay):
     audit = Work(relay, "statement")
     event.listen(sessions, "before_commit", lambda session: audit(session, "audit"))
