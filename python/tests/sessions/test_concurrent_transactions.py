@@ -502,6 +502,21 @@ async def test_retry_holds_the_lock(url, other):
     assert (locked, count(other)) == ([False, True], 11)
 
 
+@pytest.mark.parametrize(("token", "commits"), [("order", False), ("another order", True)])
+def test_late_commit_fails_after_a_retry_has_tried_its_token(mine, other, token, commits):
+    """The client of `mine` has had no answer, and its retry on `other` is refused by its work."""
+    other.run_transaction(count, token="creates the table")
+    mine.execute("BEGIN CONCURRENT")
+    mine.execute(dqlite._native.TOKEN_INSERT, [b"order"])  # noqa: SLF001 - as run_transaction does
+    mine.execute("UPDATE counter SET n = n + 1")
+
+    with pytest.raises(ZeroDivisionError):
+        other.run_transaction(lambda _: 1 / 0, token=token)
+    with contextlib.suppress(dqlite.BusyError):
+        mine.commit()
+    assert other.fetchval("SELECT n FROM counter") == commits
+
+
 def test_two_calls_with_one_token_take_effect_once(mine, other):
     def add(conn):
         conn.execute("UPDATE counter SET n = n + 1")

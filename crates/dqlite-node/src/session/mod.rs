@@ -15,6 +15,7 @@ mod functions;
 mod history;
 mod http;
 mod lock_holder;
+mod open_tokens;
 mod plans;
 mod rows;
 mod statement_log;
@@ -35,6 +36,7 @@ use tokio::runtime::Handle;
 use self::consistency::Consistency;
 use self::execute::{Executor, Output};
 use self::failures::{failure, malformed, not_leader, refused};
+use self::open_tokens::{OpenTokens, SessionToken};
 use self::statement_log::StatementLog;
 use self::statements::{Statements, first_statement, is_blank};
 use crate::channel::{Channel, ChannelSettings, ClientState, Request};
@@ -61,6 +63,7 @@ pub(crate) struct SessionSettings {
     pub(crate) live: Arc<RuntimeOptions>,
     in_flight: Option<Arc<InFlight>>,
     busy_timeout: Duration,
+    open_tokens: OpenTokens,
 }
 
 impl SessionSettings {
@@ -78,6 +81,7 @@ impl SessionSettings {
             live,
             in_flight,
             busy_timeout: Duration::from_millis(config.busy_timeout_ms.into()),
+            open_tokens: OpenTokens::default(),
         }
     }
 
@@ -136,9 +140,17 @@ impl<'a> Session<'a> {
         holder_detail: HolderDetail,
     ) -> Self {
         let (max_reply_bytes, statements) = (settings.max_reply_bytes, listed.statements());
+        let token = SessionToken::new(&settings.open_tokens, listed.database());
         Self {
             settings,
-            executor: Executor::new(replica, channel, connection, max_reply_bytes, statements),
+            executor: Executor::new(
+                replica,
+                channel,
+                connection,
+                max_reply_bytes,
+                statements,
+                token,
+            ),
             consistency: Consistency::of(connection.access()),
             statements: Statements::default(),
             log: StatementLog::new(&settings.live, settings.in_flight.as_deref(), listed),

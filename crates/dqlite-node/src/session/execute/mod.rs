@@ -40,11 +40,14 @@ use super::failures;
 use super::feed::Feed;
 use super::functions::Functions;
 use super::history::{Observed, Reply, Run};
+use super::open_tokens::SessionToken;
 use super::plans::Plans;
 use super::rows::{RowFormat, encode_columns};
 use super::transaction::Transaction;
 use super::vacuum;
-use super::verbs::{Write, changes_triggers, for_sqlite, is_inspection, kind, may_free_memory};
+use super::verbs::{
+    Write, changes_triggers, for_sqlite, is_about_token, is_inspection, kind, may_free_memory,
+};
 use crate::channel::Channel;
 use crate::replica::Replica;
 use crate::status::statement_totals::{RequestStatistics, StatementFinder};
@@ -93,6 +96,7 @@ pub(super) struct Executor<'a> {
     digest_key: RandomState,
     counters: Counters,
     learning: Learning<'a>,
+    token: RefCell<SessionToken<'a>>,
 }
 
 impl<'a> Executor<'a> {
@@ -102,6 +106,7 @@ impl<'a> Executor<'a> {
         connection: &'a Connection,
         max_reply_bytes: usize,
         statements: StatementFinder<'a>,
+        token: SessionToken<'a>,
     ) -> Self {
         Self {
             replica,
@@ -120,6 +125,7 @@ impl<'a> Executor<'a> {
             digest_key: RandomState::new(),
             counters: Counters::default(),
             learning: Learning::new(statements),
+            token: RefCell::new(token),
         }
     }
 
@@ -205,6 +211,7 @@ impl<'a> Executor<'a> {
         if !transaction.is_optimistic() {
             let ending = ending_without_conflict(self.connection.take_lock_outcome());
             self.learning.end_transaction(ending);
+            self.token.borrow_mut().release();
         }
         result
     }
@@ -237,6 +244,13 @@ impl<'a> Executor<'a> {
         let mut buffer = self.buffer.borrow_mut();
         let mut call = Call::new(sql, Write::of(sql, !may_write), params, output, &mut buffer);
 
+        if call.write == Write::NewRows && is_about_token(sql) {
+            if transaction.is_optimistic() {
+                self.token.borrow_mut().claim(params);
+            } else {
+                self.token.borrow().revoke_claims(params);
+            }
+        }
         let mut stepped = self.run_in(transaction, statement, &mut call);
 
         // A client takes a duplicate token or key for the proof of a commit, and rolls back. But

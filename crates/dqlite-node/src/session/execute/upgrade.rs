@@ -20,7 +20,7 @@ use super::{Executor, Output};
 use crate::session::failures;
 use crate::session::history::{Basis, History, Observed, Reads, Reply, Step};
 use crate::session::transaction::{Concurrent, Phase, Transaction};
-use crate::session::verbs::Write;
+use crate::session::verbs::{Write, is_about_token};
 use crate::status::statement_conflicts::Ending;
 
 impl Executor<'_> {
@@ -76,6 +76,12 @@ impl Executor<'_> {
             }
 
             let history = &concurrent.history;
+            if self.token.borrow().is_revoked() {
+                let insert = history.steps().iter().find(|it| is_about_token(&it.sql));
+                if insert.is_some() {
+                    return Ok(insert);
+                }
+            }
             let compare = || self.first_changed_step(history);
 
             // On the same state, the steps do the same work. A clock would only give a lone client
