@@ -157,8 +157,8 @@ class _Attempts(TransactionAttempts):
 
     _is_committing = False
     _commit: WatchedCommit | None = None
-    _has_rolled_back = False
-    """Whether the session was still in its transaction when the latest attempt failed."""
+    _committing: SessionTransaction | None = None
+    """The transaction of that commit, until it has ended without a rollback."""
     _connection: Connection | None = None
     """The connection of the latest attempt."""
     _with_token: SessionTransaction | None = None
@@ -166,7 +166,7 @@ class _Attempts(TransactionAttempts):
 
     def begin(self, session: Session, mode: SessionMode) -> None:
         """Begin a transaction and store the token in it; TokenUsed if it is stored already."""
-        self._is_committing, self._commit = False, None
+        self._is_committing, self._commit, self._committing = False, None, None
         transaction, mode = session.begin(), self.mode(mode)
         connection = session.connection(execution_options={"dqlite_session_mode": mode})
         self._connection = connection
@@ -184,7 +184,7 @@ class _Attempts(TransactionAttempts):
 
     def prepare_commit(self, session: Session) -> WatchedCommit | None:
         """Return the commit of the default bind, or None if the work has ended the transaction."""
-        transaction = session.get_transaction()
+        transaction = self._committing = session.get_transaction()
         if transaction is not None:
             connection = self._connection = session.connection()
             self._commit = WatchedCommit(connection.connection)
@@ -230,11 +230,22 @@ class _Attempts(TransactionAttempts):
 
     def roll_back(self, session: Session) -> None:
         """End a failed attempt."""
-        self._has_rolled_back = session.in_transaction()
+        if session.get_transaction() is not self._committing:
+            self._committing = None
+
+        # If a handler of the event `commit` fails, SQLAlchemy rolls nothing back. The next attempt
+        # on a bound Connection would continue the transaction, and find its own token.
+        commit = self._commit
+        if commit is not None and not commit.has_succeeded:
+            driver = commit.pooled_connection.dbapi_connection
+            if driver is not None:
+                with suppress(exceptions.Error):
+                    driver.rollback()
+
         try:
             session.rollback()
         except exc.InvalidRequestError:  # an event handler has failed after the commit
-            self._has_rolled_back = False
+            self._committing = None
             session.close()
 
     def has_only_lost_another_bind(self) -> bool:
@@ -244,7 +255,7 @@ class _Attempts(TransactionAttempts):
         """
         commit = self._commit
         is_proven = commit is not None and commit.has_succeeded and commit.has_lost_answer
-        return is_proven and self._has_rolled_back
+        return is_proven and self._committing is not None
 
     def pause_or_raise(self, error: exc.DBAPIError | exc.PendingRollbackError) -> float:
         """Return the pause before the next attempt; raise the error if there must be none."""

@@ -251,12 +251,36 @@ def test_proven_commit_outlasts_a_second_database_that_was_only_read(engine, rel
     second.dispose()
 
 
-def test_failed_commit_of_a_handler_is_raised_after_a_proven_commit(sessions, relay):
-    def fail(_session):
-        conflict = dqlite.BusyError("database is locked", outcome="refused", retry="transaction")
-        raise exc.OperationalError(None, None, conflict)
+def conflict():
+    error = dqlite.BusyError("database is locked", outcome="refused", retry="transaction")
+    return exc.OperationalError(None, None, error)
 
-    event.listen(sessions, "after_commit", fail)
+
+@pytest.mark.parametrize("token", [None, "t"])
+def test_retry_does_not_continue_the_transaction_of_a_bound_connection(engine, relay, token):
+    errors = [conflict()]
+
+    def fail_once(_connection):
+        if errors:
+            raise errors.pop()
+
+    with engine.connect() as connection:
+        event.listen(connection, "commit", fail_once)
+        run_transaction(orm.sessionmaker(connection), Work(relay), "ann", token=token)
+    assert names(orm.sessionmaker(engine)) == ["ann"]
+
+
+@pytest.mark.parametrize("name", ["after_commit", "after_transaction_end"])
+def test_failed_commit_of_a_handler_is_raised_after_a_proven_commit(sessions, relay, name):
+    errors = [conflict()]
+
+    def fail(session, ended=None):
+        if errors and (ended is None or ended.parent is None):
+            if ended is not None:
+                session.begin()
+            raise errors.pop()
+
+    event.listen(sessions, name, fail)
     with pytest.raises(exc.OperationalError, match="the work is committed"):
         run_transaction(sessions, Work(relay, "commit"), "ann", token="t")
     assert names(sessions) == ["ann"]
