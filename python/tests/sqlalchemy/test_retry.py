@@ -270,6 +270,19 @@ def test_retry_does_not_continue_the_transaction_of_a_bound_connection(engine, r
     assert names(orm.sessionmaker(engine)) == ["ann"]
 
 
+def test_handler_that_fails_in_an_open_savepoint_keeps_its_error(sessions):
+    def refuse(_session):
+        raise KeyError
+
+    def work(session):
+        session.begin_nested()
+        session.add(Order(name="ann"))
+
+    event.listen(sessions, "before_commit", refuse)
+    with pytest.raises(KeyError):
+        run_transaction(sessions, work)
+
+
 @pytest.mark.parametrize("name", ["after_commit", "after_transaction_end"])
 def test_failed_commit_of_a_handler_is_raised_after_a_proven_commit(sessions, relay, name):
     errors = [conflict()]
