@@ -266,14 +266,16 @@ def test_node_ends_with_killed_application(address, tmp_path, until):
 
 
 def test_forked_child_does_not_keep_node_alive(address, tmp_path, until):
+    # Each line is one write. An unbuffered `print` makes two, and the other process can come
+    # between them.
     rest = """
     import os
     forked = os.fork()
     if forked == 0:
         try: node.query("select 1")
-        except dqlite.InterfaceError: print("refused", flush=True)
+        except dqlite.InterfaceError: os.write(1, b"refused\\n")
         time.sleep(60)
-    print(forked, flush=True)
+    os.write(1, b"%d\\n" % forked)
     time.sleep(60)
     """
     child, node = run_child(address, tmp_path, rest)
