@@ -508,7 +508,7 @@ def test_late_commit_fails_after_a_retry_has_tried_its_token(mine, other, token,
     other.run_transaction(count, token="creates the table")
     mine.execute("BEGIN CONCURRENT")
     mine.execute(dqlite._native.TOKEN_INSERT, [b"order"])  # noqa: SLF001 - as run_transaction does
-    mine.execute("UPDATE counter SET n = n + 1")
+    mine.run_transaction(lambda conn: conn.execute("UPDATE counter SET n = n + 1"), token="inner")
 
     with pytest.raises(ZeroDivisionError):
         other.run_transaction(lambda _: 1 / 0, token=token)

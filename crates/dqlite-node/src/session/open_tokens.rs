@@ -48,7 +48,10 @@ impl<'a> SessionToken<'a> {
 
     /// A concurrent transaction inserts the token with these parameters.
     pub(super) fn claim(&mut self, params: ParamsRef<'_>) {
-        self.release();
+        // The first token is that of the outermost call, which a retry stores before all others.
+        if self.claim_id.is_some() {
+            return;
+        }
         let Some(hash) = self.hash(params) else {
             return;
         };
@@ -77,7 +80,7 @@ impl<'a> SessionToken<'a> {
         claims.valid.iter().all(|(id, _)| *id != own_id)
     }
 
-    /// The transaction has ended, or has taken the write lock.
+    /// The transaction has ended, or has taken the write lock, or a new one begins.
     pub(super) fn release(&mut self) {
         if let Some(own_id) = self.claim_id.take() {
             self.all.claims.lock().valid.retain(|(id, _)| *id != own_id);

@@ -292,6 +292,8 @@ impl<'a> Executor<'a> {
             Transaction::Idle | Transaction::Aborted => {
                 self.run_recorded(transaction, statement, call)?;
                 if self.in_transaction() && sql::is_begin_concurrent(call.sql) {
+                    // A conflict in a prepare has ended the former transaction outside of `run`.
+                    self.token.borrow_mut().release();
                     self.begin_concurrent(transaction);
                 }
                 Ok(())
