@@ -233,20 +233,21 @@ class _Attempts(TransactionAttempts):
         if session.get_transaction() is not self._committing:
             self._committing = None
 
+        # If a handler of the event `commit` fails, SQLAlchemy takes the transaction for ended, and
+        # rolls nothing back. The next attempt could continue it, and find its own token. This must
+        # come first, because the session's rollback returns the connection to the pool.
+        connection = self._connection
+        if self._is_committing and connection is not None and not connection.in_transaction():
+            is_usable = not connection.closed and not connection.invalidated
+            if is_usable:
+                with suppress(exceptions.Error):
+                    connection.dialect.do_rollback(connection.connection)
+
         try:
             session.rollback()
         except exc.InvalidRequestError:  # an event handler has failed after the commit
             self._committing = None
             session.close()
-
-        # If a handler of the event `commit` fails, SQLAlchemy rolls nothing back. The next attempt
-        # on a bound Connection would continue the transaction, and find its own token.
-        commit, connection = self._commit, self._connection
-        if commit is None or commit.has_succeeded or connection is None:
-            return
-        if not connection.closed and not connection.invalidated:
-            with suppress(exceptions.Error):
-                connection.dialect.do_rollback(connection.connection)
 
     def has_only_lost_another_bind(self) -> bool:
         """Return True if the commit is proven, and its failover has then failed another bind.

@@ -257,16 +257,20 @@ def conflict():
 
 
 @pytest.mark.parametrize("token", [None, "t"])
-def test_retry_does_not_continue_the_transaction_of_a_bound_connection(engine, relay, token):
+@pytest.mark.parametrize("is_bound", [False, True])
+def test_retry_does_not_continue_a_transaction_that_no_pool_resets(engine, relay, token, is_bound):
     errors = [conflict()]
 
     def fail_once(_connection):
         if errors:
             raise errors.pop()
 
-    with engine.connect() as connection:
-        event.listen(connection, "commit", fail_once)
-        run_transaction(orm.sessionmaker(connection), Work(relay), "ann", token=token)
+    lax = sa.create_engine(engine.url, pool_reset_on_return=None)
+    event.listen(lax, "commit", fail_once)
+    with lax.connect() as connection:
+        sessions = orm.sessionmaker(connection if is_bound else lax)
+        run_transaction(sessions, Work(relay), "ann", token=token)
+    lax.dispose()
     assert names(orm.sessionmaker(engine)) == ["ann"]
 
 
