@@ -502,8 +502,9 @@ async def test_retry_holds_the_lock(url, other):
     assert (locked, count(other)) == ([False, True], 11)
 
 
-@pytest.mark.parametrize(("token", "commits"), [("order", False), ("another order", True)])
-def test_late_commit_fails_after_a_retry_has_tried_its_token(mine, other, token, commits):
+@pytest.mark.parametrize("mode", ["immediate", "concurrent"])
+@pytest.mark.parametrize(("token", "commits"), [("order", False), ("inner", False), ("new", True)])
+def test_late_commit_fails_after_a_retry_has_tried_its_token(mine, other, mode, token, commits):
     """The client of `mine` has had no answer, and its retry on `other` is refused by its work."""
     other.run_transaction(count, token="creates the table")
     mine.execute("BEGIN CONCURRENT")
@@ -511,7 +512,7 @@ def test_late_commit_fails_after_a_retry_has_tried_its_token(mine, other, token,
     mine.run_transaction(lambda conn: conn.execute("UPDATE counter SET n = n + 1"), token="inner")
 
     with pytest.raises(ZeroDivisionError):
-        other.run_transaction(lambda _: 1 / 0, token=token)
+        other.run_transaction(lambda _: 1 / 0, mode=mode, token=token)
     with contextlib.suppress(dqlite.BusyError):
         mine.commit()
     assert other.fetchval("SELECT n FROM counter") == commits

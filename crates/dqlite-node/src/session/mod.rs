@@ -36,7 +36,7 @@ use tokio::runtime::Handle;
 use self::consistency::Consistency;
 use self::execute::{Executor, Output};
 use self::failures::{failure, malformed, not_leader, refused};
-use self::open_tokens::{OpenTokens, SessionToken};
+use self::open_tokens::{OpenTokens, SessionTokens};
 use self::statement_log::StatementLog;
 use self::statements::{Statements, first_statement, is_blank};
 use crate::channel::{Channel, ChannelSettings, ClientState, Request};
@@ -140,7 +140,7 @@ impl<'a> Session<'a> {
         holder_detail: HolderDetail,
     ) -> Self {
         let (max_reply_bytes, statements) = (settings.max_reply_bytes, listed.statements());
-        let token = SessionToken::new(&settings.open_tokens, listed.database());
+        let tokens = SessionTokens::new(&settings.open_tokens, listed.database());
         Self {
             settings,
             executor: Executor::new(
@@ -149,7 +149,7 @@ impl<'a> Session<'a> {
                 connection,
                 max_reply_bytes,
                 statements,
-                token,
+                tokens,
             ),
             consistency: Consistency::of(connection.access()),
             statements: Statements::default(),

@@ -1,8 +1,8 @@
 //! The idempotency tokens of open concurrent transactions.
 //!
-//! A client whose COMMIT has had no answer retries with the write lock, and stores the same token.
-//! If that succeeds, the client believes that its first attempt has failed. But a concurrent
-//! transaction has no lock until its COMMIT arrives:
+//! A client whose COMMIT has had no answer retries, and stores the same token. If that succeeds,
+//! the client believes that its first attempt has failed. But a concurrent transaction has no lock
+//! until its COMMIT arrives:
 //!
 //! 1. The connection breaks, and the COMMIT of attempt 1 is delayed.
 //! 2. Attempt 2 stores the token. The program raises "sold out", and rolls back.
@@ -10,94 +10,76 @@
 //!
 //! So step 2 revokes the claim of attempt 1, which then has a conflict.
 
+use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use dqlite_proto::{ParamsRef, ValueRef};
 use parking_lot::Mutex;
 
-/// The claims of all sessions. Each session has at most one.
+/// The claims of all sessions.
 #[derive(Debug, Default)]
 pub(super) struct OpenTokens {
     hasher: RandomState,
-    claims: Mutex<Claims>,
+    last_session: AtomicU64,
+    /// The session that has tried a token last, by the hash of the database and the token. Equal
+    /// hashes of two tokens would only cause a conflict.
+    owners: Mutex<HashMap<u64, u64>>,
 }
 
-#[derive(Debug, Default)]
-struct Claims {
-    last_id: u64,
-    /// The id of each claim, and the hash of its database and token. Equal hashes of two tokens
-    /// would only cause a conflict.
-    valid: Vec<(u64, u64)>,
-}
-
-/// The token of one session's transaction.
-pub(super) struct SessionToken<'a> {
+/// The tokens of one session's transaction. Nested calls of `run_transaction` have one each.
+pub(super) struct SessionTokens<'a> {
     all: &'a OpenTokens,
+    session: u64,
     database: Box<str>,
-    claim_id: Option<u64>,
+    claimed: Vec<u64>,
 }
 
-impl<'a> SessionToken<'a> {
+impl<'a> SessionTokens<'a> {
     pub(super) fn new(all: &'a OpenTokens, database: &str) -> Self {
         Self {
             all,
+            session: all.last_session.fetch_add(1, Ordering::Relaxed),
             database: database.into(),
-            claim_id: None,
+            claimed: Vec::new(),
         }
     }
 
-    /// A concurrent transaction inserts the token with these parameters.
+    /// The transaction inserts the token with these parameters. That revokes the claim of any other
+    /// session, also after [`Self::release`].
     pub(super) fn claim(&mut self, params: ParamsRef<'_>) {
-        // The first token is that of the outermost call, which a retry stores before all others.
-        if self.claim_id.is_some() {
-            return;
-        }
-        let Some(hash) = self.hash(params) else {
+        let Some(ValueRef::Blob(token) | ValueRef::Text(token)) = params.values().next() else {
             return;
         };
 
-        let mut claims = self.all.claims.lock();
-        claims.last_id += 1;
-        let id = claims.last_id;
-        claims.valid.push((id, hash));
-        self.claim_id = Some(id);
+        let hash = self.all.hasher.hash_one((&self.database, token));
+        self.all.owners.lock().insert(hash, self.session);
+        self.claimed.push(hash);
     }
 
-    /// Any other transaction inserts the token with these parameters.
-    pub(super) fn revoke_claims(&self, params: ParamsRef<'_>) {
-        if let Some(hash) = self.hash(params) {
-            let mut claims = self.all.claims.lock();
-            claims.valid.retain(|(_, claimed)| *claimed != hash);
-        }
-    }
-
-    /// Ask this under the write lock, so that no retry comes between the answer and the commit.
+    /// Ask this under the write lock, so that no retry with the lock comes before the commit.
     pub(super) fn is_revoked(&self) -> bool {
-        let Some(own_id) = self.claim_id else {
+        if self.claimed.is_empty() {
             return false;
-        };
-        let claims = self.all.claims.lock();
-        claims.valid.iter().all(|(id, _)| *id != own_id)
-    }
-
-    /// The transaction has ended, or has taken the write lock, or a new one begins.
-    pub(super) fn release(&mut self) {
-        if let Some(own_id) = self.claim_id.take() {
-            self.all.claims.lock().valid.retain(|(id, _)| *id != own_id);
         }
+
+        let owners = self.all.owners.lock();
+        let is_lost = |hash| owners.get(hash) != Some(&self.session);
+        self.claimed.iter().any(is_lost)
     }
 
-    fn hash(&self, params: ParamsRef<'_>) -> Option<u64> {
-        match params.values().next()? {
-            ValueRef::Blob(token) | ValueRef::Text(token) => {
-                Some(self.all.hasher.hash_one((&self.database, token)))
+    /// The transaction has ended, or has the write lock, or a new one begins.
+    pub(super) fn release(&mut self) {
+        for hash in self.claimed.drain(..) {
+            let mut owners = self.all.owners.lock();
+            if owners.get(&hash) == Some(&self.session) {
+                owners.remove(&hash);
             }
-            _ => None,
         }
     }
 }
 
-impl Drop for SessionToken<'_> {
+impl Drop for SessionTokens<'_> {
     fn drop(&mut self) {
         self.release();
     }

@@ -40,7 +40,7 @@ use super::failures;
 use super::feed::Feed;
 use super::functions::Functions;
 use super::history::{Observed, Reply, Run};
-use super::open_tokens::SessionToken;
+use super::open_tokens::SessionTokens;
 use super::plans::Plans;
 use super::rows::{RowFormat, encode_columns};
 use super::transaction::Transaction;
@@ -96,7 +96,7 @@ pub(super) struct Executor<'a> {
     digest_key: RandomState,
     counters: Counters,
     learning: Learning<'a>,
-    token: RefCell<SessionToken<'a>>,
+    tokens: RefCell<SessionTokens<'a>>,
 }
 
 impl<'a> Executor<'a> {
@@ -106,7 +106,7 @@ impl<'a> Executor<'a> {
         connection: &'a Connection,
         max_reply_bytes: usize,
         statements: StatementFinder<'a>,
-        token: SessionToken<'a>,
+        tokens: SessionTokens<'a>,
     ) -> Self {
         Self {
             replica,
@@ -125,7 +125,7 @@ impl<'a> Executor<'a> {
             digest_key: RandomState::new(),
             counters: Counters::default(),
             learning: Learning::new(statements),
-            token: RefCell::new(token),
+            tokens: RefCell::new(tokens),
         }
     }
 
@@ -211,7 +211,7 @@ impl<'a> Executor<'a> {
         if !transaction.is_optimistic() {
             let ending = ending_without_conflict(self.connection.take_lock_outcome());
             self.learning.end_transaction(ending);
-            self.token.borrow_mut().release();
+            self.tokens.borrow_mut().release();
         }
         result
     }
@@ -245,11 +245,7 @@ impl<'a> Executor<'a> {
         let mut call = Call::new(sql, Write::of(sql, !may_write), params, output, &mut buffer);
 
         if call.write == Write::NewRows && is_about_token(sql) {
-            if transaction.is_optimistic() {
-                self.token.borrow_mut().claim(params);
-            } else {
-                self.token.borrow().revoke_claims(params);
-            }
+            self.tokens.borrow_mut().claim(params);
         }
         let mut stepped = self.run_in(transaction, statement, &mut call);
 
@@ -293,7 +289,7 @@ impl<'a> Executor<'a> {
                 self.run_recorded(transaction, statement, call)?;
                 if self.in_transaction() && sql::is_begin_concurrent(call.sql) {
                     // A conflict in a prepare has ended the former transaction outside of `run`.
-                    self.token.borrow_mut().release();
+                    self.tokens.borrow_mut().release();
                     self.begin_concurrent(transaction);
                 }
                 Ok(())
