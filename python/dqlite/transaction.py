@@ -50,8 +50,8 @@ class Transaction:
     - The node cannot repeat a query that calls a function of the client. If the transaction reads a
       row that way and then updates it, any change to a row on the same page is a conflict.
       Replacing a function or collation that the transaction has used can cause a conflict too.
-    - A transaction with a token has a conflict if another one tries the same token meanwhile,
-      even if that one rolls back.
+    - A transaction with a token has a conflict if one that holds the write lock stores the same
+      token meanwhile, even if that one rolls back.
     - ``Queue.put`` has no conflict, unless it has a ``key``, and another client adds, starts or
       ends a job with that key meanwhile.
     - In a table that has the largest possible rowid, SQLite chooses ids at random. If a trigger

@@ -502,16 +502,25 @@ async def test_retry_holds_the_lock(url, other):
     assert (locked, count(other)) == ([False, True], 11)
 
 
-@pytest.mark.parametrize("mode", ["immediate", "concurrent"])
-@pytest.mark.parametrize(("token", "commits"), [("order", False), ("inner", False), ("new", True)])
+@pytest.mark.parametrize(
+    ("mode", "token", "commits"),
+    [
+        ("immediate", "order", False),
+        ("immediate", "inner", False),
+        ("immediate", "new", True),
+        ("immediate", "old", True),
+        ("concurrent", "order", True),
+    ],
+)
 def test_late_commit_fails_after_a_retry_has_tried_its_token(mine, other, mode, token, commits):
     """The client of `mine` has had no answer, and its retry on `other` is refused by its work."""
-    other.run_transaction(count, token="creates the table")
+    other.run_transaction(count, token="old")
     mine.execute("BEGIN CONCURRENT")
+    mine.run_transaction(count, token="old", if_applied=None)
     mine.execute(dqlite._native.TOKEN_INSERT, [b"order"])  # noqa: SLF001 - as run_transaction does
     mine.run_transaction(lambda conn: conn.execute("UPDATE counter SET n = n + 1"), token="inner")
 
-    with pytest.raises(ZeroDivisionError):
+    with pytest.raises((ZeroDivisionError, dqlite.AlreadyAppliedError)):
         other.run_transaction(lambda _: 1 / 0, mode=mode, token=token)
     with contextlib.suppress(dqlite.BusyError):
         mine.commit()

@@ -1,16 +1,16 @@
 //! The idempotency tokens of open concurrent transactions.
 //!
-//! A client whose COMMIT has had no answer retries, and stores the same token. If that succeeds,
-//! the client believes that its first attempt has failed. But a concurrent transaction has no lock
-//! until its COMMIT arrives:
+//! A client whose COMMIT has had no answer retries with the write lock, and stores the same token.
+//! If that succeeds, the client believes that its first attempt has failed. But a concurrent
+//! transaction has no lock until its COMMIT arrives:
 //!
 //! 1. The connection breaks, and the COMMIT of attempt 1 is delayed.
 //! 2. Attempt 2 stores the token. The program raises "sold out", and rolls back.
 //! 3. The COMMIT arrives, and would store an order that the program has refused.
 //!
-//! So step 2 revokes the claim of attempt 1, which then has a conflict.
+//! So step 2 revokes the claim of attempt 1, which then has a conflict. Only the holder of the
+//! write lock revokes: two concurrent duplicates would otherwise abort each other in turn.
 
-use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -22,9 +22,9 @@ use parking_lot::Mutex;
 pub(super) struct OpenTokens {
     hasher: RandomState,
     last_session: AtomicU64,
-    /// The session that has tried a token last, by the hash of the database and the token. Equal
-    /// hashes of two tokens would only cause a conflict.
-    owners: Mutex<HashMap<u64, u64>>,
+    /// The session of each valid claim, and the hash of its database and token. Equal hashes of
+    /// two tokens would only cause a conflict.
+    claims: Mutex<Vec<(u64, u64)>>,
 }
 
 /// The tokens of one session's transaction. Nested calls of `run_transaction` have one each.
@@ -32,7 +32,7 @@ pub(super) struct SessionTokens<'a> {
     all: &'a OpenTokens,
     session: u64,
     database: Box<str>,
-    claimed: Vec<u64>,
+    claim_count: usize,
 }
 
 impl<'a> SessionTokens<'a> {
@@ -41,40 +41,54 @@ impl<'a> SessionTokens<'a> {
             all,
             session: all.last_session.fetch_add(1, Ordering::Relaxed),
             database: database.into(),
-            claimed: Vec::new(),
+            claim_count: 0,
         }
     }
 
-    /// The transaction inserts the token with these parameters. That revokes the claim of any other
-    /// session, also after [`Self::release`].
+    /// A concurrent transaction has inserted the token with these parameters.
     pub(super) fn claim(&mut self, params: ParamsRef<'_>) {
-        let Some(ValueRef::Blob(token) | ValueRef::Text(token)) = params.values().next() else {
-            return;
-        };
-
-        let hash = self.all.hasher.hash_one((&self.database, token));
-        self.all.owners.lock().insert(hash, self.session);
-        self.claimed.push(hash);
+        if let Some(hash) = self.hash(params) {
+            self.all.claims.lock().push((self.session, hash));
+            self.claim_count += 1;
+        }
     }
 
-    /// Ask this under the write lock, so that no retry with the lock comes before the commit.
+    /// The holder of the write lock has inserted the token with these parameters.
+    pub(super) fn revoke_claims(&self, params: ParamsRef<'_>) {
+        if let Some(hash) = self.hash(params) {
+            let mut claims = self.all.claims.lock();
+            claims.retain(|(_, claimed)| *claimed != hash);
+        }
+    }
+
+    /// Ask this under the write lock, so that no retry comes between the answer and the commit.
     pub(super) fn is_revoked(&self) -> bool {
-        if self.claimed.is_empty() {
+        if self.claim_count == 0 {
             return false;
         }
 
-        let owners = self.all.owners.lock();
-        let is_lost = |hash| owners.get(hash) != Some(&self.session);
-        self.claimed.iter().any(is_lost)
+        let claims = self.all.claims.lock();
+        let own = claims
+            .iter()
+            .filter(|(session, _)| *session == self.session);
+        own.count() < self.claim_count
     }
 
     /// The transaction has ended, or has the write lock, or a new one begins.
     pub(super) fn release(&mut self) {
-        for hash in self.claimed.drain(..) {
-            let mut owners = self.all.owners.lock();
-            if owners.get(&hash) == Some(&self.session) {
-                owners.remove(&hash);
+        if self.claim_count > 0 {
+            let mut claims = self.all.claims.lock();
+            claims.retain(|(session, _)| *session != self.session);
+            self.claim_count = 0;
+        }
+    }
+
+    fn hash(&self, params: ParamsRef<'_>) -> Option<u64> {
+        match params.values().next()? {
+            ValueRef::Blob(token) | ValueRef::Text(token) => {
+                Some(self.all.hasher.hash_one((&self.database, token)))
             }
+            _ => None,
         }
     }
 }

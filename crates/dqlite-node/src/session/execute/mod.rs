@@ -244,10 +244,14 @@ impl<'a> Executor<'a> {
         let mut buffer = self.buffer.borrow_mut();
         let mut call = Call::new(sql, Write::of(sql, !may_write), params, output, &mut buffer);
 
-        if call.write == Write::NewRows && is_about_token(sql) {
-            self.tokens.borrow_mut().claim(params);
-        }
         let mut stepped = self.run_in(transaction, statement, &mut call);
+        if stepped.is_ok() && call.write == Write::NewRows && is_about_token(sql) {
+            if transaction.is_optimistic() {
+                self.tokens.borrow_mut().claim(params);
+            } else {
+                self.tokens.borrow().revoke_claims(params);
+            }
+        }
 
         // A client takes a duplicate token or key for the proof of a commit, and rolls back. But
         // that commit may still be in flight, and a failover could lose it. Outside a
