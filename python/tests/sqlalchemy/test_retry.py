@@ -235,7 +235,8 @@ def test_proven_commit_outlasts_a_second_database_that_was_only_read(engine, rel
         relay.swallows = True
 
     def lose_session(connection):
-        connection.connection.driver_connection._core.session.terminate()  # noqa: SLF001 - as a failover does
+        driver = connection.connection.driver_connection
+        driver._core.session.terminate()  # noqa: SLF001 - as a failover does
 
     def work(session, name):
         session.execute(COUNTER.select())
