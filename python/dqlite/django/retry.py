@@ -66,6 +66,10 @@ def run_atomic(
     The functions of ``on_commit`` also run if only the token proves the commit. A token does not
     tell who has stored it. So if another call uses the token while this one is in doubt, both
     calls return their results and run their functions.
+
+    In the mode CONCURRENT, a call that has raised an unknown outcome can still commit during or
+    after a later call with its token. The work then takes effect once, even if the later call has
+    raised an exception of its own. Repeat such a call through an alias with the default mode.
     """
     alias = DEFAULT_DB_ALIAS if using is None else using
     state = TransactionAttempts(attempts, timeout, token, if_applied)

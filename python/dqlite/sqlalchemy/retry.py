@@ -32,6 +32,7 @@ from dqlite.sqlalchemy._errors import commit_error
 from dqlite.sqlalchemy._foreign_keys import fetch
 from dqlite.sqlalchemy._transactions import begins_at_write
 from dqlite.sqlalchemy._watched_commit import WatchedCommit, watching
+from dqlite.sqlalchemy.base import check_session_mode
 
 if TYPE_CHECKING:  # it needs greenlet, which SQLAlchemy 2.1 does not install by itself
     from sqlalchemy.ext.asyncio import AsyncSession
@@ -82,6 +83,7 @@ def run_transaction(
     connection has temporary objects, the session rolls back, and the next attempt finds the token.
     The returned objects are expired then, and ``after_commit`` does not fire. A token does not tell
     who has stored it. So if another call uses it while this one is in doubt, both return.
+    After an AmbiguousCommitError, repeat the call with ``mode="immediate"``.
 
     **Write to one database only.** The mode and the token apply to the session's default bind, and
     no retry follows its commit. Writes to another bind can repeat, or be lost after that commit.
@@ -167,7 +169,7 @@ class _Attempts(TransactionAttempts):
     def begin(self, session: Session, mode: SessionMode) -> None:
         """Begin a transaction and store the token in it; TokenUsed if it is stored already."""
         self._is_committing, self._commit, self._committing = False, None, None
-        transaction, mode = session.begin(), self.mode(mode)
+        transaction, mode = session.begin(), self.mode(check_session_mode(mode))
         connection = session.connection(execution_options={"dqlite_session_mode": mode})
         self._connection = connection
 

@@ -523,7 +523,8 @@ def test_concurrent_sessions_insert_at_once(engines: Any, conn: Any, query: str)
     assert conn.fetchval("SELECT group_concat(id) FROM orders") == "1,2,3,4,5,6"
 
 
-def test_retry_after_a_conflict_holds_the_lock(engines: Any, url: str) -> None:
+@pytest.mark.parametrize("mode", ["concurrent", "CONCURRENT"])
+def test_retry_after_a_conflict_holds_the_lock(engines: Any, url: str, mode: Any) -> None:
     engine, refused = engines(), []
     Base.metadata.create_all(engine)
 
@@ -537,5 +538,5 @@ def test_retry_after_a_conflict_holds_the_lock(engines: Any, url: str) -> None:
                 refused.append(True)
 
     sessions = orm.sessionmaker(engine)
-    run_transaction(sessions, work, mode="concurrent")
+    run_transaction(sessions, work, mode=mode)
     assert (names(sessions), refused) == (["other", "1"], [True])
