@@ -69,7 +69,8 @@ def run_atomic(
 
     In the mode CONCURRENT, a call that has raised an unknown outcome can still commit during or
     after a later call with its token. The work then takes effect once, even if the later call has
-    raised an exception of its own. Repeat such a call through an alias with the default mode.
+    raised an exception of its own. To rule that out, repeat the call through an alias with the
+    default mode. The queries and ``on_commit`` of `work` must then use that alias too.
     """
     alias = DEFAULT_DB_ALIAS if using is None else using
     state = TransactionAttempts(attempts, timeout, token, if_applied)
