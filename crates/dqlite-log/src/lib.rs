@@ -48,4 +48,4 @@ pub use entry::{Entry, EntryKind, Position};
 pub use load::{Loaded, LoadedSnapshot, Tolerance, load, load_best};
 pub use members::{Member, Role};
 pub use metadata::Metadata;
-pub use writer::{SEGMENT_BYTES, Spares, Writer};
+pub use writer::{SEGMENT_BYTES, SPARES, Spares, Writer};

@@ -16,7 +16,7 @@ mod spares;
 use std::sync::Arc;
 use std::{io, mem};
 
-pub use self::spares::Spares;
+pub use self::spares::{SPARES, Spares};
 
 use crate::block_writer::{BlockWriter, Buffer};
 use crate::directory::{Directory, context};

@@ -14,7 +14,7 @@ use crate::names::{RESERVE, SPARE_PREFIX};
 use crate::segment;
 
 /// So many segments are kept ready.
-const SPARES: usize = 2;
+pub const SPARES: usize = 2;
 /// On a full disk, a segment has only this part of the usual size.
 const SMALL_PARTS: u64 = 32;
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlite_store::{DiskClaim, Error};
+use dqlite_store::{DiskClaim, Error, PAGE_BYTES};
 
 use super::{Demand, DiskSpace, Disks, Refusal, room};
 
@@ -26,8 +26,10 @@ impl DiskSpace {
         bytes: u64,
         grows: bool,
     ) -> Result<(), Error> {
-        if bytes.is_multiple_of(MEASURE_BYTES) {
-            self.measure();
+        // Near the limit, the last look is too old: the log may have prepared a segment since.
+        let is_first_page = bytes == PAGE_BYTES as u64;
+        if bytes.is_multiple_of(MEASURE_BYTES) || (is_first_page && self.is_short()) {
+            self.measure_with_segments();
         }
 
         // The claim counts before it is checked, so two transactions cannot miss each other.
@@ -75,7 +77,7 @@ impl DiskSpace {
         };
 
         // The space of the last large transaction may be about to return.
-        self.measure();
+        self.measure_with_segments();
         check().or_else(|_| self.wait_for_room(Demand::Space, check))
     }
 
@@ -125,7 +127,7 @@ impl DiskSpace {
 
         self.waiters.fetch_add(1, Relaxed);
         let result = loop {
-            self.measure();
+            self.measure_with_segments();
             let (result, now) = (check(), Instant::now());
             let is_pending = self.raft.status().has_pending_snapshot;
             if was_pending && !is_pending {

@@ -4,8 +4,8 @@ use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use dqlite_log::names::{self, RESERVE, SPARE_PREFIX};
-use dqlite_log::{is_lack_of_space, snapshot};
+use dqlite_log::names::{self, RESERVE, SPARE_PREFIX, SegmentName};
+use dqlite_log::{SPARES, is_lack_of_space, snapshot};
 use dqlite_store::Store;
 
 use super::{DiskSpace, Fetch};
@@ -18,6 +18,21 @@ impl DiskSpace {
     pub(crate) fn measure(&self) -> u64 {
         self.disk.measure_free_bytes(|| self.directory.free_bytes());
         self.page_file_room()
+    }
+
+    /// Measures the free space, and how much of that space the log will take back.
+    pub(super) fn measure_with_segments(&self) {
+        // The reserve of the page file has a margin for these segments.
+        if !self.page_file.is_used() {
+            let is_open = |name: &str| SegmentName::parse(name).is_some_and(SegmentName::is_open);
+            let open_bytes = self.bytes_of_files(is_open).min(self.sizes.segment_bytes);
+            let usual_bytes = (1 + SPARES as u64) * self.sizes.segment_bytes;
+            let missing_bytes = usual_bytes.saturating_sub(open_bytes + self.spare_bytes());
+            self.missing_segment_bytes.store(missing_bytes, Relaxed);
+        }
+
+        // In this order, a segment that appears in between counts twice, instead of not at all.
+        self.measure();
     }
 
     /// Adjusts the reserve file and the fallback to the free space. Call this regularly.
@@ -138,13 +153,7 @@ impl DiskSpace {
             self.disk.free_bytes()
         };
 
-        let mut removable = self.reserved_bytes.load(Relaxed);
-        for name in self.directory.list().unwrap_or_default() {
-            if name.starts_with(SPARE_PREFIX) {
-                let file = self.directory.open(&name);
-                removable += file.and_then(|file| file.size()).unwrap_or(0);
-            }
-        }
+        let removable = self.reserved_bytes.load(Relaxed) + self.spare_bytes();
 
         // The margin is for the description and the root.
         let room = room.saturating_add(removable);
@@ -248,6 +257,22 @@ impl DiskSpace {
                 .and_then(|name| size(&name.data()).ok());
             place.store(bytes.unwrap_or(0), Relaxed);
         }
-        self.measure();
+        self.measure_with_segments();
+    }
+
+    fn spare_bytes(&self) -> u64 {
+        self.bytes_of_files(|name| name.starts_with(SPARE_PREFIX))
+    }
+
+    /// A file that cannot be measured counts as empty.
+    fn bytes_of_files(&self, counts: impl Fn(&str) -> bool) -> u64 {
+        let mut bytes = 0;
+        for name in self.directory.list().unwrap_or_default() {
+            if counts(&name) {
+                let file = self.directory.open(&name);
+                bytes += file.and_then(|file| file.size()).unwrap_or(0);
+            }
+        }
+        bytes
     }
 }

@@ -60,6 +60,9 @@ pub(crate) struct DiskSpace {
     fallback_removable: Mutex<Option<Instant>>,
     fetch: Mutex<Fetch>,
 
+    /// How much the open segment and the spare ones lacked of their usual size at the last look.
+    missing_segment_bytes: AtomicU64,
+
     /// The size of the data at the last look, in the newest snapshot, and the largest since then.
     data_bytes: AtomicU64,
     snapshot_data_bytes: AtomicU64,
@@ -129,6 +132,7 @@ impl DiskSpace {
             older_snapshot_bytes: AtomicU64::new(0),
             fallback_removable: Mutex::new(Some(Instant::now())),
             fetch: Mutex::default(),
+            missing_segment_bytes: AtomicU64::new(0),
             data_bytes: AtomicU64::new(0),
             snapshot_data_bytes: AtomicU64::new(0),
             peak_data_bytes: AtomicU64::new(0),
@@ -230,6 +234,7 @@ impl DiskSpace {
         Figures {
             free: self.disk.free_bytes(),
             reserved: self.reserved_bytes.load(Relaxed),
+            missing_segments: self.missing_segment_bytes.load(Relaxed),
             backlog: status.backlog_bytes,
             data: self.data_bytes.load(Relaxed),
             format,

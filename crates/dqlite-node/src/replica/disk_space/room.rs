@@ -37,6 +37,8 @@ pub(super) struct Figures {
     pub(super) free: u64,
     /// The size of the reserve file.
     pub(super) reserved: u64,
+    /// The free space that the log will take back for its open segment and its spare ones.
+    pub(super) missing_segments: u64,
     /// The entries that the newest snapshot lacks, or the pages that they have changed.
     pub(super) backlog: u64,
     pub(super) data: u64,
@@ -126,9 +128,11 @@ impl Figures {
     fn growth_reserve(self, sizes: Sizes) -> u64 {
         match self.format {
             // Two segments stay free, and two belong to the reserve file. Small data leaves less.
+            // After a snapshot or a full disk, the log can lack three segments. Data that grew into
+            // their space would leave a reserve file that is smaller than the next snapshot.
             Format::Whole { .. } => {
-                let segments = sizes.segment_bytes + self.data.min(3 * sizes.segment_bytes);
-                self.checkpoint_bytes() + segments
+                let more_segments = 3 * sizes.segment_bytes + self.missing_segments;
+                self.checkpoint_bytes() + sizes.segment_bytes + self.data.min(more_segments)
             }
             Format::Paged { .. } => sizes.disk_reserve_bytes,
         }
@@ -232,6 +236,25 @@ mod tests {
             ..paged(312, 0)
         };
         assert_eq!(mebibytes(figures), (20, 12));
+    }
+
+    #[test]
+    fn data_in_format_1_does_not_grow_into_the_space_of_missing_segments() {
+        let with_missing = |mebibytes| Figures {
+            free: (24 + mebibytes) * MIB,
+            reserved: 52 * MIB,
+            missing_segments: mebibytes * MIB,
+            data: 48 * MIB,
+            format: Format::Whole {
+                newest: 48 * MIB,
+                older: 0,
+                data_then: 48 * MIB,
+            },
+            ..Figures::default()
+        };
+        for missing in [0, 8, 16, 24] {
+            assert_eq!(mebibytes(with_missing(missing)).1, 0, "{missing} MiB");
+        }
     }
 
     #[test]
