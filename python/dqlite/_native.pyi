@@ -812,14 +812,14 @@ class LogLines:
     """The lines of a node's log. Of more than 1024 unread events the newest are lost."""
 
     def next(self, timeout: float) -> tuple[str, str] | None:
-        """Return level and text of the next line, or None after the timeout."""
+        """Level and text of the next line, or None after the timeout; at the end EOFError."""
 
 @final
 class NodeEvents:
     """What happens to a node from now on."""
 
     def next(self, timeout: float) -> str | None:
-        """The next event as JSON, or None if there is none in time."""
+        """The next event as JSON, or None if there is none in time; at the end EOFError."""
 
 def stop_nodes(nodes: Sequence[Node], timeout: float) -> None:
     """Stop nodes side by side, without a Python thread."""

@@ -41,7 +41,10 @@ class EventThread:
 
     def _work(self) -> None:
         while True:
-            text = self._events.next(_WAIT_S)
+            try:
+                text = self._events.next(_WAIT_S)
+            except EOFError:
+                return
             if text is None:
                 if self._over.is_set():
                     return
@@ -73,7 +76,13 @@ class LogThread:
             self._thread.join(timeout)
 
     def _work(self) -> None:
-        while (line := self._lines.next(_LOG_WAIT_S)) is not None or not self._over.is_set():
+        while True:
+            try:
+                line = self._lines.next(_LOG_WAIT_S)
+            except EOFError:
+                return
             if line is not None:
                 level, text = line
                 logger.log(_LEVELS[level], "%s: %s", self._address, text)
+            elif self._over.is_set():
+                return

@@ -351,6 +351,17 @@ def test_running_node_warns_when_collected(address, tmp_path):
     assert "garbage-collected" in run.stderr
 
 
+def test_threads_end_when_an_ended_node_is_collected(address, tmp_path, until):
+    before = set(threading.enumerate())
+    node = dqlite.Node(address, tmp_path)
+    node.start()
+    node.native.stop(10)  # as if the process had ended by itself
+    assert set(threading.enumerate()) - before
+
+    del node
+    until(lambda: set(threading.enumerate()) <= before)
+
+
 @pytest.mark.usefixtures("ctrl_c")
 def test_ctrl_c_during_start(addresses, tmp_path, until):
     """The first node never comes, so only the signal ends the start."""

@@ -1,13 +1,13 @@
 //! The Python class of a supervised node, `dqlite::Node`.
 
-use std::sync::mpsc::Receiver;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use dqlite::control::{FromNode, Tried};
 use dqlite::{Event, LogLine, NodeError, Role, Stopped};
 use dqlite_proto::{Outcome, Retry};
-use pyo3::exceptions::PyValueError;
+use pyo3::exceptions::{PyEOFError, PyValueError};
 use pyo3::prelude::*;
 
 use crate::errors::ExceptionBuilder;
@@ -214,7 +214,7 @@ pub(crate) struct LogLines {
 #[pymethods]
 impl LogLines {
     /// Returns level and text of the next line, or None after the timeout.
-    fn next(&self, py: Python<'_>, timeout: f64) -> Option<(&'static str, String)> {
+    fn next(&self, py: Python<'_>, timeout: f64) -> PyResult<Option<(&'static str, String)>> {
         next_event(py, &self.receiver, timeout, |event| match event {
             Event::Log(line) => {
                 let line = LogLine::parse(&line);
@@ -235,7 +235,7 @@ pub(crate) struct NodeEvents {
 impl NodeEvents {
     /// Returns the next event as JSON, or None after the timeout. Log lines and replies are left
     /// out.
-    fn next(&self, py: Python<'_>, timeout: f64) -> Option<String> {
+    fn next(&self, py: Python<'_>, timeout: f64) -> PyResult<Option<String>> {
         next_event(py, &self.receiver, timeout, |event| match event {
             Event::Control(FromNode::Reply { .. }) => None,
             Event::Control(event) => serde_json::to_string(&event).ok(),
@@ -246,20 +246,27 @@ impl NodeEvents {
 }
 
 /// Waits for an event that `select` accepts, with the GIL released.
+///
+/// Raises `EOFError` after the last event of a node that no longer exists. With `None`, the caller
+/// would ask again at once, and use a whole CPU.
 fn next_event<T: Send>(
     py: Python<'_>,
     receiver: &Mutex<Receiver<Event>>,
     timeout: f64,
     select: impl Fn(Event) -> Option<T> + Send + Sync,
-) -> Option<T> {
+) -> PyResult<Option<T>> {
     let deadline = Instant::now() + duration(timeout);
     detach(py, || {
         let receiver = receiver.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let event = receiver.recv_timeout(left).ok()?;
+            let event = match receiver.recv_timeout(left) {
+                Ok(event) => event,
+                Err(RecvTimeoutError::Timeout) => return Ok(None),
+                Err(RecvTimeoutError::Disconnected) => return Err(PyEOFError::new_err(())),
+            };
             if let Some(selected) = select(event) {
-                return Some(selected);
+                return Ok(Some(selected));
             }
         }
     })
