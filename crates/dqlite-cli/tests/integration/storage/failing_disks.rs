@@ -517,7 +517,11 @@ fn large_updates_follow_each_other_and_one_that_cannot_fit_is_refused() {
             .ok_or(())
     })
     .unwrap();
-    filler.write_all(&vec![0; 80 << 20]).unwrap();
+
+    // The reserve file may take a part of that space first. The disk is then full.
+    if let Err(reason) = filler.write_all(&vec![0; 80 << 20]) {
+        assert_eq!(reason.kind(), io::ErrorKind::StorageFull);
+    }
     assert_refused(&mut old, update, "room for a transaction of");
     nodes.connect().execute(SMALL_WRITE, ()).unwrap();
 }
