@@ -66,8 +66,8 @@ quick: build-tests ## the unit tests, which need no node: the loop while editing
 
 .PHONY: test
 # Installs no package of the system. A test that lacks one is skipped, and names the command.
-test: $(BIN)/.test-tools build-tests build $(EMBEDDED) ## the tests of Rust, Python, sqlx and the manual, except the slow ones
-	tools/run-tests $(TESTED)
+test: $(BIN)/.test-tools build-tests build $(EMBEDDED) ## the tests of Rust, Python, sqlx and the manual; LONG=1 adds the long ones, as CI does
+	tools/run-tests $(if $(LONG),--long) $(TESTED)
 
 .PHONY: ci
 ci: ## what a change must pass, from a fresh clone
@@ -82,7 +82,7 @@ ci-background:
 # Only `make test-wheel` optimizes the wheel. Its build moves the executable of the tests aside.
 ci-tests:
 	$(MAKE) wheel WHEEL_PROFILE=dev
-	$(MAKE) test
+	$(MAKE) test LONG=1
 	$(MAKE) --jobs=2 ci-cargo ci-suites
 
 # Cargo locks target/debug, so the commands that need it run in sequence.
