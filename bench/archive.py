@@ -3,7 +3,7 @@
 One cluster of three nodes is measured in turns, with and without `dqlite archive`.
 
     cargo build --locked --release -p dqlite-cli
-    python bench/archive.py [--executable FILE] [--turns 7] [--seconds 2] [--writers 8]
+    python bench/archive.py [--executable FILE] [--turns 7] [--seconds 3] [--writers 8]
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--executable", type=Path, default=ROOT / "target/release/dqlite")
     parser.add_argument("--turns", type=int, default=7)
-    parser.add_argument("--seconds", type=float, default=2)
+    parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--writers", type=int, default=8)
     options = parser.parse_args()
     with (

@@ -81,7 +81,7 @@ def prepare(url, jobs):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--clients", type=int, default=64)
-    parser.add_argument("--seconds", type=float, default=2.0)
+    parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--workload", help="such as target/release/workload")
     given = parser.parse_args()
     languages = {"asyncio": lambda *arguments: asyncio.run(in_python(*arguments))}

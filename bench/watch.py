@@ -104,7 +104,7 @@ def main():
     parser.add_argument("--watchers", type=int, default=1000)
     parser.add_argument("--writers", type=int, default=8)
     parser.add_argument("--turns", type=int, default=9)
-    parser.add_argument("--seconds", type=float, default=1)
+    parser.add_argument("--seconds", type=float, default=3)
     options = parser.parse_args()
     with (
         tempfile.TemporaryDirectory() as directory,
