@@ -23,13 +23,14 @@ impl DiskSpace {
     /// Measures the free space, and how much of that space the log will take back.
     pub(super) fn measure_with_segments(&self) {
         // The reserve of the page file has a margin for these segments.
+        let mut missing_bytes = 0;
         if !self.page_file.is_used() {
             let is_open = |name: &str| SegmentName::parse(name).is_some_and(SegmentName::is_open);
             let open_bytes = self.bytes_of_files(is_open).min(self.sizes.segment_bytes);
             let usual_bytes = (1 + SPARES as u64) * self.sizes.segment_bytes;
-            let missing_bytes = usual_bytes.saturating_sub(open_bytes + self.spare_bytes());
-            self.missing_segment_bytes.store(missing_bytes, Relaxed);
+            missing_bytes = usual_bytes.saturating_sub(open_bytes + self.spare_bytes());
         }
+        self.missing_segment_bytes.store(missing_bytes, Relaxed);
 
         // In this order, a segment that appears in between counts twice, instead of not at all.
         self.measure();
@@ -51,6 +52,10 @@ impl DiskSpace {
             // The last measurement may have failed, and a full disk causes no other.
             self.measure_files();
             self.remove_fallback();
+        } else if self.missing_segment_bytes.load(Relaxed) > 0 {
+            // The first entry after a start creates all segments. A follower makes no claim that
+            // would notice this, and would report too little room to its leader.
+            self.measure_with_segments();
         }
 
         // A failed snapshot needs all space for its next attempt.
