@@ -16,6 +16,7 @@ use dqlite::blocking::Connection;
 use dqlite::control::FromNode;
 use dqlite::{Config, Error, Event, NodeBuilder, Outcome};
 use dqlite_client::admin::blocking::Admin;
+use dqlite_log::names::SnapshotName;
 use dqlite_testkit::cluster::await_that;
 use dqlite_testkit::{Cluster, needs};
 use serde_json::Value;
@@ -151,6 +152,17 @@ impl OnOwnDisks {
             }
         }
         bytes
+    }
+
+    fn entries_since_snapshot(&self, index: usize) -> u64 {
+        let mut snapshot_index = 0;
+        for file in fs::read_dir(self.directory(index)).unwrap().flatten() {
+            if let Some(name) = SnapshotName::parse(file.file_name().to_str().unwrap()) {
+                snapshot_index = snapshot_index.max(name.last.index);
+            }
+        }
+        let stored_index = self.status(index)["raft"]["stored"].as_u64().unwrap();
+        stored_index.saturating_sub(snapshot_index)
     }
 
     fn free(&self, index: usize) {
@@ -459,12 +471,21 @@ fn filled_leader_uses_its_reserve_for_a_member_that_the_majority_needs() {
     nodes.cluster.wait_until_caught_up("app").unwrap();
     nodes.cluster.pause(2).unwrap();
 
-    // The small rows move the log beyond the paused member. No checkpoint has the large one.
+    // The small rows move the log beyond the paused member.
     let mut connection = nodes.connect();
     let insert = "INSERT INTO t (data) VALUES (zeroblob(?))";
-    for bytes in [50_000; 320].into_iter().chain([12_000_000]) {
-        connection.execute(insert, (bytes,)).unwrap();
+    for _ in 0..320 {
+        connection.execute(insert, (50_000,)).unwrap();
     }
+
+    // No checkpoint may have the large row, so none may be due when that row arrives.
+    await_that("a recent checkpoint", || {
+        connection.execute(SMALL_WRITE, ()).unwrap();
+        let entries = nodes.entries_since_snapshot(0);
+        (entries < 48).then_some(()).ok_or(entries)
+    })
+    .unwrap();
+    connection.execute(insert, (12_000_000,)).unwrap();
     await_that("a reserve for the large row", || {
         let bytes = nodes.reserved_bytes(0);
         (bytes >= 44 << 20).then_some(()).ok_or(bytes)
