@@ -81,11 +81,7 @@ async def test_membership(own_trio, addresses, tmp_path) -> None:
 async def test_transfer(own_trio, until) -> None:
     cluster = ClusterClient.from_addresses(own_trio.addresses)
     target = own_trio.follower()
-    try:
-        await cluster.transfer_leadership(target.id)
-    except dqliteclient.ClusterError:
-        # A transfer has one election timeout, which a busy machine can exceed.
-        await cluster.transfer_leadership(target.id)
+    await cluster.transfer_leadership(target.id)
     assert (await cluster.leader_info()).node_id == target.id
 
 
