@@ -7,10 +7,11 @@
 use std::time::{Duration, Instant};
 
 use dqlite_control::{Missing, RoleChange, State};
-use dqlite_proto::{FailureKind, NodeInfo, Request, Role};
-use tokio::task::JoinSet;
+use dqlite_proto::{NodeInfo, Role};
+use tokio::task::{JoinError, JoinSet};
 
 use crate::membership::member_health::MemberProbes;
+use crate::membership::role_change::{self, ChangeOutcome};
 use crate::membership::roles::{ProposedChange, RuleFinding};
 use crate::membership::vacancy::Vacancy;
 use crate::node_context::NodeContext;
@@ -42,8 +43,8 @@ pub(crate) struct Promotion {
     address: String,
     begun: Instant,
     is_reported: bool,
-    task: JoinSet<Result<(), PeerError>>,
-    ended: Option<Result<(), PeerError>>,
+    task: JoinSet<ChangeOutcome>,
+    ended: Option<ChangeOutcome>,
 }
 
 enum ApplyResult {
@@ -51,16 +52,6 @@ enum ApplyResult {
     Declined,
     Begun(Promotion),
     Over,
-}
-
-/// The result of one change.
-pub(super) enum ChangeOutcome {
-    Made,
-    Unnecessary,
-    Refused(String),
-    NotLeading,
-    /// The change may still be running in raft and block all others.
-    Unknown(String),
 }
 
 /// Makes the changes that [`Vacancy::explain`] proposes. Stops after starting a promotion, and does
@@ -130,7 +121,7 @@ fn finish(
         return false;
     };
     let id = promotion.change.id;
-    match judge(ended) {
+    match ended {
         ChangeOutcome::Made => round.changes.push(promotion.change),
         ChangeOutcome::Unnecessary => {}
         ChangeOutcome::NotLeading => round.is_over = true,
@@ -171,7 +162,8 @@ async fn apply(
         };
         if change.role == Role::Voter {
             if answers(node, member, probes).await {
-                return ApplyResult::Begun(Promotion::begin(node, made, &member.address));
+                let promotion = Promotion::begin(node, members, made, &member.address);
+                return ApplyResult::Begun(promotion);
             }
             round
                 .failed
@@ -179,13 +171,12 @@ async fn apply(
             continue;
         }
         let (id, role) = (*id, change.role);
-        let assign = Request::Assign { id, role };
-        match judge(leader.change(&assign, CHANGE_TIMEOUT).await) {
+        match role_change::assign(leader, members, id, role, CHANGE_TIMEOUT).await {
             ChangeOutcome::Made => {
                 round.changes.push(made);
                 return ApplyResult::Done;
             }
-            // Another node made the change first. The next round sees the result.
+            // Another node has changed the members first. The next decision sees the result.
             ChangeOutcome::Unnecessary => return ApplyResult::Done,
             ChangeOutcome::NotLeading => return ApplyResult::Over,
             ChangeOutcome::Refused(reason) => {
@@ -221,33 +212,22 @@ async fn answers(node: &NodeContext, member: &NodeInfo, probes: &mut MemberProbe
     probes.is_fresh(member.id, Instant::now())
 }
 
-/// Interprets the leader's reply to a role change.
-pub(super) fn judge(answer: Result<(), PeerError>) -> ChangeOutcome {
-    match answer {
-        Ok(()) => ChangeOutcome::Made,
-        Err(PeerError::Refused(failure)) => match failure.kind() {
-            FailureKind::NotLeader | FailureKind::LeadershipLost => ChangeOutcome::NotLeading,
-            _ if failure.message.contains("role is not valid") => ChangeOutcome::Unnecessary,
-            _ => ChangeOutcome::Refused(failure.to_string()),
-        },
-        Err(reason) => ChangeOutcome::Unknown(reason.to_string()),
-    }
-}
-
 impl Promotion {
-    fn begin(node: &NodeContext, change: RoleChange, address: &str) -> Self {
+    fn begin(node: &NodeContext, members: &[NodeInfo], change: RoleChange, address: &str) -> Self {
         let (local, own) = (node.local.clone(), node.config.address.clone());
-        let (leader, id) = (node.id, change.id);
+        let (leader, id, basis) = (node.id, change.id, members.to_vec());
         let mut task = JoinSet::new();
         task.spawn(async move {
+            let peer = match local.connect(REQUEST_TIMEOUT) {
+                Ok(peer) => peer,
+                Err(reason) => return ChangeOutcome::Unknown(reason.to_string()),
+            };
             let mut leader = LeaderClient {
-                peer: local.connect(REQUEST_TIMEOUT)?,
+                peer,
                 id: leader,
                 address: own,
             };
-            let role = Role::Voter;
-            let assign = Request::Assign { id, role };
-            leader.change(&assign, MAX_CATCHING_UP).await
+            role_change::assign(&mut leader, &basis, id, Role::Voter, MAX_CATCHING_UP).await
         });
         Self {
             change,
@@ -267,7 +247,7 @@ impl Promotion {
         }
     }
 
-    fn poll(&mut self) -> Option<Result<(), PeerError>> {
+    fn poll(&mut self) -> Option<ChangeOutcome> {
         if let Some(ended) = self.ended.take() {
             return Some(ended);
         }
@@ -290,12 +270,10 @@ impl Promotion {
     }
 }
 
-type Joined = Option<Result<Result<(), PeerError>, tokio::task::JoinError>>;
-
-fn joined_or_lost(joined: Joined) -> Result<(), PeerError> {
+fn joined_or_lost(joined: Option<Result<ChangeOutcome, JoinError>>) -> ChangeOutcome {
     match joined {
         Some(Ok(ended)) => ended,
-        Some(Err(panic)) => Err(std::io::Error::other(panic).into()),
-        None => Err(std::io::Error::other("the task of the promotion is gone").into()),
+        Some(Err(panic)) => ChangeOutcome::Unknown(panic.to_string()),
+        None => ChangeOutcome::Unknown("the task of the promotion is gone".to_owned()),
     }
 }

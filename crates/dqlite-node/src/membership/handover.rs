@@ -8,8 +8,8 @@ use dqlite_proto::{Failure, FailureKind, NodeInfo, Request, Role};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use crate::membership::adjust_roles::{ChangeOutcome, judge};
 use crate::membership::member_health::MemberProbes;
+use crate::membership::role_change::{self, ChangeOutcome};
 use crate::membership::roles;
 use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
@@ -172,28 +172,27 @@ async fn give_role(
 ) -> Option<u64> {
     let time = || deadline.saturating_duration_since(Instant::now()) / 3;
     for &id in candidates {
-        let assign = Request::Assign { id, role };
-        match leader.change(&assign, time()).await {
-            Ok(()) => return Some(id),
+        match role_change::promote(leader, id, role, time()).await {
+            ChangeOutcome::Made => return Some(id),
+            ChangeOutcome::Unnecessary => tracing::info!("node {id} already has a role"),
             // The change may be in the log. Of two voters, the other could then not go on alone.
-            Err(PeerError::Refused(failure)) if has_lost_leadership(&failure) => {
+            ChangeOutcome::NotLeading => {
                 *leader = wait_for_leader(node).await;
-                if has_role(leader.change(&assign, time()).await) {
+                if has_role(&role_change::promote(leader, id, role, time()).await) {
                     return Some(id);
                 }
             }
-            Err(reason) => tracing::info!("cannot make node {id} a {role}: {reason}"),
+            ChangeOutcome::Refused(reason) | ChangeOutcome::Unknown(reason) => {
+                tracing::info!("cannot make node {id} a {role}: {reason}");
+            }
         }
     }
     None
 }
 
 /// Returns true if a member has the assigned role now, or had it already.
-fn has_role(answer: Result<(), PeerError>) -> bool {
-    matches!(
-        judge(answer),
-        ChangeOutcome::Made | ChangeOutcome::Unnecessary
-    )
+const fn has_role(outcome: &ChangeOutcome) -> bool {
+    matches!(outcome, ChangeOutcome::Made | ChangeOutcome::Unnecessary)
 }
 
 /// Returns the address of the next leader if it is known.
@@ -252,8 +251,11 @@ async fn become_spare(node: &NodeContext) {
             tracing::info!("this node leads again, and repeats the transfer");
             // The next search for the leader shows the result.
             let _ = leader.peer.call(&Request::Transfer { id: 0 }).await;
-        } else if has_role(leader.peer.call(&spare).await.map(drop)) {
-            return;
+        } else {
+            let answer = leader.peer.call(&spare).await;
+            if has_role(&role_change::judge(answer.map(drop))) {
+                return;
+            }
         }
         tokio::time::sleep(RETRY).await;
     }

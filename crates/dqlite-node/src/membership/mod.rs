@@ -17,6 +17,7 @@ pub(crate) mod member_versions;
 pub(crate) mod peer_check;
 pub(crate) mod replace_self;
 pub(crate) mod revocation_sync;
+mod role_change;
 pub mod roles;
 pub(crate) mod vacancy;
 
@@ -28,10 +29,11 @@ use dqlite_control::{Missing, State};
 use dqlite_proto::{NodeInfo, Request};
 use tokio::sync::watch;
 
-use self::adjust_roles::{ChangeOutcome, Promotion};
+use self::adjust_roles::Promotion;
 use self::discovery::RetryDelay;
 use self::join::JoinStep;
 use self::member_health::MemberProbes;
+use self::role_change::ChangeOutcome;
 use self::vacancy::Vacancy;
 use crate::config::address::canonical;
 use crate::error::HostError;
@@ -359,12 +361,8 @@ impl MembershipLoop {
         let Some(leader) = self.leader.as_mut() else {
             return;
         };
-        let assign = Request::Assign {
-            id: self.node.id,
-            role,
-        };
-        match adjust_roles::judge(leader.change(&assign, PROMOTION_TIMEOUT).await) {
-            // The leader may have assigned the role first.
+        match role_change::promote(leader, self.node.id, role, PROMOTION_TIMEOUT).await {
+            // The leader may have assigned a role first.
             ChangeOutcome::Made | ChangeOutcome::Unnecessary => {
                 self.refresh().await;
             }

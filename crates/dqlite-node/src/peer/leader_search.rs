@@ -125,14 +125,27 @@ impl LeaderClient {
     ) -> Result<(), PeerError> {
         let deadline = tokio::time::Instant::now() + limit;
         loop {
-            let left = deadline.saturating_duration_since(tokio::time::Instant::now());
-            match self.peer.call_within(request, left).await {
-                Err(PeerError::Refused(failure)) if is_busy(&failure) && !left.is_zero() => {
-                    let pause = Duration::from_millis(fastrand::u64(50..250));
-                    tokio::time::sleep(pause.min(left)).await;
-                }
-                answer => return answer.map(drop),
+            if let Some(answer) = self.attempt_change(request, deadline).await {
+                return answer;
             }
+        }
+    }
+
+    /// Sends a change once. Returns `None` after a pause if another change is running, and the
+    /// deadline allows another attempt.
+    pub(crate) async fn attempt_change(
+        &mut self,
+        request: &Request<'_>,
+        deadline: tokio::time::Instant,
+    ) -> Option<Result<(), PeerError>> {
+        let left = deadline.saturating_duration_since(tokio::time::Instant::now());
+        match self.peer.call_within(request, left).await {
+            Err(PeerError::Refused(failure)) if is_busy(&failure) && !left.is_zero() => {
+                let pause = Duration::from_millis(fastrand::u64(50..250));
+                tokio::time::sleep(pause.min(left)).await;
+                None
+            }
+            answer => Some(answer.map(drop)),
         }
     }
 }
