@@ -462,6 +462,10 @@ def _stop_all() -> None:
         node._close_databases()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
     _native.stop_nodes([node.native for node in running], EXIT_TIMEOUT_S)
 
+    # These are daemon threads. The interpreter would end them before the last lines and events.
+    for node in running:
+        node._end_events()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+
 
 def _release_parent_nodes() -> None:
     """Close the control channels in a forked child: nodes must notice when their parent ends."""

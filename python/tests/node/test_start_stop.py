@@ -342,6 +342,25 @@ def test_interpreter_exit_stops_node(address, tmp_path, rest):
     assert errors == "" or "KeyError" in errors
 
 
+def test_interpreter_exit_waits_for_the_last_event(address, tmp_path):
+    code = f"""
+    import time
+    import dqlite
+
+    def tell(event):
+        if event["type"] == "state" and event["to"] == "stopped":
+            time.sleep(0.3)
+            print("told", flush=True)
+
+    dqlite.node.EVENTS_TIMEOUT_S = 3600
+    node = dqlite.Node({address!r}, {str(tmp_path)!r}, on_event=tell)
+    node.start()
+    """
+    command = [sys.executable, "-c", textwrap.dedent(code)]
+    run = subprocess.run(command, capture_output=True, text=True, check=True, timeout=40)
+    assert run.stdout == "told\n"
+
+
 def test_running_node_warns_when_collected(address, tmp_path):
     code = f"import dqlite; n = dqlite.Node({address!r}, {str(tmp_path)!r}); n.start(); del n"
     run = subprocess.run(
