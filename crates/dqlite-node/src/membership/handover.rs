@@ -172,18 +172,29 @@ async fn give_role(
 ) -> Option<u64> {
     let time = || deadline.saturating_duration_since(Instant::now()) / 3;
     for &id in candidates {
-        match role_change::promote(leader, id, role, time()).await {
+        let mut outcome = role_change::promote(leader, id, role, time()).await;
+
+        // The change may be in the log. Of two voters, the other could then not go on alone.
+        if outcome == ChangeOutcome::NotLeading {
+            *leader = wait_for_leader(node).await;
+            outcome = role_change::promote(leader, id, role, time()).await;
+            if has_role(&outcome) {
+                return Some(id);
+            }
+        }
+
+        match outcome {
             ChangeOutcome::Made => return Some(id),
             ChangeOutcome::Unnecessary => tracing::info!("node {id} already has a role"),
-            // The change may be in the log. Of two voters, the other could then not go on alone.
-            ChangeOutcome::NotLeading => {
-                *leader = wait_for_leader(node).await;
-                if has_role(&role_change::promote(leader, id, role, time()).await) {
-                    return Some(id);
-                }
-            }
-            ChangeOutcome::Refused(reason) | ChangeOutcome::Unknown(reason) => {
+            ChangeOutcome::Refused(reason) => {
                 tracing::info!("cannot make node {id} a {role}: {reason}");
+            }
+            ChangeOutcome::NotLeading => *leader = wait_for_leader(node).await,
+            // The leader answers the requests of a connection in order. The next promotion and the
+            // transfer would wait behind this one.
+            ChangeOutcome::Unknown(reason) => {
+                tracing::info!("cannot make node {id} a {role}: {reason}");
+                *leader = wait_for_leader(node).await;
             }
         }
     }

@@ -26,11 +26,12 @@ pub(super) enum ChangeOutcome {
     Unnecessary,
     Refused(String),
     NotLeading,
-    /// The change may still be running in raft and block all others.
+    /// The change may still be running in raft and block all others. Its answer is outstanding, so
+    /// further requests need another connection.
     Unknown(String),
 }
 
-/// Assigns a role while the leader's members are still `basis`. Takes about `limit` at most.
+/// Assigns a role while the leader's members are still `basis`. Waits `limit` for raft.
 pub(super) async fn assign(
     leader: &mut LeaderClient,
     basis: &[NodeInfo],

@@ -1,4 +1,4 @@
-//! A member that dies while it becomes a voter does not affect the others.
+//! A member that dies or hangs while it becomes a voter does not affect the others.
 
 #![expect(
     clippy::unwrap_used,
@@ -122,7 +122,7 @@ fn insert(client: &mut Connection, rows: usize) {
 }
 
 /// Three voters, and a spare that raft's messages do not reach.
-fn cluster_with_stuck_spare() -> (Cluster, Node, StuckWay) {
+fn cluster_with_stuck_spare(options: fn(NodeBuilder) -> NodeBuilder) -> (Cluster, Node, StuckWay) {
     let cluster = Cluster::start_with(Path::new(EXECUTABLE), 3, options).unwrap();
     let target = ports::free_address().unwrap();
     let way = StuckWay::to(target.clone());
@@ -139,7 +139,7 @@ fn cluster_with_stuck_spare() -> (Cluster, Node, StuckWay) {
 
 #[test]
 fn member_is_promoted_again_after_a_failed_promotion() {
-    let (cluster, spare, way) = cluster_with_stuck_spare();
+    let (cluster, spare, way) = cluster_with_stuck_spare(options);
     let leader = cluster.wait_for_leader().unwrap();
     cluster.kill((leader + 1) % 3).unwrap();
     let promotes = || promotes(cluster.node(leader), &way.address);
@@ -155,8 +155,24 @@ fn member_is_promoted_again_after_a_failed_promotion() {
 }
 
 #[test]
+fn leader_hands_over_although_the_promotion_of_its_successor_hangs() {
+    // With this latency, the promotion hangs for longer than the whole handover may take.
+    let slow = |builder| {
+        options(builder)
+            .option("network_latency_ms", 500)
+            .option("offline_after", 60.0)
+    };
+    let (cluster, _spare, _way) = cluster_with_stuck_spare(slow);
+    let leader = cluster.wait_for_leader().unwrap();
+
+    let handed = cluster.node(leader).handover(Duration::from_secs(15), true);
+    assert!(handed.unwrap().moved);
+    assert_ne!(cluster.wait_for_leader().unwrap(), leader);
+}
+
+#[test]
 fn death_during_promotion_does_not_block_others() {
-    let (cluster, spare, way) = cluster_with_stuck_spare();
+    let (cluster, spare, way) = cluster_with_stuck_spare(options);
     let mut client = Connection::open(&config(&cluster)).unwrap();
     client.execute("CREATE TABLE t(v)", ()).unwrap();
 
