@@ -12,6 +12,7 @@ pub mod join;
 pub(crate) mod leader_watch;
 pub mod leave;
 pub(crate) mod member_certificates;
+mod member_file;
 pub(crate) mod member_health;
 pub(crate) mod member_versions;
 pub(crate) mod peer_check;
@@ -32,6 +33,7 @@ use tokio::sync::watch;
 use self::adjust_roles::Promotion;
 use self::discovery::RetryDelay;
 use self::join::JoinStep;
+use self::member_file::MemberFile;
 use self::member_health::MemberProbes;
 use self::role_change::ChangeOutcome;
 use self::vacancy::Vacancy;
@@ -58,6 +60,7 @@ pub(crate) struct MembershipLoop {
     /// Members known before the start.
     known: Vec<NodeInfo>,
     leader: Option<LeaderClient>,
+    member_file: Arc<MemberFile>,
     probes: MemberProbes,
     vacancy: Vacancy,
     promotion: Option<Promotion>,
@@ -77,6 +80,7 @@ impl MembershipLoop {
             views,
             known,
             leader: None,
+            member_file: Arc::default(),
             probes: MemberProbes::default(),
             promotion: None,
             lost_since: None,
@@ -324,11 +328,11 @@ impl MembershipLoop {
         }
     }
 
-    /// Writes `cluster.yaml` in the background, so that a slow disk does not delay the loop.
+    /// Writes `cluster.yaml` in the background.
     fn store(&self, members: Vec<NodeInfo>) {
         let node = Arc::clone(&self.node);
-        tokio::task::spawn_blocking(move || {
-            if let Err(reason) = node.dir.write_members(&members) {
+        self.member_file.store(members, move |members| {
+            if let Err(reason) = node.dir.write_members(members) {
                 node.state.warn("cluster_yaml", reason.to_string());
             }
         });
