@@ -1,8 +1,8 @@
 //! Removes this node from its cluster permanently.
 //!
 //! ```text
-//!  transfer role and leadership ─► REMOVE(self) at the leader ─► read the list again
-//!        ▲ while a member can take them   (then raft is stopped, and `left` is written)
+//!  transfer role and leadership ─► REMOVE(self) at the leader ─► write `left`, and stop raft
+//!        ▲ while a member can take them
 //! ```
 //!
 //! [`step`] decides from the current state. The loop calls it again after each step.
@@ -18,7 +18,7 @@ use crate::membership::handover;
 use crate::membership::member_health::MemberProbes;
 use crate::membership::roles::{self, Member, Targets};
 use crate::node_context::NodeContext;
-use crate::peer::leader_search::{LeaderClient, REQUEST_TIMEOUT};
+use crate::peer::leader_search::REQUEST_TIMEOUT;
 use crate::time::unix_ms;
 
 const RETRY: Duration = Duration::from_millis(100);
@@ -179,16 +179,19 @@ async fn advance(node: &NodeContext, tried: &mut bool, left: Duration) -> Result
             let given = handover::run(node, true, left / 2).await;
             given.map(|_| false).map_err(LeaveError::Temporary)
         }
-        LeaveStep::Remove => remove(node.id, &mut leader, left).await,
+        // The leader answers after the commit, so the list is not read again. That could fail for
+        // ever: if two of three voters leave at once, `false_leader` rejects the third.
+        LeaveStep::Remove => {
+            let removed = leader.change(&Request::Remove { id: node.id }, left).await;
+            match removed {
+                Ok(()) => Ok(true),
+                Err(reason) => {
+                    let reason = format!("ask {}: {reason}", leader.address);
+                    Err(LeaveError::Temporary(reason))
+                }
+            }
+        }
     }
-}
-
-async fn remove(id: u64, leader: &mut LeaderClient, left: Duration) -> Result<bool, LeaveError> {
-    let removed = leader.change(&Request::Remove { id }, left).await;
-    // The next reading of the list shows the result.
-    removed
-        .map(|()| false)
-        .map_err(|reason| LeaveError::Temporary(format!("ask {}: {reason}", leader.address)))
 }
 
 async fn look(node: &NodeContext, members: &[NodeInfo]) -> Vec<Member> {

@@ -13,7 +13,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use dqlite::blocking::Connection;
@@ -237,7 +237,7 @@ impl Load {
     fn start(config: Config) -> Self {
         let ends = Arc::new(AtomicBool::new(false));
         let must_end = Arc::clone(&ends);
-        let thread = std::thread::spawn(move || {
+        let thread = thread::spawn(move || {
             let (mut acknowledged, mut unknown) = (BTreeSet::new(), BTreeSet::new());
             let mut connection = None;
             let mut n = 1_000_000;
@@ -571,7 +571,7 @@ fn first_node_with_lost_disk_rejoins() {
         assert_eq!(founder.state(), State::Forming, "{}", founder.why());
         assert_eq!(raw_client::members(founder.address()).unwrap(), []);
         assert_eq!(raw_client::leader(founder.address()).unwrap(), None);
-        std::thread::sleep(Duration::from_millis(100));
+        thread::sleep(Duration::from_millis(100));
     }
     let missing = founder.wait_ready(Duration::from_millis(100)).unwrap_err();
     let text = missing.to_string();
@@ -610,7 +610,7 @@ fn lost_single_copy_creates_no_new_cluster() {
     let begun = Instant::now();
     while begun.elapsed() < WATCHED {
         assert_eq!(fleet.nodes[0].state(), State::Joining);
-        std::thread::sleep(Duration::from_millis(50));
+        thread::sleep(Duration::from_millis(50));
     }
     assert!(before.iter().all(|member| member.id != fleet.nodes[0].id()));
     // The same after a restart of the spare.
@@ -656,6 +656,27 @@ fn removed_node_stops_permanently() {
     fleet.nodes[2].start().unwrap();
     fleet.wait_for_roles(&[Role::Voter, Role::StandBy]);
     assert_eq!(fleet.count(), 1000);
+}
+
+#[test]
+fn two_of_three_voters_leave_at_once() {
+    // The order of the two removals differs from round to round.
+    for round in 0..6 {
+        let fleet = Fleet::start(3);
+        let leader = fleet.nodes.iter().position(Node::is_leader).unwrap();
+        let follower = (leader + 1) % 3;
+
+        thread::scope(|threads| {
+            threads.spawn(|| fleet.nodes[leader].leave(Duration::from_secs(20)).unwrap());
+            thread::sleep(Duration::from_millis(5 * round));
+            fleet.nodes[follower]
+                .leave(Duration::from_secs(20))
+                .unwrap();
+        });
+        fleet.wait_for_end(leader);
+        fleet.wait_for_end(follower);
+        fleet.wait_for_roles(&[Role::Voter]);
+    }
 }
 
 #[test]
@@ -769,7 +790,7 @@ fn initial_state_is_respected() {
     let end = Instant::now() + WATCHED / 3;
     while Instant::now() < end {
         assert_eq!(existing.state(), State::Joining, "{}", existing.why());
-        std::thread::sleep(Duration::from_millis(50));
+        thread::sleep(Duration::from_millis(50));
     }
     existing.stop().unwrap();
     // The node creates the cluster although no other node runs.
