@@ -16,7 +16,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from dqlite import _native, _platform, exceptions
-from dqlite._node.event_thread import EventThread, LogThread
+from dqlite._node.event_thread import EventThread, LogThread, end_all_threads
 from dqlite._node.properties import NodeProperties
 from dqlite._node_options import NodeOptions, own_tls, present
 from dqlite._node_types import Engine as Engine  # noqa: PLC0414 - the type of `Node.engine`
@@ -462,9 +462,8 @@ def _stop_all() -> None:
         node._close_databases()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
     _native.stop_nodes([node.native for node in running], EXIT_TIMEOUT_S)
 
-    # These are daemon threads. The interpreter would end them before the last lines and events.
-    for node in running:
-        node._end_events()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
+    # The interpreter would end these daemon threads before their last lines and events.
+    end_all_threads(EVENTS_TIMEOUT_S)
 
 
 def _release_parent_nodes() -> None:

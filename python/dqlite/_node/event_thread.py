@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import threading
+import time
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -22,31 +23,50 @@ logger: Final = logging.getLogger("dqlite.node")
 logging.getLogger("dqlite").addHandler(logging.NullHandler())
 
 
-class EventThread:
+class _Delivery(threading.Thread):
+    """A thread that runs until `end` was called and nothing is left to deliver."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(name=name, daemon=True)
+        self.is_over = threading.Event()
+        self.start()
+
+    def end(self, timeout: float) -> None:
+        """Wait until all is delivered, unless `on_event` or a log handler itself is the caller."""
+        self.is_over.set()
+        if threading.current_thread() is not self:
+            self.join(timeout)
+
+
+def end_all_threads(timeout: float) -> None:
+    """End the threads of all nodes. Together they get `timeout` seconds."""
+    threads = [thread for thread in threading.enumerate() if isinstance(thread, _Delivery)]
+    for thread in threads:
+        thread.is_over.set()
+
+    deadline = time.monotonic() + timeout
+    for thread in threads:
+        thread.end(max(deadline - time.monotonic(), 0))
+
+
+class EventThread(_Delivery):
     """Delivers the events of one run, from before its start until its end."""
 
     def __init__(self, node: _native.Node, tell: Callable[[dict[str, Any]], object]) -> None:
         """Start the thread."""
         self._tell = tell
         self._events = node.events()
-        self._over = threading.Event()
-        self._thread = threading.Thread(target=self._work, name="dqlite-on-event", daemon=True)
-        self._thread.start()
+        super().__init__("dqlite-on-event")
 
-    def end(self, timeout: float) -> None:
-        """Wait until all events are delivered, unless `on_event` itself is the caller."""
-        self._over.set()
-        if threading.current_thread() is not self._thread:
-            self._thread.join(timeout)
-
-    def _work(self) -> None:
+    def run(self) -> None:
+        """Deliver until the end."""
         while True:
             try:
                 text = self._events.next(_WAIT_S)
             except EOFError:
                 return
             if text is None:
-                if self._over.is_set():
+                if self.is_over.is_set():
                     return
                 continue
             event: dict[str, Any] = json.loads(text)
@@ -58,24 +78,17 @@ class EventThread:
                 return
 
 
-class LogThread:
+class LogThread(_Delivery):
     """Passes the log of a node to the logger ``dqlite.node``, from before its start."""
 
     def __init__(self, node: _native.Node, address: str) -> None:
         """Start the thread."""
         self._lines = node.log_lines()
         self._address = address
-        self._over = threading.Event()
-        self._thread = threading.Thread(target=self._work, name="dqlite-log", daemon=True)
-        self._thread.start()
+        super().__init__("dqlite-log")
 
-    def end(self, timeout: float) -> None:
-        """Wait until all lines are delivered, unless a log handler itself is the caller."""
-        self._over.set()
-        if threading.current_thread() is not self._thread:
-            self._thread.join(timeout)
-
-    def _work(self) -> None:
+    def run(self) -> None:
+        """Deliver until the end."""
         while True:
             try:
                 line = self._lines.next(_LOG_WAIT_S)
@@ -84,5 +97,5 @@ class LogThread:
             if line is not None:
                 level, text = line
                 logger.log(_LEVELS[level], "%s: %s", self._address, text)
-            elif self._over.is_set():
+            elif self.is_over.is_set():
                 return

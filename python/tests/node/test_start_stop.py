@@ -342,13 +342,15 @@ def test_interpreter_exit_stops_node(address, tmp_path, rest):
     assert errors == "" or "KeyError" in errors
 
 
-def test_interpreter_exit_waits_for_the_last_event(address, tmp_path):
+@pytest.mark.parametrize("call", ["pass", "node.stop()"])
+def test_interpreter_exit_waits_for_the_last_event(address, tmp_path, call):
     code = f"""
     import time
     import dqlite
 
     def tell(event):
         if event["type"] == "state" and event["to"] == "stopped":
+            {call}
             time.sleep(0.3)
             print("told", flush=True)
 
