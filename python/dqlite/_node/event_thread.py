@@ -46,7 +46,9 @@ def end_all_threads(timeout: float) -> None:
 
     deadline = time.monotonic() + timeout
     for thread in threads:
-        thread.end(max(deadline - time.monotonic(), 0))
+        # The list includes threads that are still starting, and these cannot be joined.
+        if thread.is_alive():
+            thread.end(max(deadline - time.monotonic(), 0))
 
 
 class EventThread(_Delivery):

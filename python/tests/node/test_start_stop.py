@@ -363,6 +363,24 @@ def test_interpreter_exit_waits_for_the_last_event(address, tmp_path, call):
     assert run.stdout == "told\n"
 
 
+def test_node_that_the_exit_handler_has_missed_ends_without_a_panic(address, tmp_path):
+    # The handler misses a node that another thread is still starting. Python then collects the
+    # node while it finalizes.
+    code = f"""
+    import threading
+    import dqlite
+
+    node = dqlite.Node({address!r}, {str(tmp_path)!r})
+    starter = threading.Thread(target=node.start)
+    starter.start()
+    starter.join()
+    dqlite.node._running.clear()
+    """
+    command = [sys.executable, "-c", textwrap.dedent(code)]
+    run = subprocess.run(command, capture_output=True, text=True, check=True, timeout=40)
+    assert run.stderr == ""
+
+
 def test_running_node_warns_when_collected(address, tmp_path):
     code = f"import dqlite; n = dqlite.Node({address!r}, {str(tmp_path)!r}); n.start(); del n"
     run = subprocess.run(

@@ -23,7 +23,10 @@ pub(crate) fn duration(seconds: f64) -> Duration {
 /// GIL.
 pub(crate) fn signalled() -> Option<PyErr> {
     // Python runs signal handlers in the main thread only.
-    main_thread::is_current()
-        .then(|| Python::attach(|py| py.check_signals().err()))
-        .flatten()
+    if !main_thread::is_current() {
+        return None;
+    }
+
+    // A finalizer can wait while the interpreter ends. `attach` would panic then.
+    Python::try_attach(|py| py.check_signals().err()).flatten()
 }
