@@ -21,6 +21,8 @@ T = TypeVar("T")
 
 PATIENCE_S: Final = 30.0
 """The default timeout of all methods."""
+_PAIR: Final = 2
+"""In a cluster of this size, only one node votes by default."""
 _PAUSE_S: Final = 0.02
 _REST_S: Final = 0.2
 _MIN_SEARCH_S: Final = 1.0
@@ -46,16 +48,18 @@ class Cluster:
             Node(address, Path(directory) / f"n{number}", cluster=self.addresses, **options)
             for number, address in enumerate(self.addresses, 1)
         ]
+        has_lone_voter = size == _PAIR and options.get("two_node") != "voters"
+        self._voters_wanted = 1 if has_lone_voter else min(size, 3)
 
     def start(self, timeout: float = PATIENCE_S) -> None:
-        """Start the nodes, and wait until each is a voter (the first three, if there are more)."""
+        """Start the nodes, and wait until the cluster has its voters, or three of them."""
         # All at once: a node that starts alone waits a second for the others.
         with ThreadPoolExecutor() as threads:
             for starting in [threads.submit(node.start, timeout) for node in self.nodes]:
                 starting.result()
         for node in self.nodes:
             node.wait_ready(timeout)
-        wanted = min(len(self.nodes), 3)
+        wanted = self._voters_wanted
         self._until(lambda: self._voters() >= wanted or None, timeout, "there are too few voters")
 
     def close(self) -> None:

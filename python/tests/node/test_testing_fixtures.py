@@ -68,6 +68,15 @@ def test_paused_leader_is_replaced(cluster: Cluster) -> None:
         assert conn.fetchval("SELECT 1") == 1
 
 
+@pytest.mark.parametrize(
+    ("options", "voters"), [({}, 1), ({"two_node": "spare"}, 1), ({"two_node": "voters"}, 2)]
+)
+def test_cluster_of_two_starts(tmp_path, options, voters) -> None:
+    with Cluster(tmp_path, size=2, **options) as cluster, cluster.client() as client:
+        roles = [member.role for member in client.cluster()]
+    assert (len(roles), roles.count(dqlite.Role.VOTER)) == (2, voters)
+
+
 def test_killed_node_restarts(cluster: Cluster, until) -> None:
     dead = cluster.kill()
     until(lambda: dead.restarts > 0 and dead.is_running, 30)
