@@ -103,7 +103,7 @@ mod tests {
     use super::*;
     use crate::peer::client::PeerClient;
 
-    const LIMIT: Duration = Duration::from_secs(60);
+    const LIMIT: Duration = Duration::from_mins(1);
     const B: u64 = 2;
 
     /// The members A, B and C with these roles.
