@@ -140,6 +140,21 @@ class Bench:
         numbers = ["--clients", clients, "--databases", databases, "--seconds", self.seconds]
         return json.loads(self.output([self.workload, "run", work, target, *numbers]))
 
+    def python_clients(self, client: str, work: str, url: str, clients: int = 1) -> Figures:
+        """Clients of the program `clients.py`."""
+        numbers = ["--clients", clients, "--seconds", self.seconds]
+        # This checkout has modules with the same names as dqlite-client and dqlite-dbapi.
+        is_ours = not client.startswith("dqlite-")
+        return self.script("clients.py", client, work, url, *numbers, uses_checkout=is_ours)
+
+    def has_other_packages(self) -> bool:
+        """Whether the interpreter has dqlite-client and dqlite-dbapi from PyPI."""
+        probe = [self.python, "-I", "-c", "import dqlitedbapi"]
+        is_installed = subprocess.run(probe, check=False, capture_output=True).returncode == 0
+        if not is_installed:
+            print("dqlite-client is skipped: it needs CPython 3.13", file=sys.stderr)
+        return is_installed
+
     def script(self, name: str, *arguments: object, uses_checkout: bool = True) -> Figures:
         """Clients of a Python program in this directory."""
         path = str(ROOT / "python") if uses_checkout else ""

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from functools import partial
 
 from clusters import DATABASE, Nodes
-from measure import Bench, Sides, rate
+from measure import Bench, Figures, Side, Sides, digits
 from writes import ORDERS, ROWS
 
 CLIENTS = 16
@@ -42,7 +42,14 @@ def http(bench: Bench) -> None:
                 sides[row, column] = partial(bench.rust, f"http-{work}", target, CLIENTS)
         taken = bench.in_turns(sides)
 
-    bench.grid("http", f"{CLIENTS} clients", taken, rate)
+    # The rates of the wire protocol are in other tables, so this one has only the ratios.
+    shares: dict[Side, Figures] = {}
+    for (row, column), figures in taken.items():
+        if row != WIRE:
+            percent = 100 * figures["per_second"] / taken[WIRE, column]["per_second"]
+            shares[row, column] = {"percent": percent}
+    bench.grid("http", f"{CLIENTS} clients", shares, lambda it: digits(it["percent"], " %"))
+
     for column, (_, share) in WORKS.items():
         bench.faster(taken, (LEADER, column), WIRE, share)
         bench.faster(taken, (FOLLOWER, column), LEADER, 0.6)

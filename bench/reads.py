@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import sqlite3
-import subprocess
-import sys
 from contextlib import ExitStack, closing
 from dataclasses import replace
 from functools import partial
 
 from clients import MANY
 from clusters import DATABASE, FLOOR, HIQLITE, directory, echo_server, hiqlite_nodes, our_nodes
-from measure import OURS, Bench, Figures, Sides, duration, latency, rate
+from measure import OURS, Bench, Figures, Sides, latency, rate
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 100000)"
 TABLES = [
@@ -27,13 +25,12 @@ SQLITE = "SQLite, in-process"
 
 ASYNC_POINT, BULK = "point query, asyncio", "row of `executemany` with 10,000 rows"
 PYTHON_WORK = {
-    "point query, synchronous": ("sync", "dqlite-dbapi", "point", 1),
-    ASYNC_POINT: ("asyncio", "dqlite-client", "point", 1),
-    "100,000 rows, asyncio": ("asyncio", "dqlite-client", "rows", 1),
-    BULK: ("asyncio", "dqlite-client", "many", 1),
-    "single inserts, 64 tasks": ("asyncio", "dqlite-client", "insert", 64),
+    "point query, synchronous": ("sync", "dqlite-dbapi", "point"),
+    ASYNC_POINT: ("asyncio", "dqlite-client", "point"),
+    "100,000 rows, asyncio": ("asyncio", "dqlite-client", "rows"),
+    BULK: ("asyncio", "dqlite-client", "many"),
 }
-"""Our client, that of the other packages, the work, and the number of clients."""
+"""Our client, that of the other packages, and the work."""
 PACKAGES = "dqlite-client and dqlite-dbapi 0.8.0"
 
 
@@ -72,39 +69,25 @@ def reads(bench: Bench) -> None:
 def python(bench: Bench) -> None:
     """the Python clients, beside dqlite-client and dqlite-dbapi; at most 3 turns"""
     alone = replace(bench, others={})
-    probe = [bench.python, "-I", "-c", "import dqlitedbapi"]
-    has_packages = subprocess.run(probe, check=False, capture_output=True).returncode == 0
-    if not has_packages:
-        print("dqlite-client is skipped: it needs CPython 3.13", file=sys.stderr)
+    has_packages = bench.has_other_packages()
     with ExitStack() as stack:
         cluster = our_nodes(stack, alone, TABLES)[OURS]
         unix, tcp = cluster.unix_url(), f"dqlite://{cluster.leader().address}/{DATABASE}"
         sides: Sides = {}
-        for row, (own, other, work, clients) in PYTHON_WORK.items():
-            run = partial(run_client, alone, work=work, clients=clients)
+        for row, (own, other, work) in PYTHON_WORK.items():
+            run = partial(run_client, alone, work=work)
             sides[row, f"{OURS}, {UNIX}"] = partial(run, own, unix)
             sides[row, f"{OURS}, {TCP}"] = partial(run, own, tcp)
             if has_packages:
                 sides[row, PACKAGES] = partial(run, other, tcp)
         taken = bench.in_turns(sides, most_turns=3)
-    bench.grid("python", "Python", taken, python_cell)
+    bench.grid("python", "Python", taken, latency)
     point, bulk = (taken[row, f"{OURS}, {UNIX}"] for row in (ASYNC_POINT, BULK))
     bench.headlines["point query with asyncio, over a Unix socket"] = latency(point)
     bench.headlines["bulk insert with `executemany`"] = f"{latency(bulk)} per row"
 
 
-def run_client(bench: Bench, client: str, url: str, *, work: str, clients: int) -> Figures:
-    """The latency of one client, or the throughput of several."""
-    numbers = ["--clients", clients, "--seconds", bench.seconds]
-    # This checkout has modules with the same names as those packages.
-    is_ours = not client.startswith("dqlite-")
-    figures = bench.script("clients.py", client, work, url, *numbers, uses_checkout=is_ours)
-    if clients > 1:
-        return {"per_second": figures["per_second"]}
+def run_client(bench: Bench, client: str, url: str, *, work: str) -> Figures:
+    """The latency of one client. That of `executemany` is for one row."""
+    figures = bench.python_clients(client, work, url)
     return {"median_ms": figures["median_ms"] / (MANY if work == "many" else 1)}
-
-
-def python_cell(figures: Figures) -> str:
-    if "per_second" in figures:
-        return rate(figures)
-    return duration(figures["median_ms"])

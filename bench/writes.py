@@ -32,7 +32,7 @@ CONCURRENT = f"{OURS}, `CONCURRENT`"
 
 
 def writers(bench: Bench) -> None:
-    """single inserts by 1, 8 and 64 clients, beside upstream, hiqlite and the floor"""
+    """single inserts by 1, 8 and 64 clients, in Rust and Python, beside upstream and hiqlite"""
     with ExitStack() as stack:
         sides: Sides = {}
         nodes = our_nodes(stack, bench, ROWS) | upstream_nodes(stack, bench, ROWS)
@@ -42,6 +42,7 @@ def writers(bench: Bench) -> None:
             for number in range(8):
                 cluster.execute(ROWS, f"{DATABASE}-{number}")
             sides[name, SPREAD] = partial(bench.rust, "insert", cluster.url(), 8, 8)
+        sides |= python_writers(bench, f"dqlite://{nodes[OURS].leader().address}/{DATABASE}")
         for name, peer in hiqlite_nodes(stack, bench, ROWS).items():
             for column, clients in WRITERS.items():
                 sides[name, column] = partial(peer.run, "insert", clients)
@@ -58,6 +59,19 @@ def writers(bench: Bench) -> None:
     bench.faster(taken, (OURS, "64 writers"), HIQLITE, 2)
     ratio = taken[OURS, SPREAD]["per_second"] / taken[OURS, "8 writers"]["per_second"]
     bench.target(f"{SPREAD}: throughput over one database", ratio, 1)
+
+
+def python_writers(bench: Bench, url: str) -> Sides:
+    """Our asyncio client and dqlite-client, each with all its writers in one process."""
+    clients = {f"{OURS}, Python's asyncio": "asyncio"}
+    if bench.has_other_packages():
+        clients[f"{OURS}, Python's dqlite-client 0.8.0"] = "dqlite-client"
+
+    sides: Sides = {}
+    for name, client in clients.items():
+        for column, count in WRITERS.items():
+            sides[name, column] = partial(bench.python_clients, client, "insert", url, count)
+    return sides
 
 
 def transactions(bench: Bench) -> None:
