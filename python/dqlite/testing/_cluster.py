@@ -41,6 +41,9 @@ class Cluster:
     Each node is a supervised process, so a killed node restarts automatically.
     """
 
+    # A subclass may create its nodes without this class's constructor.
+    _has_lone_voter = False
+
     def __init__(self, directory: str | os.PathLike[str], size: int = 3, **options: Any) -> None:
         """Choose addresses; starts nothing. `options` apply to every `dqlite.Node`."""
         self.addresses = free_addresses(size)
@@ -48,8 +51,7 @@ class Cluster:
             Node(address, Path(directory) / f"n{number}", cluster=self.addresses, **options)
             for number, address in enumerate(self.addresses, 1)
         ]
-        has_lone_voter = size == _PAIR and options.get("two_node") != "voters"
-        self._voters_wanted = 1 if has_lone_voter else min(size, 3)
+        self._has_lone_voter = size == _PAIR and options.get("two_node") != "voters"
 
     def start(self, timeout: float = PATIENCE_S) -> None:
         """Start the nodes, and wait until the cluster has its voters, or three of them."""
@@ -59,7 +61,7 @@ class Cluster:
                 starting.result()
         for node in self.nodes:
             node.wait_ready(timeout)
-        wanted = self._voters_wanted
+        wanted = 1 if self._has_lone_voter else min(len(self.nodes), 3)
         self._until(lambda: self._voters() >= wanted or None, timeout, "there are too few voters")
 
     def close(self) -> None:
