@@ -41,9 +41,6 @@ class Cluster:
     Each node is a supervised process, so a killed node restarts automatically.
     """
 
-    # A subclass may create its nodes without this class's constructor.
-    _has_lone_voter = False
-
     def __init__(self, directory: str | os.PathLike[str], size: int = 3, **options: Any) -> None:
         """Choose addresses; starts nothing. `options` apply to every `dqlite.Node`."""
         self.addresses = free_addresses(size)
@@ -51,7 +48,6 @@ class Cluster:
             Node(address, Path(directory) / f"n{number}", cluster=self.addresses, **options)
             for number, address in enumerate(self.addresses, 1)
         ]
-        self._has_lone_voter = size == _PAIR and options.get("two_node") != "voters"
 
     def start(self, timeout: float = PATIENCE_S) -> None:
         """Start the nodes, and wait until the cluster has its voters, or three of them."""
@@ -61,8 +57,7 @@ class Cluster:
                 starting.result()
         for node in self.nodes:
             node.wait_ready(timeout)
-        wanted = 1 if self._has_lone_voter else min(len(self.nodes), 3)
-        self._until(lambda: self._voters() >= wanted or None, timeout, "there are too few voters")
+        self._until(lambda: self._has_its_voters() or None, timeout, "there are too few voters")
 
     def close(self) -> None:
         """Stop all nodes, including paused ones. Idempotent."""
@@ -171,6 +166,16 @@ class Cluster:
 
     def _node(self, address: str) -> Node:
         return next(node for node in self.nodes if node.address == address)
+
+    def _has_its_voters(self) -> bool:
+        wanted = min(len(self.nodes), 3)
+        if wanted == _PAIR:
+            # A subclass may give the nodes other options, so the leader is asked. It names the
+            # option only after its first round of role decisions.
+            decisions: dict[str, Any] = self.leader().explain()["now"] or {}
+            if decisions.get("two_node", "voters") != "voters":
+                wanted = 1
+        return self._voters() >= wanted
 
     def _voters(self) -> int:
         with self.client() as client:
