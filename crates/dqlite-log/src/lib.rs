@@ -43,7 +43,9 @@ pub use block_writer::replace_file;
 pub use damage::Damage;
 #[cfg(target_os = "linux")]
 pub use directory::SystemDirectory;
-pub use directory::{BadBlock, Directory, File, SimulatedDirectory, is_lack_of_space, read_start};
+pub use directory::{
+    BadBlock, BadWrite, Directory, File, SimulatedDirectory, is_lack_of_space, read_start,
+};
 pub use entry::{Entry, EntryKind, Position};
 pub use load::{Loaded, LoadedSnapshot, Tolerance, load, load_best};
 pub use members::{Member, Role};

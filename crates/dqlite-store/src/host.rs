@@ -1,10 +1,11 @@
 //! What the store asks of the program around it.
 
-use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::{io, mem};
+
+use dqlite_log::File;
 
 use crate::error::Error;
 
@@ -66,9 +67,12 @@ pub trait Host: Send + Sync + 'static {
     }
 
     /// An empty file without a name, for the pages of a large transaction.
-    fn create_spill_file(&self) -> io::Result<File> {
+    fn create_spill_file(&self) -> io::Result<Box<dyn File>> {
         Err(io::ErrorKind::Unsupported.into())
     }
+
+    /// A disk has failed to write a temporary file, or to return its bytes.
+    fn temporary_file_failed(&self, _reason: &io::Error) {}
 
     /// Fails if the disk of this node cannot take a draft with so many new pages, beside the spill.
     fn check_own_room_for_draft(&self, _bytes: u64, _grows: bool) -> Result<(), Error> {

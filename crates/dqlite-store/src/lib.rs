@@ -49,6 +49,7 @@
 //! Raft's thread takes neither 1 nor 2, and nobody waits or reads the disk under the others.
 //! The page file has its own order: the sweep's lock, the writer's lock, and the list of trees.
 
+mod checked_file;
 mod checkpoint;
 mod commit;
 mod concurrent;
@@ -95,7 +96,7 @@ pub use crate::page::pool::{
 pub use crate::sqlite::authorizer::{Action, ClientAuthorizer, is_reading_pragma};
 pub use crate::sqlite::functions::{add_functions, built_in_function, is_own_function};
 #[cfg(target_os = "linux")]
-pub use crate::sqlite::limits::temporary_file::{create_transaction_file, set_data_directory};
+pub use crate::sqlite::limits::temporary_file::{set_data_directory, with_temporary_directory};
 pub use crate::sqlite::limits::{THREAD_STACK_BYTES, Violation, has_violation};
 pub use crate::sqlite::uses::Use;
 pub use crate::sqlite::vfs::change_counts::{ChangeCounts, Counts};

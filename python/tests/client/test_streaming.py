@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -77,6 +79,24 @@ def test_unusable_temporary_directory_fails_only_the_cursor(conn, monkeypatch, t
     assert conn.fetchval("select 1") == 1
     with pytest.raises(dqlite.OperationalError, match=r"missing.*raise max_buffered_bytes"):
         cursor.fetchall()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_changed_temporary_file_gives_no_wrong_row(conn, monkeypatch, tmp_path):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    cursor = conn.execute(ROWS.format(20_000, "'paid'"))
+    assert conn.fetchval("select 1") == 1
+
+    descriptors = Path("/proc/self/fd").iterdir()
+    (file,) = (it for it in descriptors if os.path.realpath(it).startswith(f"{tmp_path}/"))
+    with file.open("r+b") as opened:
+        opened.seek(opened.read().rindex(b"paid"))
+        opened.write(b"owed")
+
+    seen = set()
+    with pytest.raises(dqlite.OperationalError, match="other bytes"):
+        seen.update(word for (word,) in cursor)
+    assert seen == {"paid"}
 
 
 def test_statement_behind_an_endless_result_reports_its_timeout(conn):

@@ -41,7 +41,11 @@ def temporary_files(node):
     for descriptor in Path(f"/proc/{node.pid}/fd").iterdir():
         with contextlib.suppress(FileNotFoundError):
             links.append(os.readlink(descriptor))
-    return [link for link in links if "/#" in link and link.endswith("(deleted)")]
+    return [link for link in links if is_temporary(link)]
+
+
+def is_temporary(link):
+    return "/#" in link and link.endswith("(deleted)")
 
 
 @pytest.fixture
@@ -193,3 +197,50 @@ def test_leader_that_is_killed_during_the_commit_leaves_all_rows_or_none(cluster
         until(lambda node=node: local_value(node, UPDATED) == updated)
     with cluster.client() as client:
         assert [database.name for database in client.databases()] == ["app"]
+
+
+def lose_temporary_files(node):
+    """Do what a failed write-back does: the files keep their size, and a read gives zeros."""
+    lost_bytes = 0
+    for descriptor in Path(f"/proc/{node.pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            if is_temporary(os.readlink(descriptor)):
+                size = descriptor.stat().st_size
+                os.truncate(descriptor, size // 2)
+                os.truncate(descriptor, size)
+                lost_bytes += size - size // 2
+    assert lost_bytes > 0
+
+
+@pytest.mark.cluster
+def test_lost_spill_commits_nothing_and_the_leader_hands_over(cluster, until):
+    leader = cluster.leader()
+    with dqlite.connect(cluster.url("app"), timeout=300) as conn:
+        conn.execute("BEGIN")
+        conn.execute(UPDATE)
+        lose_temporary_files(leader)
+        with pytest.raises(dqlite.OperationalError, match="a temporary file") as refusal:
+            conn.execute("COMMIT")
+    assert "nothing was committed" in str(refusal.value)
+
+    until(lambda: cluster.leader() is not leader)
+    with dqlite.connect(cluster.url("app"), timeout=300) as conn:
+        assert conn.fetchval(UPDATED) == 0
+        assert conn.fetchval("PRAGMA quick_check") == "ok"
+
+
+def test_lost_temporary_table_fails_its_statement_and_counts_as_a_bad_disk(tmp_path, addresses, until):
+    warnings = []
+    node = dqlite.Node(addresses(1)[0], tmp_path, on_event=lambda it: warnings.append(str(it)))
+    with node, node.connect("app") as conn:
+        conn.execute("CREATE TABLE kept (v)")
+        conn.execute("CREATE TEMP TABLE staged AS SELECT randomblob(5000000) AS v")
+        lose_temporary_files(node)
+        with pytest.raises(dqlite.OperationalError, match="failed to store a temporary file"):
+            conn.execute("INSERT INTO kept SELECT v FROM staged")
+
+        assert conn.fetchval("SELECT count(*) FROM kept") == 0
+        conn.execute("INSERT INTO kept VALUES (1)")
+
+        until(lambda: any("disk_failed" in warning for warning in warnings))
+        until(lambda: node.status()["disk"]["state"] == "ok")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+import subprocess
 import threading
 from contextlib import closing
 
@@ -10,6 +11,7 @@ import pytest
 
 import dqlite
 from dqlite import transfer
+from dqlite._node.diagnostics import executable
 from dqlite.testing import Cluster
 from dqlite.testing._cluster import free_addresses
 
@@ -114,3 +116,15 @@ def test_backup_of_a_connection_survives_a_killed_leader(cluster, tmp_path):
     with sqlite3.connect(tmp_path / "new.db") as copy:
         assert copy.execute("SELECT count(*) FROM t").fetchone() == (200,)
     copy.close()
+
+
+@pytest.mark.needs("strace")
+def test_import_copies_nothing_from_a_temporary_file_that_the_disk_has_lost(conn, url, tmp_path):
+    (tmp_path / "t.csv").write_text("v\n1\n")
+    strace = ["strace", "-f", "-o", tmp_path / "trace", "-e", "inject=fdatasync:error=EIO"]
+    command = [*strace, executable(), "import", tmp_path / "t.csv", url]
+
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert "the disk has not stored" in ended.stderr
+    assert ended.returncode != 0
+    assert conn.fetch("SELECT name FROM sqlite_schema") == []

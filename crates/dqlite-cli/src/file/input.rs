@@ -6,8 +6,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use super::digest;
 use super::partial::PartialDirectory;
+use super::{digest, write_back};
 use crate::cli::failure::{Context as _, Result};
 use crate::cli::progress::{Progress, Unit};
 
@@ -63,6 +63,10 @@ impl Input {
         path: PathBuf,
         saved: Option<PartialDirectory>,
     ) -> io::Result<Self> {
+        if saved.is_some() {
+            write_back::confirm(&path)?;
+        }
+
         let (file, mut start) = (File::open(&path)?, Vec::new());
         let bytes = file.metadata()?.len();
         file.take(START_BYTES).read_to_end(&mut start)?;

@@ -10,3 +10,4 @@ pub(crate) mod partial;
 pub(crate) mod reader;
 pub(crate) mod schema;
 pub(crate) mod source;
+pub(crate) mod write_back;

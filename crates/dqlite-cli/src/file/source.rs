@@ -114,6 +114,8 @@ fn decompressed(path: &Path, progress: &mut Progress) -> Result<Database> {
         None => Failure::damaged(format!("corrupt or incomplete: {error}")),
     })?;
     to.flush()?;
+    super::write_back::confirm(&copy)?;
+
     // The open file stays readable without its name.
     snapshot(&copy)
 }

@@ -9,7 +9,7 @@ use std::fmt::{Debug, Display};
 use std::io;
 use std::ops::Range;
 
-pub use self::simulated::{BadBlock, SimulatedDirectory};
+pub use self::simulated::{BadBlock, BadWrite, SimulatedDirectory};
 #[cfg(target_os = "linux")]
 pub use self::system::SystemDirectory;
 use crate::encoding::to_usize;
@@ -31,6 +31,8 @@ pub trait Directory: Debug + Send + Sync {
     /// Creates an empty file, or empties one. Writes to the file bypass the page cache, so they
     /// should be whole blocks from memory that is aligned to a block.
     fn create(&self, name: &str) -> io::Result<Box<dyn File>>;
+    /// Creates a file without a name. Its space is freed when it is dropped, or the process ends.
+    fn create_unnamed(&self) -> io::Result<Box<dyn File>>;
     /// Renames a file atomically, and replaces a file that has the new name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file if it exists.
@@ -49,6 +51,8 @@ pub trait File: Debug + Send + Sync {
     fn size(&self) -> io::Result<u64>;
     /// The space that the file takes on the disk. Holes take none.
     fn used_bytes(&self) -> io::Result<u64>;
+    /// The free space of the file's disk; `None` if the file system does not tell.
+    fn free_bytes(&self) -> Option<u64>;
     /// Fills the whole buffer.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()>;
     /// Writes all bytes. After an error, any of their sectors may be written.

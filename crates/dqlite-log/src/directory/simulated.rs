@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::{fmt, mem};
 
 use fastrand::Rng;
@@ -35,6 +35,10 @@ struct Disk {
     synced_names: BTreeMap<String, Inode>,
     /// The files that have got a new name, or none, since the last sync of the directory.
     unsynced_names: Vec<(Inode, Option<String>)>,
+    /// The files that never had a name. They take space until they are dropped.
+    unnamed: Vec<Weak<Mutex<Content>>>,
+    /// A fault for one write to such a file, and the number of writes that precede that write.
+    bad_write: Option<(u64, BadWrite)>,
     /// The number of calls so far that change or sync something.
     changes: u64,
     /// The numbers of the calls that fail, counted from 0.
@@ -55,6 +59,15 @@ pub enum BadBlock {
     Unreadable,
     /// Reads fail until it gets other bytes, so a repair in place does not help.
     Unrepairable,
+}
+
+/// What becomes of a write that has reported success, and that nobody syncs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BadWrite {
+    /// The write-back fails, so the file has its former bytes there, or zeros.
+    Lost,
+    /// The written blocks go bad.
+    Damaged(BadBlock),
 }
 
 #[derive(Default)]
@@ -86,6 +99,8 @@ impl SimulatedDirectory {
             names: BTreeMap::new(),
             synced_names: BTreeMap::new(),
             unsynced_names: Vec::new(),
+            unnamed: Vec::new(),
+            bad_write: None,
             changes: 0,
             failing: 0..0,
             capacity: None,
@@ -111,6 +126,16 @@ impl SimulatedDirectory {
         disk.failing = first..first.saturating_add(count);
     }
 
+    /// Lets `skipped` more writes to unnamed files succeed. The next one only reports success.
+    pub fn spoil_unnamed_write(&self, skipped: u64, bad: BadWrite) {
+        self.disk.lock().bad_write = Some((skipped, bad));
+    }
+
+    /// Returns true while the write of [`Self::spoil_unnamed_write`] has not come.
+    pub fn awaits_unnamed_write(&self) -> bool {
+        self.disk.lock().bad_write.is_some()
+    }
+
     /// Lets the files take only so many more bytes, as a quota does.
     pub fn fill(&self, free_bytes: usize) {
         let mut disk = self.disk.lock();
@@ -121,6 +146,7 @@ impl SimulatedDirectory {
     pub fn heal(&self) {
         let mut disk = self.disk.lock();
         disk.failing = 0..0;
+        disk.bad_write = None;
         disk.quota = None;
     }
 
@@ -253,7 +279,24 @@ impl Disk {
     }
 
     fn used_bytes(&self) -> usize {
-        self.names.values().map(|it| it.lock().used_bytes()).sum()
+        let unnamed = self.unnamed.iter().filter_map(Weak::upgrade);
+        let inodes = self.names.values().cloned().chain(unnamed);
+        inodes.map(|it| it.lock().used_bytes()).sum()
+    }
+
+    /// Counts a write, and returns its fault if its turn has come.
+    fn take_bad_write(&mut self, inode: &Inode) -> Option<BadWrite> {
+        let is_same = |other: &Weak<_>| other.as_ptr() == Arc::as_ptr(inode);
+        if !self.unnamed.iter().any(is_same) {
+            return None;
+        }
+
+        let (skipped, bad) = self.bad_write.take()?;
+        if skipped > 0 {
+            self.bad_write = Some((skipped - 1, bad));
+            return None;
+        }
+        Some(bad)
     }
 
     fn inode(&self, name: &str) -> io::Result<Inode> {
@@ -312,6 +355,23 @@ impl Content {
     fn used_bytes(&self) -> usize {
         let holes = self.holes.range(..self.bytes.len() / HOLE_BYTES).count();
         self.bytes.len() - holes * HOLE_BYTES
+    }
+
+    /// Stores bytes that have their space already.
+    fn write(&mut self, start: usize, bytes: &[u8], bad_write: Option<BadWrite>) {
+        if bad_write == Some(BadWrite::Lost) {
+            return;
+        }
+
+        let end = start + bytes.len();
+        self.overwrite_bad_blocks(start, bytes);
+        self.bytes[start..end].copy_from_slice(bytes);
+
+        if let Some(BadWrite::Damaged(bad)) = bad_write {
+            for number in whole_blocks(start..end) {
+                self.bad_blocks.insert(number, bad);
+            }
+        }
     }
 
     /// Ends the damage that a write of these bytes ends. Call this before the write.
@@ -381,6 +441,14 @@ impl Directory for SimulatedDirectory {
         Ok(self.file(inode, true))
     }
 
+    fn create_unnamed(&self) -> io::Result<Box<dyn File>> {
+        let inode = Inode::default();
+        let mut disk = self.begin_change()?;
+        disk.unnamed.retain(|other| other.strong_count() > 0);
+        disk.unnamed.push(Arc::downgrade(&inode));
+        Ok(self.file(inode, true))
+    }
+
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut disk = self.begin_change()?;
         let inode = disk.inode(from)?;
@@ -422,6 +490,10 @@ impl File for SimulatedFile {
         Ok(self.inode.lock().used_bytes() as u64)
     }
 
+    fn free_bytes(&self) -> Option<u64> {
+        self.directory.free_bytes()
+    }
+
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         let content = self.inode.lock();
         let start = to_usize(offset);
@@ -461,9 +533,8 @@ impl File for SimulatedFile {
 
         if result.is_ok() {
             disk.take_space(&self.inode, start..end)?;
-            let mut content = self.inode.lock();
-            content.overwrite_bad_blocks(start, bytes);
-            content.bytes[start..end].copy_from_slice(bytes);
+            let bad_write = disk.take_bad_write(&self.inode);
+            self.inode.lock().write(start, bytes, bad_write);
         } else if disk.is_first_failure() {
             // A failed write may have written any of its sectors.
             disk.take_space(&self.inode, start..end)?;

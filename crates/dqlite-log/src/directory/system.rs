@@ -75,6 +75,19 @@ impl SystemDirectory {
         Ok(names)
     }
 
+    /// [`Directory::create_unnamed`] for the directory at `path`, which need not be readable.
+    pub fn create_unnamed_in(path: &Path) -> io::Result<Box<dyn File>> {
+        let name = format!("a temporary file in {}", path.display());
+        match tempfile::tempfile_in(path) {
+            Ok(file) => Ok(Box::new(SystemFile {
+                file,
+                name,
+                is_uncached: false,
+            })),
+            Err(reason) => Err(context(format_args!("create {name}"), &reason)),
+        }
+    }
+
     fn open_file(&self, name: &str, options: &mut OpenOptions) -> io::Result<Box<SystemFile>> {
         match open_regular_file(&self.path.join(name), options) {
             Ok(file) => Ok(Box::new(SystemFile {
@@ -130,6 +143,10 @@ impl Directory for SystemDirectory {
         Ok(created)
     }
 
+    fn create_unnamed(&self) -> io::Result<Box<dyn File>> {
+        Self::create_unnamed_in(&self.path)
+    }
+
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         fs::rename(self.path.join(from), self.path.join(to))
             .map_err(|it| context(format_args!("rename {from} to {to}"), &it))
@@ -154,10 +171,14 @@ impl Directory for SystemDirectory {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        let disk = fstatvfs(&self.handle).ok()?;
-        let has_size = disk.blocks() > 0;
-        has_size.then(|| disk.blocks_available().saturating_mul(disk.fragment_size()))
+        free_bytes(&self.handle)
     }
+}
+
+fn free_bytes(file: &fs::File) -> Option<u64> {
+    let disk = fstatvfs(file).ok()?;
+    let has_size = disk.blocks() > 0;
+    has_size.then(|| disk.blocks_available().saturating_mul(disk.fragment_size()))
 }
 
 impl SystemFile {
@@ -212,6 +233,10 @@ impl File for SystemFile {
     fn used_bytes(&self) -> io::Result<u64> {
         let metadata = self.named("read the size of", self.file.metadata())?;
         Ok(metadata.len().min(metadata.blocks() * SECTOR_BYTES as u64))
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        free_bytes(&self.file)
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {

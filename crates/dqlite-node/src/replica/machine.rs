@@ -2,13 +2,12 @@
 
 use std::any::Any;
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{self, Read, Write};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use dqlite_log::{Directory, snapshot};
+use dqlite_log::{Directory, File, snapshot};
 use dqlite_raft::{
     Compaction, Content, Differences, DiskRoom, Expansion, Raft, Snapshot, SnapshotTicket,
     StateMachine, WholeEntries, memory_advice,
@@ -48,6 +47,7 @@ pub(crate) struct Machine {
 /// What the store may use.
 pub(crate) struct StoreHost {
     raft: Raft,
+    directory: Arc<dyn Directory>,
     pub(super) memory: Arc<MemoryBudget>,
     pub(super) disk: Arc<DiskHealth>,
     pub(crate) space: DiskSpace,
@@ -80,6 +80,7 @@ impl Machine {
             members: KnownMembers::new(raft.clone()),
             pace: DraftPace::new(raft.clone(), sizes.snapshot_timeout),
             raft,
+            directory: Arc::clone(&directory),
             memory,
             disk,
             space,
@@ -400,8 +401,12 @@ impl dqlite_store::Host for StoreHost {
         self.members.check()
     }
 
-    fn create_spill_file(&self) -> io::Result<File> {
-        dqlite_store::create_transaction_file()
+    fn create_spill_file(&self) -> io::Result<Box<dyn File>> {
+        self.directory.create_unnamed()
+    }
+
+    fn temporary_file_failed(&self, reason: &io::Error) {
+        self.disk.record_bad_temporary_file(reason.to_string());
     }
 
     fn check_own_room_for_draft(&self, bytes: u64, grows: bool) -> Result<(), Error> {

@@ -194,6 +194,12 @@ pub(super) fn of_violation(violation: Violation, reported: Option<Failure>) -> F
             bytes,
             "temporary files, which exceeds its share of the node's free disk space",
         ),
+        (Violation::BadTemporaryFile, _) => failure(
+            Code::IOERR,
+            "refused: the node's disk has failed to store a temporary file of this connection; \
+             nothing was committed; try again on a new connection, and check the disk of the data \
+             directory, or that of SQLITE_TMPDIR or TMPDIR if one is set",
+        ),
     }
 }
 
@@ -238,7 +244,7 @@ fn of_spill(reason: &io::Error, replica: &Replica) -> Failure {
     };
     let message = format!(
         "refused: a temporary file of the transaction has failed on {}: {reason}; nothing was \
-         committed; check the data directory, or SQLITE_TMPDIR and TMPDIR if they are set",
+         committed; check the disk of the data directory",
         replica.own.address
     );
     failure(code, message)

@@ -344,11 +344,14 @@ pub(super) fn open(store: &Store, (name, access): (&str, Access)) -> Option<Conn
     }
 }
 
-/// Returns true if a full disk or damage has ended the statement before its commit.
+/// Returns true if a full or failing disk, or damage, has ended the statement before its commit.
 pub(super) const fn is_refusal(error: &Error) -> bool {
     matches!(
         error,
-        Error::LacksDiskSpace { .. } | Error::LacksRoomForDraft { .. } | Error::Damaged(_)
+        Error::LacksDiskSpace { .. }
+            | Error::LacksRoomForDraft { .. }
+            | Error::Damaged(_)
+            | Error::Spill(_)
     )
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dqlite_log::names::{self, SegmentName};
-use dqlite_log::{Directory, SimulatedDirectory};
+use dqlite_log::{BadBlock, BadWrite, Directory, SimulatedDirectory};
 use dqlite_raft::Peer;
 use fastrand::Rng;
 
@@ -12,6 +12,12 @@ use super::scenario::pick;
 use crate::storage::format_mark::{self, Mark};
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::{raft_log, whole_pages};
+
+const BAD_WRITES: [BadWrite; 3] = [
+    BadWrite::Lost,
+    BadWrite::Damaged(BadBlock::WrongBytes),
+    BadWrite::Damaged(BadBlock::Unreadable),
+];
 
 pub(super) struct Disk {
     pub(super) directory: SimulatedDirectory,
@@ -69,6 +75,12 @@ impl Disk {
         self.is_faulty = true;
         self.directory
             .fail_changes(random.u64(..30), random.u64(1..4));
+    }
+
+    /// Raft does not notice this fault, and must go on.
+    pub(super) fn spoil_temporary_file(&self, random: &mut Rng) {
+        let bad = pick(random, &BAD_WRITES);
+        self.directory.spoil_unnamed_write(random.u64(..8), bad);
     }
 
     pub(super) fn fill(&mut self, random: &mut Rng) {

@@ -62,7 +62,7 @@ impl World {
             Fault::FrozenProcess => stalls.process = stalls.process.max(until),
             Fault::BusyRaft => stalls.raft = stalls.raft.max(until),
             Fault::StalledDisk => stalls.disk = stalls.disk.max(until),
-            Fault::FailingDisk => self.servers[server].disk.fail_some_calls(&mut self.random),
+            Fault::FailingDisk => self.break_disk(server),
             Fault::FullDisk => {
                 self.servers[server].disk.fill(&mut self.random);
                 self.plan(time, Event::FreeSpace(server));
@@ -179,6 +179,18 @@ impl World {
         if let (Some(id), Some(_)) = (id, &self.servers[from].process) {
             let delay = self.draw_time(self.scenario.latency * 3);
             self.plan_step(delay, from, Step::LinkEnded(id));
+        }
+    }
+
+    /// The disk fails a few calls. If transactions spill, it may lose a write in silence instead.
+    fn break_disk(&mut self, server: usize) {
+        self.history.has_failing_disk = true;
+
+        let disk = &mut self.servers[server].disk;
+        if self.scenario.spill_pages.is_some() && self.random.bool() {
+            disk.spoil_temporary_file(&mut self.random);
+        } else {
+            disk.fail_some_calls(&mut self.random);
         }
     }
 

@@ -4,7 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::io::ErrorKind;
 
+use dqlite_log::is_lack_of_space;
 use dqlite_proto::{NodeInfo, Role};
 use dqlite_raft::State;
 use dqlite_store::Error;
@@ -34,6 +36,8 @@ pub(super) struct History {
     pub(super) lost_voter: Option<u64>,
     /// The databases in which a fault may keep a node from reading a page.
     pub(super) damaged: BTreeSet<&'static str>,
+    /// True once a disk may have failed a temporary file for another reason than lack of space.
+    pub(super) has_failing_disk: bool,
     /// The databases after each entry, and the leader of each term.
     pages: BTreeMap<u64, Checksums>,
     leaders: BTreeMap<u64, u64>,
@@ -72,6 +76,8 @@ pub(super) struct Counts {
     pub(super) rewrites: u64,
     /// The transactions for which a disk had no room.
     pub(super) refusals: u64,
+    /// The transactions whose spill has not returned its bytes.
+    pub(super) bad_spills: u64,
     pub(super) drops: u64,
     pub(super) writes: u64,
     pub(super) reads: u64,
@@ -179,6 +185,10 @@ impl History {
             Error::LacksDiskSpace { .. } | Error::LacksRoomForDraft { .. } => {
                 self.counts.refusals += 1;
             }
+            Error::Spill(reason) if is_lack_of_space(reason) => self.counts.refusals += 1,
+            Error::Spill(reason) if self.has_failing_disk => {
+                self.counts.bad_spills += u64::from(reason.kind() == ErrorKind::InvalidData);
+            }
             Error::Damaged(reason) => self.expect_damage(database, reason),
             _ => panic!("a statement in {database} has failed: {error}"),
         }
@@ -261,6 +271,7 @@ impl std::ops::AddAssign for Counts {
         self.substitutions += other.substitutions;
         self.rewrites += other.rewrites;
         self.refusals += other.refusals;
+        self.bad_spills += other.bad_spills;
         self.drops += other.drops;
         self.writes += other.writes;
         self.reads += other.reads;

@@ -55,6 +55,12 @@ fn lasting_faults_fill_disks_and_lose_pages() {
 }
 
 #[test]
+fn failing_disks_spoil_spills() {
+    let mut runs = (4..800).step_by(8).map(|seed| run(seed, false).counts);
+    assert!(runs.any(|counts| counts.bad_spills > 0));
+}
+
+#[test]
 fn rare_storage_faults_have_a_way_out() {
     let first_page_behind_a_full_log = 10_510;
     let draft_of_a_dropped_database = 12_438;

@@ -1,22 +1,22 @@
 //! The written pages of a transaction that has outgrown memory, in a temporary file with holes.
 
-use std::fs::File;
-use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::io;
 use std::sync::Arc;
 
+use crate::checked_file::CheckedFile;
 use crate::page::pool::{PAGE_BYTES, Page, PageBuffer};
 
-/// A page has the offset that it has in its database, so memory needs only one bit for it. The
-/// file has no name, so a crash leaves nothing behind.
+/// A page has the offset that it has in its database, so memory needs only one bit and
+/// a checksum for it. The file has no name, so a crash leaves nothing behind.
 pub(crate) struct Spill {
-    file: File,
+    file: CheckedFile,
     /// Bit n of word w is set if the file has the page 64 w + n.
     words: Vec<u64>,
     pages: usize,
 }
 
 impl Spill {
-    pub(crate) const fn new(file: File) -> Self {
+    pub(crate) const fn new(file: CheckedFile) -> Self {
         Self {
             file,
             words: Vec::new(),
@@ -53,12 +53,12 @@ impl Spill {
         }
 
         let mut page = PageBuffer::unfilled();
-        self.seek(number)?.read_exact(page.as_mut_slice())?;
+        self.file.read(block_of(number), &mut page)?;
         Ok(Some(Arc::new(page)))
     }
 
     pub(crate) fn write(&mut self, number: u32, page: &[u8; PAGE_BYTES]) -> io::Result<()> {
-        self.seek(number)?.write_all(page)?;
+        self.file.write(block_of(number), page)?;
 
         let (index, bit) = place(number);
         if index >= self.words.len() {
@@ -86,12 +86,10 @@ impl Spill {
             last = number;
         }
     }
+}
 
-    fn seek(&self, number: u32) -> io::Result<&File> {
-        let mut file = &self.file;
-        file.seek(SeekFrom::Start(u64::from(number - 1) * PAGE_BYTES as u64))?;
-        Ok(file)
-    }
+const fn block_of(number: u32) -> usize {
+    number as usize - 1
 }
 
 /// The index of a page's word, and its bit in that word.
@@ -103,6 +101,7 @@ const fn place(number: u32) -> (usize, u64) {
 mod tests {
     use std::collections::BTreeMap;
 
+    use dqlite_log::{Directory as _, SimulatedDirectory};
     use proptest::collection::vec;
     use proptest::prelude::*;
 
@@ -111,7 +110,8 @@ mod tests {
     proptest! {
         #[test]
         fn spill_equals_a_map(steps in vec((1..300_u32, any::<u8>()), 1..100)) {
-            let mut spill = Spill::new(tempfile::tempfile().unwrap());
+            let file = SimulatedDirectory::new(0).create_unnamed().unwrap();
+            let mut spill = Spill::new(CheckedFile::new(file, None));
             let mut model = BTreeMap::new();
             for (number, byte) in steps {
                 if byte < 8 {

@@ -1,10 +1,10 @@
 //! An open transaction: the file as its writer sees it, and the limits on its pages.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 
 use super::changes::{Changes, LargeChanges, Staged};
 use super::written::Written;
+use crate::checked_file::CheckedFile;
 use crate::error::Error;
 use crate::format::differences;
 use crate::host::{DiskClaim, Host};
@@ -126,7 +126,7 @@ impl Transaction {
     }
 
     /// Keeps the written pages in this file from now on. After an error, nothing has changed.
-    pub(crate) fn spill_to(&mut self, file: File) -> Result<(), Error> {
+    pub(crate) fn spill_to(&mut self, file: CheckedFile) -> Result<(), Error> {
         self.written.move_to(file)?;
 
         // The pages will not form one entry. The pieces of the draft make their own claims.

@@ -1,9 +1,9 @@
 //! The pages that a transaction has written: in memory, or in a [`Spill`].
 
 use std::collections::BTreeMap;
-use std::fs::File;
 
 use super::spill::Spill;
+use crate::checked_file::CheckedFile;
 use crate::error::Error;
 use crate::page::pool::Page;
 
@@ -67,7 +67,7 @@ impl Written {
     }
 
     /// Moves the pages from memory to this file. After an error they are still in memory.
-    pub(crate) fn move_to(&mut self, file: File) -> Result<(), Error> {
+    pub(crate) fn move_to(&mut self, file: CheckedFile) -> Result<(), Error> {
         let Self::Memory(pages) = self else {
             unreachable!("a transaction spills once");
         };

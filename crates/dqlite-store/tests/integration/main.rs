@@ -13,4 +13,5 @@ mod model;
 mod node;
 mod page_file;
 mod statements;
+mod temporary_files;
 mod whole_databases;

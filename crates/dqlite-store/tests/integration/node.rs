@@ -1,12 +1,13 @@
 //! A store with a raft that the tests drive by hand, and clients that behave like sessions.
 
+use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use dqlite_log::snapshot::Content as _;
-use dqlite_log::{Directory, SimulatedDirectory};
+use dqlite_log::{Directory, File, SimulatedDirectory};
 use dqlite_store::rusqlite::types::Value;
 use dqlite_store::{
     Access, Connection, Entry, EntryForm, Error, Host, Interrupt, PAGE_BYTES, PageFile, Settings,
@@ -30,6 +31,8 @@ pub(crate) type Rows = Vec<Vec<Value>>;
 #[derive(Default)]
 pub(crate) struct Raft {
     store: OnceLock<Weak<Store>>,
+    directory: OnceLock<Arc<dyn Directory>>,
+    pub(crate) has_bad_temporary_file: AtomicBool,
     /// The committed entries. Its lock makes a thread the thread of raft.
     pub(crate) log: Mutex<Vec<Vec<u8>>>,
     is_paused: AtomicBool,
@@ -81,8 +84,12 @@ impl Host for Raft {
         Ok(())
     }
 
-    fn create_spill_file(&self) -> std::io::Result<std::fs::File> {
-        tempfile::tempfile()
+    fn create_spill_file(&self) -> io::Result<Box<dyn File>> {
+        self.directory.get().unwrap().create_unnamed()
+    }
+
+    fn temporary_file_failed(&self, _: &io::Error) {
+        self.has_bad_temporary_file.store(true, Ordering::SeqCst);
     }
 
     fn check_room_for_draft(&self, needed_bytes: u64, _grows: bool) -> Result<(), Error> {
@@ -135,6 +142,7 @@ impl Node {
             ..Raft::default()
         });
         let store = Arc::new(Store::new(settings, raft.clone(), page_file));
+        raft.directory.set(Arc::new(directory.clone())).unwrap();
         raft.store.set(Arc::downgrade(&store)).unwrap();
         Self { store, raft }
     }

@@ -297,6 +297,10 @@ impl Directory for Overtaken {
         self.directory.edit(name)
     }
 
+    fn create_unnamed(&self) -> io::Result<Box<dyn File>> {
+        self.directory.create_unnamed()
+    }
+
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
         self.directory.create(name)
     }

@@ -14,6 +14,7 @@ use crate::file::database::Database;
 use crate::file::integrity::check_integrity;
 use crate::file::partial::PartialDirectory;
 use crate::file::reader::Reader as _;
+use crate::file::write_back;
 
 /// SQLite reads the pages in the open transaction, also from a write-ahead log.
 const PAGES: &str = "SELECT data FROM sqlite_dbpage";
@@ -148,6 +149,8 @@ impl Converted {
         } else {
             utf8::convert(source, &path)?;
         }
+        write_back::confirm(&path)?;
+
         let database = Database::open(&path)?;
         database.execute("BEGIN")?;
         check_integrity(&database, "integrity_check", progress)?;

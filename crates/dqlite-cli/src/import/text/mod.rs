@@ -33,6 +33,7 @@ use crate::cli::progress::Progress;
 use crate::file::database::Database;
 use crate::file::input::Input;
 use crate::file::partial::PartialDirectory;
+use crate::file::write_back;
 
 /// A crash only costs the temporary file, so nothing is synced. The journal is a file, because it
 /// can become as large as the database.
@@ -82,6 +83,7 @@ fn fill_temporary<T>(fill: impl FnOnce(&Database) -> Result<T>) -> Result<(Datab
     database.execute(TEMPORARY)?;
     let filled = fill(&database)?;
     drop(database);
+    write_back::confirm(&path)?;
 
     // The open file stays readable without its name.
     let database = Database::open(&path)?;

@@ -23,6 +23,9 @@ const MAX_OVERDUE: Duration = Duration::from_secs(10);
 const RETEST_DELAY: Duration = Duration::from_millis(500);
 /// Writes wait for a disk that stalls for less than this. Then they are refused.
 const MAX_STALL: Duration = Duration::from_secs(5);
+/// A bad temporary file counts for so long. That is enough for a leader to hand over, so that the
+/// next attempt of the transaction gets another disk.
+const BAD_TEMPORARY_FILE_TIME: Duration = Duration::from_secs(5);
 
 /// All that is known of the disk.
 #[derive(Clone, Debug, Default)]
@@ -35,6 +38,8 @@ pub(crate) struct Evidence {
     pub(crate) testing_since: Option<Instant>,
     /// The last test that has ended.
     pub(crate) last_test: Option<TestResult>,
+    /// When and why a temporary file has last failed.
+    pub(crate) bad_temporary_file: Option<(Instant, String)>,
     /// The beginning of the last test that could reserve a segment.
     reserved: Option<Instant>,
 }
@@ -66,6 +71,8 @@ pub(crate) enum Problem {
     Full,
     /// A write has failed for this other reason.
     Failed(String),
+    /// A temporary file has just failed for this reason. The log may still work.
+    BadTemporaryFile(String),
     /// A write has been waiting for so long.
     Stalled(Duration),
     /// So many bytes are free. The log lives on the space that it has reserved.
@@ -99,11 +106,20 @@ impl Evidence {
             let lacks_space = free_below(bytes + SEGMENT_BYTES).is_some();
             return Some(Problem::LogFull { lacks_space });
         }
-        let snapshot = self.writes.failed_snapshot_bytes;
-        let snapshot = snapshot.filter(|bytes| free_below(*bytes).is_some());
-        (self.stall(now).map(Problem::Stalled))
-            .or(free_below(SEGMENT_BYTES).map(Problem::AlmostFull))
-            .or(snapshot.map(Problem::NoRoomForSnapshot))
+        if let Some(time) = self.stall(now) {
+            return Some(Problem::Stalled(time));
+        }
+        if let Some((at, reason)) = &self.bad_temporary_file
+            && now < *at + BAD_TEMPORARY_FILE_TIME
+        {
+            return Some(Problem::BadTemporaryFile(reason.clone()));
+        }
+        if let Some(free) = free_below(SEGMENT_BYTES) {
+            return Some(Problem::AlmostFull(free));
+        }
+
+        let snapshot_bytes = self.writes.failed_snapshot_bytes?;
+        free_below(snapshot_bytes).map(|_| Problem::NoRoomForSnapshot(snapshot_bytes))
     }
 
     /// The test that should begin now.
@@ -164,7 +180,9 @@ impl Problem {
             | Self::NoRoomForSnapshot(_)
             | Self::Refused { .. } => true,
             Self::LogFull { lacks_space } => *lacks_space,
-            Self::Failed(_) | Self::Stalled(_) | Self::Damaged(_) => false,
+            Self::Failed(_) | Self::BadTemporaryFile(_) | Self::Stalled(_) | Self::Damaged(_) => {
+                false
+            }
         }
     }
 
@@ -183,7 +201,8 @@ impl Problem {
         match self {
             Self::Full | Self::Failed(_) | Self::LogFull { .. } => true,
             Self::Stalled(time) => *time >= MAX_STALL,
-            Self::AlmostFull(_)
+            Self::BadTemporaryFile(_)
+            | Self::AlmostFull(_)
             | Self::NoRoomForSnapshot(_)
             | Self::Damaged(_)
             | Self::Refused { .. } => false,
@@ -199,6 +218,11 @@ impl Problem {
     pub(crate) fn detail(&self) -> String {
         let lack = match self {
             Self::Failed(reason) => return format!("{reason}; check the disk, or replace it"),
+            Self::BadTemporaryFile(reason) => {
+                return format!(
+                    "a temporary file is lost ({reason}); check the disk, or replace it"
+                );
+            }
             Self::Stalled(time) => {
                 let seconds = time.as_secs_f64();
                 return format!("a write has taken {seconds:.1} s; check the disk and its load");
@@ -309,6 +333,21 @@ mod tests {
         assert_eq!(evidence.problem(began), Some(Problem::AlmostFull(0)));
         evidence.free_bytes = Some(SEGMENT_BYTES);
         assert_eq!(evidence.problem(began), None);
+    }
+
+    #[test]
+    fn bad_temporary_file_counts_for_some_time_and_refuses_no_other_write() {
+        let at = Instant::now();
+        let evidence = Evidence {
+            bad_temporary_file: Some((at, "other bytes".to_owned())),
+            ..Evidence::default()
+        };
+
+        let problem = evidence.problem(at).unwrap();
+        assert_eq!(problem.state(), "failed");
+        assert!(!problem.allows_readiness());
+        assert!(!problem.refuses_writes() && !problem.fails_writes());
+        assert_eq!(evidence.problem(at + BAD_TEMPORARY_FILE_TIME), None);
     }
 
     #[test]

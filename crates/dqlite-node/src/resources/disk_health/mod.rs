@@ -125,6 +125,11 @@ impl DiskHealth {
         free_bytes
     }
 
+    /// Records that a temporary file could not be written, or has not returned its bytes.
+    pub(crate) fn record_bad_temporary_file(&self, reason: String) {
+        self.known.lock().evidence.bad_temporary_file = Some((Instant::now(), reason));
+    }
+
     /// The problem at this moment.
     pub(crate) fn problem(&self) -> Option<Problem> {
         let (mut known, now) = (self.current(), Instant::now());
@@ -185,8 +190,8 @@ impl DiskHealth {
             };
             let code = match problem {
                 Problem::Stalled(_) => "disk_stalled",
-                Problem::Failed(_) | Problem::LogFull { lacks_space: false } => "disk_failed",
-                _ => "disk_full",
+                _ if problem.is_lack_of_space() => "disk_full",
+                _ => "disk_failed",
             };
             if !reported.contains(&mem::discriminant(&problem)) {
                 reported.push(mem::discriminant(&problem));

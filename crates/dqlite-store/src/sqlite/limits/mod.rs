@@ -8,6 +8,8 @@
 //! keep the other two accounts. A refusal reaches SQLite only as a failed allocation or write, so
 //! each also records a [`Violation`], which explains the statement's error afterwards.
 
+#[cfg(target_os = "linux")]
+mod buffered_file;
 pub(crate) mod memory;
 #[cfg(target_os = "linux")]
 pub(crate) mod overflow_file;
@@ -49,6 +51,8 @@ pub enum Violation {
     Memory(u64),
     /// The session has asked for so many bytes of temporary files in all.
     TemporaryFiles(u64),
+    /// The disk has failed to write a temporary file, or to return its bytes.
+    BadTemporaryFile,
     /// The statement was cancelled.
     Time,
     /// The authorizer has denied an action, for this reason.

@@ -1,14 +1,17 @@
 //! Temporary files, for large sorts, journals, temporary tables and VACUUM: their place and quota.
 
-use std::cell::Cell;
-use std::fs::File;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::cell::{Cell, RefCell};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::{env, io};
 
-use super::{Violation, record};
+use dqlite_log::{Directory, File, SystemDirectory, is_lack_of_space};
+
+use super::buffered_file::BufferedFile;
+use super::{Violation, record, running_client};
+use crate::checked_file::CheckedFile;
 
 /// Where SQLite looks, in its order.
 const VARIABLES: [&str; 2] = ["SQLITE_TMPDIR", "TMPDIR"];
@@ -26,6 +29,7 @@ static DATA_DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
 static NODE_BYTES: AtomicU64 = AtomicU64::new(0);
 thread_local! {
     static SESSION_BYTES: Cell<u64> = const { Cell::new(0) };
+    static CHOSEN_DIRECTORY: RefCell<Option<Arc<dyn Directory>>> = const { RefCell::new(None) };
 }
 
 /// Names the directory of the log, once in a process. Temporary files leave a reserve on its disk.
@@ -33,22 +37,19 @@ pub fn set_data_directory(path: &Path) {
     DATA_DIRECTORY.get_or_init(|| path.to_owned());
 }
 
-/// Creates a file without a name and without a quota, for what a transaction keeps outside memory.
-///
-/// It lies in the data directory, whose room the node checks for the transaction. In a small
-/// `TMPDIR`, a transaction would fail that fits into memory.
-pub fn create_transaction_file() -> io::Result<File> {
-    match DATA_DIRECTORY.get() {
-        Some(directory) => tempfile::tempfile_in(directory),
-        None => tempfile::tempfile(),
-    }
+/// Puts the temporary files of `work` into this directory, whose faults a test can simulate.
+pub fn with_temporary_directory<T>(directory: Arc<dyn Directory>, work: impl FnOnce() -> T) -> T {
+    let outer = CHOSEN_DIRECTORY.replace(Some(directory));
+    let result = work();
+    CHOSEN_DIRECTORY.set(outer);
+    result
 }
 
-/// Creates a file without a name in the first place that is writable.
+/// The places for sorts, temporary tables and VACUUM, the best one first.
 ///
 /// The data directory precedes the places of the system, because its disk is sized for the data. A
 /// sort must also work when that disk is full, so it precedes them only while it has much room.
-fn create_file() -> io::Result<File> {
+fn places() -> Vec<PathBuf> {
     let named = VARIABLES.into_iter().filter_map(env::var_os);
     let named = named.filter(|value| !value.is_empty()).map(PathBuf::from);
     let mut directories: Vec<PathBuf> = named.collect();
@@ -57,15 +58,7 @@ fn create_file() -> io::Result<File> {
     directories.extend(data_directory.clone().filter(|it| is_spacious(it)));
     directories.extend(DIRECTORIES.map(PathBuf::from));
     directories.extend(data_directory);
-
-    let mut created = Err(io::ErrorKind::NotFound.into());
-    for directory in directories {
-        created = tempfile::tempfile_in(directory);
-        if created.is_ok() {
-            break;
-        }
-    }
-    created
+    directories
 }
 
 fn is_spacious(directory: &Path) -> bool {
@@ -73,90 +66,108 @@ fn is_spacious(directory: &Path) -> bool {
     disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) >= SPACIOUS_BYTES)
 }
 
+/// The free space that temporary files leave in this place.
+fn reserve_bytes(place: &Path) -> u64 {
+    // A sort that filled the disk of the log would stop the commits of all databases.
+    let device = |path: &Path| path.metadata().ok().map(|it| it.dev());
+    let log_device = DATA_DIRECTORY.get().and_then(|path| device(path));
+    if log_device.is_some() && log_device == device(place) {
+        LOG_RESERVE_BYTES
+    } else {
+        0
+    }
+}
+
 /// A file without a name. The system frees its space when the file is closed.
 pub(crate) struct TemporaryFile {
-    file: File,
-    bytes: u64,
+    content: BufferedFile,
+    /// The size with which the file counts against the quota.
+    counted_bytes: u64,
     reserve_bytes: u64,
 }
 
 impl TemporaryFile {
     pub(crate) fn create() -> Option<Self> {
-        Self::with_quota(create_file().ok()?)
+        Self::create_in(&places())
     }
 
+    /// A journal lies in the data directory, whose room the node checks for the transaction. In a
+    /// small `TMPDIR`, a transaction would fail that fits into memory.
     pub(crate) fn create_for_journal() -> Option<Self> {
-        Self::with_quota(create_transaction_file().ok()?)
+        let place = DATA_DIRECTORY.get().cloned().unwrap_or_else(env::temp_dir);
+        Self::create_in(&[place])
     }
 
-    fn with_quota(file: File) -> Option<Self> {
-        // A sort that filled the disk of the log would stop the commits of all databases.
-        let device = file.metadata().ok()?.dev();
-        let log_directory = DATA_DIRECTORY.get().and_then(|path| path.metadata().ok());
-        let shares_disk_with_log = log_directory.is_some_and(|log| log.dev() == device);
-        let reserve_bytes = if shares_disk_with_log {
-            LOG_RESERVE_BYTES
-        } else {
-            0
-        };
+    /// Uses the first place that is writable.
+    fn create_in(places: &[PathBuf]) -> Option<Self> {
+        if let Some(directory) = CHOSEN_DIRECTORY.with_borrow(Clone::clone) {
+            return Some(Self::new(directory.create_unnamed().ok()?, 0));
+        }
 
-        Some(Self {
-            file,
-            bytes: 0,
+        for place in places {
+            if let Ok(file) = SystemDirectory::create_unnamed_in(place) {
+                return Some(Self::new(file, reserve_bytes(place)));
+            }
+        }
+        None
+    }
+
+    fn new(file: Box<dyn File>, reserve_bytes: u64) -> Self {
+        let host = running_client().map(|client| Arc::clone(&client.host));
+        Self {
+            content: BufferedFile::new(CheckedFile::new(file, host)),
+            counted_bytes: 0,
             reserve_bytes,
-        })
+        }
     }
 
     /// Returns true if the file could grow a lot.
     pub(crate) fn has_ample_room(&self) -> bool {
-        self.has_room(AMPLE_BYTES).unwrap_or(false)
+        self.has_room(AMPLE_BYTES)
     }
 
     pub(crate) const fn bytes(&self) -> u64 {
-        self.bytes
+        self.content.bytes()
     }
 
     pub(crate) fn read(&self, output: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file.read_exact_at(output, offset)
+        self.content.read(output, offset).inspect_err(record_fault)
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.resize(self.bytes.max(offset + bytes.len() as u64))?;
-        self.file.write_all_at(bytes, offset)
+        self.claim(self.bytes().max(offset + bytes.len() as u64))?;
+        self.content.write(bytes, offset).inspect_err(record_fault)
     }
 
     pub(crate) fn truncate(&mut self, bytes: u64) -> io::Result<()> {
-        self.resize(bytes)?;
-        self.file.set_len(bytes)
+        self.claim(bytes)?;
+        self.content.truncate(bytes).inspect_err(record_fault)
     }
 
-    fn resize(&mut self, bytes: u64) -> io::Result<()> {
-        let added = counted(bytes).saturating_sub(counted(self.bytes));
-        if added > 0 && !self.has_room(added)? {
+    /// Lets the file count with this size, if the quota allows that.
+    fn claim(&mut self, bytes: u64) -> io::Result<()> {
+        let counted_bytes = bytes.next_multiple_of(STEP_BYTES);
+        let added = counted_bytes.saturating_sub(self.counted_bytes);
+        if added > 0 && !self.has_room(added) {
             record(Violation::TemporaryFiles(SESSION_BYTES.get() + added));
             return Err(io::ErrorKind::StorageFull.into());
         }
 
-        self.count(bytes);
+        self.count(counted_bytes);
         Ok(())
     }
 
     /// Returns false if the disk would have too little free space after so many more bytes.
-    fn has_room(&self, added: u64) -> io::Result<bool> {
-        let disk = rustix::fs::fstatvfs(&self.file)?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-
+    fn has_room(&self, added: u64) -> bool {
         let session = SESSION_BYTES.get() + added;
         let node = NODE_BYTES.load(Ordering::Relaxed) + added;
         let needed = added + must_stay_free(session, node).max(self.reserve_bytes);
 
-        // A file system without a fixed size reports no blocks.
-        Ok(disk.f_blocks == 0 || free >= needed)
+        self.content.free_bytes().is_none_or(|free| free >= needed)
     }
 
-    fn count(&mut self, bytes: u64) {
-        let (old, new) = (counted(self.bytes), counted(bytes));
-        self.bytes = bytes;
+    fn count(&mut self, new: u64) {
+        let old = std::mem::replace(&mut self.counted_bytes, new);
         if old != new {
             SESSION_BYTES.set((SESSION_BYTES.get() + new).saturating_sub(old));
             // If the file shrinks, the difference wraps, and the addition subtracts.
@@ -171,8 +182,11 @@ impl Drop for TemporaryFile {
     }
 }
 
-const fn counted(bytes: u64) -> u64 {
-    bytes.next_multiple_of(STEP_BYTES)
+/// Explains the statement's error if the disk is to blame. SQLite reads behind the end on purpose.
+fn record_fault(reason: &io::Error) {
+    if reason.kind() != io::ErrorKind::UnexpectedEof && !is_lack_of_space(reason) {
+        record(Violation::BadTemporaryFile);
+    }
 }
 
 /// One session may take half of the free space, and all sessions together three quarters.

@@ -10,6 +10,9 @@
 //!
 //! Otherwise the transaction stays in memory, and has the limits of one entry.
 
+use std::sync::Arc;
+
+use crate::checked_file::CheckedFile;
 use crate::commit::transaction::Transaction;
 use crate::error::Error;
 use crate::page::pool::PAGE_BYTES;
@@ -98,7 +101,7 @@ fn spill(store: &Shared, transaction: &mut Transaction) -> Result<(), Error> {
     store.host.check_members().map_err(Error::Members)?;
 
     let file = store.host.create_spill_file().map_err(Error::Spill)?;
-    transaction.spill_to(file)
+    transaction.spill_to(CheckedFile::new(file, Some(Arc::clone(&store.host))))
 }
 
 fn is_paged_with(store: &Shared, more_pages: u32) -> bool {
