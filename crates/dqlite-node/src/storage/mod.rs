@@ -10,6 +10,7 @@ pub mod inspection;
 pub(crate) mod interrupted_copy;
 pub(crate) mod lock;
 pub mod raft_log;
+mod replay;
 pub(crate) mod revocation_file;
 pub(crate) mod whole_pages;
 

@@ -20,29 +20,18 @@
 //! other members notice nothing, and a crash in any step loses nothing.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read};
+use std::io;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use dqlite_log::snapshot::{self, Content, Description};
 use dqlite_log::{Directory, Entry, EntryKind, Loaded, is_lack_of_space};
 use dqlite_raft::WholeEntries;
-use dqlite_store::{
-    Host, PageFile, Settings, Snapshot, Store, expanded_bytes, in_database, summarize_entry,
-};
+use dqlite_store::{PageFile, Snapshot, Store, expanded_bytes, in_database, summarize_entry};
 
 use super::format_mark::{self, Mark};
 use super::raft_log::{self, CACHE_BYTES};
-
-/// A store with the snapshot of a directory, and the log behind it.
-struct Replay {
-    store: Store,
-    page_file: Arc<PageFile>,
-    loaded: Loaded<Snapshot>,
-}
-
-/// The store of a replay proposes nothing, and has no limits of its own.
-struct Bystander;
+use super::replay::{Replay, apply, new_store};
 
 /// Returns true if any readable entry has differences, also one that a snapshot has.
 pub(crate) fn has_differences<T>(loaded: &Loaded<T>) -> bool {
@@ -111,26 +100,6 @@ pub(crate) fn read_entries(
 }
 
 impl Replay {
-    fn load(directory: &dyn Directory, page_file: &Arc<PageFile>) -> io::Result<Self> {
-        let store = new_store(Arc::clone(page_file));
-        let mut loaded = dqlite_log::load_best(
-            directory,
-            &|input: &mut dyn Read, _| store.load_snapshot(input),
-            Snapshot::has_lost_first_page,
-            Snapshot::with_lost_blocks,
-        )?;
-
-        // The store takes the pages, so that each change frees the page that it replaces.
-        if let Some(snapshot) = &mut loaded.snapshot {
-            store.restore(&std::mem::take(&mut snapshot.state));
-        }
-        Ok(Self {
-            store,
-            page_file: Arc::clone(page_file),
-            loaded,
-        })
-    }
-
     fn rewrite(
         &self,
         directory: &dyn Directory,
@@ -245,36 +214,6 @@ impl Replay {
             snapshot::write_data(directory, name, content, compress)
         })
     }
-}
-
-impl Host for Bystander {
-    fn entry_ready(&self) {}
-
-    fn may_grow(&self) -> bool {
-        true
-    }
-
-    fn has_room(&self, _bytes: u64, _grows: bool) -> bool {
-        true
-    }
-}
-
-/// An empty store that leaves the data in the format that it has.
-fn new_store(page_file: Arc<PageFile>) -> Store {
-    let settings = Settings {
-        group_commit: false,
-        page_file_threshold_bytes: u64::MAX,
-        spill_bytes: u64::MAX,
-        draft_window_bytes: 0,
-    };
-    Store::new(settings, Arc::new(Bystander), page_file)
-}
-
-fn apply(store: &Store, entry: &Entry) -> io::Result<()> {
-    if entry.kind == EntryKind::Command {
-        store.apply(&entry.data)?;
-    }
-    Ok(())
 }
 
 /// Gives each page whose difference cannot be applied the content that it has in `last_states`, if
