@@ -8,6 +8,7 @@ use std::{io, mem};
 use dqlite_log::File;
 
 use crate::error::Error;
+use crate::state::State;
 
 /// The node that runs the store. No method is called while the store holds a shared lock.
 pub trait Host: Send + Sync + 'static {
@@ -58,6 +59,18 @@ pub trait Host: Send + Sync + 'static {
     /// While this is true, the page file keeps no free slots for later checkpoints.
     fn lacks_disk_space(&self) -> bool {
         false
+    }
+
+    /// Shows the states of the snapshot on the disk, and the state of a database after each entry
+    /// behind that snapshot, whether it is committed or not.
+    fn replay_log(&self, _visit: &mut dyn FnMut(&[u8], &State)) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Keeps a state durably outside the store. A snapshot is about to replace that state, which
+    /// may have the last copy of some pages.
+    fn set_aside(&self, _database: &[u8], _state: &State) -> io::Result<()> {
+        Ok(())
     }
 
     /// Fails unless each member can apply a reference. The reason begins with the member. The call

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -94,6 +94,8 @@ pub struct Store {
     pub(crate) has_outdated_root: AtomicBool,
     /// What a failed attempt to catch up has fetched.
     pub(crate) partial_copy: Mutex<Option<Snapshot>>,
+    /// The attempts in a row in which a read error may have hidden a block that the leader has lost.
+    pub(crate) failed_searches: AtomicU32,
     pub(crate) mismatch_alarm: MismatchAlarm,
     /// How often the damage was taken for a repair.
     pub(crate) repair_rounds: AtomicU64,
@@ -154,6 +156,7 @@ impl Store {
             root_bytes: Mutex::default(),
             has_outdated_root: AtomicBool::new(false),
             partial_copy: Mutex::default(),
+            failed_searches: AtomicU32::new(0),
             mismatch_alarm: MismatchAlarm::default(),
             repair_rounds: AtomicU64::new(0),
             counted_pages: Mutex::default(),
@@ -183,9 +186,9 @@ impl Store {
     }
 
     /// The committed state; `None` for a database that was only opened.
-    pub fn stored_state(&self, name: &str) -> Option<State> {
+    pub fn stored_state(&self, name: impl AsRef<[u8]>) -> Option<State> {
         let catalog = lock(&self.shared.catalog);
-        let database = catalog.databases.get(name.as_bytes())?;
+        let database = catalog.databases.get(name.as_ref())?;
         database.state(Presence::Stored)
     }
 

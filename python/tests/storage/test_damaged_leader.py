@@ -1,5 +1,10 @@
 """A leader has lost a page, and its majority needs a member that lacks a snapshot."""
 
+import contextlib
+import os
+import signal
+import sqlite3
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -62,3 +67,98 @@ def test_member_with_data_in_memory_completes_the_majority_of_a_damaged_leader(t
             pytest.raises(dqlite.DatabaseError, match="damaged"),
         ):
             idle.fetchval("SELECT v FROM t")
+
+
+def damage_tables(node):
+    """Damage each full inner node: its 128 links begin with a small slot number."""
+    file = Path(node.data_dir, "pages")
+    content = bytearray(file.read_bytes())
+    for start in range(0, len(content), 4096):
+        links = [content[at : at + 8] for at in range(start, start + 4096, 32)]
+        if all(any(link[:2]) and not any(link[2:]) for link in links):
+            content[start + 20] ^= 1
+    file.write_bytes(content)
+
+
+@contextlib.contextmanager
+def member_behind_damage(tmp_path, addresses, until, harm, missed_sql="SELECT 1"):
+    """Yield a member that had the row `LOST` only in its log, while `harm` struck the others."""
+    seldom = {**OPTIONS, "snapshot_threshold": 1000, "snapshot_trailing": 1000}
+    hosts = addresses(3)
+    *others, behind = nodes = [
+        dqlite.Node(host, tmp_path / f"n{number}", cluster=hosts, **options)
+        for number, (host, options) in enumerate(zip(hosts, [OPTIONS, OPTIONS, seldom], strict=True))
+    ]
+
+    with contextlib.ExitStack() as stack:
+        for node in nodes:
+            stack.enter_context(node)
+        behind.wait_ready(survives=1)
+        idle = stack.enter_context(dqlite.connect(hosts, database="idle"))
+        orders = stack.enter_context(dqlite.connect(hosts, database="orders"))
+
+        orders.execute("CREATE TABLE t AS SELECT 0 AS n")
+        orders.execute("CREATE TABLE large AS SELECT randomblob(2000000) AS v")
+        until(lambda: update(orders, 5) or all(has_two_roots(node) for node in nodes))
+
+        # The row lies below the second inner node, which is full.
+        idle.execute("CREATE TABLE filler AS SELECT zeroblob(600000) AS v")
+        idle.execute(f"CREATE TABLE t AS SELECT CAST(x'{LOST.hex()}' AS TEXT) AS v")
+        idle.execute("CREATE TABLE other AS SELECT zeroblob(600000) AS v")
+        until(lambda: local_value(behind, "SELECT length(v) FROM other"))
+        kill(behind, until)
+        assert LOST not in Path(behind.data_dir, "pages").read_bytes()
+
+        idle.execute(missed_sql)
+        update(orders, 100)
+        for node in others:
+            kill(node, until)
+        for node in others:
+            harm(node)
+
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(dqlite.Node.start, others))
+        behind.start()
+        yield behind
+
+
+@pytest.mark.parametrize("harm", [damage, damage_tables])
+def test_member_supplies_a_row_that_only_its_log_has(tmp_path, addresses, until, harm):
+    with member_behind_damage(tmp_path, addresses, until, harm) as behind:
+
+        def read_on_leader():
+            with contextlib.suppress(dqlite.Error), behind.connect("idle") as idle:
+                return idle.fetchval("SELECT v FROM t")
+            return None
+
+        assert until(read_on_leader, 90) == LOST.decode()
+        assert not list(Path(behind.data_dir).glob("last-copy-*"))
+
+
+def test_member_keeps_pages_that_nothing_proves_in_a_file(tmp_path, addresses, until):
+    missed = "INSERT INTO t VALUES ('a later row')"
+    with member_behind_damage(tmp_path, addresses, until, damage_tables, missed) as behind:
+        (file,) = until(lambda: list(Path(behind.data_dir).glob("last-copy-idle-*.db")), 90)
+        until(lambda: local_value(behind, "SELECT n > 100 FROM t", "orders"))
+
+    with contextlib.closing(sqlite3.connect(file)) as kept:
+        assert kept.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+        assert kept.execute("SELECT v FROM t").fetchall() == [(LOST.decode(),)]
+
+
+def has_two_roots(node):
+    snapshots = Path(node.data_dir).glob("snapshot-*[0-9]")
+    with contextlib.suppress(FileNotFoundError):
+        return [snapshot.stat().st_size < 4096 for snapshot in snapshots] == [True, True]
+    return False
+
+
+def kill(node, until):
+    os.kill(node.pid, signal.SIGKILL)
+    until(lambda: node.pid is None)
+
+
+def local_value(node, sql, database="idle"):
+    with contextlib.suppress(dqlite.Error), node.connect(database, consistency="local") as local:
+        return local.fetchval(sql)
+    return None

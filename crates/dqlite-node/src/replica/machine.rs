@@ -13,7 +13,8 @@ use dqlite_raft::{
     StateMachine, WholeEntries, memory_advice,
 };
 use dqlite_store::{
-    BlockRequest, DiskClaim, EntryForm, Error, FetchBlocks, Interrupt, PageFile, Settings, Store,
+    BlockRequest, DiskClaim, EntryForm, Error, FetchBlocks, Interrupt, PageFile, Settings, State,
+    Store,
 };
 use parking_lot::Mutex;
 
@@ -26,7 +27,7 @@ use crate::config::NodeConfig;
 use crate::resources::disk_health::DiskHealth;
 use crate::resources::memory_budget::{MemoryBudget, Need};
 use crate::storage::format_mark::{self, Mark};
-use crate::storage::whole_pages;
+use crate::storage::{last_copy, whole_pages};
 
 /// A commit copies its pages into an entry and into the buffer for the disk. A follower also keeps
 /// the message, and it has as much memory as its leader.
@@ -48,6 +49,7 @@ pub(crate) struct Machine {
 pub(crate) struct StoreHost {
     raft: Raft,
     directory: Arc<dyn Directory>,
+    page_file: Arc<PageFile>,
     pub(super) memory: Arc<MemoryBudget>,
     pub(super) disk: Arc<DiskHealth>,
     pub(crate) space: DiskSpace,
@@ -81,6 +83,7 @@ impl Machine {
             pace: DraftPace::new(raft.clone(), sizes.snapshot_timeout),
             raft,
             directory: Arc::clone(&directory),
+            page_file: Arc::clone(&page_file),
             memory,
             disk,
             space,
@@ -395,6 +398,38 @@ impl dqlite_store::Host for StoreHost {
 
     fn lacks_disk_space(&self) -> bool {
         self.space.is_short()
+    }
+
+    fn replay_log(&self, visit: &mut dyn FnMut(&[u8], &State)) -> io::Result<()> {
+        last_copy::replay_log(&*self.directory, &self.page_file, visit)
+    }
+
+    fn set_aside(&self, database: &[u8], state: &State) -> io::Result<()> {
+        let name = last_copy::file_name(database, self.raft.status().stored);
+        if self.directory.list()?.contains(&name) {
+            return Ok(());
+        }
+
+        let room = self.space.measure();
+        if state.bytes() > room {
+            let text = format!(
+                "the leader has lost pages of which this node may have the last copy, and the disk \
+                 has room for {} of the {} KiB of that copy; free some space, start the other \
+                 members, or drop the database",
+                room >> 10,
+                state.bytes() >> 10
+            );
+            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+        }
+
+        last_copy::write(&*self.directory, &name, state)?;
+        tracing::warn!(
+            "the leader has lost pages of the database {:?}, so this node keeps its own, older \
+             version as the SQLite file {name} in its data directory; delete that file once the \
+             database is repaired or restored",
+            String::from_utf8_lossy(database)
+        );
+        Ok(())
     }
 
     fn check_members(&self) -> Result<(), String> {

@@ -8,6 +8,7 @@ pub(crate) mod format_mark;
 pub(crate) mod former_data;
 pub mod inspection;
 pub(crate) mod interrupted_copy;
+pub(crate) mod last_copy;
 pub(crate) mod lock;
 pub mod raft_log;
 mod replay;

@@ -9,17 +9,20 @@
 //! snapshot, so a crash before that only leaves garbage in the page file. The root and the blocks
 //! come from the network: whatever is wrong with them is an error, and never an assertion.
 //!
-//! A leader can have lost blocks that no peer could mend. The member then takes those blocks as
-//! lost, too. Otherwise damage in one database would keep it from all, and from the majority.
+//! A leader can have lost blocks that no peer could mend. The member first looks for their
+//! [last copy](super::last_copy) in its own data. It takes the other blocks as lost, too. Otherwise
+//! damage in one database would keep it from all, and from the majority.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use dqlite_log::is_lack_of_space;
 
 use super::block_requests::{BlockRequest, LOST_MARK, MAX_REQUESTED_BLOCKS};
+use super::last_copy::Search;
 use super::{STEP_BYTES, closest};
 use crate::disk::{Block, Caching, Root, RootEntry, Tree, TreePosition};
 use crate::error::in_database;
@@ -27,13 +30,15 @@ use crate::format::snapshot::Snapshot;
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page, new_page};
 use crate::state::State;
-use crate::store::Store;
+use crate::store::{Store, is_draft};
 use crate::sync::lock;
 
 /// The member stores its pages in steps of this size, and meanwhile lets as many arrive.
 const STORED_BYTES: u64 = STEP_BYTES / 2;
 /// So many full requests ask for [`STORED_BYTES`].
 const MAX_OPEN_REQUESTS: usize = 8;
+/// A read error of the member's own disk counts as damage once so many attempts have met it.
+const MAX_FAILED_SEARCHES: u32 = 8;
 
 /// Asks another node for the results of [`Snapshot::read_blocks`].
 ///
@@ -90,6 +95,7 @@ impl Store {
             }
             return Err(reason);
         }
+        self.failed_searches.store(0, Ordering::Relaxed);
         Ok(attempt.snapshot)
     }
 }
@@ -198,17 +204,8 @@ impl CatchUp<'_, '_> {
     fn copy_database(&mut self, database: &RootEntry) -> io::Result<()> {
         self.begin_with_closest_state(database)?;
         self.fetch_differences(database)?;
-
-        // A state of another name can lack a block that the leader has lost, and that this node has
-        // under the name of the database. That may be the last copy of the block.
-        if self.has_lost_block_in_checkpoint(database) {
-            let committed = self.committed.state_mut(&database.name).fork();
-            *self.snapshot.state_mut(&database.name) = committed;
-            self.lost.clear();
-            self.is_provable = true;
-
-            self.store_pages()?;
-            self.fetch_differences(database)?;
+        if !self.lost.is_empty() {
+            self.keep_last_copies(database)?;
         }
         self.store_lost_blocks(database)
     }
@@ -263,20 +260,75 @@ impl CatchUp<'_, '_> {
         self.receive_pages(database, 0)
     }
 
-    /// Returns true if this node's checkpoint of the database has one of the lost blocks.
-    fn has_lost_block_in_checkpoint(&self, database: &RootEntry) -> bool {
-        let Some(checkpoint) = self.committed.state(&database.name).and_then(State::base) else {
-            return false;
-        };
+    /// Takes the lost blocks from this node's own data, as far as their links prove that data.
+    fn keep_last_copies(&mut self, database: &RootEntry) -> io::Result<()> {
+        let host = &self.store.shared.host;
 
-        self.lost.iter().any(|theirs| {
-            let Ok(our) = checkpoint.block(theirs.position) else {
-                return false;
-            };
-            our.link.has_slots()
-                && (our.link.hash == theirs.link.hash
-                    || self.is_lost_original(database, None, theirs, &our))
-        })
+        let mut search = Search::new(mem::take(&mut self.lost));
+        for (name, state) in self.committed.databases() {
+            search.visit(name, state);
+        }
+        if !search.has_found_all()
+            && let Err(reason) = host.replay_log(&mut |name, state| search.visit(name, state))
+        {
+            search.note_error(reason);
+        }
+
+        let findings = search.finish(&database.name);
+        self.lost = findings.lost;
+        if let Some(reason) = findings.read_error
+            && !self.lost.is_empty()
+        {
+            self.outlast(reason)?;
+        }
+
+        for (block, source) in &findings.found {
+            self.copy_pages(database, block, source)?;
+        }
+
+        // A draft has the pages of its database, or those of a transaction that is not committed.
+        match findings.possible_copy {
+            Some(state) if !is_draft(&database.name) => host.set_aside(&database.name, &state),
+            _ => Ok(()),
+        }
+    }
+
+    /// Gives the database the pages of a lost block. `source` has the right hash for that block.
+    fn copy_pages(
+        &mut self,
+        database: &RootEntry,
+        block: &Block,
+        source: &State,
+    ) -> io::Result<()> {
+        self.is_provable &= block.holder().is_none() && !block.link.has_only_checksum();
+
+        for number in block.position.pages(database.page_count) {
+            match source.page(number) {
+                Ok(Some(page)) => self.add_pages(database, vec![(number, page)])?,
+                Ok(None) => return Err(io::Error::other(format!("page {number} has no link"))),
+                // The hash of a stored page is in its link, so the search has not read the page.
+                Err(reason) => {
+                    self.outlast(reason)?;
+                    let position = TreePosition::of_page(number);
+                    let stored = source.base().ok_or(ErrorKind::InvalidData)?;
+                    self.lost.push(stored.block(position)?);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the attempt after an error of the own disk that may pass, unless that error has lasted.
+    fn outlast(&self, reason: io::Error) -> io::Result<()> {
+        let is_damage = reason.kind() == ErrorKind::InvalidData;
+        let failed_searches = &self.store.failed_searches;
+        if is_damage || failed_searches.load(Ordering::Relaxed) >= MAX_FAILED_SEARCHES {
+            return Ok(());
+        }
+
+        failed_searches.fetch_add(1, Ordering::Relaxed);
+        let text = format!("look for the pages that the leader has lost: {reason}");
+        Err(io::Error::new(reason.kind(), text))
     }
 
     /// Gives the database a tree in which the lost blocks have no slots.
@@ -412,23 +464,28 @@ impl CatchUp<'_, '_> {
         while self.open.len() > max_open
             && let Some(open) = self.open.pop_front()
         {
-            let fetched = self.receive(&open)?;
-            let Some((last, _)) = fetched.last() else {
-                continue;
-            };
-            self.unstored_bytes += (fetched.len() * PAGE_BYTES) as u64;
+            let fetched = self.receive(&open)?.into_iter();
+            let pages = fetched.map(|(block, page)| (block.position.first_page(), page));
+            self.add_pages(database, pages.collect())?;
+        }
+        Ok(())
+    }
 
-            // The state grows only as far as pages have arrived. With its final size at once, it
-            // would be filled with zeros, and the next step would write those to the page file.
-            let state = self.snapshot.state_mut(&database.name);
-            let page_count = state.page_count().max(last.position.first_page());
-            let pages = fetched.into_iter();
-            let pages = pages.map(|(block, page)| (block.position.first_page(), page));
-            *state = state.with(pages, page_count);
+    /// Adds pages to the state of the database. They are in the order of their numbers.
+    fn add_pages(&mut self, database: &RootEntry, pages: Vec<(u32, Page)>) -> io::Result<()> {
+        let Some(&(last, _)) = pages.last() else {
+            return Ok(());
+        };
+        self.unstored_bytes += (pages.len() * PAGE_BYTES) as u64;
 
-            if self.unstored_bytes >= STORED_BYTES {
-                self.store_pages()?;
-            }
+        // The state grows only as far as pages have arrived. With its final size at once, it would
+        // be filled with zeros, and the next step would write those to the page file.
+        let state = self.snapshot.state_mut(&database.name);
+        let page_count = state.page_count().max(last);
+        *state = state.with(pages.into_iter(), page_count);
+
+        if self.unstored_bytes >= STORED_BYTES {
+            self.store_pages()?;
         }
         Ok(())
     }

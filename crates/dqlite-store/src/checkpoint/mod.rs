@@ -43,6 +43,7 @@
 pub(crate) mod block_requests;
 pub(crate) mod catch_up;
 mod closest;
+mod last_copy;
 pub(crate) mod repair;
 
 use std::io::{self, ErrorKind, Read};

@@ -6,9 +6,9 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
+use std::fmt;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering;
-use std::{fmt, iter};
 
 use super::block_requests::BlockRequest;
 use crate::disk::{Block, Tree, TreePosition, page_hash};
@@ -419,9 +419,7 @@ impl Damage {
 
     /// The pages at or below the block for which the state needs the block, in order.
     pub fn missing_pages(&self) -> impl Iterator<Item = u32> {
-        let count = self.position.pages_within(self.state.page_count());
-        let numbers = iter::successors(Some(self.first_page()), |number| number.checked_add(1));
-        let numbers = numbers.take(usize::try_from(count).unwrap_or(usize::MAX));
+        let numbers = self.position.pages(self.state.page_count());
 
         // A first page in memory is not rewritten for the sake of an inner node. Alone, it would
         // only change the hashes by which a member with all pages knows that they are still right.

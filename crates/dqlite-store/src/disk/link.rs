@@ -83,7 +83,12 @@ pub(crate) fn page_hash(page: &Bytes) -> u128 {
 }
 
 pub(super) fn inner_node_hash(links: &[Link]) -> u128 {
-    let hashes: Vec<_> = links.iter().map(|link| link.hash.to_le_bytes()).collect();
+    hash_of_hashes(links.iter().map(|link| link.hash))
+}
+
+/// The hash of an inner node whose children have these hashes.
+pub(crate) fn hash_of_hashes(children: impl Iterator<Item = u128>) -> u128 {
+    let hashes: Vec<_> = children.map(u128::to_le_bytes).collect();
     hash(hashes.as_flattened())
 }
 
@@ -95,7 +100,7 @@ fn hash(bytes: &[u8]) -> u128 {
 
 impl Link {
     /// The link to a block of which nothing is known.
-    pub(super) const UNKNOWN: Self = Self {
+    pub(crate) const UNKNOWN: Self = Self {
         slots: [0, 0],
         checksum: 0,
         hash: 0,
@@ -192,7 +197,12 @@ impl Block {
 
     /// Returns true if this inner node has the same pages below it as that holder.
     pub(crate) fn equals_holder(&self, holder: &Self) -> bool {
-        self.position == holder.position && (self.link.hash ^ holder.link.hash) & LOWER_HALF == 0
+        self.position == holder.position && holder.is_holder_with(self.link.hash)
+    }
+
+    /// Returns true if this holder had that hash, of which an indirect link keeps a half.
+    pub(crate) const fn is_holder_with(&self, hash: u128) -> bool {
+        (self.link.hash ^ hash) & LOWER_HALF == 0
     }
 }
 
@@ -222,6 +232,17 @@ impl TreePosition {
     pub(crate) fn pages_within(self, page_count: u32) -> u64 {
         let pages_from_here = u64::from(page_count).saturating_sub(self.pages_before());
         pages_from_here.min(self.span())
+    }
+
+    /// The numbers of the pages at or below this position, in a tree with `page_count` pages.
+    pub(crate) fn pages(self, page_count: u32) -> impl Iterator<Item = u32> {
+        let count = usize::try_from(self.pages_within(page_count)).unwrap_or(usize::MAX);
+        (self.first_page()..=page_count).take(count)
+    }
+
+    /// This position, and each one that leads to it in the largest tree.
+    pub(crate) fn with_ancestors(self) -> impl Iterator<Item = Self> {
+        (self.level..=MAX_LEVEL).map(move |level| self.ancestor(level))
     }
 
     /// The position on this level that leads to `self`.

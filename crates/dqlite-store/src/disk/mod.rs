@@ -47,7 +47,7 @@ mod writer;
 
 pub(crate) use self::blocks::forbid_access;
 pub use self::file::PageFile;
-pub(crate) use self::link::{Block, Link, TreePosition, page_checksum, page_hash};
+pub(crate) use self::link::{Block, Link, TreePosition, hash_of_hashes, page_checksum, page_hash};
 pub(crate) use self::root::{Root, RootEntry};
 pub(crate) use self::tree::Tree;
 pub(crate) use self::writer::{Caching, Update};

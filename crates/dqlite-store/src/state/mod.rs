@@ -132,14 +132,21 @@ impl State {
                 continue;
             }
 
-            let checksum = match location {
-                Location::Memory(page) => page_checksum(number, page),
-                Location::Unresolved(unresolved, _) => unresolved.checksum,
-                Location::Disk(base) => base.page_link(number)?.checksum,
-            };
-            visit(number, checksum);
+            visit(number, location.checksum(number)?);
         }
         Ok(())
+    }
+
+    /// The checksum of a page; `None` behind the end. This reads inner nodes, but no page.
+    pub(crate) fn checksum(&self, number: u32) -> io::Result<Option<u64>> {
+        let location = self.locate(number);
+        location.map(|it| it.checksum(number)).transpose()
+    }
+
+    /// The hash of a page; `None` behind the end. This reads the old page of a difference.
+    pub(crate) fn hash(&self, number: u32) -> io::Result<Option<u128>> {
+        let location = self.locate(number);
+        location.map(|it| it.hash(number)).transpose()
     }
 
     /// Finds the first page, and each page that was written as a whole since the checkpoint.
@@ -436,7 +443,15 @@ enum Location<'a> {
 }
 
 impl Location<'_> {
-    fn hash(&self, number: u32) -> io::Result<impl Eq + use<>> {
+    fn checksum(&self, number: u32) -> io::Result<u64> {
+        match self {
+            Self::Memory(page) => Ok(page_checksum(number, page)),
+            Self::Unresolved(unresolved, _) => Ok(unresolved.checksum),
+            Self::Disk(base) => base.page_link(number).map(|link| link.checksum),
+        }
+    }
+
+    fn hash(&self, number: u32) -> io::Result<u128> {
         match self {
             Self::Memory(page) => Ok(page_hash(page)),
             Self::Unresolved(unresolved, base) => {

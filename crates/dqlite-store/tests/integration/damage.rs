@@ -1,6 +1,7 @@
 //! Lost inner nodes and first pages, and checkpoints that fail.
 
-use std::iter;
+use std::sync::atomic::Ordering;
+use std::{io, iter};
 
 use dqlite_log::names::PAGES;
 use dqlite_log::{BadBlock, Directory as _, SimulatedDirectory};
@@ -9,7 +10,7 @@ use dqlite_store::{
     Transfer, is_portable,
 };
 
-use crate::node::{NAME, Node, TIMEOUT, insert_pages, snapshot_bytes};
+use crate::node::{NAME, Node, TIMEOUT, file_bytes, insert_pages, snapshot_bytes};
 use crate::page_file::{SUM, checkpoint, damage, flip_bit, restart, slots, used_slots, with_pages};
 use crate::whole_databases::target;
 
@@ -470,6 +471,111 @@ fn member_keeps_its_own_pages_where_the_leader_has_lost_the_same_ones() {
         .catch_up(&root, &mut |it: &_| offer.read_blocks_or_marks(it));
     sound.store.restore(&copy.unwrap());
     assert!(sound.file() == peer.file());
+}
+
+/// A member without data, whose log has 300 pages and then these statements.
+fn member_with_unapplied(statements: &[&str]) -> Node {
+    let author = with_pages(&SimulatedDirectory::new(0), 300);
+    let mut states = vec![author.store.state(NAME).unwrap()];
+    for sql in statements {
+        author.writer().script(sql);
+        states.push(author.store.state(NAME).unwrap());
+    }
+
+    let member = Node::paged(&SimulatedDirectory::new(0));
+    *member.raft.unapplied.lock().unwrap() = states;
+    member
+}
+
+/// Returns the number of pages that the member lacks afterwards.
+fn install_from(leader: &Node, member: &Node) -> io::Result<usize> {
+    let mut offer = leader.store.snapshot();
+    let root = leader.store.store_pages(&mut offer).unwrap();
+    let mut source = |request: &_| offer.read_blocks_or_marks(request);
+    member
+        .store
+        .restore(&member.store.catch_up(&root, &mut source)?);
+
+    let state = member.store.state(NAME).unwrap();
+    Ok(state.pages().filter(Result::is_err).count())
+}
+
+/// A leader with 300 pages that has lost these slots, and the file that it had.
+fn leader_without(lost: fn(&SimulatedDirectory, &Node) -> Vec<usize>) -> (Node, Vec<u8>) {
+    let directory = SimulatedDirectory::new(0);
+    let sound = with_pages(&directory, 300);
+    let file = sound.file();
+    checkpoint(&sound, &directory, 1).unwrap();
+
+    for slot in lost(&directory, &sound) {
+        flip_bit(&directory, slot);
+    }
+    (restart(&directory).0, file)
+}
+
+fn page_of_row_200(directory: &SimulatedDirectory, _: &Node) -> Vec<usize> {
+    let row = format!("{:4000}", 200).into_bytes();
+    Vec::from_iter(slots(directory).iter().position(|it| it.ends_with(&row)))
+}
+
+#[test]
+fn member_takes_lost_blocks_from_its_log_although_its_last_entry_was_never_committed() {
+    let blocks: [fn(&SimulatedDirectory, &Node) -> Vec<usize>; 3] = [
+        page_of_row_200,
+        |directory, node| first_page(directory, node).into(),
+        |directory, _| second_inner_node(directory).into(),
+    ];
+    for lost in blocks {
+        let (leader, file) = leader_without(lost);
+        let member = member_with_unapplied(&["DELETE FROM t WHERE rowid >= 200"]);
+
+        assert_eq!(install_from(&leader, &member).unwrap(), 0);
+        assert!(member.file() == file);
+        assert!(member.raft.set_aside.lock().unwrap().is_empty());
+    }
+}
+
+#[test]
+fn member_proves_the_pages_behind_indirect_links_by_an_earlier_state_of_its_log() {
+    let (leader, peer, _) = with_change_below_lost_node(&SimulatedDirectory::new(0));
+    let member = member_with_unapplied(&[UPDATE]);
+
+    assert_eq!(install_from(&leader, &member).unwrap(), 0);
+    assert!(member.file() == peer.file());
+}
+
+#[test]
+fn member_sets_its_pages_aside_unless_a_checksum_refutes_them() {
+    let outdated = || {
+        let member = member_with_unapplied(&[UPDATE]);
+        let _right_state = member.raft.unapplied.lock().unwrap().remove(0);
+        member
+    };
+
+    let (leader, _) = leader_without(page_of_row_200);
+    let member = outdated();
+    assert_eq!(install_from(&leader, &member).unwrap(), 1);
+    assert!(member.raft.set_aside.lock().unwrap().is_empty());
+
+    // The member has 127 of these pages, and no hash tells which.
+    let (leader, _) = leader_without(|directory, _| second_inner_node(directory).into());
+    let member = outdated();
+    assert_eq!(install_from(&leader, &member).unwrap(), 128);
+    let own = file_bytes(&member.raft.unapplied.lock().unwrap()[0]);
+    assert!(file_bytes(&member.raft.set_aside.lock().unwrap()[0]) == own);
+}
+
+#[test]
+fn read_error_of_the_own_log_delays_a_damaged_snapshot_but_not_for_ever() {
+    for (failing_replays, lost_pages) in [(3, 0), (u64::MAX, 1)] {
+        let (leader, _) = leader_without(page_of_row_200);
+        let member = member_with_unapplied(&[]);
+        let replays = &member.raft.failing_replays;
+        replays.store(failing_replays, Ordering::SeqCst);
+
+        let installed = (0..20).find_map(|_| install_from(&leader, &member).ok());
+        assert_eq!(installed, Some(lost_pages));
+    }
 }
 
 #[test]

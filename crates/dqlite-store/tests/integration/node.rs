@@ -32,6 +32,11 @@ pub(crate) type Rows = Vec<Vec<Value>>;
 pub(crate) struct Raft {
     store: OnceLock<Weak<Store>>,
     directory: OnceLock<Arc<dyn Directory>>,
+    /// The states of the database after the entries that the node has stored, and not applied.
+    pub(crate) unapplied: Mutex<Vec<State>>,
+    /// So many replays of the log fail.
+    pub(crate) failing_replays: AtomicU64,
+    pub(crate) set_aside: Mutex<Vec<State>>,
     pub(crate) has_bad_temporary_file: AtomicBool,
     /// The committed entries. Its lock makes a thread the thread of raft.
     pub(crate) log: Mutex<Vec<Vec<u8>>>,
@@ -75,6 +80,23 @@ impl Host for Raft {
 
     fn has_room(&self, bytes: u64, _grows: bool) -> bool {
         bytes <= self.room_bytes.load(Ordering::SeqCst)
+    }
+
+    fn replay_log(&self, visit: &mut dyn FnMut(&[u8], &State)) -> io::Result<()> {
+        if self.failing_replays.load(Ordering::SeqCst) > 0 {
+            self.failing_replays.fetch_sub(1, Ordering::SeqCst);
+            return Err(io::Error::other("a read error"));
+        }
+
+        for state in &*self.unapplied.lock().unwrap() {
+            visit(NAME.as_bytes(), state);
+        }
+        Ok(())
+    }
+
+    fn set_aside(&self, _: &[u8], state: &State) -> io::Result<()> {
+        self.set_aside.lock().unwrap().push(state.clone());
+        Ok(())
     }
 
     fn check_members(&self) -> Result<(), String> {

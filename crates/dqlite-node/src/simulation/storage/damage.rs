@@ -110,10 +110,6 @@ impl World {
         self.grow_bulk("a large disk refuses rows", rows);
         self.await_replicas();
         self.make_checkpoints(2);
-
-        // A member that waits for a snapshot makes no checkpoint. After a restart it would have the
-        // rows only in its log, which the snapshot of a damaged leader replaces.
-        self.await_replicas();
         rows
     }
 

@@ -3,9 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dqlite_log::BadBlock;
+use dqlite_log::names::PAGES;
 use dqlite_raft::{Differences, StateMachine as _};
+use dqlite_store::BlockRequest;
 
-use super::bulk::{Bulk, Change, Outcome};
+use super::bulk::{BULK, Bulk, Change, Outcome};
 use super::{Storage, Trouble};
 use crate::simulation::World;
 use crate::simulation::scenario::Versions;
@@ -120,5 +123,41 @@ fn follower_that_starts_on_a_full_disk_takes_differences() {
         world.start_all();
         let machine = &world.servers[FOLLOWER].running().machine;
         assert_eq!(machine.differences(), Differences::Wanted);
+    }
+}
+
+#[test]
+fn member_that_has_the_last_copy_only_in_its_log_keeps_it_through_a_snapshot() {
+    let (page, inner_node) = ((0, 10), (1, 0));
+    let blocks = [page, inner_node].into_iter().cycle();
+    for (mut world, (level, index)) in clusters_with_rows(Trouble::Damage, 20).zip(blocks) {
+        world.make_checkpoints(2);
+        assert_eq!(world.change_bulk(Change::Update(20)), Outcome::Committed);
+        world.await_replicas();
+        world.servers[FOLLOWER].is_kept_off = true;
+        world.kill(FOLLOWER, Duration::ZERO);
+        world.make_checkpoints(4);
+
+        let block = BlockRequest {
+            database: BULK.into(),
+            level,
+            indexes: vec![index],
+        };
+        world.history.damaged.insert(BULK);
+        for server in world.replicas() {
+            let store = &world.servers[server].running().machine.store;
+            let bytes = store.snapshot().read_blocks(&block).unwrap();
+            world.kill(server, Duration::ZERO);
+
+            let disk = &mut world.servers[server].disk;
+            disk.has_bad_old_roots = true;
+            let copies = disk
+                .directory
+                .damage(PAGES, &bytes, BadBlock::WrongBytes, false);
+            assert!(copies > 0);
+        }
+
+        world.start_all();
+        world.await_repair();
     }
 }
