@@ -12,6 +12,8 @@ pub struct DiskWrites {
     pub failure: Option<WriteFailure>,
     /// The size of the last snapshot, if it could not be written.
     pub failed_snapshot_bytes: Option<u64>,
+    /// Why the leader's snapshot has not fit on the disk, until this node has caught up.
+    pub refused_snapshot: Option<String>,
     /// True while snapshots fail, and the log has no room for more entries.
     pub is_log_full: bool,
     /// While this node leads: the voters that cannot write or have a full log, if no majority is

@@ -71,6 +71,8 @@ pub struct Status {
     pub stored: u64,
     /// True once the node has applied the log that it had at its start.
     pub is_restored: bool,
+    /// True from the offer of a leader's snapshot until the node has caught up.
+    pub needs_snapshot: bool,
     /// True while a snapshot is being written, or the size of the log has made one due.
     pub has_pending_snapshot: bool,
     /// The size of the entries that the newest snapshot lacks, or of their pages. A leader counts

@@ -157,7 +157,12 @@ impl Pages {
         let Some(replica) = self.observations.replica() else {
             return Some("it has no log yet");
         };
-        let follows = replica.raft.view().leader.is_some() && replica.raft.status().is_restored;
+        let status = replica.raft.status();
+        if status.needs_snapshot {
+            return Some("it lags, and needs the leader's snapshot");
+        }
+
+        let follows = replica.raft.view().leader.is_some() && status.is_restored;
         let members = self.state.members();
         let wanted_voters = replica.wanted_voters as usize;
         replication_lack(self.state.id(), follows, &members, wanted_voters)

@@ -202,8 +202,8 @@ impl Machine {
         let (needed, room) = (bytes + margin, space.room_for_snapshot(is_paged));
         if needed > room {
             let text = format!(
-                "it needs {} KiB, and the disk has room for {} KiB; free some space, or drop a \
-                 database",
+                "the snapshot needs {} KiB, and the disk has room for {} KiB; free some space, or \
+                 drop a database",
                 needed >> 10,
                 room >> 10
             );

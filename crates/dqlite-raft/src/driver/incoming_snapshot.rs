@@ -22,6 +22,9 @@ use crate::status::Peer;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The pause after any attempt on a disk that is almost full.
 const FULL_DISK_DELAY: Duration = Duration::from_secs(2);
+/// A member needs no snapshot any more if none is offered for so long. It may be a spare now, and
+/// would never get a role again while it reports a full disk.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The snapshots that this node gets from a leader, or from its own disk.
 #[derive(Default)]
@@ -30,6 +33,16 @@ pub(super) struct IncomingSnapshots {
     postponed: RefCell<Option<Postponed>>,
     /// Until then tickets are ignored, because an attempt has failed or has left little room.
     paused_until: Cell<Option<Instant>>,
+    need: Cell<Option<Need>>,
+}
+
+/// The log of the leader does not reach back to this node, and the node has not caught up yet.
+#[derive(Clone, Copy)]
+struct Need {
+    /// The last index of the newest offered snapshot.
+    index: u64,
+    /// When that snapshot was offered, or an attempt has ended.
+    seen: Instant,
 }
 
 /// How far the present snapshot is. The steps follow each other in this order.
@@ -99,6 +112,30 @@ impl Driver {
         self.incoming.index().is_some()
     }
 
+    pub(super) fn needs_snapshot(&self) -> bool {
+        self.incoming.need.get().is_some()
+    }
+
+    fn record_need(&self, index: u64) {
+        let seen = self.host.instant();
+        self.incoming.need.set(Some(Need { index, seen }));
+    }
+
+    /// The log of a new leader can end the need, too.
+    fn forget_past_need(&self) {
+        let Some(need) = self.incoming.need.get() else {
+            return;
+        };
+
+        let has_caught_up = self.raft.last_applied() >= need.index;
+        let is_offered =
+            self.is_receiving_snapshot() || self.host.instant() < need.seen + OFFER_TIMEOUT;
+        if has_caught_up || !is_offered {
+            self.incoming.need.set(None);
+            self.shared.disk_writes.lock().refused_snapshot = None;
+        }
+    }
+
     /// Begins to read the data of a snapshot, unless another one is on its way.
     pub(super) fn hold_snapshot(&self, sender: &Peer, header: SnapshotHeader, data: Vec<u8>) {
         let is_outdated = header.term < self.raft.term();
@@ -124,6 +161,7 @@ impl Driver {
             // This is a copy of a message, or a late one. Raft only answers it.
             return self.deliver_header(sender, header);
         }
+        self.record_need(last.index);
 
         // The host checks that the snapshot fits. If an own snapshot took that space afterwards,
         // the installation would fail, and raft would stop.
@@ -159,8 +197,11 @@ impl Driver {
                 tracing::error!(
                     "the snapshot up to entry {index} from {address} is not used: {reason}"
                 );
+                self.record_need(index);
 
                 let delay = if is_lack_of_space(&reason) {
+                    self.shared.disk_writes.lock().refused_snapshot = Some(reason.to_string());
+
                     // The pages must fit beside the old log, which only the installation removes.
                     self.write_queue.push(WriteRequest::RemoveSpares);
                     self.snapshot_without_entry();
@@ -176,6 +217,7 @@ impl Driver {
 
     /// Gives raft the message of a complete snapshot, once all earlier writes have ended.
     pub(super) fn deliver_snapshot(&self) {
+        self.forget_past_need();
         if !self.is_receiving_snapshot()
             && let Some(postponed) = self.incoming.postponed.take()
         {

@@ -60,6 +60,7 @@ impl Driver {
             applied,
             stored: self.raft.last_stored(),
             is_restored: applied > 0 && applied >= restore_until,
+            needs_snapshot: self.needs_snapshot(),
             has_pending_snapshot: self.has_pending_snapshot(),
             backlog_bytes: self.backlog_bytes(),
             followers_room: self.followers_room(),

@@ -344,6 +344,28 @@ fn follower_without_room_for_a_database_catches_up_after_its_drop() {
 }
 
 #[test]
+fn follower_that_cannot_catch_up_is_not_ready_until_it_has_room() {
+    let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", |node| {
+        node.page_file_threshold_bytes(0)
+            .snapshot_threshold(8)
+            .snapshot_trailing(8)
+    });
+    let filler = usize::try_from(nodes.free_bytes(2)).unwrap() - (30 << 20);
+    fs::write(nodes.directory(2).join("filler"), vec![0; filler]).unwrap();
+    nodes.cluster.pause(2).unwrap();
+    load_old_database(&nodes, 90);
+    nodes.cluster.resume(2).unwrap();
+
+    nodes.wait_for_disk(2, "cannot catch up");
+    let disk = nodes.status(2)["disk"].take();
+    assert!(disk["state"] == "full" && disk["ready"] == false, "{disk}");
+
+    nodes.free(2);
+    nodes.cluster.wait_until_caught_up("old").unwrap();
+    nodes.wait_for_disk(2, "ok");
+}
+
+#[test]
 fn drop_frees_a_full_leader_while_a_member_fetches_the_database() {
     let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", |node| {
         let node = node.copy_bytes_per_second(100_000);

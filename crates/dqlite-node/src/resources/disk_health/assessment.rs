@@ -80,6 +80,8 @@ pub(crate) enum Problem {
     /// Snapshots fail, and the log has used its share of the memory. Entries can still be written,
     /// so the node can lead, and a drop can end the problem.
     LogFull { lacks_space: bool },
+    /// The leader's snapshot does not fit for this reason, so the node cannot catch up.
+    CannotCatchUp(String),
     /// A snapshot of so many bytes could not be written, and does not fit. The log keeps growing.
     NoRoomForSnapshot(u64),
     /// Pages of this database cannot be read. Only the handover counts that as a problem.
@@ -116,6 +118,9 @@ impl Evidence {
         }
         if let Some(free) = free_below(SEGMENT_BYTES) {
             return Some(Problem::AlmostFull(free));
+        }
+        if let Some(reason) = &self.writes.refused_snapshot {
+            return Some(Problem::CannotCatchUp(reason.clone()));
         }
 
         let snapshot_bytes = self.writes.failed_snapshot_bytes?;
@@ -177,6 +182,7 @@ impl Problem {
         match self {
             Self::Full
             | Self::AlmostFull(_)
+            | Self::CannotCatchUp(_)
             | Self::NoRoomForSnapshot(_)
             | Self::Refused { .. } => true,
             Self::LogFull { lacks_space } => *lacks_space,
@@ -203,6 +209,7 @@ impl Problem {
             Self::Stalled(time) => *time >= MAX_STALL,
             Self::BadTemporaryFile(_)
             | Self::AlmostFull(_)
+            | Self::CannotCatchUp(_)
             | Self::NoRoomForSnapshot(_)
             | Self::Damaged(_)
             | Self::Refused { .. } => false,
@@ -227,6 +234,7 @@ impl Problem {
                 let seconds = time.as_secs_f64();
                 return format!("a write has taken {seconds:.1} s; check the disk and its load");
             }
+            Self::CannotCatchUp(reason) => return format!("the node cannot catch up: {reason}"),
             Self::Damaged(name) => return format!("pages of the database {name:?} cannot be read"),
             Self::Refused { room_bytes, .. } => {
                 format!("a transaction has room for {} KiB", room_bytes >> 10)
@@ -348,6 +356,16 @@ mod tests {
         assert!(!problem.allows_readiness());
         assert!(!problem.refuses_writes() && !problem.fails_writes());
         assert_eq!(evidence.problem(at + BAD_TEMPORARY_FILE_TIME), None);
+    }
+
+    #[test]
+    fn node_that_cannot_catch_up_is_full_and_still_takes_entries() {
+        let mut evidence = Evidence::default();
+        evidence.writes.refused_snapshot = Some("it needs 9 KiB".to_owned());
+
+        let problem = evidence.problem(Instant::now()).unwrap();
+        assert_eq!(problem.state(), "full");
+        assert!(!problem.allows_readiness() && !problem.fails_writes());
     }
 
     #[test]
