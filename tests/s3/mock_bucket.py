@@ -38,7 +38,7 @@ class Mock(ThreadingHTTPServer):
         self.url, self.lock = f"http://127.0.0.1:{self.server_port}", threading.Lock()
         self.objects, self.root, self.key = {}, f"/{bucket}/", "first"
         self.page_objects = page_objects
-        # Returns the status and the code of an error, or None.
+        # Returns the status and the code of an error, or None. An error can have the status 200.
         self.rule = lambda _: None
 
     def answer(self, request):

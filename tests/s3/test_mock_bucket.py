@@ -102,6 +102,29 @@ def test_upload_is_repeated_after_a_concurrent_request(mock):
     assert "archiver" not in archive()[1]
 
 
+@pytest.mark.parametrize("kind", ["listing", "upload", "download"])
+def test_request_is_repeated_after_an_error_with_the_status_200(mock, kind):
+    place, _ = archive()
+    files, refused = set(mock.objects), []
+
+    def rule(request):
+        is_listing = "list-type" in request.query
+        kinds = {"PUT": "upload", "GET": "listing" if is_listing else "download"}
+        # Twice, because a restore looks again at what seems damaged.
+        if kinds.get(request.command) != kind or refused.count(request.path) == 2:
+            return None
+        refused.append(request.path)
+        return 200, "InternalError"
+
+    mock.rule = rule
+    done = run("archive", "compact", place, "--keep", "7d")
+    assert done.returncode == 0, done.stderr
+    assert refused
+    mock.rule = lambda _: None
+    assert files - set(mock.objects), "compaction has packed nothing"
+    assert rows(place) == 3
+
+
 def test_archive_is_compacted_without_the_right_to_delete(mock):
     mock.rule = lambda request: (403, "AccessDenied") if request.command == "DELETE" else None
     place, _ = archive()

@@ -112,6 +112,12 @@ impl Listing {
         numbers.max().unwrap_or(0)
     }
 
+    /// Returns true if the end of the chain is lost. Compaction never deletes the newest recent
+    /// file, so packs and snapshots cannot exist without one.
+    pub(crate) fn lacks_newest(&self) -> bool {
+        self.recent.is_empty() && self.highest_number() > 0
+    }
+
     /// The lowest number in a name.
     pub(crate) fn lowest_number(&self) -> Option<u64> {
         let summaries = self.packs.first().into_iter().chain(self.snapshots.first());

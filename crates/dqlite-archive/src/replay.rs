@@ -9,7 +9,7 @@ use crate::clock::{Reading, Setback, Stretch};
 use crate::envelope::corrupt;
 use crate::error::{Error, Result};
 use crate::index::{Detail, Index};
-use crate::layout::{PAGES, Summary};
+use crate::layout::{PAGES, RECENT, Summary};
 use crate::record::{Contents, Point, Record};
 use crate::time::Time;
 use crate::timeline::Timeline;
@@ -150,7 +150,8 @@ impl Archive {
         // Compaction may have moved what seems lost. So it must be lost in a new listing, too.
         let (mut suspect, mut is_reported) = (None, false);
         'listing: loop {
-            let names = self.listing()?.files_from(next);
+            let listing = self.listing()?;
+            let names = listing.files_from(next);
             for (name, read) in self.read_all(&names) {
                 let (contents, damage) = match read {
                     Ok(contents) => {
@@ -179,7 +180,14 @@ impl Archive {
                     }
                 }
             }
-            return Ok(());
+
+            if !listing.lacks_newest() || is_reported {
+                return Ok(());
+            }
+            if suspect.replace(next) == Some(next) {
+                let text = format!("the newest records are missing: {RECENT} has no file");
+                return visit(Step::Damage(Error::Damaged(text))).map(drop);
+            }
         }
     }
 

@@ -36,6 +36,28 @@ fn damage_to_any_file_is_found_and_never_restored() {
 }
 
 #[test]
+fn packs_without_a_recent_file_are_damage() {
+    let (mut model, memory) = mixed();
+    let archive = memory.archive();
+    let is_kept = |name: &String, _: &mut Bytes| !name.starts_with("recent");
+    memory.files.lock().retain(is_kept);
+
+    let refusal = restore_to(&archive, "app", Target::Newest).unwrap_err();
+    assert!(matches!(refusal, Error::Damaged(_)), "{refusal}");
+    let inventory = archive.inventory(Depth::Records).unwrap();
+    assert!(inventory.damage[0].contains("newest records are missing"));
+
+    // The error names the last point that is left.
+    let last = inventory.ranges.last().unwrap().to;
+    assert!(refusal.to_string().contains(&last.to_string()), "{refusal}");
+    assert!(restore(&archive, "app", last).unwrap() == model.states[&last]["app"].as_flattened());
+
+    let warnings = model.archive(&archive, 1).unwrap();
+    assert!(warnings[0].contains("uploaded again"), "{warnings:?}");
+    model.check(&archive, model.now);
+}
+
+#[test]
 fn a_broken_chain_is_mended_by_a_full_record() {
     let (mut model, memory) = mixed();
     let newest = memory

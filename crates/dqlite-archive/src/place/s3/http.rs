@@ -25,6 +25,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use super::reply;
+
 /// For a connection, for a response, and for each part of its body.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of an upload allows for this speed.
@@ -102,6 +104,12 @@ impl Client {
         if bytes > 0 {
             check_upload(head.status, &String::from_utf8_lossy(&body))?;
         }
+        if head.status.is_success() {
+            reply::check_no_error(&body)?;
+            if is_listing(&uri) {
+                reply::check_listing(&body)?;
+            }
+        }
         Ok(Response::from_parts(head, body.into()))
     }
 
@@ -135,6 +143,11 @@ impl Client {
         )
         .await
     }
+}
+
+fn is_listing(uri: &Uri) -> bool {
+    let mut parameters = uri.query().unwrap_or_default().split('&');
+    parameters.any(|parameter| parameter == "list-type=2")
 }
 
 /// Turns the answers into errors that `object_store` would misread.

@@ -1,6 +1,7 @@
 //! An archive in S3, or in a server that speaks its protocol.
 
 mod http;
+mod reply;
 mod settings;
 
 use std::error::Error as _;
