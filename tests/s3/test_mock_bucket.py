@@ -125,6 +125,23 @@ def test_request_is_repeated_after_an_error_with_the_status_200(mock, kind):
     assert rows(place) == 3
 
 
+def test_stop_claims_no_upload_that_the_server_has_dropped(mock):
+    class Dropping(dict):
+        def __setitem__(self, name, file):
+            pass
+
+    archived = []
+
+    def drop_uploads_at_the_end():
+        archived.append(True)
+        if len(archived) == 3:
+            mock.objects = Dropping(mock.objects)
+
+    said = archive(between=drop_uploads_at_the_end)[1]
+    assert "has all commits" not in said
+    assert "lacks the point" in said
+
+
 def test_archive_is_compacted_without_the_right_to_delete(mock):
     mock.rule = lambda request: (403, "AccessDenied") if request.command == "DELETE" else None
     place, _ = archive()

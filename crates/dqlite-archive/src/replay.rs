@@ -236,12 +236,21 @@ impl Archive {
         let Ok(index) = &replay.index else {
             return Ok(replay);
         };
-        let present = self.page_files()?;
-        let mut needed = index.files.keys().filter(|name| name.starts_with(PAGES));
-        if let Some(name) = needed.find(|name| !present.contains(*name)) {
-            replay.index = Err(missing(name));
+        match self.check_page_files(index) {
+            Err(damage @ Error::Damaged(_)) => replay.index = Err(damage),
+            checked => checked?,
         }
         Ok(replay)
+    }
+
+    /// Fails with [`Error::Damaged`] if a file of pages of this index is missing.
+    pub(crate) fn check_page_files(&self, index: &Index) -> Result<()> {
+        let present = self.page_files()?;
+        let mut needed = index.files.keys().filter(|name| name.starts_with(PAGES));
+        match needed.find(|name| !present.contains(*name)) {
+            Some(name) => Err(missing(name)),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn read_snapshot(&self, snapshot: Summary) -> Result<Record> {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import sqlite3
@@ -197,6 +198,36 @@ def test_all_databases_come_back_from_one_point(addresses, until):
         # The old archive refuses the new cluster.
         until(lambda: node.status()["archive_error"])
         assert "choose another place" in run("cluster", "status", address, status=1).stdout
+
+
+def truncate(path):
+    path.write_bytes(path.read_bytes()[:-1])
+
+
+def damage_first_file(cluster, until, damage):
+    write(cluster, TABLE, "INSERT OR IGNORE INTO t VALUES (1)")
+    time_of(until, [1])
+    damage(min(Path("archive/recent").glob("[0-9]*")))
+    assert restored() == (None, None)
+
+
+@pytest.mark.parametrize("damage", [Path.unlink, truncate])
+def test_a_stop_mends_what_was_damaged_under_the_archiver(tmp_path, until, damage):
+    with Cluster(tmp_path / "one", size=1) as one, archiver(one):
+        damage_first_file(one, until, damage)
+    assert restored()[1] == [1]
+
+
+def test_stopping_leader_mends_its_archive_or_says_that_it_has_not(tmp_path, until, caplog):
+    caplog.set_level("INFO", "dqlite.node")
+    with Cluster(tmp_path / "one", size=1, archive="archive") as one:
+        damage_first_file(one, until, truncate)
+
+    # A node has one second for this, which a busy machine may exceed.
+    pattern = "has all commits|may lack the last commits|before the files of the archive"
+    if until(lambda: re.search(pattern, caplog.text))[0] == "has all commits":
+        assert "all databases are uploaded again" in caplog.text
+        assert restored()[1] == [1]
 
 
 def test_a_stop_stores_the_last_commit_and_damage_is_reported(tmp_path):

@@ -7,6 +7,7 @@
 //! These three threads form a *session*. It begins with the chain as the place has it, and so
 //! trusts nothing that an earlier session knew.
 
+mod last_check;
 mod queue;
 mod recorder;
 mod scrub;
@@ -29,6 +30,7 @@ use self::signal::Signal;
 use crate::archive::Archive;
 use crate::capture::Source;
 use crate::error::{Error, Result};
+use crate::record::Point;
 use crate::time::Time;
 
 /// The time between two captures.
@@ -66,9 +68,9 @@ pub struct Archiver {
     pub(crate) interval: Duration,
     pub(crate) compaction_interval: Duration,
     on_event: Box<dyn Fn(Event) + Send + Sync>,
-    /// The time of the last point that this archiver has stored.
-    archived: AtomicU64,
-    /// The leadership of that point.
+    /// The last point that this archiver has stored with all databases.
+    archived: Mutex<Option<Point>>,
+    /// The leadership of the last point that it has stored.
     stored_leadership: Mutex<Option<u64>>,
     health: Mutex<Health>,
     stop: Signal,
@@ -118,7 +120,7 @@ impl Archiver {
             interval: INTERVAL,
             compaction_interval: COMPACTION_INTERVAL,
             on_event: Box::new(on_event),
-            archived: AtomicU64::new(0),
+            archived: Mutex::default(),
             stored_leadership: Mutex::default(),
             health: Mutex::new(Health::Starting),
             stop: Signal::default(),
@@ -176,6 +178,35 @@ impl Archiver {
         self.stop.raise();
     }
 
+    /// Reads the newest point back, after [`run`](Self::run) has returned. Returns the time up to
+    /// which a restore has all commits; `None` if this archiver has nothing to answer for.
+    ///
+    /// After damage, it uploads all databases again, and [`failure`](Self::failure) names the
+    /// damage meanwhile. The time grows with the data, so call this in a thread that you can leave.
+    pub fn check_stored(&self, source: &mut dyn Source) -> Result<Option<Time>> {
+        assert!(self.stop.is_raised(), "a session would not end by itself");
+        if !source.is_responsible() {
+            return Ok(None);
+        }
+        let check = || {
+            let Some(stored) = *self.archived.lock() else {
+                return Ok(None);
+            };
+            last_check::run(&self.archive, stored).map(|()| Some(stored.time))
+        };
+
+        match check() {
+            Err(damage @ Error::Damaged(_)) => self.report_damage(&damage),
+            checked => return checked,
+        }
+
+        // After the stop, a session stores one record.
+        let uploaded = self.run_session(source, false);
+        source.reset();
+        uploaded?;
+        check()
+    }
+
     /// Stores a point at once, and waits for that. Returns at once unless the archiver is working.
     pub fn flush(&self, timeout: Duration) {
         let (begun, goal) = (Instant::now(), Time::now());
@@ -198,7 +229,7 @@ impl Archiver {
 
     /// The time up to which this archiver has stored all commits; `None` before the first upload.
     pub fn archived(&self) -> Option<Time> {
-        Some(Time(self.archived.load(Ordering::Relaxed))).filter(|time| time.0 > 0)
+        self.archived.lock().map(|point| point.time)
     }
 
     fn run_session(&self, source: &mut dyn Source, trusts_archive: bool) -> Result<()> {
@@ -252,16 +283,16 @@ impl Archiver {
     }
 
     /// `lack` says which databases the stored point lacks. With it, the archive is not up to date.
-    fn note_stored(&self, time: Time, leadership: Option<u64>, lack: Option<Error>) {
+    fn note_stored(&self, point: Point, leadership: Option<u64>, lack: Option<Error>) {
         *self.stored_leadership.lock() = leadership;
         if let Some(lack) = lack {
             return self.report(lack);
         }
 
-        self.archived.store(time.0, Ordering::Relaxed);
+        *self.archived.lock() = Some(point);
         let before = std::mem::replace(&mut *self.health.lock(), Health::Archiving);
         if !matches!(before, Health::Archiving) {
-            (self.on_event)(Event::Archiving(time));
+            (self.on_event)(Event::Archiving(point.time));
         }
     }
 

@@ -98,7 +98,7 @@ fn append(
             "gap: the times between {from} and {to} cannot be restored"
         ));
     }
-    archiver.note_stored(last.time, leadership, lack);
+    archiver.note_stored(last, leadership, lack);
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 mod clocks;
 mod damage;
+mod last_check;
 mod timelines;
 mod upkeep;
 

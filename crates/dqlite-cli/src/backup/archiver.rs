@@ -6,20 +6,23 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use dqlite_archive::{Archive, Archiver, Error, Event, Remote};
+use dqlite_archive::{Archive, Archiver, Error, Event, Remote, Time};
 use dqlite_client::Config;
 
 use crate::cli::failure::{Failure, Result};
 use crate::cli::terminal_text::escaped;
 use crate::system;
 
-/// How long the last commits may take after a signal.
+/// How long the last commits and their check may take after a signal.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 enum Message {
     Event(Event),
     Signal,
-    Ended(dqlite_archive::Result<()>),
+    /// The last commits are uploaded, and their check begins.
+    Uploaded,
+    /// It has the time up to which the check has found all commits.
+    Ended(dqlite_archive::Result<Option<Time>>),
 }
 
 /// Archives all databases, and keeps the points of the time `keep`.
@@ -33,22 +36,23 @@ pub(crate) fn run(config: Config, archive: Archive, keep: Option<Duration>) -> R
     let archiver = Arc::new(Archiver::new(archive, keep, on_event));
     let running = Arc::clone(&archiver);
     thread::spawn(move || {
-        let ended = catch_unwind(AssertUnwindSafe(|| running.run(&mut leader)));
+        let ended = catch_unwind(AssertUnwindSafe(|| {
+            running.run(&mut leader)?;
+            drop(sender.send(Message::Uploaded));
+            running.check_stored(&mut leader)
+        }));
         let crashed = |_| Err(Error::Output("the archiver has crashed".to_owned()));
         sender
             .send(Message::Ended(ended.unwrap_or_else(crashed)))
             .is_ok()
     });
-    let ended = supervise(&archiver, &place, &messages);
-    if let Some(time) = archiver.archived() {
-        say(&format!("stopped: {place} has all commits until {time}"));
-    }
-    ended
+    supervise(&archiver, &place, &messages)
 }
 
 /// Prints the events until the archiver has ended.
 fn supervise(archiver: &Archiver, place: &str, messages: &Receiver<Message>) -> Result<()> {
     let mut deadline: Option<Instant> = None;
+    let mut is_uploaded = false;
     loop {
         let left = deadline.map(|end| end.saturating_duration_since(Instant::now()));
         match messages.recv_timeout(left.unwrap_or(Duration::MAX)) {
@@ -61,7 +65,19 @@ fn supervise(archiver: &Archiver, place: &str, messages: &Receiver<Message>) -> 
                 archiver.stop();
                 deadline = Some(Instant::now() + STOP_TIMEOUT);
             }
-            Ok(Message::Ended(ended)) => return Ok(ended?),
+            Ok(Message::Uploaded) => is_uploaded = true,
+            Ok(Message::Ended(ended)) => {
+                if let Some(time) = ended? {
+                    say(&format!("stopped: {place} has all commits until {time}"));
+                }
+                return Ok(());
+            }
+            Ok(Message::Signal) | Err(_) if is_uploaded && archiver.failure().is_none() => {
+                say(&format!(
+                    "stopped before the files of {place} were checked; run `dqlite archive verify`"
+                ));
+                return Ok(());
+            }
             Ok(Message::Signal) | Err(_) => {
                 return Err(Failure::failed("the last commits may not be stored"));
             }

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use dqlite_archive::{Archive, Archiver, DEFAULT_KEEP, Error, Event};
+use dqlite_archive::{Archive, Archiver, DEFAULT_KEEP, Error, Event, Time};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout_at};
 
 use self::page_source::PageSource;
 use crate::config::runtime::RuntimeOptions;
@@ -26,6 +27,7 @@ const WRONG_PLACE_PAUSE: Duration = Duration::from_secs(30);
 pub(crate) struct Archiving {
     archiver: Arc<Archiver>,
     ended: oneshot::Receiver<dqlite_archive::Result<()>>,
+    checked: oneshot::Receiver<dqlite_archive::Result<Option<Time>>>,
 }
 
 /// The archive that the options name. Nothing is contacted, so an outage stops no node.
@@ -66,13 +68,21 @@ impl Archiving {
         *state.archiver.lock() = Arc::downgrade(&archiver);
         let mut page_source = PageSource::new(Arc::clone(replica), &Handle::current());
         let ((end, ended), own, report) = (oneshot::channel(), Arc::clone(&archiver), warn.clone());
-        let run = move || loop {
-            match own.run(&mut page_source) {
-                Err(Error::Settings(why)) => report(format!("nothing is archived: {why}")),
-                // The node may have stopped waiting.
-                result => return drop(end.send(result)),
+        let (end_of_check, checked) = oneshot::channel();
+        let run = move || {
+            let stored = loop {
+                match own.run(&mut page_source) {
+                    Err(Error::Settings(why)) => report(format!("nothing is archived: {why}")),
+                    result => break result,
+                }
+                thread::sleep(WRONG_PLACE_PAUSE);
+            };
+
+            // The node may have stopped waiting.
+            let is_stored = stored.is_ok();
+            if end.send(stored).is_ok() && is_stored {
+                drop(end_of_check.send(own.check_stored(&mut page_source)));
             }
-            thread::sleep(WRONG_PLACE_PAUSE);
         };
         let spawned = thread::Builder::new()
             .name("dqlite-archive".to_owned())
@@ -80,7 +90,11 @@ impl Archiving {
         spawned
             .map_err(|error| warn(format!("cannot start a thread: {error}")))
             .ok()?;
-        Some(Self { archiver, ended })
+        Some(Self {
+            archiver,
+            ended,
+            checked,
+        })
     }
 
     /// Stores the commits up to now, before a handover. The successor may be stopping, too.
@@ -90,15 +104,41 @@ impl Archiving {
         let _ = spawn_blocking(move || archiver.flush(limit)).await;
     }
 
-    /// Stores the last commits of a leader that has no successor.
+    /// Stores the last commits of a leader that has no successor, and reads them back.
     pub(crate) async fn finish(mut self, limit: Duration) {
         self.archiver.stop();
-        let reason = match tokio::time::timeout(limit, &mut self.ended).await {
-            Ok(Ok(Ok(()) | Err(Error::Conflict))) => return,
-            Ok(Ok(Err(error))) => error.to_string(),
-            _ => format!("it has not finished within {} ms", limit.as_millis()),
-        };
-        tracing::warn!("the archive may lack the last commits: {reason}");
+        if let Err(reason) = self.wait_for_end(limit).await {
+            tracing::warn!("the archive may lack the last commits: {reason}");
+        }
+    }
+
+    async fn wait_for_end(&mut self, limit: Duration) -> Result<(), String> {
+        let deadline = Instant::now() + limit;
+        match timeout_at(deadline, &mut self.ended).await {
+            Ok(Ok(Ok(()))) => {}
+            Ok(Ok(Err(Error::Conflict))) => return Ok(()),
+            Ok(Ok(Err(error))) => return Err(error.to_string()),
+            _ => {
+                return Err(format!(
+                    "it has not finished within {} ms",
+                    limit.as_millis()
+                ));
+            }
+        }
+
+        if let Ok(Ok(checked)) = timeout_at(deadline, &mut self.checked).await {
+            if let Some(time) = checked.map_err(|error| error.to_string())? {
+                tracing::info!("the archive has all commits until {time}");
+            }
+            return Ok(());
+        }
+
+        // A large archive takes longer than a stop may.
+        if let Some(damage) = self.archiver.failure() {
+            return Err(damage.to_string());
+        }
+        tracing::info!("the node stops before the files of the archive were checked");
+        Ok(())
     }
 }
 
