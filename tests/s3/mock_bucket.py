@@ -38,6 +38,8 @@ class Mock(ThreadingHTTPServer):
         self.url, self.lock = f"http://127.0.0.1:{self.server_port}", threading.Lock()
         self.objects, self.root, self.key = {}, f"/{bucket}/", "first"
         self.page_objects = page_objects
+        # The services that were asked for the key.
+        self.asked = set()
         # Returns the status and the code of an error, or None. An error can have the status 200.
         self.rule = lambda _: None
 
@@ -70,6 +72,7 @@ class Mock(ThreadingHTTPServer):
         return f"<ListBucketResult>{items}</ListBucketResult>"
 
     def identify(self, request):
+        self.asked.add(request.path.split("/")[2])
         # Clients renew a key that expires so soon.
         end = (datetime.now(timezone.utc) + timedelta(minutes=1)).isoformat()
         fields = {"AccessKeyId": self.key, "SecretAccessKey": "secret", "Expiration": end}
@@ -80,6 +83,7 @@ class Mock(ThreadingHTTPServer):
             return 200, f"<Response><{result}>{fields}</{result}></Response>"
         if request.path.endswith(("/api/token", "/security-credentials/")):
             return 200, "token"
-        if "token" in {request.headers[it] for it in ("Authorization", "X-aws-ec2-metadata-token")}:
+        tokens = {request.headers[it] for it in ("Authorization", "X-aws-ec2-metadata-token")}
+        if "token" in tokens or request.path.endswith("/open"):
             return 200, json.dumps({**fields, "Token": "s"})
         return 403, ""

@@ -36,7 +36,8 @@ def mock(tmp_path, monkeypatch):
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", mock.key)
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "secret")
         monkeypatch.setenv("AWS_ENDPOINT_URL", mock.url)
-        monkeypatch.setenv("AWS_EC2_METADATA_SERVICE_ENDPOINT", f"{mock.url}/identity")
+        monkeypatch.setenv("AWS_EC2_METADATA_SERVICE_ENDPOINT", f"{mock.url}/identity/machine")
+        monkeypatch.setenv("AWS_ENDPOINT_URL_STS", f"{mock.url}/identity/sts")
         yield mock
         mock.shutdown()
 
@@ -174,7 +175,6 @@ def test_credentials_of_a_role_are_renewed(mock, source, monkeypatch, tmp_path):
             "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE": "token",
         },
         "web-identity": {
-            "AWS_ENDPOINT_URL_STS": f"{mock.url}/identity/sts",
             "AWS_WEB_IDENTITY_TOKEN_FILE": "token",
             "AWS_ROLE_ARN": "arn:aws:iam::1:role/archive",
         },
@@ -186,3 +186,39 @@ def test_credentials_of_a_role_are_renewed(mock, source, monkeypatch, tmp_path):
         mock.key += "x"
 
     archive(f"credentials={source if source == 'web-identity' else 'role'}", replace_key)
+
+
+def test_role_is_that_of_the_first_source_in_the_chain(mock, monkeypatch, tmp_path):
+    place, said = archive("credentials=role")
+    assert said.count("come from the role of the EC2 instance") == 1
+    assert mock.asked == {"machine"}
+
+    def asked_with(**variables):
+        for name, value in variables.items():
+            monkeypatch.setenv(name, value)
+        mock.asked.clear()
+        assert rows(place) == 3
+        return mock.asked
+
+    (tmp_path / "token").write_text("token")
+    (tmp_path / "line").write_text("token\n")
+    full_uri = "AWS_CONTAINER_CREDENTIALS_FULL_URI"
+    assert asked_with(**{full_uri: f"{mock.url}/identity/open"}) == {"open"}
+    monkeypatch.setenv(full_uri, f"{mock.url}/identity/container")
+    assert asked_with(AWS_CONTAINER_AUTHORIZATION_TOKEN="token") == {"container"}
+    monkeypatch.setenv("AWS_CONTAINER_AUTHORIZATION_TOKEN", "wrong")
+    assert asked_with(AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE="line") == {"container"}
+    assert asked_with(AWS_WEB_IDENTITY_TOKEN_FILE="token", AWS_ROLE_ARN="pod") == {"sts"}
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "reason"),
+    [
+        ("AWS_WEB_IDENTITY_TOKEN_FILE", "token", "AWS_ROLE_ARN is not set"),
+        ("AWS_EC2_METADATA_DISABLED", "true", "no role is available"),
+    ],
+)
+def test_role_of_the_machine_is_no_fallback(mock, monkeypatch, name, value, reason):
+    monkeypatch.setenv(name, value)
+    assert reason in run("archive", "list", f"s3://{BUCKET}/app?credentials=role").stderr
+    assert not mock.asked

@@ -53,6 +53,12 @@ impl Archive {
         archive.read_keys().map(|()| archive)
     }
 
+    /// A line for the log that names the source of the credentials; `None` for a folder.
+    pub fn describe_credentials(&self) -> Option<String> {
+        let source = self.place.credentials()?;
+        Some(format!("the credentials for {self} come from {source}"))
+    }
+
     /// Reads the key file again. After an error, the former keys stay in use.
     pub(crate) fn read_keys(&self) -> Result<()> {
         if let Some(path) = &self.key_file {

@@ -18,6 +18,11 @@ pub(crate) trait Place: Display + Send + Sync {
         self.to_string()
     }
 
+    /// Where the credentials come from, if the place needs any.
+    fn credentials(&self) -> Option<&str> {
+        None
+    }
+
     /// Creates a file, completely and durably or not at all. Returns false if it exists.
     fn create(&self, name: &str, file: Bytes) -> Result<bool>;
 

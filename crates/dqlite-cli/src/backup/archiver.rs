@@ -30,6 +30,9 @@ pub(crate) fn run(config: Config, archive: Archive, keep: Option<Duration>) -> R
     let (sender, messages) = mpsc::channel();
     let signals = sender.clone();
     system::on_stop(move |_| drop(signals.send(Message::Signal)))?;
+    if let Some(line) = archive.describe_credentials() {
+        say(&line);
+    }
     let mut leader = Remote::new(config);
     let (place, events) = (archive.to_string(), sender.clone());
     let on_event = move |event| drop(events.send(Message::Event(event)));

@@ -56,6 +56,9 @@ impl Archiving {
         let warn = move |text: String| own_state.warn("archive", format!("archive: {text}"));
         let (archive, keep) = options.get(|_, extra| (open(extra), extra.archive_keep));
         let archive = archive.map_err(|error| warn(error.to_string())).ok()??;
+        if let Some(line) = archive.describe_credentials() {
+            tracing::info!("{line}");
+        }
         let (place, report) = (archive.to_string(), warn.clone());
         let on_event = move |event| match event {
             Event::Archiving(time) => tracing::info!("archiving to {place}: up to date at {time}"),

@@ -58,8 +58,13 @@ struct Client {
 
 impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Client::default()))
+        Ok(client())
     }
+}
+
+/// A client for one server.
+pub(super) fn client() -> HttpClient {
+    HttpClient::new(Client::default())
 }
 
 #[async_trait]

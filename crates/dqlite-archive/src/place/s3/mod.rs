@@ -1,12 +1,15 @@
 //! An archive in S3, or in a server that speaks its protocol.
 
+mod container;
+mod credentials;
 mod http;
 mod reply;
 mod settings;
+mod url;
 
 use std::error::Error as _;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{LazyLock, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 use std::{fmt, iter};
 
@@ -17,6 +20,8 @@ use object_store::path::Path;
 use object_store::{BackoffConfig, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig};
 use tokio::runtime::Runtime;
 
+use self::container::Container;
+use self::credentials::Source;
 use self::http::{Connector, Demand};
 use super::{Deletion, Place, failed};
 use crate::error::{Error, Result};
@@ -49,6 +54,8 @@ pub(super) struct Bucket {
     /// The server, unless it is Amazon's.
     endpoint: Option<String>,
     prefix: Path,
+    /// Where the credentials come from, in words.
+    credentials: String,
     store: AmazonS3,
     /// The same with a checksum on each upload. Object Lock needs one, and some servers refuse it.
     checksummed: AmazonS3,
@@ -75,8 +82,10 @@ impl Bucket {
             return Err(Error::Settings(text.to_owned()));
         }
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let builder = settings::builder(bucket, options, &variable).map_err(|why| wrong(&why))?;
-        let builder = builder
+        let settings = settings::builder(bucket, options, &variable);
+        let (builder, source) = settings.map_err(|why| wrong(&why))?;
+        let credentials = source.to_string();
+        let builder = with_source(builder, source)
             .with_http_connector(Connector)
             .with_retry(RETRIES)
             .with_disable_bulk_delete(true);
@@ -88,6 +97,7 @@ impl Bucket {
             location: location.to_owned(),
             endpoint,
             prefix: Path::parse(prefix).map_err(|why| wrong(&why))?,
+            credentials,
             checksummed: build(builder.with_checksum_algorithm(Checksum::SHA256))?,
             store,
             needs_checksum: AtomicBool::new(false),
@@ -166,6 +176,12 @@ impl Bucket {
         }
     }
 
+    /// A server that refuses a request does not say who has asked.
+    fn failed(&self, verb: &str, name: &str, error: &object_store::Error) -> Error {
+        let reason = format!("{error}; the credentials come from {}", self.credentials);
+        failed(verb, self, name, reason)
+    }
+
     fn path(&self, name: &str) -> Path {
         self.prefix
             .parts()
@@ -182,9 +198,13 @@ impl Place for Bucket {
         }
     }
 
+    fn credentials(&self) -> Option<&str> {
+        Some(&self.credentials)
+    }
+
     fn create(&self, name: &str, file: Bytes) -> Result<bool> {
         let created = RUNTIME.block_on(self.create_object(name, file));
-        created.map_err(|error| failed("write", self, name, error))
+        created.map_err(|error| self.failed("write", name, &error))
     }
 
     fn creates_atomically(&self) -> bool {
@@ -196,20 +216,20 @@ impl Place for Bucket {
         match RUNTIME.block_on(get) {
             Ok(file) => Ok(Some(file)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(failed("read", self, name, error)),
+            Err(error) => Err(self.failed("read", name, &error)),
         }
     }
 
     fn list(&self, directory: &str, after: &str) -> Result<Vec<String>> {
         let listed = RUNTIME.block_on(self.list_objects(directory, after));
-        listed.map_err(|error| failed("list", self, directory, error))
+        listed.map_err(|error| self.failed("list", directory, &error))
     }
 
     fn delete(&self, name: &str) -> Result<Deletion> {
         match RUNTIME.block_on(self.store.delete(&self.path(name))) {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(Deletion::Done),
             Err(object_store::Error::PermissionDenied { .. }) => Ok(Deletion::Forbidden),
-            Err(error) => Err(failed("delete", self, name, error)),
+            Err(error) => Err(self.failed("delete", name, &error)),
         }
     }
 }
@@ -218,6 +238,41 @@ impl fmt::Display for Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "s3://{}", self.location)
     }
+}
+
+fn with_source(mut builder: AmazonS3Builder, source: Source) -> AmazonS3Builder {
+    use AmazonS3ConfigKey as Key;
+
+    let settings = match source {
+        Source::Keys { id, secret, token } => vec![
+            (Key::AccessKeyId, Some(id)),
+            (Key::SecretAccessKey, Some(secret)),
+            (Key::Token, token),
+        ],
+        Source::WebIdentity {
+            token_file,
+            role,
+            session_name,
+            server,
+        } => vec![
+            (Key::WebIdentityTokenFile, Some(token_file)),
+            (Key::RoleArn, Some(role)),
+            (Key::RoleSessionName, session_name),
+            (Key::StsEndpoint, server),
+        ],
+        Source::Container { url, authorization } => {
+            return builder.with_credentials(Arc::new(Container::new(url, authorization)));
+        }
+        // Without other settings, `object_store` asks the metadata server of the machine.
+        Source::Machine { server } => vec![(Key::MetadataEndpoint, server)],
+    };
+
+    for (key, value) in settings {
+        if let Some(value) = value {
+            builder = builder.with_config(key, value);
+        }
+    }
+    builder
 }
 
 fn demand(error: &object_store::Error) -> Option<&Demand> {

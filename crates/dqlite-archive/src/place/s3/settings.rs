@@ -1,6 +1,9 @@
 //! What the URL of a bucket and the environment say. PURE.
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::aws::AmazonS3Builder;
+
+use super::credentials::{Choice, Source, Variable};
+use super::url::checked_url;
 
 const OPTIONS: &str = "the options are endpoint=URL, region=NAME, virtual_hosted=true, \
      encryption=AES256 or aws:kms, kms_key=ID, and credentials=environment, role or web-identity";
@@ -13,27 +16,15 @@ struct Options<'a> {
     is_virtual_hosted: bool,
     encryption: Option<&'a str>,
     kms_key: Option<&'a str>,
-    credentials: Credentials,
+    credentials: Choice,
 }
-
-/// Only an option lets the archiver ask a server for credentials.
-#[derive(Clone, Copy, Default)]
-enum Credentials {
-    #[default]
-    Environment,
-    Role,
-    WebIdentity,
-}
-
-/// Reads a variable of the environment.
-pub(super) type Variable<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// `options` is the text behind the question mark.
 pub(super) fn builder(
     bucket: &str,
     options: &str,
     variable: Variable<'_>,
-) -> Result<AmazonS3Builder, String> {
+) -> Result<(AmazonS3Builder, Source), String> {
     let options = Options::parse(options).ok_or(OPTIONS)?;
     let first = |option: Option<&str>, names: [&str; 2]| {
         (option.map(str::to_owned)).or_else(|| names.into_iter().find_map(variable))
@@ -67,8 +58,7 @@ pub(super) fn builder(
         }
         (Some(_), Some(_)) => return Err("kms_key needs encryption=aws:kms".to_owned()),
     };
-    let settings = options.credentials.settings(variable)?.into_iter();
-    Ok(settings.fold(builder, |it, (key, value)| it.with_config(key, value)))
+    Ok((builder, Source::choose(options.credentials, variable)?))
 }
 
 impl<'a> Options<'a> {
@@ -81,9 +71,9 @@ impl<'a> Options<'a> {
                 ("virtual_hosted", value) => options.is_virtual_hosted = value.parse().ok()?,
                 ("encryption", kind @ ("AES256" | "aws:kms")) => options.encryption = Some(kind),
                 ("kms_key", id) => options.kms_key = Some(id),
-                ("credentials", "environment") => options.credentials = Credentials::Environment,
-                ("credentials", "role") => options.credentials = Credentials::Role,
-                ("credentials", "web-identity") => options.credentials = Credentials::WebIdentity,
+                ("credentials", "environment") => options.credentials = Choice::Environment,
+                ("credentials", "role") => options.credentials = Choice::Role,
+                ("credentials", "web-identity") => options.credentials = Choice::WebIdentity,
                 _ => return None,
             }
         }
@@ -91,72 +81,16 @@ impl<'a> Options<'a> {
     }
 }
 
-impl Credentials {
-    /// With none of these settings, `object_store` asks the metadata server of the machine.
-    fn settings(self, variable: Variable<'_>) -> Result<Vec<(Key, String)>, String> {
-        let read = |name: &str| variable(name).map(|value| value.trim().to_owned());
-        let optional = |key, name| read(name).map(|value| (key, value));
-        let required = |key, name| optional(key, name).ok_or_else(|| format!("{name} is not set"));
-        let url = |key, name| read(name).map(|it| checked_url(&it).map(|it| (key, it)));
-        let container = url(
-            Key::ContainerCredentialsFullUri,
-            "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-        );
-        let settings = match (self, container) {
-            (Self::Environment, _) => [
-                Some(required(Key::AccessKeyId, "AWS_ACCESS_KEY_ID")?),
-                Some(required(Key::SecretAccessKey, "AWS_SECRET_ACCESS_KEY")?),
-                optional(Key::Token, "AWS_SESSION_TOKEN"),
-            ],
-            (Self::WebIdentity, _) => [
-                Some(required(
-                    Key::WebIdentityTokenFile,
-                    "AWS_WEB_IDENTITY_TOKEN_FILE",
-                )?),
-                Some(required(Key::RoleArn, "AWS_ROLE_ARN")?),
-                url(Key::StsEndpoint, "AWS_ENDPOINT_URL_STS").transpose()?,
-            ],
-            (Self::Role, Some(container)) => {
-                let name = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
-                let token = required(Key::ContainerAuthorizationTokenFile, name)?;
-                [Some(container?), Some(token), None]
-            }
-            (Self::Role, None) => {
-                let name = "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI";
-                let machine = url(Key::MetadataEndpoint, "AWS_EC2_METADATA_SERVICE_ENDPOINT");
-                [
-                    optional(Key::ContainerCredentialsRelativeUri, name),
-                    machine.transpose()?,
-                    None,
-                ]
-            }
-        };
-        Ok(settings.into_iter().flatten().collect())
-    }
-}
-
-/// Also removes `USER:PASSWORD@`. No request sends them, but `object_store` quotes URLs in errors.
-fn checked_url(url: &str) -> Result<String, String> {
-    let url = match (url.split_once("://"), url.rsplit_once('@')) {
-        (Some((scheme, _)), Some((_, server))) => format!("{scheme}://{server}"),
-        _ => url.to_owned(),
-    };
-    let uri = url.parse::<hyper::Uri>();
-    let is_http = uri.is_ok_and(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
-    if !is_http || url.contains(['?', '#']) {
-        return Err("the endpoint must be http://HOST:PORT or https://HOST".to_owned());
-    }
-    Ok(url.trim_end_matches('/').to_owned())
-}
-
 #[cfg(test)]
 mod tests {
+    use object_store::aws::AmazonS3ConfigKey as Key;
+
     use super::*;
 
     fn value(options: &str, key: Key) -> Result<Option<String>, String> {
         let is_set = |name: &str| name.contains("KEY") || name.contains("REGION");
         let variable = |name: &str| is_set(name).then(|| name.to_owned());
-        builder("backups", options, &variable).map(|it| it.get_config_value(&key))
+        builder("backups", options, &variable).map(|it| it.0.get_config_value(&key))
     }
 
     #[test]
@@ -165,7 +99,7 @@ mod tests {
         assert_eq!(error("").unwrap(), "AWS_ACCESS_KEY_ID is not set");
         let missing = "AWS_WEB_IDENTITY_TOKEN_FILE is not set";
         assert_eq!(error("credentials=web-identity").unwrap(), missing);
-        assert_eq!(value("credentials=role", Key::AccessKeyId), Ok(None));
+        assert_eq!(error("credentials=role"), None);
     }
 
     #[test]
