@@ -14,7 +14,7 @@ use crate::envelope::{Keys, corrupt};
 use crate::error::{Error, Result};
 use crate::layout::{Listing, PACKS, PAGES, RECENT, SNAPSHOTS, expected_bytes, recent_name};
 use crate::notes::SnapshotNotes;
-use crate::place::{self, Deletion, Place};
+use crate::place::{self, Deletion, Place, Variables};
 use crate::record::Contents;
 
 /// Requests that are sent at the same time.
@@ -51,6 +51,11 @@ impl Archive {
             kept_recent: Arc::default(),
         };
         archive.read_keys().map(|()| archive)
+    }
+
+    /// The variables that [`open`](Self::open) would use in the environment that `variable` reads.
+    pub fn variables(place: &str, variable: &dyn Fn(&str) -> Option<String>) -> Variables {
+        place::variables(place, variable)
     }
 
     /// A line for the log that names the source of the credentials; `None` for a folder.

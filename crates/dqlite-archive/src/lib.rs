@@ -50,6 +50,7 @@ pub use crate::clock::Uptime;
 pub use crate::error::{Error, Result};
 pub use crate::inventory::{DatabaseSpan, Depth, Inventory, Span};
 pub use crate::page_list::PageList;
+pub use crate::place::{VariableKind, Variables};
 pub use crate::remote::Remote;
 pub use crate::restore::{IfBehind, Restored, Target};
 pub use crate::time::Time;

@@ -10,6 +10,8 @@ use bytes::Bytes;
 
 use crate::error::{Error, Result};
 
+pub use self::s3::variables::{VariableKind, Variables};
+
 /// Stores files by names such as `recent/1`.
 pub(crate) trait Place: Display + Send + Sync {
     /// The name by which a leader tells archives apart. If it ends with `#` and 16 hexadecimal
@@ -56,6 +58,13 @@ pub(crate) fn open(place: &str) -> Result<Arc<dyn Place>> {
             "the place of an archive is a folder or s3://BUCKET/PREFIX".to_owned(),
         )),
         None => Ok(Arc::new(folder::Folder::new(place.into()))),
+    }
+}
+
+pub(crate) fn variables(place: &str, variable: &dyn Fn(&str) -> Option<String>) -> Variables {
+    match place.strip_prefix("s3://") {
+        Some(rest) => s3::variables::of_bucket(rest, variable),
+        None => Variables::default(),
     }
 }
 

@@ -7,17 +7,19 @@ mod log;
 pub(crate) mod option_flags;
 mod signals;
 pub(crate) mod unit;
+mod unit_environment;
 mod variables;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::env;
 use std::path::Path;
 use std::time::Duration;
 
 use dqlite::control::State;
 use dqlite::{Node, NodeError};
 use dqlite_control::Options;
-use dqlite_control::options::{find, is_given};
+use dqlite_control::options::{SupervisorOptions, find, is_given};
 use sd_notify::NotifyState;
 
 use self::config_file::ConfigFile;
@@ -37,12 +39,13 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// The default of `start_timeout`. Nobody waits for a service, and a new start loads no faster.
 const START_TIMEOUT: Duration = Duration::from_hours(1);
 const START_EXTENSION_MICROS: u32 = 30_000_000;
+/// After `stop_timeout`, the supervisor needs time to kill the node and to end.
+const STOP_MARGIN: Duration = Duration::from_secs(20);
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where the options of a service come from.
+/// Where the options of a service come from, beside the environment.
 pub(crate) struct OptionSources<'a> {
     pub(crate) file: Option<&'a Path>,
-    pub(crate) has_variables: bool,
     pub(crate) flags: &'a OptionFlags,
 }
 
@@ -53,8 +56,8 @@ pub(crate) fn run(sources: &OptionSources<'_>, logs_json: bool) -> Result<ExitSt
     for warning in &sources.flags.warnings {
         tracing::warn!("{warning}");
     }
-    for name in sources.variables().unknown {
-        tracing::warn!("{name} is ignored: it names no option; see `dqlite serve --help`");
+    for name in Variables::read(env::vars_os()).unknown {
+        tracing::warn!("{}", variables::ignored(&name));
     }
     let service = Service {
         sources,
@@ -67,10 +70,6 @@ pub(crate) fn run(sources: &OptionSources<'_>, logs_json: bool) -> Result<ExitSt
 }
 
 impl OptionSources<'_> {
-    fn variables(&self) -> Variables {
-        Variables::read(std::env::vars_os().filter(|_| self.has_variables))
-    }
-
     /// Reads and checks the options.
     pub(crate) fn configure(&self) -> Result<(Node, Options)> {
         let mut file = match self.file {
@@ -78,12 +77,8 @@ impl OptionSources<'_> {
             None => ConfigFile::default(),
         };
         let mut options = file.options.clone();
-        for (name, value) in self
-            .variables()
-            .options
-            .into_iter()
-            .chain(self.flags.options.clone())
-        {
+        let variables = Variables::read(env::vars_os()).options;
+        for (name, value) in variables.into_iter().chain(self.flags.options.clone()) {
             file.forget_line(&name);
             options.insert(name, value);
         }
@@ -136,7 +131,11 @@ impl Service<'_> {
             notify(&[NotifyState::Ready]);
             self.watch(&mut signals).await?;
         }
-        notify(&[NotifyState::Stopping]);
+
+        // The file may have got a longer `stop_timeout` since the unit was printed.
+        let micros = time_to_stop(&self.options).as_micros();
+        let more_time = NotifyState::ExtendTimeoutUsec(micros.try_into().unwrap_or(u32::MAX));
+        notify(&[NotifyState::Stopping, more_time]);
         let stopped = self.node.stop_async().await?;
         tracing::debug!("stopped: {stopped:?}");
         Ok(ExitStatus::Success)
@@ -203,6 +202,12 @@ impl Service<'_> {
             }
         }
     }
+}
+
+/// How long systemd must wait for a stop. The options are checked.
+fn time_to_stop(options: &Options) -> Duration {
+    let seconds = SupervisorOptions::read_checked(options).stop_timeout;
+    Duration::from_secs_f64(seconds.ceil()) + STOP_MARGIN
 }
 
 /// Asks for more time until the node has started, for units that have a `TimeoutStartSec`.

@@ -25,10 +25,10 @@ impl Variables {
         let mut found = Self::default();
         for (name, text) in environment.filter(|(_, text)| !text.is_empty()) {
             let (name, text) = (name.to_string_lossy(), text.to_string_lossy());
-            let Some(rest) = name.strip_prefix(PREFIX) else {
+            let Some(option) = option_name(&name) else {
                 continue;
             };
-            match find(&rest.to_lowercase()) {
+            match find(&option) {
                 Some(option) => {
                     found
                         .options
@@ -44,6 +44,16 @@ impl Variables {
 /// The variable that sets an option.
 pub(super) fn name(option: &str) -> String {
     format!("{PREFIX}{}", option.to_uppercase())
+}
+
+/// The option that a variable would set; `None` if it lacks the prefix.
+pub(super) fn option_name(variable: &str) -> Option<String> {
+    variable.strip_prefix(PREFIX).map(str::to_lowercase)
+}
+
+/// The warning for a variable that has the prefix, and names no option.
+pub(super) fn ignored(variable: &str) -> String {
+    format!("{variable} is ignored: it names no option; see `dqlite serve --help`")
 }
 
 #[cfg(test)]

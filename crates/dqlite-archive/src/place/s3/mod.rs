@@ -6,6 +6,7 @@ mod http;
 mod reply;
 mod settings;
 mod url;
+pub(crate) mod variables;
 
 use std::error::Error as _;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -35,7 +35,7 @@ pub(crate) struct Serve {
     /// The format of the log on standard error.
     #[arg(long, value_enum, default_value_t = LogFormat::Text)]
     log_format: LogFormat,
-    /// Print a systemd unit that runs this command, and do nothing else.
+    /// Print a systemd unit that runs this command with its variables, and do nothing else.
     #[arg(long)]
     print_unit: bool,
     #[command(flatten)]
@@ -54,15 +54,13 @@ pub(crate) enum LogFormat {
 pub(crate) fn run(serve: &Serve) -> Result<ExitStatus> {
     let sources = OptionSources {
         file: serve.file.as_deref(),
-        // A unit does not get the environment of the command that prints it.
-        has_variables: !serve.print_unit,
         flags: &serve.flags,
     };
     if !serve.print_unit {
         return service::run(&sources, serve.log_format == LogFormat::Json);
     }
     let (_, options) = sources.configure()?;
-    let unit = Unit::new(sources.file, &options)?;
+    let unit = Unit::new(&sources, &options)?;
     for warning in serve.flags.warnings.iter().chain(&unit.warnings) {
         writeln!(io::stderr(), "warning: {warning}")?;
     }
