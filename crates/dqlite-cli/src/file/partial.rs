@@ -3,8 +3,8 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::process;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{env, process};
 
 use dqlite_client::platform;
 
@@ -36,9 +36,25 @@ impl PartialDirectory {
         Self::within(parent(file))
     }
 
-    /// Creates a directory in the directory for temporary files.
+    /// Creates a directory in `TMPDIR`. Without that variable, it takes the system's directory for
+    /// temporary files, or else the current one: a container can write only to its volume.
     pub(crate) fn temporary() -> io::Result<Self> {
-        Self::within(&std::env::temp_dir())
+        if let Some(named) = env::var_os("TMPDIR").filter(|value| !value.is_empty()) {
+            return Self::within(Path::new(&named));
+        }
+
+        let first_error = match Self::within(&env::temp_dir()) {
+            Ok(directory) => return Ok(directory),
+            Err(error) => error,
+        };
+        let created = env::current_dir().and_then(|current| Self::within(&current));
+        created.map_err(|error| {
+            let text = format!(
+                "no place for temporary files; set TMPDIR to a writable directory \
+                 ({first_error}; {error})"
+            );
+            io::Error::new(error.kind(), text)
+        })
     }
 
     fn within(parent: &Path) -> io::Result<Self> {

@@ -11,6 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Context as _, Result};
+use crate::file::partial::PartialDirectory;
 
 const NODES: usize = 3;
 const DATABASE: &str = "play";
@@ -32,7 +33,7 @@ pub(crate) struct Play {
 
 /// Runs the command.
 pub(crate) fn run(play: Play) -> Result<ExitStatus> {
-    let directory = tempfile::tempdir().context("create a temporary directory")?;
+    let directory = PartialDirectory::temporary().context("create a temporary directory")?;
     let addresses: Result<Vec<_>, _> = (0..2 * NODES).map(|_| free_address()).collect();
     let addresses = addresses.context("find free ports")?;
     let (cluster, admins) = addresses.split_at(NODES);
