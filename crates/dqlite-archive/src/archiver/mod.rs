@@ -93,6 +93,8 @@ struct Session<'a> {
     queue: Queue,
     /// The files of records since the last compaction.
     new_files: AtomicU64,
+    /// The number of the last record whose upload has begun.
+    last_number: AtomicU64,
     end: Signal,
 }
 
@@ -237,6 +239,7 @@ impl Archiver {
             archiver: self,
             queue: Queue::default(),
             new_files: AtomicU64::new(0),
+            last_number: AtomicU64::new(0),
             end: Signal::default(),
         };
         self.read_keys();

@@ -48,7 +48,7 @@ pub(super) fn run(session: &Session<'_>, keep: Duration, scrub: Scrub) -> Result
     let mut problem = upkeep.continue_first_round().err();
     loop {
         match &problem {
-            Some(error @ (Error::Damaged(_) | Error::Settings(_))) => {
+            Some(error @ (Error::Damaged(_) | Error::Settings(_) | Error::Conflict)) => {
                 session.end.raise();
                 return Err(error.clone());
             }
@@ -98,6 +98,13 @@ impl Upkeep<'_> {
 
         let archive = &self.session.archiver.archive;
         let listing = archive.listing()?;
+
+        // The place may have looked empty at the start, like a folder that is mounted late. This
+        // session then writes a second chain, under names that compaction has freed.
+        if listing.highest_number() > self.session.last_number.load(Ordering::SeqCst) {
+            return Err(Error::Conflict);
+        }
+
         let beginning = listing.lowest_number();
         let is_due =
             |last: &Check| last.beginning != beginning || last.time.elapsed() >= CHECK_INTERVAL;

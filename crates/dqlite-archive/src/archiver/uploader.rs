@@ -74,6 +74,7 @@ fn append(
         extent.file.clone_from(&name);
     }
     let file = archiver.archive.seal(&name, Contents { records, pages })?;
+    session.last_number.store(last.number, Ordering::SeqCst);
     upload(archiver, &name, &file)?;
     if last_upload.is_none_or(|time| time.elapsed() > MAX_PAUSE) {
         let names = persist(archiver, || archiver.archive.list_recent())?;

@@ -55,6 +55,35 @@ fn place_that_is_emptied_under_a_running_archiver_is_filled_again() {
 }
 
 #[test]
+fn archive_that_appears_after_the_start_is_continued() {
+    let (mut model, memory) = (Model::new(), Memory::with(BTreeMap::new()));
+    model.archive(&memory.archive(), 400).unwrap();
+    model.archive(&memory.archive(), 1).unwrap();
+    memory.archive().compact(FOREVER).unwrap();
+    let (mut hidden, last) = (std::mem::take(&mut *memory.files.lock()), model.now);
+
+    model.compaction_interval = Duration::from_millis(1);
+    let (mounted, place) = (Arc::clone(&memory), memory.archive());
+    let mut is_continued = false;
+    model.before_capture = Box::new(move |_| {
+        if is_continued {
+            return;
+        }
+
+        // The archiver gets time until it has found the archive.
+        std::thread::sleep(Duration::from_millis(20));
+        if hidden.is_empty() {
+            let newest = place.newest_record().unwrap();
+            is_continued = newest.is_some_and(|it| it.point.time > last);
+        } else if mounted.names().len() >= 2 {
+            *mounted.files.lock() = std::mem::take(&mut hidden);
+        }
+    });
+    model.archive(&memory.archive(), 300).unwrap();
+    assert_newest_point_is_restored(&model, &memory.archive());
+}
+
+#[test]
 fn forgotten_option_does_not_shorten_the_retention() {
     let (mut model, archive) = (Model::new(), Memory::with(BTreeMap::new()).archive());
     let (hour, month) = (Duration::from_hours(1), Duration::from_hours(720));
