@@ -8,9 +8,12 @@ use dqlite_client::tls::{Peer, Revocations, Tls};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// The first request of a stream on a session has this in place of the id of a statement. The
-/// session then sets `last_insert_rowid()`, `changes()` and `total_changes()` to 0.
+/// The flag of the first request of a stream on a session. The session then sets
+/// `last_insert_rowid()`, `changes()` and `total_changes()` to 0.
 pub const NEW_STREAM: u32 = 1;
+
+/// The flag of a request whose statement runs without foreign keys, even in a transaction.
+pub const WITHOUT_FOREIGN_KEYS: u32 = 2;
 
 /// A node. No method may block.
 pub trait Host: Debug + Send + Sync + 'static {
@@ -32,7 +35,8 @@ pub trait Host: Debug + Send + Sync + 'static {
     /// with a blob of the declared types, each of which ends with a NUL. A RESULT with the status
     /// of the transaction ends each request that succeeds. PREPARE keeps no statement: its
     /// reply is ROWS without rows, and a RESULT that counts one row if the statement may write.
-    /// The last addition is [`NEW_STREAM`].
+    /// In place of the id of a statement, a request has the flags [`NEW_STREAM`] and
+    /// [`WITHOUT_FOREIGN_KEYS`].
     fn connect(
         &self,
         credential: Option<Peer>,

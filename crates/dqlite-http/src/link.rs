@@ -16,7 +16,7 @@ use dqlite_proto::{
 };
 use tokio::io::{AsyncRead as _, AsyncReadExt as _, AsyncWriteExt as _, ReadBuf};
 
-use crate::host::{NEW_STREAM, Transport};
+use crate::host::Transport;
 use crate::limits::SMALL_BYTES;
 
 const READ_BYTES: usize = 8 << 10;
@@ -116,9 +116,12 @@ impl Message {
     }
 }
 
-/// Puts [`NEW_STREAM`] into the second half of the first word of an encoded request's body.
-pub(crate) fn mark_new_stream(request: &mut [u8]) {
-    request[WORD + WORD / 2..2 * WORD].copy_from_slice(&NEW_STREAM.to_le_bytes());
+/// Sets a flag of an encoded request. Flags are in the second half of the first word of its body.
+pub(crate) fn set_flag(request: &mut [u8], flag: u32) {
+    let flags = &mut request[WORD + WORD / 2..2 * WORD];
+    for (byte, bits) in flags.iter_mut().zip(flag.to_le_bytes()) {
+        *byte |= bits;
+    }
 }
 
 /// Encodes a request that has so many parameters.

@@ -132,6 +132,17 @@ impl<'a> Statement<'a> {
         self.kind() == StatementKind::Begin && self.words().any(|it| it.is("readonly"))
     }
 
+    pub(crate) fn drops_table(&self) -> bool {
+        self.kind() == StatementKind::Drop && self.words().nth(1).is_some_and(|it| it.is("table"))
+    }
+
+    /// Returns true for `ALTER TABLE … RENAME TO`. No name can be `TO` without quotes.
+    pub(crate) fn renames_table(&self) -> bool {
+        let mut pairs = self.words().zip(self.words().skip(1));
+        self.kind() == StatementKind::Alter
+            && pairs.any(|(first, second)| first.is("rename") && second.is("to"))
+    }
+
     /// Returns true if SQLite may change something by only preparing the statement.
     pub(crate) fn acts_when_prepared(&self) -> bool {
         match self.lexed.pragma {
@@ -310,6 +321,25 @@ mod tests {
         ] {
             let statement = Statement::only(text).unwrap();
             assert_eq!(statement.setting(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn drops_and_renames_of_tables_are_found_in_all_spellings() {
+        for (text, drops, renames) in [
+            ("DROP TABLE t", true, false),
+            ("\u{feff}; -- a\n drop/**/table\"t\";", true, false),
+            ("DROP TABLE IF EXISTS main.t", true, false),
+            ("DROP INDEX \"table\"", false, false),
+            ("EXPLAIN DROP TABLE t", false, false),
+            ("ALTER TABLE main.t rename /**/ to`u`", false, true),
+            ("ALTER TABLE t RENAME a TO b", false, false),
+            ("ALTER TABLE t ADD rename DEFAULT 'rename to'", false, false),
+            ("ALTER TABLE t DROP a", false, false),
+        ] {
+            let statement = Statement::only(text).unwrap();
+            let found = (statement.drops_table(), statement.renames_table());
+            assert_eq!(found, (drops, renames), "{text}");
         }
     }
 }

@@ -12,8 +12,7 @@ use crate::request::{Body, Endpoint, Request, Sql, count_requests};
 use crate::statement::{Effect, Setting, Statement};
 
 const LONE_PRAGMA: &str = "PRAGMA foreign_keys would end with this request; send it with the \
-                           statements that need it, in one script and before its BEGIN; in a \
-                           transaction, such as that of batch(), SQLite ignores it";
+                           statements that need it, in one script and before its BEGIN";
 const LONE_BEGIN: &str = "the transaction would end with this request, and later statements would \
                           commit one by one; begin it with the client's call for transactions";
 

@@ -12,6 +12,8 @@
 //! | the reply to a statement that may commit is missing | its outcome is unknown |
 //!
 //! ROLLBACK always succeeds. A driver would report its error in place of that of the COMMIT.
+//!
+//! [`Stream::skips_foreign_keys`] keeps the rebuild of a table from deleting the rows of others.
 
 mod turn;
 
@@ -25,7 +27,7 @@ use crate::baton::{Baton, Contents};
 use crate::error::Error;
 use crate::limits::{MAX_STORED_BYTES, MAX_STORED_TEXTS};
 use crate::session::Session;
-use crate::statement::Setting;
+use crate::statement::{Setting, Statement};
 
 /// What lasts from one request to the next.
 #[derive(Default)]
@@ -54,11 +56,35 @@ enum Transaction {
 enum Settings {
     #[default]
     Default,
+    /// The client has asked for this. SQLite has ignored it if a transaction was open.
     ForeignKeysOff,
     /// The session must not serve another stream.
-    Changed,
+    Changed { has_foreign_keys_off: bool },
     /// The session is gone, and the client has not been told.
     Lost,
+}
+
+impl Settings {
+    const fn has_foreign_keys_off(self) -> bool {
+        match self {
+            Self::ForeignKeysOff => true,
+            Self::Changed {
+                has_foreign_keys_off,
+            } => has_foreign_keys_off,
+            Self::Default | Self::Lost => false,
+        }
+    }
+
+    const fn with_foreign_keys(self, are_on: bool) -> Self {
+        match self {
+            Self::Default | Self::ForeignKeysOff if are_on => Self::Default,
+            Self::Default | Self::ForeignKeysOff => Self::ForeignKeysOff,
+            Self::Changed { .. } => Self::Changed {
+                has_foreign_keys_off: !are_on,
+            },
+            Self::Lost => Self::Lost,
+        }
+    }
 }
 
 impl Stream {
@@ -123,7 +149,10 @@ impl Stream {
     /// Returns true if another session could not replace that of the stream.
     const fn needs_session(&self) -> bool {
         self.has_open_transaction()
-            || matches!(self.settings, Settings::ForeignKeysOff | Settings::Changed)
+            || matches!(
+                self.settings,
+                Settings::ForeignKeysOff | Settings::Changed { .. }
+            )
     }
 
     /// Returns true if the client may still ask this session for `last_insert_rowid()`. Stored
@@ -137,14 +166,28 @@ impl Stream {
         self.settings != Settings::Default || self.keeps_counts()
     }
 
+    /// Returns true if this statement must run without foreign keys.
+    ///
+    /// A migration sends `PRAGMA foreign_keys=OFF`, copies a table, drops it, and renames the copy.
+    /// In a transaction SQLite ignores that PRAGMA, and the drop would cascade to the child rows.
+    /// With `legacy_alter_table`, a migration may rename the old table first. Foreign keys would
+    /// then make the children refer to the table that it drops.
+    fn skips_foreign_keys(&self, statement: &Statement<'_>) -> bool {
+        self.settings.has_foreign_keys_off()
+            && (statement.drops_table() || statement.renames_table())
+    }
+
     /// A PRAGMA acts when it is prepared, so it counts even if it fails.
     fn note_setting(&mut self, setting: Setting) {
         match setting {
-            Setting::Other => self.settings = Settings::Changed,
-            Setting::ForeignKeys(false) if self.settings == Settings::Default => {
-                self.settings = Settings::ForeignKeysOff;
+            Setting::Other => {
+                let has_foreign_keys_off = self.settings.has_foreign_keys_off();
+                self.settings = Settings::Changed {
+                    has_foreign_keys_off,
+                };
             }
-            Setting::ForeignKeys(_) => {}
+            Setting::ForeignKeys(false) => self.settings = self.settings.with_foreign_keys(false),
+            Setting::ForeignKeys(true) => {}
         }
     }
 

@@ -9,6 +9,7 @@ use tokio::task::yield_now;
 
 use super::{Settings, Stream, Transaction};
 use crate::error::{Error, Refusal};
+use crate::host::{NEW_STREAM, WITHOUT_FOREIGN_KEYS};
 use crate::json::{self, Counts, Description, Parameter};
 use crate::link;
 use crate::metrics::{Loss, Metrics};
@@ -189,12 +190,13 @@ impl<'a> Turn<'a> {
         let described = async {
             self.admit(Effect::Read)?;
             let (sql, params) = (READ_SCHEMA, ParamsRef::NONE);
-            self.call(&AnyRequest::QuerySql { sql, params }, 0, None, false)
+            let read_schema = link::encode(&AnyRequest::QuerySql { sql, params }, 0);
+            self.call(read_schema.map_err(Error::input)?, None, false)
                 .await?;
+
             let sql = statement.text;
-            let done = self
-                .call(&AnyRequest::Prepare { sql }, 0, None, false)
-                .await?;
+            let prepare = self.encode(statement, &AnyRequest::Prepare { sql }, 0)?;
+            let done = self.call(prepare, None, false).await?;
 
             let checked = self.out.check_room(json::size_of_columns(&done.columns));
             checked.map(|()| done).map_err(|why| self.give_up(why))
@@ -222,7 +224,8 @@ impl<'a> Turn<'a> {
         };
         let may_commit = effect.may_commit(in_transaction);
         self.stream.has_written |= effect == Effect::Write;
-        let done = self.call(&request, count, setting, may_commit).await?;
+        let request = self.encode(statement, &request, count)?;
+        let done = self.call(request, setting, may_commit).await?;
 
         let stream = &mut self.stream;
         if effect == Effect::Begin && stream.has_open_transaction() {
@@ -230,11 +233,8 @@ impl<'a> Turn<'a> {
             stream.transaction = Transaction::Open { is_read_only };
         }
         // SQLite ignores this PRAGMA inside a transaction.
-        if setting == Some(Setting::ForeignKeys(true))
-            && stream.settings == Settings::ForeignKeysOff
-            && !in_transaction
-        {
-            stream.settings = Settings::Default;
+        if setting == Some(Setting::ForeignKeys(true)) && !in_transaction {
+            stream.settings = stream.settings.with_foreign_keys(true);
         }
 
         let (rows, rowid) = statement
@@ -282,18 +282,30 @@ impl<'a> Turn<'a> {
         result
     }
 
-    /// Sends a request to the session of the stream, or else to one of the pool.
-    async fn call(
-        &mut self,
+    /// Encodes the request for a statement of the client, which has so many parameters.
+    fn encode(
+        &self,
+        statement: &Statement<'_>,
         request: &AnyRequest<'_>,
         params: usize,
+    ) -> Result<Vec<u8>, Error> {
+        let mut request = link::encode(request, params).map_err(Error::input)?;
+        if self.stream.skips_foreign_keys(statement) {
+            link::set_flag(&mut request, WITHOUT_FOREIGN_KEYS);
+        }
+        Ok(request)
+    }
+
+    /// Sends an encoded request to the session of the stream, or else to one of the pool.
+    async fn call(
+        &mut self,
+        mut request: Vec<u8>,
         setting: Option<Setting>,
         may_commit: bool,
     ) -> Result<Done, Error> {
-        let mut request = link::encode(request, params).map_err(Error::input)?;
         let is_first_use = !self.stream.has_session();
         if is_first_use {
-            link::mark_new_stream(&mut request);
+            link::set_flag(&mut request, NEW_STREAM);
         }
 
         let mut result = self.send(&request, true).await?;

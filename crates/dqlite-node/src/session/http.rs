@@ -2,14 +2,25 @@
 //!
 //! [`dqlite_http::Host::connect`] describes the additions. `rows` adds the declared types.
 
+use dqlite_http::{NEW_STREAM, WITHOUT_FOREIGN_KEYS};
 use dqlite_proto::{Failure, RequestKind, Response};
 use dqlite_store::Counts;
 
 use super::{Session, failures};
 
 impl Session<'_> {
+    /// Call this for each request, so that no flag outlasts its own.
+    pub(super) fn apply_flags(&self, flags: u32) {
+        if flags & NEW_STREAM != 0 {
+            self.begin_stream();
+        }
+
+        let skips_foreign_keys = flags & WITHOUT_FOREIGN_KEYS != 0;
+        self.executor.skips_foreign_keys.set(skips_foreign_keys);
+    }
+
     /// Forgets the rowid and the counts of the stream that had this session before.
-    pub(super) fn begin_stream(&self) {
+    fn begin_stream(&self) {
         let connection = self.executor.connection;
         connection.set_last_insert_rowid(0);
         connection

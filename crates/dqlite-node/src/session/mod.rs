@@ -246,8 +246,8 @@ impl<'a> Session<'a> {
         // database, whose id is 0. Requests without a statement use the whole word for that id.
         let database = self.checked(body.u32())?;
         let mut id = self.checked(body.u32())?;
-        if self.executor.serves_http() && id == dqlite_http::NEW_STREAM {
-            self.begin_stream();
+        if self.executor.serves_http() {
+            self.apply_flags(id);
             id = 0;
         }
 

@@ -162,6 +162,22 @@ impl Connection {
         limits::memory::with_reserve(work)
     }
 
+    /// Lets `work` prepare or run a statement without foreign keys. Unlike the PRAGMA, this also
+    /// works in a transaction.
+    ///
+    /// SQLite compiles foreign keys into a statement. After each switch it prepares all statements
+    /// again, so none keeps the wrong setting.
+    pub fn without_foreign_keys<T>(&self, work: impl FnOnce() -> T) -> T {
+        const KNOWN: &str = "SQLite knows the setting";
+        let setting = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+        let were_on = self.sqlite.db_config(setting).expect(KNOWN);
+
+        self.sqlite.set_db_config(setting, false).expect(KNOWN);
+        let result = work();
+        self.sqlite.set_db_config(setting, were_on).expect(KNOWN);
+        result
+    }
+
     /// Interrupts the statement that runs on this thread within [`Self::limit`]; returns false if
     /// there is none. Unlike SQLite's own interrupt, this has no effect on later statements.
     pub fn interrupt_running_statement() -> bool {

@@ -23,7 +23,7 @@ mod skipping;
 mod step;
 mod upgrade;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::hash::RandomState;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -87,6 +87,8 @@ pub(super) struct Executor<'a> {
     pub(super) channel: &'a Channel,
     pub(super) connection: &'a Connection,
     pub(super) functions: Functions<'a>,
+    /// Whether the running request has [`dqlite_http::WITHOUT_FOREIGN_KEYS`].
+    pub(super) skips_foreign_keys: Cell<bool>,
     /// Borrowed for the whole of a statement, and passed down to what may change it.
     transaction: RefCell<Transaction>,
     feed: Feed<'a>,
@@ -113,6 +115,7 @@ impl<'a> Executor<'a> {
             channel,
             connection,
             functions: Functions::new(channel, connection, max_reply_bytes),
+            skips_foreign_keys: Cell::new(false),
             transaction: RefCell::default(),
             feed: Feed::new(connection, SystemTime::now).with_memory_limit(replica.memory.limit()),
             plans: RefCell::default(),
@@ -358,7 +361,7 @@ impl<'a> Executor<'a> {
             let observed = if call.write == Write::Other && vacuum::is_vacuum(sql) {
                 self.with_temporary_files(|| self.step_under_lock(statement, call))?
             } else {
-                self.step_under_lock(statement, call)?
+                self.with_requested_foreign_keys(|| self.step_under_lock(statement, call))?
             };
             if !may_write && observed.rows == Some(Reply::Nothing) {
                 let vacuum = || vacuum::apply_auto_vacuum(self.connection.sqlite(), sql);
@@ -383,6 +386,18 @@ impl<'a> Executor<'a> {
                 .without_calls(|| self.connection.trim_temporary_database());
         }
         stepped
+    }
+
+    /// Prepares or steps the client's statement, without foreign keys if its request says so.
+    ///
+    /// This must not span the whole request. A `DROP TABLE` in a concurrent transaction first runs
+    /// the earlier statements again, and a DELETE among them must still cascade.
+    fn with_requested_foreign_keys<T>(&self, work: impl FnOnce() -> T) -> T {
+        if self.skips_foreign_keys.get() {
+            self.connection.without_foreign_keys(work)
+        } else {
+            work()
+        }
     }
 
     /// Runs a VACUUM of large data with its copy in a file, whatever `PRAGMA temp_store` says.

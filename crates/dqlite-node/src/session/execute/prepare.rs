@@ -115,7 +115,10 @@ impl<'a> Executor<'a> {
     fn prepare_in_sqlite(&self, sql: &str) -> Preparation<'a> {
         let (prepared, _) = self.guard(false, || {
             let marked = self.functions.mark(for_sqlite(sql))?;
-            match self.connection.sqlite().prepare(&marked) {
+            // With foreign keys, SQLite cannot even prepare the drop of a parent whose child has
+            // lost another parent.
+            let prepare = || self.connection.sqlite().prepare(&marked);
+            match self.with_requested_foreign_keys(prepare) {
                 Ok(statement) => Ok(Some(statement)),
                 Err(rusqlite::Error::Empty) => Ok(None),
                 Err(error) => Err(failures::of_sqlite(error)),
