@@ -8,6 +8,7 @@ use hyper::StatusCode;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
+use crate::baton::Baton;
 use crate::error::Refusal;
 use crate::host::{Host, Leader};
 use crate::limits::{LEADER_TIMEOUT, SMALL_BYTES};
@@ -116,6 +117,16 @@ impl Gateway {
         }
         let answered = self.streams.run(call, Some(refusal)).await;
         answered.unwrap_or_else(|refusal| Reply::refused(&refusal))
+    }
+}
+
+pub(crate) fn refuse_body(endpoint: Endpoint, start: &[u8], refusal: &Refusal) -> Reply {
+    match Baton::find_in(start) {
+        Some(baton) if baton.contents().may_have_transaction() => {
+            let body = summary::refused_in_transaction(endpoint, start, &baton, &refusal.error);
+            Reply::whole(StatusCode::OK, body)
+        }
+        _ => Reply::refused(refusal),
     }
 }
 

@@ -7,15 +7,13 @@ use hyper::header::AUTHORIZATION;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 
 use crate::access::Access;
-use crate::baton::Baton;
 use crate::connections::{Busy, Place};
 use crate::error::Refusal;
-use crate::gateway::{self, Gateway, Routed};
+use crate::gateway::{self, Gateway, Routed, refuse_body};
 use crate::limits::MAX_ALL_BODIES_BYTES;
 use crate::reply::{Budget, Reply};
 use crate::request::Endpoint;
 use crate::run::Call;
-use crate::summary;
 use crate::tokens::{Client, Verified};
 use crate::upload::{self, Refused};
 
@@ -198,16 +196,6 @@ impl<'a> Route<'a> {
             Self::Ready => "readyz",
             Self::Version | Self::Unknown => "other",
         }
-    }
-}
-
-fn refuse_body(endpoint: Endpoint, start: &[u8], refusal: &Refusal) -> Reply {
-    match Baton::find_in(start) {
-        Some(baton) if baton.contents().may_have_transaction() => {
-            let body = summary::refused_in_transaction(endpoint, start, &baton, &refusal.error);
-            Reply::whole(StatusCode::OK, body)
-        }
-        _ => Reply::refused(refusal),
     }
 }
 
