@@ -210,6 +210,9 @@ class NodeOptions(TypedDict, total=False):
     http_hosts: list of names, IP addresses or *.DOMAIN
         Further names under which a cluster without TLS may be asked at `http_address`, such as
         that of its load balancer.
+    http_drops_keep_rows: true or false; default false
+        Over HTTP, `DROP TABLE` ignores foreign keys, so a migration that rebuilds a table keeps
+        the rows of its child tables. Give all nodes the same value.
     engine: path
         Has no effect, like `DQLITE_ENGINE`: raft and SQLite are part of the executable.
     executable: path
@@ -303,6 +306,7 @@ class NodeOptions(TypedDict, total=False):
     http_key: Path | None
     http_behind_proxy: bool | None
     http_hosts: Sequence[str] | None
+    http_drops_keep_rows: bool | None
     engine: Path | None
     executable: Path | None
     start_timeout: float | None

@@ -32,7 +32,8 @@ fn check_decoded(body: &Body) {
             succeeded.push(condition.is_none_or(|it| it.holds(&succeeded, true)));
         }
     }
-    summary::lone_preparation(body);
+    summary::lone_preparation(body, false);
+    summary::has_drop_table(body);
 
     // The answer must be JSON whatever the request was.
     let answer = summary::unknown_outcome(body, "a test");

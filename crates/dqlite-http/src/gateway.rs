@@ -22,6 +22,8 @@ use crate::tokens::Tokens;
 
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
+const OLDER_LEADER: &str = "the leader's version lacks http_drops_keep_rows, so DROP TABLE could \
+                            delete the rows of other tables; upgrade the leader";
 
 pub(crate) struct Gateway {
     pub(crate) host: Arc<dyn Host>,
@@ -90,6 +92,15 @@ impl Gateway {
                 Ok(reply) => break reply,
                 Err(Unanswered::Refused(it)) if it.is_passing() && Instant::now() < deadline => {}
                 Err(Unanswered::Refused(refusal)) => break self.refuse(call, refusal).await,
+                Err(Unanswered::OlderLeader) => {
+                    let refusal = Refusal::unavailable(OLDER_LEADER);
+                    break refuse_body(
+                        call.body.endpoint,
+                        call.body.baton.as_ref(),
+                        bytes,
+                        &refusal,
+                    );
+                }
                 Err(Unanswered::Lost(why)) if Summary::of(&call.body).may_commit => {
                     self.metrics.count_unknown_outcome();
                     break Reply::whole(StatusCode::OK, summary::unknown_outcome(&call.body, &why));
@@ -120,10 +131,16 @@ impl Gateway {
     }
 }
 
-pub(crate) fn refuse_body(endpoint: Endpoint, start: &[u8], refusal: &Refusal) -> Reply {
-    match Baton::find_in(start) {
+/// Refuses a request that has this baton, and a body that begins so. Its transaction stays open.
+pub(crate) fn refuse_body(
+    endpoint: Endpoint,
+    baton: Option<&Baton>,
+    start: &[u8],
+    refusal: &Refusal,
+) -> Reply {
+    match baton {
         Some(baton) if baton.contents().may_have_transaction() => {
-            let body = summary::refused_in_transaction(endpoint, start, &baton, &refusal.error);
+            let body = summary::refused_in_transaction(endpoint, start, baton, &refusal.error);
             Reply::whole(StatusCode::OK, body)
         }
         _ => Reply::refused(refusal),

@@ -23,6 +23,9 @@ pub trait Host: Debug + Send + Sync + 'static {
     /// Returns true if a balancer should send requests to the node.
     fn is_ready(&self) -> bool;
 
+    /// The option `http_drops_keep_rows`.
+    fn drops_keep_rows(&self) -> bool;
+
     /// The certificates of the cluster. Without them, requests need no token.
     fn tls(&self) -> Option<&Tls>;
 

@@ -27,8 +27,8 @@
 //!   `DQLITE_OUTCOME_UNKNOWN`, and the message says at which statement.
 //! - A request that closes its stream is refused if it only begins a transaction, begins with a
 //!   savepoint and has no `RELEASE`, `COMMIT` or `ROLLBACK`, or has only PRAGMAs that switch
-//!   foreign keys off. Its client would believe that this state lasts. For the same reason,
-//!   `get_autocommit` is true just before `close`.
+//!   foreign keys off while the leader lacks `http_drops_keep_rows`. Its client would believe that
+//!   this state lasts. For the same reason, `get_autocommit` is true just before `close`.
 //! - In a transaction, a malformed or oversized body gets its error with status 200, and its baton
 //!   stays valid.
 //! - `dqlite sessions` shows the address and the credential of a stream's client, and

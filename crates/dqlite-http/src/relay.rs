@@ -31,7 +31,16 @@ use crate::link::{self, Link};
 use crate::metrics::Metrics;
 use crate::reply::{Budget, Part, PartSender, Parts, Reply};
 use crate::run::Call;
-use crate::summary::{Reach, Summary};
+use crate::summary::{self, Reach, Summary};
+
+/// A bit in the endpoint of a PIPELINE: the follower has `http_drops_keep_rows`, so the leader must
+/// act as if it had that option, too.
+///
+/// A leader of version 0.2.0 would delete the child rows, and refuses this endpoint. So only a body
+/// with `DROP TABLE` gets the bit, and all others keep working during an upgrade.
+pub(crate) const DROPS_KEEP_ROWS: u64 = 2;
+/// Why a leader of any version refuses an endpoint that it does not know.
+pub(crate) const INVALID_PIPELINE: &str = "it is not a valid PIPELINE";
 
 /// The leader has refused the request, which has had no effect.
 const REFUSED: StatusCode = StatusCode::SERVICE_UNAVAILABLE;
@@ -70,6 +79,8 @@ pub(crate) enum Unanswered {
     Refused(Refusal),
     /// The request was sent, and the leader may have run it.
     Lost(String),
+    /// The leader does not know [`DROPS_KEEP_ROWS`], and has run nothing.
+    OlderLeader,
 }
 
 /// A request that was sent.
@@ -110,8 +121,9 @@ impl Relay {
         call: &Arc<Call>,
         body: &[u8],
     ) -> Result<Reply, Unanswered> {
+        let drops_keep_rows = self.host.drops_keep_rows() && summary::has_drop_table(&call.body);
         let mut exchange = self
-            .begin(leader, call, body)
+            .begin(leader, call, body, drops_keep_rows)
             .await
             .map_err(Unanswered::Refused)?;
         let received = self.receive(&mut exchange).await;
@@ -123,6 +135,11 @@ impl Relay {
             }
             let message = String::from_utf8_lossy(&first.bytes).into_owned();
             return Err(Unanswered::Refused(Refusal::passed_on(message)));
+        }
+
+        if drops_keep_rows && is_invalid_pipeline(status, &first) {
+            self.give_back(exchange);
+            return Err(Unanswered::OlderLeader);
         }
 
         let rest = if first.is_last {
@@ -141,7 +158,13 @@ impl Relay {
         })
     }
 
-    async fn begin(&self, leader: String, call: &Call, body: &[u8]) -> Result<Exchange, Refusal> {
+    async fn begin(
+        &self,
+        leader: String,
+        call: &Call,
+        body: &[u8],
+        drops_keep_rows: bool,
+    ) -> Result<Exchange, Refusal> {
         let places = Arc::clone(match &call.body.baton {
             Some(baton) if baton.contents().may_have_transaction() => &self.transaction_places,
             _ => &self.places,
@@ -159,7 +182,7 @@ impl Relay {
         let connected = connected.unwrap_or_else(|late| Err(late.into()));
         let mut link = connected.map_err(failed)?;
 
-        let request = encode_request(call, body).map_err(Refusal::malformed)?;
+        let request = encode_request(call, body, drops_keep_rows).map_err(Refusal::malformed)?;
         let sent = self.while_leading(&leader, link.send(&request)).await;
         sent.map_err(failed)?;
         Ok(Exchange {
@@ -314,13 +337,23 @@ impl Relay {
     }
 }
 
-fn encode_request(call: &Call, body: &[u8]) -> Result<Vec<u8>, String> {
+fn is_invalid_pipeline(status: StatusCode, part: &Part) -> bool {
+    status == StatusCode::BAD_REQUEST
+        && String::from_utf8_lossy(&part.bytes).contains(INVALID_PIPELINE)
+}
+
+fn encode_request(call: &Call, body: &[u8], drops_keep_rows: bool) -> Result<Vec<u8>, String> {
     let mut params = Params::new();
     let pushed = params.push(ValueRef::Blob(body));
     pushed.map_err(|violation| violation.to_string())?;
 
+    let mut endpoint = call.body.endpoint as u64;
+    if drops_keep_rows {
+        endpoint |= DROPS_KEEP_ROWS;
+    }
+
     let request = AnyRequest::Pipeline {
-        endpoint: call.body.endpoint as u64,
+        endpoint,
         database: &call.client.key.database,
         token: &call.client.key.token,
         peer: &call.client.address,

@@ -7,6 +7,7 @@ use hyper::header::AUTHORIZATION;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 
 use crate::access::Access;
+use crate::baton::Baton;
 use crate::connections::{Busy, Place};
 use crate::error::Refusal;
 use crate::gateway::{self, Gateway, Routed, refuse_body};
@@ -150,15 +151,22 @@ impl Routes {
             reply,
             is_relayed: false,
         };
+        let refuse = |start: &[u8], refusal: &Refusal| {
+            let baton = Baton::find_in(start);
+            here(refuse_body(endpoint, baton.as_ref(), start, refusal))
+        };
+
         let bytes = match upload::receive(body, &self.bodies).await {
             Ok(bytes) => bytes,
-            Err(Refused { refusal, start }) => {
-                return here(refuse_body(endpoint, &start, &refusal));
-            }
+            Err(Refused { refusal, start }) => return refuse(&start, &refusal),
         };
         let call = match gateway::decode(endpoint, &bytes).await {
-            Ok(body) => Arc::new(Call { client, body }),
-            Err(refusal) => return here(refuse_body(endpoint, &bytes, &refusal)),
+            Ok(body) => Arc::new(Call {
+                client,
+                body,
+                drops_keep_rows: false,
+            }),
+            Err(refusal) => return refuse(&bytes, &refusal),
         };
 
         *busy = origin.place.begin_request();

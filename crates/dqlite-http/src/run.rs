@@ -32,17 +32,22 @@ pub(crate) struct Streams {
     pool: Pool,
     metrics: Arc<Metrics>,
     pub(crate) responses: Budget,
+    /// The option of this node.
+    drops_keep_rows: bool,
 }
 
 /// A valid request of an authorized client.
 pub(crate) struct Call {
     pub(crate) client: Client,
     pub(crate) body: Body,
+    /// A follower has relayed the request, and demands `http_drops_keep_rows` for it.
+    pub(crate) drops_keep_rows: bool,
 }
 
 impl Streams {
     pub(crate) fn new(host: Arc<dyn Host>, max_streams: usize, metrics: Arc<Metrics>) -> Self {
         Self {
+            drops_keep_rows: host.drops_keep_rows(),
             parked: Parked::new(max_streams, Arc::clone(&metrics)),
             pool: Pool::new(host, max_streams),
             metrics,
@@ -92,7 +97,8 @@ impl Streams {
     async fn pipeline(&self, call: &Call, unreachable: Option<Refusal>) -> Result<Bytes, Refusal> {
         let stream = self.stream_of(call, unreachable.is_some());
         let mut turn = self.turn(call, stream, Output::new(&self.responses), unreachable);
-        if let Some(error) = summary::lone_preparation(&call.body) {
+        // A follower's option is not enough here, because the drop may come through another node.
+        if let Some(error) = summary::lone_preparation(&call.body, self.drops_keep_rows) {
             turn.halt(error);
         }
 
@@ -182,10 +188,11 @@ impl Streams {
     fn turn<'a>(
         &'a self,
         call: &'a Call,
-        stream: Stream,
+        mut stream: Stream,
         out: Output,
         unreachable: Option<Refusal>,
     ) -> Turn<'a> {
+        stream.drops_keep_rows |= self.drops_keep_rows || call.drops_keep_rows;
         let pool = unreachable.map_or(Ok(&self.pool), Err);
         Turn::new(stream, out, &call.client, pool, &self.metrics)
     }

@@ -16,7 +16,7 @@ use crate::host::{Host, Leader};
 use crate::limits::MAX_BODY_BYTES;
 use crate::listener::Listener;
 use crate::metrics::Metrics;
-use crate::relay::{encode_part, encode_refusal};
+use crate::relay::{DROPS_KEEP_ROWS, INVALID_PIPELINE, encode_part, encode_refusal};
 use crate::reply::{Part, Reply};
 use crate::request::{Body, Endpoint};
 use crate::run::Call;
@@ -113,7 +113,7 @@ impl Service {
 
     /// The follower has checked the token, but may not know yet that it is revoked.
     fn accept(&self, request: &AnyRequest<'_>) -> Result<Arc<Call>, Refusal> {
-        let malformed = || Refusal::malformed("it is not a valid PIPELINE");
+        let malformed = || Refusal::malformed(INVALID_PIPELINE);
         let AnyRequest::Pipeline {
             endpoint,
             database,
@@ -124,7 +124,8 @@ impl Service {
         else {
             return Err(malformed());
         };
-        let endpoint = match endpoint {
+        let drops_keep_rows = endpoint & DROPS_KEEP_ROWS != 0;
+        let endpoint = match endpoint & !DROPS_KEEP_ROWS {
             0 => Endpoint::Pipeline,
             1 => Endpoint::Cursor,
             _ => return Err(malformed()),
@@ -145,6 +146,7 @@ impl Service {
         Ok(Arc::new(Call {
             client: Client::new(verified.as_deref(), database, peer)?,
             body: Body::decode(endpoint, body)?,
+            drops_keep_rows,
         }))
     }
 

@@ -12,7 +12,9 @@ use crate::request::{Body, Endpoint, Request, Sql, count_requests};
 use crate::statement::{Effect, Setting, Statement};
 
 const LONE_PRAGMA: &str = "PRAGMA foreign_keys would end with this request; send it with the \
-                           statements that need it, in one script and before its BEGIN";
+                           statements that need it, in one script and before its BEGIN; or, for \
+                           a migration that rebuilds tables, give all nodes the option \
+                           http_drops_keep_rows";
 const LONE_BEGIN: &str = "the transaction would end with this request, and later statements would \
                           commit one by one; begin it with the client's call for transactions";
 
@@ -129,12 +131,25 @@ fn facts(text: &str) -> impl Iterator<Item = Facts> {
     })
 }
 
+/// Returns true if a body runs, describes or stores a text with `DROP TABLE`.
+pub(crate) fn has_drop_table(body: &Body) -> bool {
+    let drops = |text: &str| Statement::all(text).any(|it| it.drops_table());
+    let is_drop = |sql: &Sql| matches!(sql, Sql::Text(text) if drops(text));
+
+    body.requests.iter().any(|request| match request {
+        Request::StoreSql(_, text) => drops(text),
+        Request::Sequence(sql) | Request::Describe(sql) => is_drop(sql),
+        _ => request.steps().iter().any(|step| is_drop(&step.stmt.sql)),
+    })
+}
+
 /// The error for a request that only prepares for later statements, and closes its stream.
 ///
 /// Its client believes that the preparation lasts. To rebuild a table, `drizzle-kit push` switches
 /// foreign keys off, and drops the table on another stream. The cascade then deletes the rows of
-/// the child tables. After a lone SAVEPOINT, the writes of Python's `libsql` commit one by one.
-pub(crate) fn lone_preparation(body: &Body) -> Option<Error> {
+/// the child tables, unless `drops_keep_rows` is set. After a lone SAVEPOINT, the writes of
+/// Python's `libsql` commit one by one.
+pub(crate) fn lone_preparation(body: &Body, drops_keep_rows: bool) -> Option<Error> {
     let contents = body.baton.as_ref().map(Baton::contents);
     if contents.is_some_and(Contents::may_have_transaction) || !body.closes() {
         return None;
@@ -180,7 +195,7 @@ pub(crate) fn lone_preparation(body: &Body) -> Option<Error> {
 
     if begins {
         Some(Error::input(LONE_BEGIN))
-    } else if disables_foreign_keys {
+    } else if disables_foreign_keys && !drops_keep_rows {
         Some(Error::input(LONE_PRAGMA))
     } else {
         None
@@ -247,7 +262,7 @@ pub(crate) fn unknown_outcome(body: &Body, why: &str) -> Vec<u8> {
     out
 }
 
-/// The answer to a body that cannot be decoded, in a transaction. Its baton stays valid.
+/// The answer to a body that is refused as a whole, in a transaction. Its baton stays valid.
 ///
 /// After a 400, Turso's drivers would forget the transaction. A program that catches the error of
 /// one bad value would then commit its later statements one by one.

@@ -38,6 +38,9 @@ pub(crate) struct Stream {
     texts: HashMap<i32, Arc<str>>,
     /// The session may have a `last_insert_rowid()` or `changes()` of this stream.
     has_written: bool,
+    /// This node has `http_drops_keep_rows`, or a follower that has relayed a `DROP TABLE` of this
+    /// stream. That may be a stored text, which a later request runs.
+    pub(crate) drops_keep_rows: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -173,8 +176,12 @@ impl Stream {
     /// With `legacy_alter_table`, a migration may rename the old table first. Foreign keys would
     /// then make the children refer to the table that it drops.
     fn skips_foreign_keys(&self, statement: &Statement<'_>) -> bool {
-        self.settings.has_foreign_keys_off()
-            && (statement.drops_table() || statement.renames_table())
+        if self.settings.has_foreign_keys_off() {
+            return statement.drops_table() || statement.renames_table();
+        }
+
+        // The option alone leaves renames as they are: children must follow a renamed parent.
+        self.drops_keep_rows && statement.drops_table()
     }
 
     /// A PRAGMA acts when it is prepared, so it counts even if it fails.

@@ -31,6 +31,7 @@ struct ThisNode {
     state: Arc<NodeState>,
     security: Security,
     searched: Mutex<Instant>,
+    drops_keep_rows: bool,
 }
 
 /// Starts to listen if the options contain an address for it.
@@ -81,11 +82,13 @@ fn service(shared: &Arc<Shared>) -> io::Result<Arc<Service>> {
         return Ok(Arc::clone(service));
     }
 
+    let options = &shared.sessions.live;
     let node = Arc::new(ThisNode {
         shared: Arc::downgrade(shared),
         state: Arc::clone(&shared.state),
         security: shared.security.clone(),
         searched: Mutex::new(Instant::now()),
+        drops_keep_rows: options.get(|_, extra| extra.http_drops_keep_rows),
     });
     let metrics = Arc::clone(&shared.state.http);
     let service = Service::start(node, shared.registry.max_clients(), metrics)?;
@@ -174,6 +177,10 @@ impl Host for ThisNode {
         self.state.current() == State::Ready
             && replica.affiliation.standing().refusal().is_none()
             && problem.as_ref().is_none_or(Problem::allows_readiness)
+    }
+
+    fn drops_keep_rows(&self) -> bool {
+        self.drops_keep_rows
     }
 
     fn tls(&self) -> Option<&Tls> {

@@ -268,7 +268,7 @@ requests! {
         /// the HTTP status, and a part of the body. Only after the status 503 or 429 has the
         /// request surely had no effect.
         39 PIPELINE Pipeline -> ROWS, Setting {
-            /// 0: a pipeline. 1: a cursor.
+            /// 0: a pipeline. 1: a cursor. 2 and 3: the same, with `http_drops_keep_rows`.
             endpoint: u64 = 0,
             /// Name of the database.
             database: &'a str,

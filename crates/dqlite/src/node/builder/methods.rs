@@ -86,6 +86,7 @@ impl NodeBuilder {
         fn http_cert(path: impl AsRef<Path>) => path(http_cert);
         fn http_key(path: impl AsRef<Path>) => path(http_key);
         fn http_behind_proxy(is_behind: bool) => option(http_behind_proxy);
+        fn http_drops_keep_rows(keeps_rows: bool) => option(http_drops_keep_rows);
         fn archive(place: impl AsRef<Path>) => path(archive);
         fn archive_keep(time: Duration) => seconds(archive_keep);
         fn archive_key_file(path: impl AsRef<Path>) => path(archive_key_file);
@@ -213,6 +214,7 @@ mod tests {
             .http_key("/h.key")
             .http_behind_proxy(true)
             .http_hosts(["db.example"])
+            .http_drops_keep_rows(true)
     }
 
     fn with_storage_options() -> NodeBuilder {
