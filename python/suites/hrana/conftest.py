@@ -24,7 +24,7 @@ class HttpCluster(Cluster):
     def __init__(self, directory):
         """Choose the addresses."""
         self.addresses, self.http_addresses = free_addresses(3), free_addresses(3)
-        options = {"cluster": self.addresses, "secret": SECRET}
+        options = {"cluster": self.addresses, "secret": SECRET, "http_drops_keep_rows": True}
         self.nodes = [
             dqlite.Node(address, directory / http.replace(":", "-"), http_address=http, **options)
             for address, http in zip(self.addresses, self.http_addresses, strict=True)

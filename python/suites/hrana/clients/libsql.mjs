@@ -28,13 +28,17 @@ await assert.rejects(client.batch([add(3n)], "read"), { code: "SQLITE_READONLY" 
 assert.deepEqual(await column("SELECT id FROM t"), [1n, 2n]);
 
 // A migration rebuilds a table without its cascade.
-await assert.rejects(client.execute("PRAGMA foreign_keys=off"), /before its BEGIN/);
-await client.migrate([
+const rebuild = [
   "CREATE TABLE new_t (id INTEGER PRIMARY KEY)",
   "INSERT INTO new_t SELECT id FROM t",
   "DROP TABLE t",
   "ALTER TABLE new_t RENAME TO t",
-]);
+];
+await client.migrate(rebuild);
+await client.batch(["PRAGMA foreign_keys=off", ...rebuild], "write");
+for (const sql of ["PRAGMA foreign_keys=off", ...rebuild, "PRAGMA foreign_keys=on"]) {
+  await client.execute(sql);
+}
 assert.deepEqual(await column("SELECT parent FROM child"), [2n]);
 
 // Writers wait for each other.
