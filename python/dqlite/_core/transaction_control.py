@@ -40,19 +40,23 @@ def begin_statement(mode: str) -> str:
     return _native.BEGIN_CONCURRENT if word == "CONCURRENT" else f"BEGIN {word}"
 
 
+def is_transactional_write(sql: str) -> bool:
+    """Return whether a statement may change rows or the schema, as part of a transaction."""
+    verb, writes = classify(sql)
+    return writes and verb != "savepoint" and verb not in _OUTSIDE
+
+
 def check_readonly(sql: str) -> None:
     """Raise ReadOnlyError for a write in a read-only block."""
-    verb, writes = classify(sql)
-    if writes and verb not in _OUTSIDE | {"savepoint"}:
-        text = f"the transaction is read-only: {verb.upper()} is refused"
+    if is_transactional_write(sql):
+        text = f"the transaction is read-only: {_native.statement_verb(sql).upper()} is refused"
         raise exceptions.ReadOnlyError(text)
 
 
 def check_read_only_mode(sql: str) -> None:
     """Raise ReadOnlyError for a statement that the session mode ``read_only`` refuses."""
-    verb, writes = classify(sql)
-    changes_rows = writes and verb != "savepoint" and verb not in _OUTSIDE
-    if changes_rows or _changes_file(verb, sql):
+    verb = _native.statement_verb(sql)
+    if is_transactional_write(sql) or _changes_file(verb, sql):
         _refuse_in_read_only_mode(verb)
 
 
