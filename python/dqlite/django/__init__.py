@@ -49,4 +49,14 @@ variance are built into nodes; upstream servers lack them, and NotSupportedError
 - Bulk operations use 999 parameters per statement.
 - A migration has no default ``timeout``, also in ``RunPython`` and ``RunSQL``. If it fails, it
   raises its first error.
+
+.. rubric:: Migrations
+
+The backend wraps Django's ``migrate`` command and its ``MigrationExecutor``, which changes nothing
+for other backends. A program that calls ``MigrationExecutor.migrate`` waits there for other runs,
+and its plan is made anew if they have changed the records. A plan that differs from that of its
+targets stays, and a migration of it raises ``OperationalError`` if another run has applied it.
+
+The lease guards the statements of the migrated connection's cursors. It does not guard
+``executescript()``, other threads or other databases. They do not commit with the record either.
 """

@@ -7,7 +7,7 @@ import decimal
 import os
 import sys
 from collections.abc import Callable, Generator, Iterable, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property
 from itertools import tee
 from types import FrameType
@@ -20,8 +20,10 @@ from django.db.transaction import Atomic, TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
 from dqlite import codes, dbapi
+from dqlite._blocking.executor import finish
 from dqlite._connect_options import options
 from dqlite._core.consistency import ReadLevel, connection_for
+from dqlite._core.migration_lease import ON_LEADER, MigrationLease, Say
 from dqlite._core.session_state import confirming
 from dqlite._core.transaction_control import (
     LEGACY_TRANSACTION_CONTROL,
@@ -30,6 +32,7 @@ from dqlite._core.transaction_control import (
     begin_statement,
 )
 from dqlite._query_log import LoggedQuery
+from dqlite.django import _migrate
 from dqlite.django._attempt import (
     CommitMarker,
     ReportingErrorWrapper,
@@ -73,6 +76,10 @@ Reads before that do not wait for writers. But others may change what was read, 
 saves it overwrites their change without an error.
 """
 
+_NO_GUARD: Final = nullcontext()
+
+_migrate.install()
+
 
 class DatabaseWrapper(sqlite.DatabaseWrapper):
     """One connection to a cluster."""
@@ -95,6 +102,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     SchemaEditorClass = DatabaseSchemaEditor
     read_level: ReadLevel | None = None
     """Who answers reads outside transactions: see `dqlite.django.reads`. None for the leader."""
+    _migration_lease: MigrationLease | None = None
+    """Guards each write while this connection runs migrations."""
     _process: int | None = None
     """The process that opened the connection."""
     _early_savepoints: Mapping[str, BaseException | None] = {}
@@ -165,6 +174,40 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         self._is_migrating = migrating
         if self.connection is not None:
             self._driver._core.set_migrating(migrating=migrating)  # noqa: SLF001 - of this package
+
+    @contextmanager
+    def _holding_migration_lease(self, say: Say) -> Generator[bool]:
+        """Wait for other runs of migrations, and keep them out until the block ends.
+
+        Provide whether this block has taken the lease. It takes none inside a transaction, whose
+        write lock the holder would need, or if the client may not write.
+        """
+        if self._migration_lease is not None or not self.get_autocommit():
+            yield False
+            return
+
+        lease = MigrationLease(self._driver._core, finish)  # noqa: SLF001 - of this package
+        wrapped: Any = self.wrap_database_errors
+        with wrapped:
+            is_held = not self.has_open_transaction() and lease.acquire(say)
+        if not is_held:
+            yield False
+            return
+
+        read_level = self.read_level
+        self._migration_lease, self.read_level = lease, ON_LEADER
+        try:
+            yield True
+        finally:
+            self._migration_lease, self.read_level = None, read_level
+            lease.release()
+
+    def _guard_migration(self) -> None:
+        """Take the write lock for a migration, or raise if another run has taken the lease."""
+        assert self._migration_lease is not None  # noqa: S101 - an invariant
+        wrapped: Any = self.wrap_database_errors
+        with wrapped:
+            self._migration_lease.guard(self._driver._core)  # noqa: SLF001 - of this package
 
     @cached_property
     def wrap_database_errors(  # pyright: ignore[reportIncompatibleVariableOverride]
@@ -502,7 +545,7 @@ class CursorWrapper(dbapi.Cursor):
         """Run one statement; without parameters the text is sent unchanged."""
         refuse_if_abandoned()
         self._choose_connection(query)
-        with confirming(self._connection._core, self.read_level):  # noqa: SLF001 - of this package
+        with self._confirming(), self._guarding(query):
             if params is None:
                 return super().execute(query)
             if isinstance(params, Mapping):
@@ -516,6 +559,18 @@ class CursorWrapper(dbapi.Cursor):
         if found is not self._connection:
             self._connection, self._own = found, self._connection
 
+    def _confirming(self) -> AbstractContextManager[None]:
+        return confirming(self._connection._core, self.read_level)  # noqa: SLF001 - of this package
+
+    def _guarding(self, query: str) -> AbstractContextManager[None]:
+        """Return the block in which a run of migrations proves that it still has the lease."""
+        backend = self.backend
+        if backend is None or (lease := backend._migration_lease) is None:  # noqa: SLF001 - ours
+            return _NO_GUARD
+
+        core = self._connection._core  # noqa: SLF001 - of this package
+        return lease.guarding(core, query, is_autocommit=backend.autocommit)
+
     def executemany(self, query: str, param_list: Iterable[Any], **_: Any) -> Any:
         """Run one statement with each set of parameters."""
         refuse_if_abandoned()
@@ -523,7 +578,7 @@ class CursorWrapper(dbapi.Cursor):
         self._choose_connection(query)
         peeked, sets = tee(iter(param_list))
         first = next(peeked, None)
-        with confirming(self._connection._core, self.read_level):  # noqa: SLF001 - of this package
+        with self._confirming(), self._guarding(query):
             if isinstance(first, Mapping):
                 text = query % {name: f":{name}" for name in first}
                 return super().executemany(

@@ -3,12 +3,31 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+from collections.abc import Generator
+from contextlib import ExitStack, contextmanager
 from types import TracebackType
 from typing import Any
 
 from django.db import Error
 from django.db.backends.sqlite3 import schema as sqlite
+from django.db.transaction import Atomic, atomic
+
+
+class _MigrationBlock(Atomic):
+    """The block of `migration_transaction`."""
+
+
+@contextmanager
+def migration_transaction(wrapper: Any) -> Generator[None]:
+    """Run a block in one transaction, which a schema editor joins instead of committing."""
+    with wrapper.migrating():
+        # SQLite cannot switch the foreign keys off inside a transaction.
+        wrapper.disable_constraint_checking()
+        try:
+            with _MigrationBlock(wrapper.alias, savepoint=True, durable=False):
+                yield
+        finally:
+            _enforce_foreign_keys(wrapper)
 
 
 class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
@@ -20,11 +39,10 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
         with ExitStack() as stack:
             stack.enter_context(wrapper.migrating())
             try:
-                editor = super().__enter__()
+                editor = self._join() if self._may_join() else super().__enter__()
             except BaseException:
                 # SQLite's editor switches the foreign keys off before it waits for the write lock.
-                if wrapper.connection is not None:
-                    self._enforce_foreign_keys()
+                _enforce_foreign_keys(wrapper)
                 raise
             self._migrating = stack.pop_all()
         return editor
@@ -51,6 +69,20 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
                 self._abort(type(error), error, error.__traceback__)
                 raise
 
+    def _may_join(self) -> bool:
+        blocks: list[Any] = self.connection.atomic_blocks
+        return self.atomic_migration and bool(blocks) and isinstance(blocks[-1], _MigrationBlock)
+
+    def _join(self) -> Any:
+        """Begin without a savepoint, whose rollback could fail and hide the first error."""
+        self.atomic_migration = False
+        editor = super().__enter__()
+
+        self.atomic_migration = True
+        self.atomic = atomic(self.connection.alias, savepoint=False)
+        self.atomic.__enter__()
+        return editor
+
     def _abort(
         self,
         exc_type: type[BaseException],
@@ -61,14 +93,17 @@ class DatabaseSchemaEditor(sqlite.DatabaseSchemaEditor):
         wrapper: Any = self.connection
         if self.atomic_migration and self.atomic in wrapper.atomic_blocks:
             self.atomic.__exit__(exc_type, exc_value, traceback)
-        self._enforce_foreign_keys()
+        _enforce_foreign_keys(wrapper)
 
-    def _enforce_foreign_keys(self) -> None:
-        wrapper: Any = self.connection
-        try:
-            wrapper.enable_constraint_checking()
-        except Error:
-            # The next connection enforces foreign keys. But an outer block would end without an
-            # exception on a closed connection, although its writes are lost.
-            if not wrapper.in_atomic_block:
-                wrapper.close()
+
+def _enforce_foreign_keys(wrapper: Any) -> None:
+    if wrapper.connection is None:
+        return
+
+    try:
+        wrapper.enable_constraint_checking()
+    except Error:
+        # The next connection enforces foreign keys. But an outer block would end without an
+        # exception on a closed connection, although its writes are lost.
+        if not wrapper.in_atomic_block:
+            wrapper.close()
