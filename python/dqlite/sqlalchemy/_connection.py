@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from sqlalchemy import util
+from sqlalchemy.util import concurrency
+
 from dqlite._core.executor import Executor
 from dqlite._discovery.dial_bridge import DialBridgeThread
 from dqlite.dbapi._restoring import RestoringConnection
@@ -14,6 +17,9 @@ if TYPE_CHECKING:
 
     from dqlite import dbapi
     from dqlite.aio import dbapi as async_dbapi
+
+# Renamed in SQLAlchemy 2.1.
+await_: Any = getattr(util, "await_only", None) or concurrency.await_
 
 
 def driver_connection(session: Session) -> dbapi.Connection:

@@ -8,9 +8,10 @@ from typing import Any
 from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
 
 from dqlite._core.consistency import ReadLevel, connection_for
+from dqlite._core.migration_lease import ON_LEADER
 from dqlite._core.session_state import confirming
 from dqlite._core.transaction_control import TAKE_WRITE_LOCK, check_read_only_mode
-from dqlite.sqlalchemy import _errors, _foreign_keys, _options, _transactions
+from dqlite.sqlalchemy import _errors, _foreign_keys, _migrations, _options, _transactions
 from dqlite.sqlalchemy._connection import session_state
 
 
@@ -67,6 +68,9 @@ class DqliteExecutionContext(SQLiteExecutionContext):
         _errors.note_error(self.root_connection)
 
     def _read_level(self) -> ReadLevel:
+        if _migrations.has_lease(self.root_connection):
+            return ON_LEADER
+
         dialect: Any = self.dialect
         level: ReadLevel = dialect.read_level
         options: Any = self.execution_options

@@ -7,12 +7,11 @@ from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from sqlalchemy import pool, util
+from sqlalchemy import pool
 from sqlalchemy.connectors import asyncio as connectors
 from sqlalchemy.connectors.asyncio import AsyncAdapt_dbapi_cursor, AsyncAdapt_dbapi_ss_cursor
 from sqlalchemy.dialects.sqlite.aiosqlite import AsyncAdapt_aiosqlite_connection
 from sqlalchemy.engine import URL
-from sqlalchemy.util import concurrency
 
 from dqlite import dbapi
 from dqlite._connect_options import Options
@@ -22,6 +21,7 @@ from dqlite._discovery.leader_request import DialFunc
 from dqlite.aio._executor import Executor
 from dqlite.aio.dbapi import Connection
 from dqlite.dbapi._session_settings import SessionSettings
+from dqlite.sqlalchemy._connection import await_ as _await
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
 from dqlite.sqlalchemy._transactions import ChosenLevel, EngineControl
 from dqlite.sqlalchemy.base import BaseDialect, DqliteDialect, session_options
@@ -39,9 +39,6 @@ if not TYPE_CHECKING and not hasattr(connectors, "AsyncAdapt_terminate"):
 
 else:
     from sqlalchemy.connectors.asyncio import AsyncAdapt_terminate
-
-# Renamed in SQLAlchemy 2.1.
-_await: Any = getattr(util, "await_only", None) or concurrency.await_
 
 
 class AdaptedCursor(AsyncAdapt_dbapi_cursor):

@@ -24,6 +24,7 @@ from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS, OWN_PREFIX
 from dqlite.sqlalchemy import (
     _errors,
     _foreign_keys,
+    _migrations,
     _options,
     _pool_events,
     _transactions,
@@ -188,20 +189,23 @@ class BaseDialect(SQLiteDialect_pysqlite):
         with nullcontext() if context is None else context.at_level():
             if context is not None:
                 context.prepare_connection()
-            cursor.execute(statement, parameters)
+            with _migrations.guarding(context, statement):
+                cursor.execute(statement, parameters)
 
     def do_execute_no_params(self, cursor: Any, statement: Any, context: Any = None) -> None:
         """Execute a statement without parameters."""
         with nullcontext() if context is None else context.at_level():
             if context is not None:
                 context.prepare_connection()
-            cursor.execute(statement)
+            with _migrations.guarding(context, statement):
+                cursor.execute(statement)
 
     def do_executemany(
         self, cursor: Any, statement: Any, parameters: Any, context: Any = None
     ) -> None:
         """Execute a statement with each set of parameters."""
-        with nullcontext() if context is None else context.at_level():
+        at_level = nullcontext() if context is None else context.at_level()
+        with at_level, _migrations.guarding(context, statement):
             cursor.executemany(statement, parameters)
 
     def do_commit(self, dbapi_connection: Any) -> None:
@@ -220,11 +224,13 @@ class BaseDialect(SQLiteDialect_pysqlite):
         if watched is not None:
             watched.has_succeeded = True
         _foreign_keys.resume(dbapi_connection.dbapi_connection, "transaction")
+        _migrations.after_transaction(dbapi_connection)
 
     def do_rollback(self, dbapi_connection: Any) -> None:
         """Roll back, and enforce foreign keys again if a DROP TABLE has suspended that."""
         super().do_rollback(dbapi_connection)
         _foreign_keys.resume(dbapi_connection.dbapi_connection, "transaction")
+        _migrations.after_transaction(dbapi_connection)
 
     def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
         """Roll back to a savepoint. A broken transaction has none left, and its commit raises."""

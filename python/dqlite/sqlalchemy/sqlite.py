@@ -9,7 +9,6 @@ from sqlalchemy.dialects.sqlite import base as sqlite
 from sqlalchemy.engine import URL
 
 from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL
-from dqlite.sqlalchemy import _migrations
 from dqlite.sqlalchemy.aio import AsyncioDriver
 from dqlite.sqlalchemy.base import BaseDialect
 
@@ -60,16 +59,6 @@ class SQLiteDialect_dqlite(BaseDialect):  # noqa: N801 - SQLAlchemy's naming sch
         # A program that enforces foreign keys with a PRAGMA gets the DROP TABLE of SQLite.
         self.protects_child_rows = bool(options["foreign_keys"])
         return options
-
-    def has_table(self, connection: Any, *args: Any, **kw: Any) -> Any:
-        """Look a table up, which is how Alembic begins its migrations.
-
-        Alembic uses SQLite's own implementation for this dialect, so nothing else announces them.
-        """
-        if _migrations.is_run_by_alembic(connection):
-            _migrations.begin(connection)
-        base: Any = super()
-        return base.has_table(connection, *args, **kw)
 
     def get_isolation_level_values(self, dbapi_connection: Any) -> Any:
         """Return the isolation levels of SQLite."""
