@@ -597,6 +597,8 @@ class Connection(SharedConnection[BlockingExecutor]):
         `pages`, `progress` ``(status, remaining, total)`` and `sleep` (seconds) are options of its
         ``backup``. A file is written under a temporary name and renamed at the end. With asyncio
         or trio, another thread uses `target` and calls `progress`.
+
+        ProgrammingError if the database was never written to; `iterdump` and `serialize` agree.
         """
         from dqlite._backup import copies  # noqa: PLC0415 - it imports sqlite3
 

@@ -1,14 +1,13 @@
 //! Reads and changes the jobs and leases of a database, for operators. Reading migrates no table.
 
-use dqlite_client::blocking::{Admin, Connection};
+use dqlite_client::blocking::Connection;
 use dqlite_client::coordination::calls::Trouble;
 use dqlite_client::coordination::lease;
 use dqlite_client::coordination::queue::listing::{self, time};
 use dqlite_client::coordination::queue::statistics;
-use dqlite_client::{Config, Row, ToParam, params};
+use dqlite_client::{Row, ToParam, params};
 use dqlite_proto::Value;
 
-use crate::cli::databases::no_such_database;
 use crate::cli::failure::{Failure, Result};
 
 /// Selects jobs.
@@ -16,18 +15,6 @@ pub(crate) struct Filter<'a> {
     pub(crate) queue: Option<&'a str>,
     pub(crate) state: Option<&'a str>,
     pub(crate) limit: u32,
-}
-
-/// Refuses a database that does not exist, because its lists would look like those of an idle one.
-pub(crate) fn open(config: &Config) -> Result<Connection> {
-    let connection = Connection::open(config)?;
-    // Upstream servers list no databases.
-    match Admin::new(config).databases() {
-        Ok(all) if all.iter().all(|it| it.name != config.database) => {
-            Err(no_such_database(&config.database))
-        }
-        _ => Ok(connection),
-    }
 }
 
 pub(crate) fn queues(db: &mut Connection) -> Result<Vec<Row>> {

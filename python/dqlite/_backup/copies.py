@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 
 from dqlite import exceptions
 from dqlite._backup import dump
-from dqlite._backup.database_files import DatabaseFiles
+from dqlite._backup.database_files import DatabaseFiles, is_missing
 
 BackupTarget: TypeAlias = sqlite3.Connection | str | os.PathLike[str]
 
@@ -114,8 +114,16 @@ def _fetch(files: DatabaseFiles, name: str, folder: Path) -> Path:
     if name != "main":
         text = f"there is no attached database {name!r}: only main can be copied"
         raise exceptions.OperationalError(text, outcome="not_sent")
-    files.dump_to(folder)
+
     file = folder / "copy.db"
+    try:
+        files.dump_to(folder)
+    except exceptions.Error as error:
+        if not (files.exists_when_opened and is_missing(error)):
+            raise
+        with closing(sqlite3.connect(file)) as empty:
+            empty.execute("VACUUM")  # writes the first page
+
     log = _log(file)
     if log.exists() and not log.stat().st_size:
         log.unlink()

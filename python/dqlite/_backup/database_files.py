@@ -34,6 +34,8 @@ class DatabaseFiles(NamedTuple):
     """The files of the database of a connection. Any thread may fetch them."""
 
     options: Options
+    exists_when_opened: bool = False
+    """True for a redirected path: as in SQLite, its database exists before the first write."""
 
     @property
     def seconds(self) -> float:
@@ -53,6 +55,11 @@ class DatabaseFiles(NamedTuple):
                 may_retry = _is_leader_lost(error) or (error.retry != "no" and not _is_tls(error))
                 if not may_retry or not _paused(deadline):
                     raise
+
+
+def is_missing(error: exceptions.Error) -> bool:
+    """Return whether a copy has failed because its database does not exist."""
+    return error.sqlite_errorname == "DQLITE_NOTFOUND"
 
 
 def _is_leader_lost(error: exceptions.Error) -> bool:

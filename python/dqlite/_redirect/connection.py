@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from dqlite import _native, exceptions
+from dqlite._backup.database_files import DatabaseFiles
 from dqlite._blocking.executor import finish
 from dqlite._connect_options import Timeout
 from dqlite._core.executor import Executor
@@ -96,6 +97,9 @@ class Connection(_standard.Connection, Served):
             raise ValueError(text)
 
         backup(super().backup, target, options)
+
+    def _files(self) -> DatabaseFiles:
+        return super()._files()._replace(exists_when_opened=True)
 
     def replace_content(self, file: Path) -> None:
         """Replace the database by that of a file, in one transaction. For `backup`."""

@@ -62,7 +62,7 @@ def test_backup_of_a_follower_can_have_every_write(cluster, old, tmp_path):
                 assert copy.execute("SELECT v FROM t ORDER BY id DESC").fetchone() == (number,)
         schema = conn.fetch("SELECT name FROM sqlite_schema")
     assert [name for (name,) in schema] == ["t"]
-    with pytest.raises(dqlite.OperationalError, match="has no tables"):
+    with pytest.raises(dqlite.OperationalError, match="there is no database none"):
         transfer.backup(cluster.url("none"), tmp_path / "none.db", fresh=True)
 
 

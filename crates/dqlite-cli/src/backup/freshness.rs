@@ -9,9 +9,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use dqlite_client::Config;
-use dqlite_client::blocking::Connection;
 use dqlite_client::platform::FileExt as _;
 
+use crate::cli::databases::{SCHEMA_VERSION, open_existing};
 use crate::cli::failure::{Failure, Result};
 use crate::cli::retry::patiently;
 
@@ -30,20 +30,12 @@ impl Mark {
     }
 
     fn try_write(config: &Config) -> Result<Self> {
-        let mut connection = Connection::open(config)?;
-        let objects: i64 = connection.query_scalar("SELECT count(*) FROM sqlite_schema", ())?;
-        if objects == 0 {
-            // Nodes create a database when it is opened.
-            let text = format!(
-                "the database {} has no tables: is this its name?",
-                config.database
-            );
-            return Err(Failure::failed(text));
-        }
+        // The mark would create a database that does not exist.
+        let mut connection = open_existing(config)?;
         let mut transaction = connection.transaction()?;
         transaction.execute(&format!("CREATE TABLE {TABLE} (x)"), ())?;
         transaction.execute(&format!("DROP TABLE {TABLE}"), ())?;
-        let version: i64 = transaction.query_scalar("PRAGMA schema_version", ())?;
+        let version: i64 = transaction.query_scalar(SCHEMA_VERSION, ())?;
         transaction.commit()?;
         let version = u32::try_from(version & i64::from(u32::MAX));
         Ok(Self(version.map_err(Failure::failed)?))

@@ -21,6 +21,7 @@ use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
 use serde_json::{Value, json};
 
 use self::freshness::Mark;
+use crate::cli::databases::is_missing;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, ProgressMode, Unit, size};
@@ -221,18 +222,23 @@ fn fetch_fresh(
     };
     let mut patience = Patience::new(options.patience);
     loop {
-        let copy = fetch(config, directory.path(), options, progress)
+        let fetched = fetch(config, directory.path(), options, progress)
             .inspect_err(|error| {
                 if error.kind() == ErrorKind::NoLeader {
                     progress.note("without a leader, --from HOST:PORT copies what that node has");
                 }
             })
-            .map_err(|error| Failure::of_copy(path, error))?;
-        let Some(mark) = mark else { return Ok(copy) };
-        if mark.is_in(copy.path())? {
-            return Ok(copy);
-        }
-        let lags = format!("{} lags behind the leader", copy.stamp().address);
+            .map_err(|error| Failure::of_copy(path, error));
+        let Some(mark) = mark else { return fetched };
+
+        let lagging = match (fetched, &options.from) {
+            (Ok(copy), _) if mark.is_in(copy.path())? => return Ok(copy),
+            (Ok(copy), _) => copy.stamp().address.clone(),
+            // The leader has taken the mark, so the database exists.
+            (Err(failure), From::Node(node)) if is_missing(&failure) => node.to_string(),
+            (Err(failure), _) => return Err(failure),
+        };
+        let lags = format!("{lagging} lags behind the leader");
         if !patience.pause(&lags, progress) {
             let text = format!("{lags}; --from leader copies the leader");
             return Err(Failure::failed(text));

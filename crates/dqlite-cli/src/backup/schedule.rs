@@ -14,6 +14,7 @@ use super::last_backup;
 use super::retention::{Retention, Series};
 use super::set::{self, BackupSet, Written};
 use crate::backup::{self, Backup, BackupOptions};
+use crate::cli::databases::is_missing;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, counted, size};
@@ -64,10 +65,12 @@ impl Schedule<'_> {
         };
 
         let mut damage_pause = MAX_RETRY_PAUSE;
+        let mut has_saved = false;
         loop {
             let begun = Instant::now();
             let pause = match self.once(config, progress) {
                 Ok(Saved { report, damaged }) => {
+                    has_saved = true;
                     if !damaged.is_empty() {
                         progress.note(&set::not_saved(&damaged).message);
                     }
@@ -86,6 +89,8 @@ impl Schedule<'_> {
                     }
                 }
                 Err(error) if error.status == ExitStatus::Usage => return Err(error),
+                // The name is probably wrong. Later, the database was dropped and may come back.
+                Err(error) if is_missing(&error) && !has_saved => return Err(error),
                 Err(error) => {
                     progress.note(&format!("no backup: {}; trying again", error.message));
                     interval.min(MAX_RETRY_PAUSE)

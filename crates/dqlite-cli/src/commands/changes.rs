@@ -3,12 +3,12 @@
 use std::io::{self, BufWriter, Write};
 
 use dqlite_client::Row;
-use dqlite_client::blocking::Connection;
 use dqlite_client::changes::{ChangeSet, Cursor};
 use serde_json::json;
 use time::UtcDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use crate::cli::databases::open_existing;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::Result;
 use crate::cli::target::{ClusterArgs, Words};
@@ -39,7 +39,7 @@ pub(crate) struct Changes {
 
 impl Changes {
     pub(crate) fn run(&self) -> Result<ExitStatus> {
-        let mut connection = Connection::open(&self.cluster.config(Words::read(&self.words)?)?)?;
+        let mut connection = open_existing(&self.cluster.config(Words::read(&self.words)?)?)?;
         for table in &self.track {
             connection.track_changes(table)?;
         }

@@ -84,7 +84,7 @@ impl CopyDatabase {
         let config = config_of_named_database(&self.cluster, words)?;
         let name = &config.database;
         let copied = Admin::new(&config).copy_database(name, copy, if_exists(self.force));
-        copied.map_err(|error| explain_copy(error.into(), name, copy))?;
+        copied.map_err(|error| explain_copy(error.into(), copy))?;
         report(&format!("{name} is copied to {copy}"))
     }
 }

@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use dqlite_client::Row;
 use dqlite_client::blocking::Connection;
 
+use crate::cli::databases::open_existing;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::report::print_table;
@@ -185,7 +186,7 @@ impl OneQueue {
 }
 
 fn open(cluster: &ClusterArgs, words: &[String]) -> Result<Connection> {
-    coordination::open(&cluster.config(Words::read(words)?)?)
+    open_existing(&cluster.config(Words::read(words)?)?)
 }
 
 fn cells(row: &Row) -> Result<Vec<String>> {

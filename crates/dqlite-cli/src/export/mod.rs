@@ -15,6 +15,7 @@ use dqlite_client::{Behavior, Config};
 use dqlite_proto::{ValueRef, sql};
 
 use self::row_writer::{ExportFormat, Exported, RowWriter};
+use crate::cli::databases::open_existing;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, Unit};
@@ -85,8 +86,20 @@ impl Export<'_> {
         self.table.is_some() || sql::statements(self.query).all(is_pragma)
     }
 
+    /// A query such as `SELECT 1` reads no table, so its result is right for any database.
+    fn is_constant(&self) -> bool {
+        let reads = |token: sql::Token<'_>| {
+            token.text.eq_ignore_ascii_case(b"from") || token.text.eq_ignore_ascii_case(b"pragma")
+        };
+        self.table.is_none() && !sql::Tokens::new(self.query.as_bytes()).any(reads)
+    }
+
     fn write_rows(&self, out: &mut dyn Write, progress: &mut Progress) -> Result<Exported> {
-        let mut connection = Connection::open(self.config)?;
+        let mut connection = if self.is_constant() {
+            Connection::open(self.config)?
+        } else {
+            open_existing(self.config)?
+        };
         progress.begin("exporting", Unit::Rows, 0);
         let mut writer = RowWriter::new(self.format, self.keeps_formulas);
         match self.table {

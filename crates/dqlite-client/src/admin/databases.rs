@@ -46,7 +46,7 @@ pub(super) fn list(response: Response, address: &str) -> Result<Vec<DatabaseInfo
 }
 
 /// The refusal in place of a request that a node does not know.
-pub(super) fn unsupported(kind: RequestKind, address: &str) -> Error {
+pub(crate) fn unsupported(kind: RequestKind, address: &str) -> Error {
     let message = format!(
         "refused: an upstream or earlier node does not know {}; upgrade it, or transfer the \
          leadership to a node of this version",
@@ -56,6 +56,11 @@ pub(super) fn unsupported(kind: RequestKind, address: &str) -> Error {
         code: Code::NOTFOUND,
         message,
     };
+    refusal(failure, address)
+}
+
+/// The error for a failure that this client has put into words for the node at `address`.
+pub(super) fn refusal(failure: Failure, address: &str) -> Error {
     let call = RequestContext {
         effect: Effect::Read,
         in_transaction: false,

@@ -3,8 +3,9 @@
 //! Each change of the members first reads them, sends only the missing requests, and reads them
 //! again to confirm. Therefore it can be repeated after any error.
 
-mod databases;
+pub(crate) mod databases;
 mod dump;
+pub(crate) mod existence;
 mod membership_change;
 pub(crate) mod reply;
 mod statement_sums;

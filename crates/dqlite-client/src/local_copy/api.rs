@@ -99,7 +99,7 @@ impl LocalCopies {
             while_locked(&self.making, make).await
         }
 
-        /// Makes a new copy.
+        /// Makes a new copy. Fails if the database was never written to.
         pub async fn refresh(&self) -> Result<LocalCopy> {
             while_locked(&self.making, self.make()).await
         }

@@ -308,6 +308,36 @@ fn local_copies_are_complete_databases() {
     });
 }
 
+/// Upstream nodes list no databases, and dump one page for a name that a client has opened.
+#[test]
+fn database_that_was_only_opened_is_not_copied() {
+    on_both(|_, node, connection| {
+        connection.execute("CREATE TABLE t (v)", ()).unwrap();
+        let existing = config([&node.address]);
+        let misspelt = existing.clone().with_database("App");
+        let mut opened = Connection::open(&misspelt).unwrap();
+        let version = opened.query_scalar("PRAGMA schema_version", ()).unwrap();
+
+        let folder = tempfile::tempdir().unwrap();
+        let create = |name: &str, _| std::fs::File::create(folder.path().join(name));
+        let mut admin = Admin::new(&misspelt);
+        for error in [
+            admin.require_database(version).unwrap_err(),
+            admin.dump("App").unwrap_err(),
+            admin.dump_from(&node.address, "App").unwrap_err(),
+            admin.dump_to("App", create).unwrap_err(),
+            LocalCopies::new(&misspelt, folder.path())
+                .refresh()
+                .unwrap_err(),
+        ] {
+            let text = error.to_string();
+            assert!(text.starts_with("there is no database App"), "{text}");
+        }
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+        assert!(!admin.dump(&existing.database).unwrap().is_empty());
+    });
+}
+
 /// Writes through a pool while the leader changes. Every acknowledged write must be stored.
 fn counts_exactly(version: &Version, change: impl Fn(&StockCluster)) {
     let cluster = StockCluster::start(3, &version.options).expect("a cluster");

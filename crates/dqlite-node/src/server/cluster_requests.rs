@@ -288,7 +288,7 @@ impl<'a> Client<'a> {
                 return Response::Empty;
             }
             AnyRequest::BackedUp { name } => {
-                if replica.store.state(name).is_some() {
+                if replica.store.stored_state(name).is_some() {
                     let now = crate::time::unix_ms() / 1000;
                     replica.backups.record(name, now);
                 }

@@ -43,7 +43,7 @@ pub(super) fn copy(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
     let copied = ask(shell, |admin| {
         admin.copy_database(from, to, if_exists(is_forced))
     });
-    copied.map_err(|error| explain_copy(error, from, to))?;
+    copied.map_err(|error| explain_copy(error, to))?;
     Ok(Flow::Continue)
 }
 

@@ -7,7 +7,7 @@ use rusqlite::types::ValueRef as LocalValue;
 use super::super::Shell;
 use super::super::parameters::Parameters;
 use super::super::session::{Session, Transaction};
-use super::{Call, Flow, cluster};
+use super::{Call, Flow, cluster, schema};
 use crate::cli::failure::Result;
 use crate::export::dump;
 use crate::file::reader::{OnRow, Reader};
@@ -37,6 +37,8 @@ pub(super) fn dump(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
 }
 
 fn write(shell: &mut Shell, patterns: &[&str], has_only_rows: bool) -> Result<()> {
+    schema::require_existing(shell)?;
+
     // All reads see the same state.
     let begins = shell.session.transaction() == Transaction::None;
     if begins {

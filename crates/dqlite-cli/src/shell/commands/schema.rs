@@ -1,7 +1,11 @@
 //! Commands about tables, indexes and query plans.
 
+use dqlite_client::Row;
+
 use super::super::Shell;
+use super::cluster::ask;
 use super::{Call, Flow};
+use crate::cli::databases::SCHEMA_VERSION;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::terminal_text::{escaped_line, width};
 use crate::format::{quoted_name, quoted_text};
@@ -33,12 +37,31 @@ fn names(
 ) -> Result<Vec<String>> {
     let filter = filter(column, pattern);
     let sql = format!("SELECT name FROM sqlite_master WHERE {kind} AND {filter} ORDER BY name");
-    let rows = shell.session.query(&sql)?;
+    let rows = query_schema(shell, &sql)?;
     let names = rows
         .iter()
         .map(|row| row.get(0))
         .collect::<Result<_, _>>()?;
     Ok(names)
+}
+
+/// Runs a query about the schema. If it finds nothing, the name of the database may be wrong.
+fn query_schema(shell: &mut Shell, sql: &str) -> Result<Vec<Row>> {
+    let rows = shell.session.query(sql)?;
+    if rows.is_empty() {
+        require_existing(shell)?;
+    }
+    Ok(rows)
+}
+
+/// Fails if the open database does not exist. The shell opens such a one so that statements can
+/// create it, but a command that prints its content must not pass it off as empty.
+pub(super) fn require_existing(shell: &mut Shell) -> Result<()> {
+    let schema_version = match shell.session.query(SCHEMA_VERSION)?.first() {
+        Some(row) => row.get(0)?,
+        None => 0,
+    };
+    ask(shell, |admin| admin.require_database(schema_version))
 }
 
 /// The condition for the objects with a name.
@@ -85,7 +108,7 @@ pub(super) fn schema(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
          ORDER BY tbl_name, type DESC, name"
     );
     let mut text = String::new();
-    for row in shell.session.query(&sql)? {
+    for row in query_schema(shell, &sql)? {
         text.push_str(&row.get::<String>(0)?);
         text.push_str(";\n");
     }
@@ -102,7 +125,7 @@ pub(super) fn columns(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
         "SELECT name, type, \"notnull\", dflt_value AS \"default\", pk FROM pragma_table_info({})",
         quoted_text(table)
     );
-    if shell.session.query(&sql)?.is_empty() {
+    if query_schema(shell, &sql)?.is_empty() {
         return Err(Failure::failed(format!("no table {}", quoted_name(table))));
     }
     shell.run_sql(&sql)?;

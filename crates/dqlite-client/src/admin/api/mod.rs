@@ -3,6 +3,7 @@
 mod node_connection;
 mod sessions;
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::io::Read;
 use std::time::{Duration, Instant};
@@ -12,6 +13,7 @@ use dqlite_proto::{AnyRequest, Code, File, Metadata, NodeInfo, Request, Response
 use super::Io;
 use super::mode::{self, Link, calls};
 use crate::address::Address;
+use crate::admin::existence::{self, DumpStart};
 use crate::admin::membership_change::{ChangeOperation, MembershipChange, NextStep};
 use crate::admin::{DatabaseInfo, Dump, IfExists, NodeRef, Piece, databases, reply};
 use crate::clock;
@@ -36,6 +38,13 @@ pub struct Admin {
     link: Option<NodeConnection>,
     force: bool,
     pub(super) io: Io,
+}
+
+/// A dump on its connection.
+pub(super) struct RunningDump {
+    link: Link,
+    dump: Dump,
+    read_ahead: VecDeque<Piece>,
 }
 
 impl fmt::Debug for Admin {
@@ -127,34 +136,64 @@ impl Admin {
         }
 
         /// The files of a database, from the leader. The leader serves no other request while it
-        /// copies them.
+        /// copies them. Fails with [`Code::DQLITE_NOTFOUND`] if the database was never written to.
         pub async fn dump(&mut self, database: &str) -> Result<Vec<File>> {
             let deadline = clock::after(self.config.timeout);
             let request = Request::Dump { name: database };
-            let (response, from) = self.ask_leader(&request, deadline).await?;
-            reply::files(response, &from)
+            let (response, from) = match self.ask_leader(&request, deadline).await {
+                Err(error) if existence::is_missing(&error) => {
+                    return Err(existence::explain(error, database, self.list().await));
+                }
+                answer => answer?,
+            };
+
+            let files = reply::files(response, &from)?;
+            if existence::are_blank(&files) {
+                existence::require_listed(database, self.list().await, &from)?;
+            }
+            Ok(files)
         }
 
         /// The files of a database, from the node at `address`, which may lag behind the leader.
         pub async fn dump_from(&self, address: &str, database: &str) -> Result<Vec<File>> {
             let request = Request::Dump { name: database };
-            reply::files(self.ask_node(address, &request).await?, address)
+            let response = match self.ask_node(address, &request).await {
+                Err(error) if existence::is_missing(&error) => {
+                    let listed = self.list_from(address).await;
+                    return Err(existence::explain(error, database, listed));
+                }
+                answer => answer?,
+            };
+
+            let files = reply::files(response, address)?;
+            if existence::are_blank(&files) {
+                existence::require_listed(database, self.list_from(address).await, address)?;
+            }
+            Ok(files)
+        }
+
+        /// Fails if the configured database does not exist. For commands that read it with SQL:
+        /// they pass what `PRAGMA schema_version` has returned.
+        #[doc(hidden)]
+        pub async fn require_database(&mut self, schema_version: i64) -> Result<()> {
+            if schema_version != 0 {
+                return Ok(());
+            }
+
+            let deadline = clock::after(self.config.connect_timeout);
+            let (_, leader) = self.ask_leader(&Request::Leader, deadline).await?;
+            let listed = self.list().await;
+            existence::require_listed(&self.config.database, listed, &leader)
         }
 
         /// The databases that have been written to, in the order of their names, from the leader.
         pub async fn databases(&mut self) -> Result<Vec<DatabaseInfo>> {
-            let deadline = clock::after(self.config.connect_timeout);
-            let (response, from) = self
-                .demand_of_leader(&AnyRequest::Databases, deadline)
-                .await?;
-            databases::list(response, &from)
+            self.list().await
         }
 
         /// Lists the databases of the node at `address`, which may lag behind the leader.
         pub async fn databases_from(&self, address: &str) -> Result<Vec<DatabaseInfo>> {
-            let (mut node, deadline) = self.connect(address).await?;
-            let request = AnyRequest::Databases;
-            databases::list(node.demand(&self.io, &request, deadline).await?, address)
+            self.list_from(address).await
         }
 
         /// Deletes a database on all nodes. Returns false if it did not exist. The next statement
@@ -183,7 +222,12 @@ impl Admin {
                 name,
                 replace: existing.to_wire(),
             };
-            self.change_through_leader(&request).await
+            match self.change_through_leader(&request).await {
+                Err(error) if error.code() == Some(Code::CANTOPEN) => {
+                    Err(existence::explain(error, source, self.list().await))
+                }
+                copied => copied,
+            }
         }
 
         /// Revokes a name for the whole cluster, or undoes that.
@@ -211,6 +255,20 @@ impl Admin {
                 .await
         }
     );
+
+    async fn list(&mut self) -> Result<Vec<DatabaseInfo>> {
+        let deadline = clock::after(self.config.connect_timeout);
+        let (response, from) = self
+            .demand_of_leader(&AnyRequest::Databases, deadline)
+            .await?;
+        databases::list(response, &from)
+    }
+
+    async fn list_from(&self, address: &str) -> Result<Vec<DatabaseInfo>> {
+        let (mut node, deadline) = self.connect(address).await?;
+        let request = AnyRequest::Databases;
+        databases::list(node.demand(&self.io, &request, deadline).await?, address)
+    }
 
     async fn change(&mut self, change: MembershipChange) -> Result<()> {
         let deadline = clock::after(change.timeout());
@@ -310,12 +368,35 @@ impl Admin {
         Ok((NodeConnection(link), deadline))
     }
 
-    /// Requests a dump from the leader, on a connection of its own.
-    pub(super) async fn start_dump(&self, database: &str) -> Result<(Link, Dump)> {
+    /// Requests a dump from the leader, on a connection of its own. Reads ahead until the database
+    /// is known to exist, so that the caller creates no file for one that does not.
+    pub(super) async fn start_dump(&mut self, database: &str) -> Result<RunningDump> {
         let mut link = self.find_leader(clock::after(self.config.timeout)).await?;
         let address = link.address().to_string();
-        let dump = Dump::start(link.session_mut(), database, &address)?;
-        Ok((link, dump))
+        let mut dump = Dump::start(link.session_mut(), database, &address)?;
+
+        let (mut read_ahead, mut start) = (VecDeque::new(), DumpStart::default());
+        while start.is_blank() && read_ahead.back() != Some(&Piece::End) {
+            let piece = match self.receive_piece(&mut link, &mut dump).await {
+                Err(error) if existence::is_missing(&error) => {
+                    return Err(existence::explain(error, database, self.list().await));
+                }
+                piece => piece?,
+            };
+            if let Piece::Bytes(bytes) = &piece {
+                start.take(bytes);
+            }
+            read_ahead.push_back(piece);
+        }
+        if start.is_blank() {
+            existence::require_listed(database, self.list().await, &address)?;
+        }
+
+        Ok(RunningDump {
+            link,
+            dump,
+            read_ahead,
+        })
     }
 
     /// Sends the requests of a restore to the leader, on a connection of its own.
@@ -332,7 +413,15 @@ impl Admin {
     }
 
     /// Waits for the next piece of a dump.
-    pub(super) async fn next_piece(&self, (link, dump): &mut (Link, Dump)) -> Result<Piece> {
+    pub(super) async fn next_piece(&self, running: &mut RunningDump) -> Result<Piece> {
+        if let Some(piece) = running.read_ahead.pop_front() {
+            return Ok(piece);
+        }
+        self.receive_piece(&mut running.link, &mut running.dump)
+            .await
+    }
+
+    async fn receive_piece(&self, link: &mut Link, dump: &mut Dump) -> Result<Piece> {
         loop {
             if let Some(piece) = dump.next(link.session_mut())? {
                 return Ok(piece);

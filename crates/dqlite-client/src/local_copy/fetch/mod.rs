@@ -14,7 +14,9 @@ use dqlite_proto::{Code, NodeInfo, Outcome, Request, Retry, Role};
 use super::acknowledged::Acknowledged;
 use super::{Lag, LocalCopy, Stamp, TemporaryFile};
 use crate::address::Address;
-use crate::admin::{self, Dump, NodeView, Piece, SingleRequest};
+use crate::admin::blocking::Admin;
+use crate::admin::existence::{self, DumpStart};
+use crate::admin::{self, DatabaseInfo, Dump, NodeView, Piece, SingleRequest};
 use crate::clock;
 use crate::config::Config;
 use crate::connection::blocking::Connection;
@@ -148,9 +150,18 @@ impl CopyRequest {
         if let Some(needed) = needed {
             needed.wait_for(&self.config, &address, &mut *interrupt)?;
         }
-        self.stamped(address.to_string(), role, lag(&address, view), || {
+
+        let lag = lag(&address, view);
+        let may_lag = needed.is_none() && lag != Lag::Led;
+        let copied = self.stamped(address.to_string(), role, lag, || {
             self.receive(&mut link, interrupt)
-        })
+        });
+        match copied {
+            Err(error) if may_lag && existence::is_missing(&error) => {
+                Err(error.with_suffix(", which may lag behind the leader"))
+            }
+            copied => copied,
+        }
     }
 
     /// Copies a database that `node` has refused to dump because of its size. The leader is
@@ -222,9 +233,15 @@ impl CopyRequest {
         let mut writer =
             DatabaseFileWriter::begin(&self.directory).map_err(|error| self.unwritten(error))?;
         let mut dump = Dump::start(link.session_mut(), database, &address)?;
-        let (mut arrived, mut total) = (0, 0);
+        let (mut arrived, mut total, mut start) = (0, 0, DumpStart::default());
         loop {
-            let Some(piece) = dump.next(link.session_mut())? else {
+            let piece = match dump.next(link.session_mut()) {
+                Err(error) if existence::is_missing(&error) => {
+                    return Err(existence::explain(error, database, self.list(&address)));
+                }
+                piece => piece?,
+            };
+            let Some(piece) = piece else {
                 // The node reads the whole database before it sends the first part.
                 let limit = match arrived {
                     0 => self.config.timeout,
@@ -236,18 +253,28 @@ impl CopyRequest {
             };
             match &piece {
                 Piece::File { size, .. } => total += size,
-                Piece::Bytes(bytes) => arrived += bytes.len() as u64,
+                Piece::Bytes(bytes) => {
+                    arrived += bytes.len() as u64;
+                    start.take(bytes);
+                }
                 Piece::End => break,
             }
             self.report(arrived, total);
             writer.take(piece).map_err(|error| self.unwritten(error))?;
         }
+
+        if start.is_blank() {
+            existence::require_listed(database, self.list(&address), &address)?;
+        }
         let landed = writer.finish().map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => Error::connect(&address, error),
             _ => self.unwritten(error),
         })?;
-        // Servers before 1.18.4 send an empty dump; later ones report an error.
-        landed.ok_or_else(|| Error::connect(&address, format!("no database {database}")))
+        landed.ok_or_else(|| Error::connect(&address, "the dump is empty"))
+    }
+
+    fn list(&self, address: &str) -> Result<Vec<DatabaseInfo>> {
+        Admin::new(&self.config).databases_from(address)
     }
 
     /// The file cannot be written.
@@ -263,7 +290,11 @@ impl CopyRequest {
     /// The error if no node returned a copy: a rejection by a server, else the failure of each
     /// node.
     fn missed(&self, mut misses: Vec<Error>) -> Error {
-        if let Some(at) = misses.iter().position(|miss| miss.failure().is_some()) {
+        // A follower that lacks the database may only lag. So any other rejection says more, and
+        // so does the leader, which is asked last.
+        let is_refusal = |miss: &Error| miss.failure().is_some() && !existence::is_missing(miss);
+        let refusal = misses.iter().position(is_refusal);
+        if let Some(at) = refusal.or_else(|| misses.iter().rposition(existence::is_missing)) {
             return misses.swap_remove(at);
         }
         if misses.len() == 1 {
