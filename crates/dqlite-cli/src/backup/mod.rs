@@ -1,6 +1,7 @@
 //! Copies a database of a cluster to a file.
 
 pub(crate) mod archiver;
+mod content;
 mod freshness;
 mod last_backup;
 pub(crate) mod retention;

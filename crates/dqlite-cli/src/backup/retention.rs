@@ -1,8 +1,9 @@
 //! Names of scheduled backups, and which of them are kept. No I/O.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use time::format_description::StaticFormatDescription;
 use time::macros::format_description;
@@ -79,10 +80,20 @@ pub(crate) enum Series<'a> {
     All,
 }
 
-/// The databases in the manifest of a directory with all databases.
+/// How much the copy of a database has. A copy never replaces a fuller one.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, PartialEq, Eq, PartialOrd, Ord)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Fullness {
+    NoTables,
+    /// For example, the database was dropped, and the application has created its tables again.
+    NoRows,
+    Rows,
+}
+
+/// The databases of a backup: one in a file, or those in the manifest of a directory.
 #[derive(Debug)]
-pub(crate) struct SetContents {
-    pub(crate) saved: Vec<String>,
+pub(crate) struct Contents {
+    pub(crate) saved: BTreeMap<String, Fullness>,
     pub(crate) damaged: Vec<String>,
 }
 
@@ -149,12 +160,12 @@ pub(crate) fn name_part(database: &str) -> String {
 
 impl Retention {
     /// The names of the backups that no rule keeps. The newest one and all other files stay.
-    /// `sets` has the contents of the directories among them.
+    /// `contents` says what the backups among them have.
     pub(crate) fn expired(
         &self,
         names: &[String],
         series: Series<'_>,
-        sets: &HashMap<String, SetContents>,
+        contents: &HashMap<String, Contents>,
     ) -> Vec<String> {
         let backups = series.newest_first(names);
         let mut kept = self.counted(&backups);
@@ -163,7 +174,10 @@ impl Retention {
         let mut complete = backups.clone();
         complete.retain(|(_, name)| !name.ends_with(INCOMPLETE));
         kept.extend(self.counted(&complete));
-        kept.extend(self.last_copies(&backups, sets));
+        kept.extend(self.last_copies(&backups, contents));
+
+        kept.extend(self.fuller_copies(&backups, contents));
+        kept.extend(last_copies_of_dropped(&backups, contents).into_values());
 
         let expired = backups.iter().filter(|(_, name)| !kept.contains(name));
         expired.map(|(_, name)| (*name).clone()).collect()
@@ -185,6 +199,28 @@ impl Retention {
         kept
     }
 
+    /// The backups that the counts would keep if the emptier copies of a database did not exist.
+    /// Otherwise seven nights after an accident, `daily=7` would leave seven empty files.
+    fn fuller_copies<'a>(
+        &self,
+        backups: &[Dated<'a>],
+        contents: &HashMap<String, Contents>,
+    ) -> Vec<&'a String> {
+        let Some(newest) = backups.first().and_then(|it| contents.get(it.1)) else {
+            return Vec::new();
+        };
+
+        let mut kept = Vec::new();
+        for database in newest.saved.keys() {
+            for least in [Fullness::NoRows, Fullness::Rows] {
+                let mut fuller = backups.to_vec();
+                fuller.retain(|(_, name)| fullness_in(contents, name, database) >= Some(least));
+                kept.extend(self.counted(&fuller));
+            }
+        }
+        kept
+    }
+
     /// The last set that has a database before its damage, and the last set that names the damage.
     /// The second one is the only record of why the first one stays, and since when.
     ///
@@ -193,7 +229,7 @@ impl Retention {
     fn last_copies<'a>(
         &self,
         backups: &[Dated<'a>],
-        sets: &HashMap<String, SetContents>,
+        sets: &HashMap<String, Contents>,
     ) -> Vec<&'a String> {
         let damaged_in = |name: &String| sets.get(name).map_or(&[][..], |set| &set.damaged[..]);
 
@@ -208,7 +244,7 @@ impl Retention {
                     continue;
                 }
 
-                let has_it = |set: &SetContents| set.saved.contains(database);
+                let has_it = |set: &Contents| set.saved.contains_key(database);
                 if let Some(&(_, copy)) =
                     earlier.iter().find(|it| sets.get(it.1).is_some_and(has_it))
                 {
@@ -226,6 +262,41 @@ impl Retention {
             periods.len() > *count
         })
     }
+}
+
+/// The last good set of each database that the newest set lacks. No later backup replaces it, and
+/// nothing tells whether the drop was intended. So only the user removes it.
+pub(crate) fn last_copies_of_dropped<'a, 'c>(
+    backups: &[Dated<'a>],
+    contents: &'c HashMap<String, Contents>,
+) -> BTreeMap<&'c String, &'a String> {
+    let Some(newest) = backups.first().and_then(|it| contents.get(it.1)) else {
+        return BTreeMap::new();
+    };
+    let mut dropped: BTreeSet<&String> = contents.values().flat_map(|it| it.saved.keys()).collect();
+    dropped.retain(|it| !newest.saved.contains_key(*it));
+
+    let mut last_copies = BTreeMap::new();
+    for database in dropped {
+        // Of several that are equally full, `max_by_key` returns the last one.
+        let fullness = |name: &&String| fullness_in(contents, name, database);
+        let oldest_first = backups.iter().rev().map(|(_, name)| *name);
+        if let Some(name) = oldest_first.max_by_key(fullness)
+            && fullness(&name) > Some(Fullness::NoTables)
+        {
+            last_copies.insert(database, name);
+        }
+    }
+    last_copies
+}
+
+/// `None` if the backup lacks the database.
+fn fullness_in(
+    contents: &HashMap<String, Contents>,
+    backup: &str,
+    database: &str,
+) -> Option<Fullness> {
+    contents.get(backup)?.saved.get(database).copied()
 }
 
 #[cfg(test)]
@@ -262,18 +333,26 @@ mod tests {
     }
 
     /// Makes a backup each hour. Each is given as the letters of its saved and its damaged
-    /// databases. Returns the hours of those that remain.
+    /// databases. A capital letter is a copy without rows. Returns the hours of those that remain.
     fn remaining(rules: &str, backups: &[(&str, &str)]) -> Vec<u8> {
         let rules: Retention = rules.parse().unwrap();
         let letters = |text: &str| text.chars().map(String::from).collect();
+        let copy = |letter: char| {
+            let fullness = if letter.is_lowercase() {
+                Fullness::Rows
+            } else {
+                Fullness::NoRows
+            };
+            (letter.to_lowercase().to_string(), fullness)
+        };
         let mut sets = HashMap::new();
         for (hour, &(saved, damaged)) in (0..).zip(backups) {
             let time = datetime!(2024-03-01 00:00 UTC) + Duration::hours(hour);
             let end = if damaged.is_empty() { "" } else { INCOMPLETE };
-            let (saved, damaged) = (letters(saved), letters(damaged));
+            let (saved, damaged) = (saved.chars().map(copy).collect(), letters(damaged));
             sets.insert(
                 Series::All.name(time, false) + end,
-                SetContents { saved, damaged },
+                Contents { saved, damaged },
             );
 
             let names: Vec<String> = sets.keys().cloned().collect();
@@ -302,7 +381,24 @@ mod tests {
         assert_eq!(remaining("last=2", &backups), [0, 1, 3, 4, 5]);
         assert_eq!(remaining("daily=7", &backups), [0, 1, 3, 5]);
 
+        // Only b has not come back.
         backups.push(("ac", ""));
-        assert_eq!(remaining("last=2", &backups), [5, 6]);
+        assert_eq!(remaining("last=2", &backups), [0, 5, 6]);
+    }
+
+    #[test]
+    fn empty_copies_do_not_count_against_good_ones() {
+        let mut backups = [[("ab", ""); 3], [("aB", ""); 3]].concat();
+        assert_eq!(remaining("last=2", &backups), [1, 2, 4, 5]);
+
+        backups.extend([("ab", ""); 2]);
+        assert_eq!(remaining("last=2", &backups), [6, 7]);
+    }
+
+    #[test]
+    fn last_good_copy_of_a_dropped_database_stays() {
+        let mut backups = vec![("ab", ""), ("ab", ""), ("aB", "")];
+        backups.extend([("a", ""); 4]);
+        assert_eq!(remaining("last=2", &backups), [1, 5, 6]);
     }
 }

@@ -10,13 +10,14 @@ use dqlite_client::Config;
 use serde_json::json;
 use time::OffsetDateTime;
 
+use super::content::fullness_of;
 use super::last_backup;
-use super::retention::{Retention, Series};
+use super::retention::{Contents, Retention, Series, last_copies_of_dropped};
 use super::set::{self, BackupSet, Written};
 use crate::backup::{self, Backup, BackupOptions};
 use crate::cli::databases::is_missing;
 use crate::cli::exit_status::ExitStatus;
-use crate::cli::failure::{Failure, Result};
+use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, counted, size};
 use crate::cli::report::Report;
 use crate::file::partial;
@@ -182,28 +183,51 @@ fn remove_expired(
     let is_damaged = |name: &str| damaged.iter().any(|(other, _)| other == name);
     let names = partial::names_in(directory)?;
 
-    let mut sets = HashMap::new();
-    if matches!(series, Series::All) {
-        for (_, name) in series.newest_first(&names) {
-            if let Ok(set) = BackupSet::open(&directory.join(name)) {
-                sets.insert(name.clone(), set.contents());
-            }
+    // A backup that cannot be read may be good or empty. So it neither counts nor is removed.
+    let mut contents = HashMap::new();
+    for (_, name) in series.newest_first(&names) {
+        match contents_of(&directory.join(name), series) {
+            Ok(found) => drop(contents.insert(name.clone(), found)),
+            Err(error) => progress.note(&format!("not removed: {}", error.message)),
         }
     }
+    let names: Vec<String> = contents.keys().cloned().collect();
 
-    for name in rules.expired(&names, series, &sets) {
+    for name in rules.expired(&names, series, &contents) {
         let path = directory.join(name);
         match series {
             _ if path == new => {}
             Series::Of(_) => backup::remove(&path)?,
-            Series::All => match BackupSet::open(&path) {
-                Ok(set) if set.names().into_iter().any(is_damaged) => {}
-                Ok(set) => set.remove()?,
-                Err(error) => progress.note(&format!("not removed: {}", error.message)),
-            },
+            Series::All => {
+                let set = BackupSet::open(&path)?;
+                if !set.names().into_iter().any(is_damaged) {
+                    set.remove()?;
+                }
+            }
+        }
+    }
+
+    for (database, name) in last_copies_of_dropped(&series.newest_first(&names), &contents) {
+        if !is_damaged(database) {
+            progress.note(&format!(
+                "{name} has the last backup of the dropped database {database}, and stays until \
+                 you remove it"
+            ));
         }
     }
     Ok(())
+}
+
+fn contents_of(path: &Path, series: Series<'_>) -> Result<Contents> {
+    let Series::Of(database) = series else {
+        return BackupSet::open(path)?.contents();
+    };
+
+    let fullness = fullness_of(path).context(path.display())?;
+    Ok(Contents {
+        saved: [(database.to_owned(), fullness)].into(),
+        damaged: Vec::new(),
+    })
 }
 
 fn report_set(set: &Written, time: Duration) -> Report {

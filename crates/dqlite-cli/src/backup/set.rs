@@ -2,7 +2,7 @@
 //!
 //! Only the manifest has the names of the databases. They are arbitrary text, and never paths.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,8 @@ use dqlite_client::blocking::Admin;
 use dqlite_client::{Config, Error, FailureKind};
 use serde::{Deserialize, Serialize};
 
-use super::retention::{INCOMPLETE, Series, SetContents, name_part};
+use super::content::fullness_of;
+use super::retention::{Contents, Fullness, INCOMPLETE, Series, name_part};
 use crate::backup::{self, Backup, BackupOptions, From};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Context as _, Failure, Result};
@@ -49,6 +50,9 @@ struct Entry {
     name: String,
     file: String,
     sha256: String,
+    /// Saves retention a look into each file of each set. Sets of earlier versions lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    fullness: Option<Fullness>,
 }
 
 /// Copies every database into a new directory, which appears when all are on the disk. If it
@@ -94,6 +98,7 @@ pub(crate) fn write(
             name: name.clone(),
             file,
             sha256: backup.sha256.clone(),
+            fullness: fullness_of(&backup.path).ok(),
         });
         backups.push((name, backup));
     }
@@ -259,11 +264,24 @@ impl BackupSet {
         None
     }
 
-    pub(crate) fn contents(&self) -> SetContents {
-        SetContents {
-            saved: self.names().into_iter().map(str::to_owned).collect(),
-            damaged: self.manifest.damaged.clone(),
+    pub(crate) fn contents(&self) -> Result<Contents> {
+        let mut saved = BTreeMap::new();
+        for entry in &self.manifest.databases {
+            // A user may have taken the file away, or a removal of the set was interrupted.
+            let path = self.directory.join(&entry.file);
+            if !path.try_exists().context(path.display())? {
+                continue;
+            }
+
+            let fullness = match entry.fullness {
+                Some(fullness) => fullness,
+                None => fullness_of(&path).context(path.display())?,
+            };
+            saved.insert(entry.name.clone(), fullness);
         }
+
+        let damaged = self.manifest.damaged.clone();
+        Ok(Contents { saved, damaged })
     }
 
     /// Removes the files of the set, and its directory unless that has others.

@@ -103,7 +103,8 @@ impl Source {
     }
 }
 
-fn decompressed(path: &Path, progress: &mut Progress) -> Result<Database> {
+/// Opens a temporary copy of a compressed database.
+pub(crate) fn decompressed(path: &Path, progress: &mut Progress) -> Result<Database> {
     let directory = PartialDirectory::temporary()?;
     let copy = directory.path().join("database");
     progress.begin("decompressing", Unit::Bytes, 0);
