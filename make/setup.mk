@@ -16,6 +16,7 @@ test-tools: $(BIN)/.test-tools
 	  $(STAGE) "Debian packages" $(APT_INSTALL) sqlite3 chromium chromium-driver iproute2 curl strace xz-utils gpg gpg-agent
 	$(PYTHON) -c 'import ensurepip' 2>/dev/null || $(STAGE) python3-venv $(APT_INSTALL) python3-venv
 	command -v promtool >/dev/null || $(MAKE) $(BIN)/promtool
+	$(MAKE) $(BIN)/sqlite3-recover
 
 # Debian 12 has it in the package of the server, whose installation would start a service.
 $(BIN)/promtool: | $(BIN)/.tools
@@ -23,6 +24,10 @@ $(BIN)/promtool: | $(BIN)/.tools
 	$(STAGE) promtool bash -c "cd $$folder && { apt-get download promtool || apt-get download prometheus; }"; \
 	dpkg-deb --extract "$$folder"/*.deb "$$folder/files"; \
 	install -m 755 "$$folder/files/usr/bin/promtool" $@
+
+# The tests of `backup --salvage` run `.recover`.
+$(BIN)/sqlite3-recover: | $(BIN)/.tools
+	$(STAGE) "sqlite3 of Debian 13" tools/install-sqlite3-recover $@
 
 .PHONY: lint-tools
 lint-tools: $(BIN)/.lint-tools

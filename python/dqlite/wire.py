@@ -38,7 +38,7 @@ Requests and their fields (those with a value may be left out)::
     WAIT        index=0, timeout_ms=0           END_SESSION id, kill=0
     SESSIONS    -                               STATEMENTS  -
     REVOKE      name, undo=0
-    ARCHIVE     place
+    ARCHIVE     place                           SALVAGE     name
     PIPELINE    endpoint=0, database, token="", peer="", body
 
 Replies and their fields::

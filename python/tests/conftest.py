@@ -32,6 +32,7 @@ INSTALL_COMMANDS = {
     "chromedriver": "sudo apt-get install chromium chromium-driver",
     "ip": "sudo apt-get install iproute2",
     "promtool": "make .venv/bin/promtool",
+    "sqlite3-recover": "make .venv/bin/sqlite3-recover",
     "xz": "sudo apt-get install xz-utils",
 }
 """For the programs whose package has another name."""

@@ -5,6 +5,7 @@ mod content;
 mod freshness;
 mod last_backup;
 pub(crate) mod retention;
+pub(crate) mod salvage;
 pub(crate) mod schedule;
 pub(crate) mod set;
 
@@ -102,7 +103,8 @@ pub(crate) fn run(
 ) -> Result<Backup> {
     output::check_database(path, options.overwrites)?;
     let directory = PartialDirectory::beside(path)?;
-    let copy = fetch_fresh(config, &directory, path, options, progress)?;
+    let copy = fetch_fresh(config, &directory, path, options, progress)
+        .map_err(|failure| salvage::with_advice(failure, config, &options.from))?;
     let finished = directory.path().join("finished");
     let sha256 = check_and_store(&copy, &finished, path, options, progress)?;
     let unwritten = |error| Failure::unwritten(path, &error);

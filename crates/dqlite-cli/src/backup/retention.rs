@@ -108,9 +108,14 @@ impl Series<'_> {
         format!("{}-{stamp}{}", self.start(), self.end(is_compressed))
     }
 
+    /// Returns true for the name of a backup of this series.
+    pub(crate) fn has(self, name: &str) -> bool {
+        self.time_of(name).is_some()
+    }
+
     /// The name of the latest backup.
     pub(crate) fn newest(self, names: &[String]) -> Option<&String> {
-        let backups = names.iter().filter(|name| self.time_of(name).is_some());
+        let backups = names.iter().filter(|name| self.has(name));
         backups.max_by_key(|name| self.time_of(name))
     }
 

@@ -7,12 +7,13 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use dqlite_client::Config;
 use dqlite_client::blocking::Admin;
-use dqlite_client::{Config, Error, FailureKind};
 use serde::{Deserialize, Serialize};
 
 use super::content::fullness_of;
 use super::retention::{Contents, Fullness, INCOMPLETE, Series, name_part};
+use super::salvage::is_lost_page;
 use crate::backup::{self, Backup, BackupOptions, From};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Context as _, Failure, Result};
@@ -142,9 +143,7 @@ pub(crate) fn not_saved(damaged: &[(String, Failure)]) -> Failure {
 
 /// Returns true if a node cannot read a database, or if the copy has failed its check.
 pub(crate) fn is_damage(failure: &Failure) -> bool {
-    let kind = failure.client_error.as_ref().and_then(Error::failure_kind);
-    failure.status == ExitStatus::Damaged
-        || matches!(kind, Some(FailureKind::Corrupt | FailureKind::Storage))
+    failure.status == ExitStatus::Damaged || is_lost_page(failure)
 }
 
 /// The databases that have pages. Fails if there is none, so that no empty set replaces older ones.

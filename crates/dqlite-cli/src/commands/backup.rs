@@ -1,17 +1,20 @@
 //! `dqlite backup`.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use dqlite_client::Address;
+use dqlite_client::{Address, Config};
 
 use super::transfer::Common;
 use crate::backup::retention::Retention;
+use crate::backup::salvage::{self, Outcome};
 use crate::backup::schedule::Schedule;
 use crate::backup::{BackupOptions, From};
 use crate::cli::duration_flags::duration;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::Result;
+use crate::cli::progress::Progress;
+use crate::cli::report::Report;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -57,6 +60,10 @@ pub(crate) struct BackupCommand {
     /// Remove older backups from the directory: last=N, hourly=N, daily=N, weekly=N, monthly=N.
     #[arg(long, value_name = "RULES")]
     keep: Option<Retention>,
+    /// If pages are lost, write zeros in their place, name them, and exit with status 2. `.recover`
+    /// of sqlite3 then saves the other rows. The output is a new file.
+    #[arg(long, conflicts_with_all = ["all", "every", "keep", "force", "compress", "fresh"])]
+    salvage: bool,
 }
 
 impl BackupCommand {
@@ -78,6 +85,10 @@ impl BackupCommand {
                 keeps_corrupt: true,
                 patience: self.common.patience,
             };
+            if self.salvage {
+                return self.salvage(config, &options, progress);
+            }
+
             let schedule = Schedule {
                 output: &self.output,
                 all: self.all,
@@ -87,6 +98,24 @@ impl BackupCommand {
             };
             schedule.run(config, progress, |report| self.common.print(report))
         })
+    }
+
+    fn salvage(
+        &self,
+        config: &Config,
+        options: &BackupOptions,
+        progress: &mut Progress,
+    ) -> Result<Report> {
+        let begun = Instant::now();
+        match salvage::run(config, &self.output, options, progress)? {
+            Outcome::Whole(backup) => Ok(backup.report(begun.elapsed())),
+            Outcome::Partial(report, failure) => {
+                // The command fails, but the user must also learn what it has saved.
+                progress.clear();
+                self.common.print(&report)?;
+                Err(failure)
+            }
+        }
     }
 }
 

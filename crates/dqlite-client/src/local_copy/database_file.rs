@@ -8,6 +8,9 @@ use super::{TemporaryFile, wal};
 use crate::admin::Piece;
 use crate::platform::{self, FileExt as _};
 
+/// The size of the pages of our nodes.
+pub(super) const PAGE_BYTES: usize = 4096;
+
 const MAGIC: &[u8] = b"SQLite format 3\0";
 const HEADER_BYTES: usize = 100;
 /// The offset of the two version bytes in the header: 2 with a write-ahead log, 1 without.
@@ -96,6 +99,28 @@ impl DatabaseFileWriter {
         file.write_all_at(&WITHOUT_LOG, VERSIONS_AT)?;
         Ok(Some((path, bytes)))
     }
+}
+
+/// The first page of a file with so many pages, and with an empty `sqlite_schema`.
+#[expect(clippy::big_endian_bytes, reason = "SQLite's file format")]
+pub(super) fn first_page_without_schema(pages: u32) -> Vec<u8> {
+    let mut page = MAGIC.to_vec();
+    // The page size, the two versions, no reserved bytes, and three fixed fractions.
+    page.extend([0x10, 0, 1, 1, 0, 64, 32, 32]);
+    // The change counter, the size, no free pages, the schema's version and its format.
+    for field in [0, pages, 0, 0, 0, 4] {
+        page.extend(field.to_be_bytes());
+    }
+    // No cache size, no auto-vacuum, and UTF-8.
+    for field in [0_u32, 0, 1] {
+        page.extend(field.to_be_bytes());
+    }
+    page.resize(HEADER_BYTES, 0);
+
+    // The leaf of a table, without cells.
+    page.extend([0x0d, 0, 0, 0, 0, 0x10, 0, 0]);
+    page.resize(PAGE_BYTES, 0);
+    page
 }
 
 /// Checks the header and the size of the file.

@@ -41,6 +41,8 @@ mod acknowledged;
 pub mod blocking;
 mod database_file;
 mod fetch;
+#[doc(hidden)]
+pub mod salvage;
 #[cfg(feature = "tokio")]
 pub mod tokio;
 mod wal;

@@ -109,6 +109,7 @@ impl<'a> Client<'a> {
     fn list_copying(&self, request: &AnyRequest<'_>) -> bool {
         let (database, work) = match *request {
             AnyRequest::Dump { name } => (name, "DUMP"),
+            AnyRequest::Salvage { name } => (name, "SALVAGE"),
             AnyRequest::CopyDatabase { source, .. } => (source, "COPY_DATABASE"),
             AnyRequest::Restore { name, .. } => (name, "RESTORE"),
             AnyRequest::Capture { .. } | AnyRequest::Pages { .. } => (ALL_DATABASES, "CAPTURE"),
@@ -160,6 +161,9 @@ impl<'a> Client<'a> {
                     name,
                     self.shared.sessions.max_reply_bytes,
                 );
+            }
+            (AnyRequest::Salvage { name }, Some(replica)) => {
+                return dump::salvage(&self.channel, &replica, name);
             }
             (AnyRequest::Databases, Some(replica)) => databases::list(&replica, &self.permission),
             (

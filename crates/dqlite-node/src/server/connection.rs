@@ -140,7 +140,11 @@ impl Client<'_> {
                 self.check_not_revoked()?;
             }
             match request.kind() {
-                RequestKind::OPEN | RequestKind::DUMP if !place.become_client() => self.turn_away(),
+                RequestKind::OPEN | RequestKind::DUMP | RequestKind::SALVAGE
+                    if !place.become_client() =>
+                {
+                    self.turn_away()
+                }
                 RequestKind::OPEN => self.open(request)?,
                 RequestKind::PIPELINE => self.answer_relay(place, request)?,
                 RequestKind::CLIENT if request.body == SIZED_TEXT_CLIENT.to_le_bytes() => {

@@ -1,9 +1,10 @@
-//! Answers DUMP: sends one committed state of a database, without a copy of it in memory.
+//! Answers DUMP and SALVAGE: sends one committed state of a database, without a copy in memory.
 
 use std::io;
+use std::sync::Arc;
 
 use dqlite_proto::encoding::{WORD, put_text, put_u64};
-use dqlite_proto::{Code, Failure, Header, ResponseKind};
+use dqlite_proto::{Code, Columns, Failure, Header, Response, ResponseKind, RowsFrame, ValueRef};
 use dqlite_raft::State;
 use dqlite_store::in_database;
 
@@ -24,28 +25,69 @@ pub(super) fn send(
     name: &str,
     max_bytes: usize,
 ) -> Result<(), Closed> {
-    // A new leader names itself before it has applied the last writes of its predecessor.
-    if replica.raft.status().state == State::Elected
-        && let Err(why) = wait_until_leading(replica)
-    {
-        channel.refuse(RefusalReason::Dump, why);
-        return Ok(());
-    }
-    let state = replica.store.state(name);
-    let Some(state) = state.filter(|_| name != INTERNAL_DATABASE) else {
-        channel.refuse(RefusalReason::Dump, not_found());
-        return Ok(());
+    let state = match state_of(replica, name) {
+        Ok(state) => state,
+        Err(why) => {
+            channel.refuse(RefusalReason::Dump, why);
+            return Ok(());
+        }
     };
     if let Some(reason) = known_damage(replica, name, &state) {
         let (reason, address) = (in_database(name.as_bytes(), &reason), &replica.own.address);
         let text = format!(
             "{reason}, on {address}; the node repairs it if another member has it, so try again, \
-             or copy another node"
+             copy another node, or save the other rows with `dqlite backup --salvage`"
         );
         channel.refuse(RefusalReason::Dump, failure(Code::CORRUPT, text));
         return Ok(());
     }
     send_files(channel, replica, name, &state, max_bytes)
+}
+
+/// Sends each page in a message of its own. So a database of any size fits, and the client learns
+/// of a lost page without the end of the connection.
+pub(super) fn salvage(channel: &Channel, replica: &Replica, name: &str) -> Result<(), Closed> {
+    let state = match state_of(replica, name) {
+        Ok(state) => state,
+        Err(why) => {
+            channel.refuse(RefusalReason::Dump, why);
+            return Ok(());
+        }
+    };
+
+    let columns = Arc::new(Columns::new(&["pages", "page"]));
+    let mut message = Vec::new();
+    for (number, page) in (1..).zip(state.pages()) {
+        let page = page.map_err(|reason| reason.to_string());
+        let content = match &page {
+            Ok(page) => ValueRef::Blob(page.as_slice()),
+            Err(reason) => ValueRef::Text(reason.as_bytes()),
+        };
+        let row = vec![ValueRef::Integer(state.page_count().into()), content];
+        let frame = RowsFrame::build(Arc::clone(&columns), &[row], number == state.page_count());
+
+        message.clear();
+        Response::Rows(frame).encode(&mut message);
+        channel.send(&message)?;
+
+        // Each read of a bad sector can take seconds, and the client limits the silence.
+        if page.is_err() {
+            channel.flush()?;
+        }
+    }
+    Ok(())
+}
+
+fn state_of(replica: &Replica, name: &str) -> Result<dqlite_store::State, Failure> {
+    // A new leader names itself before it has applied the last writes of its predecessor.
+    if replica.raft.status().state == State::Elected {
+        wait_until_leading(replica)?;
+    }
+
+    let state = replica.store.state(name);
+    state
+        .filter(|_| name != INTERNAL_DATABASE)
+        .ok_or_else(not_found)
 }
 
 fn known_damage(replica: &Replica, name: &str, state: &dqlite_store::State) -> Option<io::Error> {

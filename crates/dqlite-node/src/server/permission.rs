@@ -75,7 +75,9 @@ impl Permission {
     /// Judges the databases that a request names.
     pub(super) fn check_databases(&self, request: &AnyRequest<'_>) -> Result<(), Failure> {
         match *request {
-            AnyRequest::Dump { name } | AnyRequest::BackedUp { name } => self.check_read(name),
+            AnyRequest::Dump { name }
+            | AnyRequest::Salvage { name }
+            | AnyRequest::BackedUp { name } => self.check_read(name),
             AnyRequest::DropDatabase { name } | AnyRequest::Restore { name, .. } => {
                 self.check_write(name)
             }
@@ -125,6 +127,7 @@ const fn class(kind: RequestKind) -> Option<Class> {
         | Kind::DEFINE
         | Kind::RETURN => Class::Session,
         Kind::DUMP
+        | Kind::SALVAGE
         | Kind::BACKED_UP
         | Kind::DATABASES
         | Kind::DROP_DATABASE
@@ -207,7 +210,7 @@ mod tests {
             refused(&unlimited(Level::Statements)),
             format!(
                 "ADD ASSIGN REMOVE DUMP TRANSFER WEIGHT BACKED_UP DROP_DATABASE COPY_DATABASE \
-                 RESTORE DATABASES CAPTURE PAGES {sessions} ARCHIVE PIPELINE"
+                 RESTORE DATABASES CAPTURE PAGES {sessions} ARCHIVE PIPELINE SALVAGE"
             )
         );
     }
@@ -229,6 +232,8 @@ mod tests {
         for (request, by_reader, by_writer) in [
             (AnyRequest::Dump { name: "a" }, true, true),
             (AnyRequest::Dump { name: "A" }, false, false),
+            (AnyRequest::Salvage { name: "a" }, true, true),
+            (AnyRequest::Salvage { name: "c" }, false, false),
             (AnyRequest::BackedUp { name: "c" }, false, false),
             (AnyRequest::DropDatabase { name: "a" }, false, true),
             (AnyRequest::DropDatabase { name: "c" }, false, false),

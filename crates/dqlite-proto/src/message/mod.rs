@@ -279,6 +279,10 @@ requests! {
             /// One blob.
             body: ParamsRef<'a>,
         }
+        /// Requests one committed state of a database that may have lost pages. The reply has a row
+        /// for each page, in order: the number of pages, and the page as a blob. For a page that
+        /// the node cannot read, the row has the reason as a text.
+        40 SALVAGE Salvage -> ROWS, Read { /** Name of the database. */ name: &'a str, }
     }
     also {
         /// The short form of ASSIGN that means voter.

@@ -49,12 +49,17 @@ const ESTABLISHED: &str = "add assign backup bail changes cluster columns connec
     quit read remove restore schema show status tables timer use watch weight width";
 
 /// The commands of `sqlite3` that do not exist here, by reason.
-const REFUSED: [(&str, &str); 4] = [
+const REFUSED: [(&str, &str); 5] = [
     ("the shell runs no programs", "excel shell system www"),
     ("only the node option `extensions` loads one", "load"),
     (
         "it needs the database file; make one with .backup",
-        "archive clone dbinfo dbtotxt expert imposter intck lint recover selftest session sha3sum",
+        "archive clone dbinfo dbtotxt expert imposter intck lint selftest session sha3sum",
+    ),
+    (
+        "it needs the database file. Make one with `.backup salvaged.db --salvage`, and then run \
+         `sqlite3 salvaged.db .recover | sqlite3 recovered.db`",
+        "recover",
     ),
     (
         "SQLite runs on the node",
