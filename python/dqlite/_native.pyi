@@ -778,7 +778,10 @@ class Node:
     def set(self, options: str, timeout: float) -> None: ...
     def events(self) -> NodeEvents: ...
     def log_lines(self) -> LogLines:
-        """Return the lines of the log from now on; all lines if called before `start`."""
+        """Return the lines of the log from now on; all lines if called before `start`.
+
+        An earlier reader gets no further lines.
+        """
     def after_fork(self) -> None: ...
     @property
     def id(self) -> int: ...
@@ -809,10 +812,12 @@ class Node:
 
 @final
 class LogLines:
-    """The lines of a node's log. Of more than 1024 unread events the newest are lost."""
+    """The lines of a node's log. Of more than 1024 unread lines the newest are lost."""
 
     def next(self, timeout: float) -> tuple[str, str] | None:
         """Level and text of the next line, or None after the timeout; at the end EOFError."""
+    def take_missed(self) -> int:
+        """Return how many lines were lost since the last call."""
 
 @final
 class NodeEvents:

@@ -2,9 +2,9 @@
 
 use std::collections::HashMap;
 use std::io::{PipeWriter, Write as _};
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use dqlite_client::{NodeInfo, Role};
@@ -118,6 +118,14 @@ pub(crate) enum StartProgress {
     Ready,
 }
 
+/// The reader of the log, who is told how many lines it has missed.
+#[derive(Debug)]
+struct LogSubscriber {
+    lines: SyncSender<String>,
+    /// This is no message in the queue: it would take each place that a slow reader frees.
+    missed: Arc<AtomicU64>,
+}
+
 /// The last known state of a node, with the requests and subscribers of the application.
 #[derive(Debug)]
 pub(crate) struct NodeSnapshot {
@@ -149,6 +157,7 @@ pub(crate) struct NodeSnapshot {
     pub(crate) replies: HashMap<u32, Option<Answer>>,
     last_request: u32,
     subscribers: Vec<SyncSender<Event>>,
+    log_subscriber: Option<LogSubscriber>,
     wake: Option<PipeWriter>,
 }
 
@@ -190,6 +199,7 @@ impl SharedState {
             replies: HashMap::new(),
             last_request: 0,
             subscribers: Vec::new(),
+            log_subscriber: None,
             wake: None,
         };
         Self {
@@ -284,6 +294,17 @@ impl SharedState {
         let (sender, receiver) = sync_channel(MAX_EVENTS);
         self.lock().subscribers.push(sender);
         receiver
+    }
+
+    /// Replaces the reader of the log. Returns its queue, and the count of the lines it misses.
+    pub(crate) fn subscribe_to_log(&self) -> (Receiver<String>, Arc<AtomicU64>) {
+        let (lines, receiver) = sync_channel(MAX_EVENTS);
+        let missed = Arc::new(AtomicU64::new(0));
+        self.lock().log_subscriber = Some(LogSubscriber {
+            lines,
+            missed: Arc::clone(&missed),
+        });
+        (receiver, missed)
     }
 
     /// Replaces the file descriptors that a forked process must close.
@@ -489,5 +510,11 @@ impl NodeSnapshot {
             let sent = subscriber.try_send(event.clone());
             !matches!(sent, Err(TrySendError::Disconnected(_)))
         });
+
+        if let (Event::Log(line), Some(subscriber)) = (event, &self.log_subscriber)
+            && let Err(TrySendError::Full(_)) = subscriber.lines.try_send(line.clone())
+        {
+            subscriber.missed.fetch_add(1, Ordering::Relaxed);
+        }
     }
 }

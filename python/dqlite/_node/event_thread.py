@@ -6,7 +6,7 @@ import json
 import logging
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from dqlite import _native
@@ -14,6 +14,8 @@ from dqlite import _native
 _WAIT_S: Final = 0.5
 _LOG_WAIT_S: Final = 0.05
 """Shorter, as `Node.stop` waits for the end of the thread."""
+_REPORT_INTERVAL_S: Final = 1.0
+"""The shortest time between two warnings about missed lines."""
 
 _ENDS: Final = frozenset({"stopped", "failed", "removed"})
 _LEVELS: Final = {"error": 40, "warn": 30, "info": 20, "debug": 10, "trace": 5}
@@ -39,11 +41,22 @@ class _Delivery(threading.Thread):
 
 
 def end_all_threads(timeout: float) -> None:
-    """End the threads of all nodes. Together they get `timeout` seconds."""
+    """End the threads of all nodes. Together they get `timeout` seconds.
+
+    Those of the logs get as much again, to report the lines that they could not deliver.
+    """
     threads = [thread for thread in threading.enumerate() if isinstance(thread, _Delivery)]
     for thread in threads:
         thread.is_over.set()
+    _wait_for(threads, timeout)
 
+    logs = [thread for thread in threads if isinstance(thread, LogThread)]
+    for log in logs:
+        log.is_late = True
+    _wait_for(logs, timeout)
+
+
+def _wait_for(threads: Sequence[_Delivery], timeout: float) -> None:
     deadline = time.monotonic() + timeout
     for thread in threads:
         # The list includes threads that are still starting, and these cannot be joined.
@@ -87,17 +100,37 @@ class LogThread(_Delivery):
         """Start the thread."""
         self._lines = node.log_lines()
         self._address = address
+        self.is_late = False
+        """Whether the program is about to exit. The remaining lines are then only counted."""
         super().__init__("dqlite-log")
 
     def run(self) -> None:
-        """Deliver until the end."""
+        """Deliver until the end, and tell the handlers how many lines they have missed."""
+        skipped, next_report = 0, 0.0
         while True:
             try:
                 line = self._lines.next(_LOG_WAIT_S)
             except EOFError:
-                return
-            if line is not None:
+                break
+            if line is None and self.is_over.is_set():
+                break
+
+            if line is not None and self.is_late:
+                skipped += 1
+            elif line is not None:
                 level, text = line
                 logger.log(_LEVELS[level], "%s: %s", self._address, text)
-            elif self.is_over.is_set():
-                return
+
+            # A warning after each line would take half of a slow handler's time.
+            if time.monotonic() >= next_report and self._report_missed():
+                next_report = time.monotonic() + _REPORT_INTERVAL_S
+
+        self._report_missed(skipped)
+
+    def _report_missed(self, skipped: int = 0) -> bool:
+        """Log a warning if lines were lost since the last one; return whether any were."""
+        missed = self._lines.take_missed() + skipped
+        if missed:
+            text = "%s: missed %d lines of the node's log, because a log handler is too slow"
+            logger.warning(text, self._address, missed)
+        return missed > 0

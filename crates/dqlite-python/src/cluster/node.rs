@@ -1,7 +1,8 @@
 //! The Python class of a supervised node, `dqlite::Node`.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use dqlite::control::{FromNode, Tried};
@@ -115,10 +116,13 @@ impl Node {
         }
     }
 
-    /// Returns the lines of the log from now on; before the start, all lines.
+    /// Returns the lines of the log from now on; before the start, all lines. An earlier reader
+    /// gets no further lines.
     fn log_lines(&self) -> LogLines {
+        let (receiver, missed) = self.node.log_lines();
         LogLines {
-            receiver: Mutex::new(self.node.events()),
+            receiver: Mutex::new(receiver),
+            missed,
         }
     }
 
@@ -208,20 +212,23 @@ impl Node {
 /// The lines of a node's log, for one reader.
 #[pyclass(frozen, module = "dqlite._native")]
 pub(crate) struct LogLines {
-    receiver: Mutex<Receiver<Event>>,
+    receiver: Mutex<Receiver<String>>,
+    missed: Arc<AtomicU64>,
 }
 
 #[pymethods]
 impl LogLines {
     /// Returns level and text of the next line, or None after the timeout.
     fn next(&self, py: Python<'_>, timeout: f64) -> PyResult<Option<(&'static str, String)>> {
-        next_event(py, &self.receiver, timeout, |event| match event {
-            Event::Log(line) => {
-                let line = LogLine::parse(&line);
-                Some((line.level.as_str(), line.text.to_owned()))
-            }
-            _ => None,
+        next_event(py, &self.receiver, timeout, |line| {
+            let line = LogLine::parse(&line);
+            Some((line.level.as_str(), line.text.to_owned()))
         })
+    }
+
+    /// Returns how many lines have found the queue full since the last call.
+    fn take_missed(&self) -> u64 {
+        self.missed.swap(0, Ordering::Relaxed)
     }
 }
 
@@ -249,11 +256,11 @@ impl NodeEvents {
 ///
 /// Raises `EOFError` after the last event of a node that no longer exists. With `None`, the caller
 /// would ask again at once, and use a whole CPU.
-fn next_event<T: Send>(
+fn next_event<E: Send, T: Send>(
     py: Python<'_>,
-    receiver: &Mutex<Receiver<Event>>,
+    receiver: &Mutex<Receiver<E>>,
     timeout: f64,
-    select: impl Fn(Event) -> Option<T> + Send + Sync,
+    select: impl Fn(E) -> Option<T> + Send + Sync,
 ) -> PyResult<Option<T>> {
     let deadline = Instant::now() + duration(timeout);
     detach(py, || {

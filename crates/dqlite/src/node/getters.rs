@@ -2,6 +2,8 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
 
@@ -116,6 +118,16 @@ impl Node {
             Ok(()) => self.shared.subscribe(),
             // A forked process gets no events. The lock may be held by a thread that it lacks.
             Err(_) => mpsc::channel().1,
+        }
+    }
+
+    /// For the Python package: returns the lines of the log from now on, and a count of those that
+    /// found 1024 unread ones. The receiver of an earlier call gets no further lines.
+    #[doc(hidden)]
+    pub fn log_lines(&self) -> (Receiver<String>, Arc<AtomicU64>) {
+        match self.check_owner() {
+            Ok(()) => self.shared.subscribe_to_log(),
+            Err(_) => (mpsc::channel().1, Arc::default()),
         }
     }
 
