@@ -19,6 +19,7 @@ from dqlite import _compat, _native, exceptions
 from dqlite._blocking.executor import BlockingExecutor, finish
 from dqlite._blocking.pooled_connection import Hook, Lender, LendingSettings, PooledConnection
 from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types, options_among
+from dqlite._core import enclosing
 from dqlite._core.companions import Companions
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.lease import LeaseCore
@@ -232,6 +233,8 @@ class ConnectionPool(SharedPool[Lender]):
 
         `timeout` includes the wait for the connection.
         """
+        enclosing.check_pool(self._lender, mode)
+
         started = monotonic()
         with self.acquire(timeout=shorter(timeout, self._acquire_timeout)) as connection:
             timeout = max(timeout - (monotonic() - started), MIN_TIMEOUT_S)

@@ -105,7 +105,7 @@ class Transaction:
 
     def __enter__(self) -> Transaction:
         """Begin the transaction."""
-        self.start()
+        finish(self._block.__aenter__())
         return self
 
     def __exit__(

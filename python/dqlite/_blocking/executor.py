@@ -110,7 +110,8 @@ class BlockingExecutor(Executor):
                 return finish(self.perform(projection, sql, args, timeout, control))
 
         is_watched = self.readonly or self.loggers or self.trace is not None or self.on_success
-        if is_watched or (control and control.manual) or self.options.consistency == "linearizable":
+        is_checked = self.statement_checks or self.options.consistency == "linearizable"
+        if is_watched or is_checked or (control and control.manual):
             return finish(self.perform(projection, sql, args, timeout, control))
         seconds, lock, begun = self.seconds(timeout), self.lock, monotonic()
         deadline = None if seconds is None else begun + seconds

@@ -2,20 +2,29 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from dqlite import _native, exceptions
+from dqlite._connect_options import Options
 from dqlite._core import consistency
 from dqlite._core.recovery import Recovery
 from dqlite._core.waiting import RUN, UNSENT
 
 if TYPE_CHECKING:
+    from dqlite._core.functions import Callee
     from dqlite._core.statement_retry import StatementAttempts
 
 
 class Attempts(Recovery):
     """Runs the attempts of a statement, on new sessions if necessary. The caller has the lock."""
+
+    def __init__(self, options: Options, callee: Callee | None = None) -> None:
+        """Start without a session; nothing is sent."""
+        super().__init__(options, callee)
+        self.statement_checks: list[Callable[[str, float | None], Awaitable[None]]] = []
+        """They get each statement and its deadline once it has a session, and may refuse it."""
 
     async def inspect(self, sql: str, deadline: float | None) -> list[_native.Record] | None:
         """Query the current session once; return None after an error. The caller has the lock."""
@@ -52,6 +61,7 @@ class Attempts(Recovery):
                     if self._has_failed_commit and _native.statement_verb(sql) == "rollback":
                         return self.check_end("ROLLBACK")  # the usual reaction to that failure
                     session = await self.ready(deadline)
+                await self._run_statement_checks(sql, deadline)
                 # A transaction is confirmed once, before its BEGIN.
                 if self.options.consistency == "linearizable" and not session.in_transaction:
                     answer = await self._send_confirmed(session, projection, sql, args, deadline)
@@ -66,6 +76,11 @@ class Attempts(Recovery):
                     attempts = await self._wait_for_retry(error, sql, attempts, begun, deadline)
                 else:
                     sql, args = replaced, ()
+
+    async def _run_statement_checks(self, sql: str, deadline: float | None) -> None:
+        # Another caller of a shared connection may add or remove its check meanwhile.
+        for check in tuple(self.statement_checks):
+            await check(sql, deadline)
 
     async def _resume(
         self,

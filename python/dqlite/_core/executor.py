@@ -23,6 +23,7 @@ from dqlite._connect_options import Options, Timeout, deadline_after
 from dqlite._core.attempts import Attempts
 from dqlite._core.transaction_control import TransactionControl, check_readonly
 from dqlite._core.waiting import RUN, UNSENT
+from dqlite._core.write_lock import LockState, state_after
 from dqlite._query_log import Logger, QueryTimer, shown_text
 
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ class Fate:
         self.state: Literal["ahead", "open", "committed", "lost"] = "ahead"
         self.is_of_block = False
         """Whether a block has begun the transaction, which then has no rows of other callers."""
+        self.lock: LockState = "unknown"
 
 
 class Executor(Attempts):
@@ -96,6 +98,7 @@ class Executor(Attempts):
                     begin = control.implicit_begin(sql, in_transaction=self.in_transaction)
                     if begin is not None:
                         await self._run_implied(begin, deadline)
+                        self._follow_transaction(begin)
                 if self.trace is not None:
                     with self.observing():
                         self.trace(shown_text(sql, args))
@@ -130,12 +133,15 @@ class Executor(Attempts):
                     with self.observing():
                         self.trace(sql)
                 session = await self.ready(deadline)
-                return await self._send_sets(session, projection, sql, sets, deadline)
+                await self._run_statement_checks(sql, deadline)
+                answer = await self._send_sets(session, projection, sql, sets, deadline)
+                self._follow_transaction(sql)
             except exceptions.Error as error:
                 self.note(error, sql)
                 raise
             finally:
                 self.give_turn(turn)
+        return answer
 
     async def wait(self, wait: _native.Wait, *, may_reconnect: bool) -> tuple[bool, str] | None:
         """Send a WAIT. Return whether its event occurred, and a position; None if unsupported.
@@ -280,6 +286,8 @@ class Executor(Attempts):
         fate = self.fate
         if self.in_transaction:
             fate.state = "open"
+            if succeeded is not None:
+                fate.lock = state_after(fate.lock, succeeded)
         elif fate.state == "open":
             verb = None if succeeded is None else _native.statement_verb(succeeded)
             self.fate = Fate()

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, get_args
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout
+from dqlite._core import enclosing
 from dqlite._core.executor import RUN, Executor
 from dqlite._core.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl, begin_statement, check_readonly
@@ -73,6 +74,7 @@ class Block:
         self._block: object | None = None
         self._savepoint: str | None = None
         self._open = False
+        self._enclosing: enclosing.Enclosing | None = None
 
     @property
     def is_savepoint(self) -> bool:
@@ -145,6 +147,10 @@ class Block:
 
     async def __aenter__(self) -> Self:
         """Begin the transaction."""
+        # Only a `with` block encloses its caller: after `start`, any thread or task may commit.
+        # This precedes BEGIN, after which a signal handler's exception would skip `__aexit__`.
+        if not self._open:
+            self._enclosing = enclosing.enter(self._core, self._is_open)
         await self.start()
         return self
 
@@ -174,6 +180,9 @@ class Block:
 
     def _in_transaction(self) -> bool:
         return self._borrower == self._core.borrower and self._core.in_transaction
+
+    def _is_open(self) -> bool:
+        return self._open and self._in_transaction()
 
     def _count_readers(self, more: int) -> None:
         if self._readonly and self._borrower == self._core.borrower:
@@ -206,7 +215,7 @@ class Block:
         try:
             self._check_outside_call()
         except exceptions.Error:
-            if self._open and self._in_transaction():
+            if self._is_open():
                 self._core.mark(broken=True)  # later statements must not join the transaction
             self._leave()
             raise
@@ -218,6 +227,10 @@ class Block:
         block, self._block = self._block, None
         if block is not None:
             self._core.leave_block(block)
+
+        entered, self._enclosing = self._enclosing, None
+        if entered is not None:
+            enclosing.leave(entered)
 
 
 async def is_in_own_transaction(core: Executor) -> bool:

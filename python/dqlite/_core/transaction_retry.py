@@ -14,6 +14,7 @@ from time import monotonic
 from typing import Any, Final, TypeVar, cast
 
 from dqlite import _native, exceptions
+from dqlite._core import enclosing
 from dqlite._core.executor import RUN, Executor
 from dqlite._core.transaction import Block, Mode
 from dqlite._core.transaction_control import SessionMode
@@ -43,6 +44,14 @@ def token_finding(error: Exception) -> str:
     if not isinstance(cause, exceptions.DatabaseError):
         return "other"
     return _native.token_finding(cause.code, cause.raw_message)
+
+
+def is_commit_of_work(error: exceptions.Error, *, is_committing: bool) -> bool:
+    """Return whether the work has raised for an unanswered COMMIT, as on another database.
+
+    The token does not cover that commit, so a retry could repeat it.
+    """
+    return isinstance(error, exceptions.AmbiguousCommitError) and not is_committing
 
 
 class TransactionAttempts:
@@ -141,9 +150,14 @@ async def run_transaction(
     """Run `work` in a transaction until it has taken effect exactly once, or raise."""
     core.check_outside_call()
     result = None
-    with core.limited(attempts.deadline), core.allowing("nothing") as outer:
+    with (
+        core.limited(attempts.deadline),
+        core.allowing("nothing") as outer,
+        enclosing.refusing_own_lock(core),
+    ):
         while True:
             mode, seconds = attempts.mode(mode), attempts.begin_timeout()
+            is_committing = False
             try:
                 async with Block(
                     core,
@@ -156,9 +170,12 @@ async def run_transaction(
                     await attempts.store_token(lambda sql, args: core.perform(RUN, sql, args))
                     with core.allowing(outer):
                         result = await work()
+                    is_committing = True
             except TokenUsed:
                 return attempts.result_of_used_token(result)
             except exceptions.Error as error:
-                await core.sleep(attempts.pause_after(error, error, last=core.was_interrupted()))
+                is_uncovered = is_commit_of_work(error, is_committing=is_committing)
+                is_last = is_uncovered or core.was_interrupted()
+                await core.sleep(attempts.pause_after(error, error, last=is_last))
             else:
                 return result

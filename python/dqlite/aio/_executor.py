@@ -79,7 +79,7 @@ class Executor(executor.Executor):
 
     def settings_changed(self) -> None:
         """Allow the fast path if no state, logger or consistency level needs `perform`."""
-        looks = self.trace is not None or bool(self.loggers)
+        looks = self.trace is not None or bool(self.loggers or self.statement_checks)
         is_limited = self.readonly > 0 or self._deadline is not None
         confirms = self.options.consistency == "linearizable"
         is_unready = self.broken or self._has_failed_commit or self._has_new_busy_timeout

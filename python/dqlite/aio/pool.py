@@ -19,6 +19,7 @@ from typing import Any, Final, TypeVar, cast
 
 from dqlite import _native
 from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types, options_among
+from dqlite._core import enclosing
 from dqlite._core.companions import Companions
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.lease import LeaseCore
@@ -176,6 +177,8 @@ class Pool(SharedPool[ExecutorPool]):
 
         `timeout` includes the wait for the connection.
         """
+        enclosing.check_pool(self._lender, mode)
+
         started = monotonic()
         async with self.acquire(timeout=shorter(timeout, self._acquire_timeout)) as connection:
             timeout = max(timeout - (monotonic() - started), MIN_TIMEOUT_S)

@@ -691,6 +691,11 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
 
         Inside an open transaction, also one that another thread or task has begun, `fn` runs in a
         savepoint, and this call commits nothing.
+
+        If a ``transaction()`` block or ``run_transaction`` of the same thread or task holds the
+        write lock on another connection, this call raises BusyError as soon as it needs that lock.
+        It still waits if the caller runs in another thread or task, and it may wait if a deferred
+        or concurrent transaction takes the lock for something other than a change of rows.
         """
 
         async def work() -> T:

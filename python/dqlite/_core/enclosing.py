@@ -1,0 +1,171 @@
+"""The transactions that enclose the running code, and cannot end before it returns.
+
+A nested `run_transaction` on another connection must not wait for their write lock. Only the same
+thread or task counts. A new task inherits the context, but its creator may not wait for it.
+"""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from dqlite import _native, exceptions
+from dqlite._core import write_lock
+from dqlite._core.executor import Executor
+from dqlite._core.pool_state import PoolState
+
+_SCHEMAS: Final = "PRAGMA database_list"
+
+
+class Enclosing(NamedTuple):
+    """A transaction around the running code."""
+
+    core: Executor
+    is_open: Callable[[], bool]
+    """False once the connection may have another user."""
+    caller: object
+    orm_pool: object
+    """The pool of SQLAlchemy that has lent the connection, or None."""
+
+    @property
+    def has_taken_lock(self) -> bool:
+        """Whether it holds the write lock, whichever tables it has written."""
+        return self.core.address is not None and self.core.fate.lock == "held"
+
+
+_ENCLOSING: Final[ContextVar[tuple[Enclosing, ...]]] = ContextVar("dqlite_enclosing", default=())
+
+
+def enter(core: Executor, is_open: Callable[[], bool], orm_pool: object = None) -> Enclosing:
+    """Note that the transaction of `core` encloses what this thread or task runs next."""
+    entered = Enclosing(core, is_open, _caller(), orm_pool)
+
+    # A block that has failed to begin, or has ended in another context, has left its entry.
+    still_open = [other for other in _ENCLOSING.get() if other.is_open()]
+    _ENCLOSING.set((*still_open, entered))
+    return entered
+
+
+def leave(entered: Enclosing) -> None:
+    """Undo `enter`."""
+    _ENCLOSING.set(tuple(other for other in _ENCLOSING.get() if other is not entered))
+
+
+def transactions() -> list[Enclosing]:
+    """Return the open transactions that wait for the running code."""
+    inherited = _ENCLOSING.get()
+    if not inherited:
+        return []
+
+    caller = _caller()
+    own = [one for one in inherited if one.caller == caller]
+    return [one for one in own if one.is_open() and one.core.in_transaction]
+
+
+def check_pool(pool: PoolState[Any, Any], mode: str) -> None:
+    """Raise if a transaction on another connection of the pool would wait for its own caller.
+
+    This precedes the wait for a connection: all others may be waiting for the caller's lock.
+    """
+    of_pool = [one for one in transactions() if one.core in pool.borrowed]
+    if len({one.core for one in of_pool}) >= pool.limits.max_size:
+        text = (
+            "run_transaction would wait for its own caller, whose transactions have all "
+            f"connections of the pool (max_size={pool.limits.max_size}); call it on the connection "
+            "of the enclosing transaction, where it is a savepoint, or after that transaction"
+        )
+        raise exceptions.PoolTimeoutError(text, outcome="not_sent", retry="no")
+
+    if write_lock.locks_at_begin(mode):
+        for one in of_pool:
+            if one.has_taken_lock:
+                raise lock_error(one)
+
+
+@contextmanager
+def refusing_own_lock(core: Executor) -> Generator[None]:
+    """Return a block in which `core` raises instead of waiting for an enclosing transaction."""
+    others = [one for one in transactions() if one.core is not core]
+    if not others:
+        yield
+        return
+
+    check = partial(_check_statement, core)
+    core.statement_checks.append(check)
+    core.settings_changed()
+    try:
+        yield
+    finally:
+        core.statement_checks.remove(check)
+        core.settings_changed()
+
+
+def lock_error(holder: Enclosing) -> exceptions.BusyError:
+    """Return the error of a call that needs the lock of `holder`. No retry could succeed."""
+    text = (
+        "database is locked: run_transaction would wait for its own caller, whose transaction "
+        f"holds the write lock of {holder.core.options.config.database!r}; do this work with the "
+        "connection or session of the enclosing transaction, or after that transaction"
+    )
+    return exceptions.BusyError(text, outcome="not_sent", retry="no")
+
+
+async def _check_statement(core: Executor, sql: str, deadline: float | None) -> None:
+    """Raise if `sql` would wait for the lock of an enclosing transaction."""
+    before = core.fate.lock
+    after = write_lock.state_after(before, sql)
+    is_first_write = before == "deferred" and after == "deferred_written"
+    commits_writes = before == "concurrent_written" and _native.statement_verb(sql) == "commit"
+    if not (is_first_write or commits_writes or (after == "held" and before != "held")):
+        return
+
+    for other in transactions():
+        if other.core is core or not _is_same_database(core, other.core):
+            continue
+        if not await _holds_lock(other, asker=core):
+            continue
+        if is_first_write and not _has_only_main(await core.inspect(_SCHEMAS, deadline)):
+            return
+        raise lock_error(other)
+
+
+def _is_same_database(one: Executor, other: Executor) -> bool:
+    """Compare the leaders of the sessions, because two targets can name one cluster."""
+    has_same_leader = one.address is not None and one.address == other.address
+    return has_same_leader and one.options.config.database == other.options.config.database
+
+
+async def _holds_lock(transaction: Enclosing, *, asker: Executor) -> bool:
+    core = transaction.core
+    if core.fate.lock != "deferred_written":
+        return transaction.has_taken_lock
+
+    # Synchronous code cannot wait for the answer of an asynchronous connection.
+    if type(core) is not type(asker):
+        return False
+    try:
+        return _has_only_main(await core.perform(core.projections.all, _SCHEMAS, ()))
+    except exceptions.Error:
+        return False  # if the session is lost, its commit says so
+
+
+def _has_only_main(schemas: list[Any] | None) -> bool:
+    """Return whether each write of a session needs the lock. Temporary tables do not."""
+    return schemas is not None and len(schemas) == 1
+
+
+def _caller() -> object:
+    """Return the thread and its running task. This imports no event loop."""
+    for module in ("trio.lowlevel", "asyncio"):
+        current_task = getattr(sys.modules.get(module), "current_task", None)
+        if current_task is not None:
+            try:
+                return threading.get_ident(), current_task()
+            except RuntimeError:
+                continue  # this thread runs no such loop
+    return threading.get_ident(), None
