@@ -16,23 +16,33 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    ExitStack,
+    nullcontext,
+    suppress,
+)
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias, TypeVar, cast
 
-from sqlalchemy import Connection, event, exc
+from sqlalchemy import Connection, Engine, QueuePool, event, exc
 from sqlalchemy.orm import Session, SessionTransaction
 
 from dqlite import exceptions
 from dqlite._blocking.executor import finish
+from dqlite._core import enclosing
 from dqlite._core.transaction_control import SessionMode, begin_statement
-from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts
+from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts, is_commit_of_work
+from dqlite._core.write_lock import locks_at_begin
 from dqlite.sqlalchemy._connection import session_state
 from dqlite.sqlalchemy._errors import commit_error
 from dqlite.sqlalchemy._foreign_keys import fetch
+from dqlite.sqlalchemy._other_binds import Attempt, OtherBind, listen
 from dqlite.sqlalchemy._transactions import begins_at_write
 from dqlite.sqlalchemy._watched_commit import WatchedCommit, watching
-from dqlite.sqlalchemy.base import check_session_mode
+from dqlite.sqlalchemy.base import BaseDialect, check_session_mode
 
 if TYPE_CHECKING:  # it needs greenlet, which SQLAlchemy 2.1 does not install by itself
     from sqlalchemy.ext.asyncio import AsyncSession
@@ -86,7 +96,13 @@ def run_transaction(
     After an AmbiguousCommitError, repeat the call with ``mode="immediate"``.
 
     **Write to one database only.** The mode and the token apply to the session's default bind, and
-    no retry follows its commit. Writes to another bind can repeat, or be lost after that commit.
+    the session commits its binds in any order. If the work has written to another bind, and any
+    bind may have committed, no retry follows. The ``orig`` of the error is then an
+    OutcomeUnknownError: check each database before you repeat the call. A write to another bind is
+    not seen, and can repeat, if it is part of a SELECT or uses the driver's connection.
+
+    A nested call with another session cannot get the write lock of its caller. It raises at once,
+    as `dqlite.Connection.run_transaction` does. Call `work` with the caller's session instead.
 
     With a `sessionmaker`, each attempt has its own session, which is closed afterwards. Set
     ``expire_on_commit=False`` to use returned objects after that. A ``Connection`` to which the
@@ -96,9 +112,9 @@ def run_transaction(
     result: Any = None
     while True:
         try:
-            with _opened(sessions) as session:
+            with _opened(sessions) as session, ExitStack() as attempt:
                 try:
-                    state.begin(session, mode)
+                    state.begin(session, mode, attempt)
                     result = work(session, *args)
                     session.flush()
                     with watching(state.prepare_commit(session)):
@@ -133,9 +149,10 @@ async def run_async_transaction(
     result: Any = None
     while True:
         try:
-            async with _async_opened(sessions) as session:
+            async with AsyncExitStack() as attempt:
+                session = await attempt.enter_async_context(_async_opened(sessions))
                 try:
-                    await session.run_sync(state.begin, mode)
+                    await session.run_sync(state.begin, mode, attempt)
                     result = await work(session, *args)
                     await session.flush()
                     with watching(await session.run_sync(state.prepare_commit)):
@@ -165,13 +182,21 @@ class _Attempts(TransactionAttempts):
     """The connection of the latest attempt."""
     _with_token: SessionTransaction | None = None
     """The transaction that has the token, until it commits."""
+    _other_binds: tuple[OtherBind, ...] = ()
+    """The other connections of the latest attempt."""
 
-    def begin(self, session: Session, mode: SessionMode) -> None:
+    def begin(self, session: Session, mode: SessionMode, attempt: Attempt) -> None:
         """Begin a transaction and store the token in it; TokenUsed if it is stored already."""
         self._is_committing, self._commit, self._committing = False, None, None
+        self._other_binds = ()
         transaction, mode = session.begin(), self.mode(check_session_mode(mode))
+        _check_pool(session, mode)
         connection = session.connection(execution_options={"dqlite_session_mode": mode})
         self._connection = connection
+
+        _enclose_work(connection, attempt)
+        note_bind = partial(self._note_bind, connection.engine, attempt)
+        listen(attempt, session, "after_begin", note_bind)
 
         # In autocommit mode, the token would commit alone, and a retry would repeat statements.
         driver: Any = connection.connection.dbapi_connection
@@ -202,6 +227,21 @@ class _Attempts(TransactionAttempts):
 
         self._is_committing = True
         return self._commit
+
+    def _note_bind(
+        self,
+        default: Engine,
+        attempt: Attempt,
+        _session: Session,
+        transaction: SessionTransaction,
+        connection: Connection,
+    ) -> None:
+        if transaction.nested:
+            return  # the event has come for the enclosing transaction, too
+
+        _enclose_work(connection, attempt)
+        if connection.engine is not default:
+            self._other_binds += (OtherBind(connection, attempt),)
 
     def _is_token_stored(self, driver: Any) -> bool:
         """Try to store the token, and roll back. A query would miss a commit that is in flight."""
@@ -235,15 +275,12 @@ class _Attempts(TransactionAttempts):
         if session.get_transaction() is not self._committing:
             self._committing = None
 
-        # If a handler of the event `commit` fails, SQLAlchemy takes the transaction for ended, and
-        # rolls nothing back. The next attempt could continue it, and find its own token. This must
-        # come first, because the session's rollback returns the connection to the pool.
-        connection = self._connection
-        if self._is_committing and connection is not None and not connection.in_transaction():
-            is_usable = not connection.closed and not connection.invalidated
-            if is_usable:
-                with suppress(exceptions.Error):
-                    connection.dialect.do_rollback(connection.connection)
+        # This must come first, because the session's rollback returns the connections to the pool.
+        if self._is_committing and self._connection is not None:
+            _end_failed_commit(self._connection)
+            for bind in self._other_binds:
+                bind.note_failure()
+                _end_failed_commit(bind.connection)
 
         try:
             session.rollback()
@@ -258,7 +295,7 @@ class _Attempts(TransactionAttempts):
         """
         commit = self._commit
         is_proven = commit is not None and commit.has_succeeded and commit.has_lost_answer
-        return is_proven and self._committing is not None
+        return is_proven and self._committing is not None and not self._has_written_elsewhere()
 
     def pause_or_raise(self, error: exc.DBAPIError | exc.PendingRollbackError) -> float:
         """Return the pause before the next attempt; raise the error if there must be none."""
@@ -269,22 +306,112 @@ class _Attempts(TransactionAttempts):
                 raise error
             error = first
 
-        if not isinstance(error.orig, exceptions.Error):
+        cause = error.orig
+        if not isinstance(cause, exceptions.Error):
             raise error
+        if self._may_be_committed_in_part(cause):
+            _raise_partial_commit(error, cause)
 
         commit = self._commit
         if commit is None and self._is_committing:
             raise error  # the work has ended the transaction itself, and may have committed
         if commit is None or not commit.has_succeeded:
-            return self.pause_after(error, error.orig)
+            is_last = is_commit_of_work(cause, is_committing=self._is_committing)
+            return self.pause_after(error, cause, last=is_last)
 
         error.add_detail("the work is committed; an event handler or another database has failed")
         raise error
 
+    def _has_written_elsewhere(self) -> bool:
+        return any(bind.is_written for bind in self._other_binds)
+
+    def _may_be_committed_in_part(self, cause: exceptions.Error) -> bool:
+        """Return whether the work has written to another bind, and any bind may have committed."""
+        if any(bind.may_keep_writes for bind in self._other_binds):
+            return True
+
+        has_committed = self._commit is not None and self._commit.has_succeeded
+        is_in_doubt = isinstance(cause, exceptions.AmbiguousCommitError)
+        return self._has_written_elsewhere() and (has_committed or is_in_doubt)
+
+
+def _raise_partial_commit(error: exc.DBAPIError, cause: exceptions.Error) -> NoReturn:
+    """Raise the error of work that neither a retry nor its token can complete."""
+    text = (
+        "the work has written to another database than the session's default bind, and may be "
+        "committed in part; it is not retried, so check each database before you repeat it"
+    )
+
+    # A violated constraint keeps its class, and no caller takes it for a reason to retry.
+    if cause.retry == "no" and not isinstance(cause, exceptions.OutcomeUnknownError):
+        error.add_detail(text)
+        raise error
+
+    # An AmbiguousCommitError would tell the caller to repeat the call with its token.
+    unknown = exceptions.OutcomeUnknownError(f"{text}: {cause}", address=cause.address)
+    unknown.__cause__ = cause
+    is_invalidated = error.connection_invalidated
+    raise exc.OperationalError(
+        None, None, unknown, connection_invalidated=is_invalidated
+    ) from error
+
+
+def _end_failed_commit(connection: Connection) -> None:
+    """Roll back if a handler of the event `commit` has failed.
+
+    SQLAlchemy then takes the transaction for ended, and rolls nothing back. The next attempt could
+    continue it, and find its own token or repeat its writes.
+    """
+    is_usable = not connection.closed and not connection.invalidated
+    if is_usable and not connection.in_transaction():
+        with suppress(exceptions.Error, connection.dialect.loaded_dbapi.Error):
+            connection.dialect.do_rollback(connection.connection)
+
+
+def _enclose_work(connection: Connection, attempt: Attempt) -> None:
+    """Keep this connection and those of nested calls from waiting for each other's lock."""
+    if not isinstance(connection.dialect, BaseDialect):
+        return
+
+    def is_open() -> bool:
+        return connection.in_transaction() and not connection.invalidated
+
+    core = session_state(connection)
+    attempt.enter_context(enclosing.refusing_own_lock(core))
+    attempt.callback(enclosing.leave, enclosing.enter(core, is_open, connection.engine.pool))
+
+
+def _check_pool(session: Session, mode: SessionMode) -> None:
+    """Raise before the wait for a connection: all others may be waiting for the caller's lock."""
+    holders = [one for one in enclosing.transactions() if one.has_taken_lock]
+    if not holders or not locks_at_begin(mode):
+        return
+
+    # Other pools may return the caller's own connection.
+    bind = session.get_bind()
+    if isinstance(bind, Engine) and isinstance(bind.pool, QueuePool):
+        for holder in holders:
+            if holder.orm_pool is bind.pool:
+                raise exc.OperationalError(None, None, enclosing.lock_error(holder))
+
 
 def _opened(sessions: Sessions) -> AbstractContextManager[Session]:
-    return nullcontext(sessions) if isinstance(sessions, Session) else sessions()
+    if isinstance(sessions, Session):
+        return nullcontext(_unused(sessions))
+    return _unused(sessions())
 
 
 def _async_opened(sessions: AsyncSessions) -> AbstractAsyncContextManager[AsyncSession]:
-    return sessions() if callable(sessions) else nullcontext(sessions)
+    return _unused(sessions()) if callable(sessions) else nullcontext(_unused(sessions))
+
+
+def _unused(session: T) -> T:
+    """Refuse a session in a transaction, before the end of an attempt would roll that back."""
+    own = getattr(session, "sync_session", session)
+    if isinstance(own, Session) and own.in_transaction():
+        text = (
+            "A transaction is already begun on this Session, and run_transaction cannot repeat a "
+            "part of it. Call the function itself, or end that transaction first."
+        )
+        raise exc.InvalidRequestError(text)
+    return session
