@@ -144,15 +144,15 @@ def test_schedule_that_a_worker_cannot_compute_does_not_stop_the_queue(conn):
     assert "no such time zone" in conn.fetchval("SELECT error FROM _dqlite_schedules")
 
 
-@pytest.fixture
-def stored(url, tmp_path) -> dict:
-    """Fill the database with the tables that a7e9b047 wrote, and return their `facts.json`.
+@pytest.fixture(params=["a7e9b047", "ae8cb237"])
+def stored(request, url, tmp_path) -> dict:
+    """Fill the database with the tables that a released commit wrote; return their `facts.json`.
 
     The queue `timers` has four schedules from 5 January 2026: `hourly` and `planned` have their
     next jobs, `unplanned` has none yet, and the next run of `skipped` was cancelled. The two
     schedules of the queue `ahead` last ran under a clock in the year 2099.
     """
-    unpack = ["tar", "--no-same-owner", "-xf", STORED / "a7e9b047-schedules.tar.xz"]
+    unpack = ["tar", "--no-same-owner", "-xf", STORED / f"{request.param}-schedules.tar.xz"]
     subprocess.run(unpack, cwd=tmp_path, check=True)
     restore = [dqlite.node.EXECUTABLE, "restore", "work.db", url]
     subprocess.run(restore, cwd=tmp_path, check=True, capture_output=True)

@@ -137,9 +137,10 @@ def test_read_only_credential_changes_nothing(node, secret):
             client.drop_database("app")
 
 
-def test_credential_of_a_released_commit_keeps_its_rights_and_its_name(node, secret, until):
+@pytest.mark.parametrize("commit", ["a7e9b047", "ae8cb237"])
+def test_credential_of_a_released_commit_keeps_its_rights_and_its_name(commit, node, secret, until):
     """The library of that commit made it valid for 7,000 years; the command allows only ten."""
-    text = (Path(__file__).parents[1] / "stored_data/a7e9b047-credential.txt").read_text().strip()
+    text = (Path(__file__).parents[1] / f"stored_data/{commit}-credential.txt").read_text().strip()
     secret.write_text("secret-of-a-test-that-protects-nothing")
     node.reload_tls()
 

@@ -6,8 +6,8 @@ writing; `facts.json` has the number of acknowledged writes of each client. Sinc
 database `work` has jobs, leases and a change feed, and `facts.json` has a cursor of that feed.
 `format2` is the cluster of 8937a087, killed after its data had moved to the page file. `paged` had
 the page file from its start. `format3` is the cluster `a7e9b047-killed`, continued by ef7e726e and
-killed again: behind its snapshots are entries with differences, in all encodings. The jobs are
-dated years back, so that they are due on any clock.
+killed again: behind its snapshots are entries with differences, in all encodings. The logs of
+ae8cb237 have differences too. The jobs are dated years back, so that they are due on any clock.
 """
 
 import hashlib
@@ -34,7 +34,8 @@ FORMAT_1 = [
     "a7e9b047-killed",
 ]
 FORMAT_2 = ["format2-killed", "a7e9b047-paged-killed"]
-FORMAT_3 = ["format3-killed"]
+FORMAT_3 = ["format3-killed", "ae8cb237-killed"]
+PAGED = [*FORMAT_2, "ae8cb237-paged-killed"]
 
 PEOPLE = [
     (1, "Ada", -(2**63), 5e-324, b""),
@@ -108,7 +109,7 @@ def check_work(work):
 @pytest.mark.needs("ip", "xz")
 @pytest.mark.parametrize(
     ("name", "threshold_bytes"),
-    [*product(FORMAT_1 + FORMAT_3, [0, 128 << 20]), *product(FORMAT_2, [128 << 20])],
+    [*product(FORMAT_1 + FORMAT_3, [0, 128 << 20]), *product(PAGED, [128 << 20])],
 )
 def test_stored_directory_opens_whole(name, threshold_bytes, tmp_path):
     # The Python of `make test-musl` has no lzma.
@@ -120,7 +121,7 @@ def test_stored_directory_opens_whole(name, threshold_bytes, tmp_path):
     copies, knows_token, work = pickle.loads(printed)
 
     assert knows_token
-    assert (tmp_path / "n1/pages").exists() == (threshold_bytes == 0 or name in FORMAT_2)
+    assert (tmp_path / "n1/pages").exists() == (threshold_bytes == 0 or name in PAGED)
     if "cursor" in facts:
         check_work(work)
     assert len(copies) == len(facts["addresses"])
