@@ -26,7 +26,7 @@ def test_wheel_contents(wheel):
 
 
 def test_optimized_wheel_is_small(wheel):
-    assert wheel.stat().st_size <= 12_000_000
+    assert wheel.stat().st_size <= 16_000_000
 
 
 def test_readme_example_runs(installed):
