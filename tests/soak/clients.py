@@ -24,7 +24,7 @@ def deliver_over_http(trial, client):
     """Add to the stock with one batch, each time through another node."""
     ledger = trial.ledgers[client] = bytearray()
     token = trial.issue(client)
-    # The released version has no SQL over HTTP.
+    # `RELEASED=` can choose version 0.1.0, which has no SQL over HTTP.
     trial.is_upgraded.wait()
 
     while trial.rest(DELIVERY_PAUSE_S):

@@ -46,7 +46,7 @@ def create(trial):
     models.Item.objects.bulk_create(models.Item(stock=FIRST_STOCK) for _ in range(ITEMS))
     connection.close()
 
-    # The released version has no large transactions.
+    # `RELEASED=` can choose version 0.1.0, which has no large transactions.
     with trial.connect() as conn:
         for first in range(0, REVIEWS, 2000):
             conn.execute(
