@@ -11,7 +11,8 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack, ExitStack
 from typing import Any, Final, TypeAlias
 
-from sqlalchemy import Connection, event
+from sqlalchemy import Connection
+from sqlalchemy.event.registry import _EventKey  # pyright: ignore[reportPrivateUsage]
 
 from dqlite import _native
 
@@ -89,10 +90,13 @@ class OtherBind:
             self._writes = _Writes.STORED
 
 
-def listen(attempt: Attempt, target: object, name: str, handler: Callable[..., None]) -> None:
+def listen(attempt: Attempt, target: Any, name: str, handler: Callable[..., None]) -> None:
     """Register an event handler for one attempt. A session or a connection may outlive that."""
-    event.listen(target, name, handler)
-    attempt.callback(event.remove, target, name, handler)
+    # This is what `event.listen` does. But in SQLAlchemy 2.0.23, that function does not recognize
+    # a connection of `engine.execution_options()` as a target.
+    key: Any = _EventKey(target, name, handler, target)
+    key.listen()
+    attempt.callback(key.remove)
 
 
 def _is_in_transaction(connection: Any) -> bool:

@@ -27,7 +27,7 @@ from contextlib import (
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeAlias, TypeVar, cast
 
-from sqlalchemy import Connection, Engine, QueuePool, event, exc
+from sqlalchemy import Connection, Engine, QueuePool, exc
 from sqlalchemy.orm import Session, SessionTransaction
 
 from dqlite import exceptions
@@ -207,7 +207,7 @@ class _Attempts(TransactionAttempts):
         if self.has_token:
             self._store_token_by(connection.exec_driver_sql)
             self._with_token = transaction
-            event.listen(connection, "commit", self._note_commit, once=True)
+            listen(attempt, connection, "commit", self._note_commit)
 
     def prepare_commit(self, session: Session) -> WatchedCommit | None:
         """Return the commit of the default bind, or None if the work has ended the transaction."""
