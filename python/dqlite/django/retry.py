@@ -14,21 +14,32 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
-from django.db import DEFAULT_DB_ALIAS, Error, connections
+from django.db import DEFAULT_DB_ALIAS, Error, OperationalError, connections
 from django.db import transaction as django_transaction
 
 from dqlite import exceptions
 from dqlite._blocking.executor import finish
-from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts
+from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts, is_commit_of_work
 from dqlite.django._attempt import CommitMarker
+from dqlite.django._other_aliases import OtherAliases
 from dqlite.django.base import DatabaseWrapper
 
 __all__ = ["run_atomic"]
 
 T = TypeVar("T")
+
+_IN_PART: Final = (
+    "the transaction has failed after the work had written to another alias; it is not retried, so "
+    "check each database before you repeat it"
+)
+
+
+class _CommittedInPart(Exception):  # noqa: N818 - a signal inside this module
+    """Another run of the work would repeat its write to another alias."""
 
 
 def run_atomic(
@@ -63,6 +74,9 @@ def run_atomic(
     ``__cause__`` is an AmbiguousCommitError. If an earlier call has already used the token, the
     result is `if_applied`, by default an AlreadyAppliedError.
 
+    A token covers only this alias. If an attempt with a token has left a write in another alias,
+    `work` does not run again: the ``__cause__`` of the OperationalError is an OutcomeUnknownError.
+
     The functions of ``on_commit`` also run if only the token proves the commit. A token does not
     tell who has stored it. So if another call uses the token while this one is in doubt, both
     calls return their results and run their functions.
@@ -77,8 +91,9 @@ def run_atomic(
     connection = cast("DatabaseWrapper", connections[alias])
     result: Any = None
     hooks: list[Any] = []
+    others = OtherAliases(alias)
     while True:
-        marker = CommitMarker()
+        marker, is_committing = CommitMarker(), False
         block: Any = django_transaction.atomic(alias, durable=True)
         try:
             with block:
@@ -86,9 +101,17 @@ def run_atomic(
                 if state.is_retry or not connection.is_concurrent():
                     connection.take_write_lock()
                 finish(state.store_token(partial(_run, alias)))
-                with connection.raising_first_error():
+
+                # This follows the token, which may prove that nothing is left to do.
+                if others.keep_writes:
+                    raise _CommittedInPart
+
+                watching = others.watching() if state.has_token else nullcontext()
+                with connection.raising_first_error(), watching:
                     result = work(*args)
-                hooks = list(connection.run_on_commit)
+                hooks, is_committing = list(connection.run_on_commit), True
+        except _CommittedInPart:
+            raise OperationalError(_IN_PART) from exceptions.OutcomeUnknownError(_IN_PART)
         except TokenUsed:
             # Django has rolled back after the unanswered commit, and has dropped its functions.
             if state.has_unanswered_commit:
@@ -99,7 +122,8 @@ def run_atomic(
             cause = error.__cause__
             if marker.has_committed or not isinstance(cause, exceptions.Error):
                 raise  # after the commit, the error belongs to another function of on_commit
-            pause = state.pause_after(error, cause)
+            is_last = is_commit_of_work(cause, is_committing=is_committing)
+            pause = state.pause_after(error, cause, last=is_last)
         else:
             return cast("T", result)
         time.sleep(pause)

@@ -114,6 +114,10 @@ def test_run_atomic_stores_the_time_of_its_token(check: Check) -> None:
     check("token_has_its_time")
 
 
+def test_run_atomic_with_a_token_repeats_no_write_to_another_alias(check: Check) -> None:
+    check("token_repeats_no_write_to_another_alias")
+
+
 def test_run_atomic_calls_the_hooks_of_an_unanswered_commit(check: Check) -> None:
     check("hooks_after_a_lost_commit")
 

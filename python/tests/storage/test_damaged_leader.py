@@ -87,7 +87,9 @@ def member_behind_damage(tmp_path, addresses, until, harm, missed_sql="SELECT 1"
     hosts = addresses(3)
     *others, behind = nodes = [
         dqlite.Node(host, tmp_path / f"n{number}", cluster=hosts, **options)
-        for number, (host, options) in enumerate(zip(hosts, [OPTIONS, OPTIONS, seldom], strict=True))
+        for number, (host, options) in enumerate(
+            zip(hosts, [OPTIONS, OPTIONS, seldom], strict=True)
+        )
     ]
 
     with contextlib.ExitStack() as stack:

@@ -229,7 +229,9 @@ def test_lost_spill_commits_nothing_and_the_leader_hands_over(cluster, until):
         assert conn.fetchval("PRAGMA quick_check") == "ok"
 
 
-def test_lost_temporary_table_fails_its_statement_and_counts_as_a_bad_disk(tmp_path, addresses, until):
+def test_lost_temporary_table_fails_its_statement_and_counts_as_a_bad_disk(
+    tmp_path, addresses, until
+):
     warnings = []
     node = dqlite.Node(addresses(1)[0], tmp_path, on_event=lambda it: warnings.append(str(it)))
     with node, node.connect("app") as conn:

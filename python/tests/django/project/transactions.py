@@ -18,7 +18,7 @@ import pytest
 from django.conf import settings
 from django.core.cache import cache
 from django.core.management import call_command
-from django.db import OperationalError, connection, models, transaction
+from django.db import OperationalError, connection, connections, models, transaction
 
 import dqlite
 from dqlite.django.reads import reading
@@ -33,7 +33,8 @@ settings.configure(
             "NAME": NAME,
             "HOST": HOST,
             "OPTIONS": {"busy_timeout": 0, **json.loads(OPTIONS)},
-        }
+        },
+        "audit": {"ENGINE": "dqlite.django", "NAME": f"{NAME}-audit", "HOST": HOST},
     },
 )
 django.setup()
@@ -426,6 +427,31 @@ def run_atomic_returns_only_after_a_commit() -> None:
 
     assert run_atomic(lambda: (add_one(Item.objects), transaction.set_rollback(True)))
     assert list(Item.objects.values_list("name", "n")) == [("first", 0)]
+
+
+def token_repeats_no_write_to_another_alias() -> None:
+    """A failover is retried only if it has rolled back the write to the other alias, too."""
+    from dqlite.django.retry import run_atomic  # noqa: PLC0415 - needs the settings
+
+    with connections["audit"].schema_editor() as editor:
+        editor.create_model(Item)
+    audit, block = Item.objects.using("audit"), partial(transaction.atomic, "audit")
+
+    def work(name: str, around_write: Any, around_all: Any, failures: list[Any]) -> None:
+        with around_all():
+            with around_write():
+                audit.create(name=name)
+            if failures:
+                failures.pop()()
+
+    nothing = contextlib.nullcontext
+    run_atomic(work, "rolled back", nothing, block, [end_by_failover], token="rolled back")
+    for name, around_write in ("alone", nothing), ("committed", block):
+        with pytest.raises(OperationalError, match="another alias") as raised:
+            run_atomic(work, name, around_write, nothing, [end_by_failover], token=name)
+        assert isinstance(raised.value.__cause__, dqlite.OutcomeUnknownError)
+
+    assert list(audit.values_list("name", flat=True)) == ["rolled back", "alone", "committed"]
 
 
 def hooks_after_a_lost_commit() -> None:
