@@ -14,6 +14,10 @@ from dqlite._core.transaction_control import is_transactional_write
 from dqlite.django._attempt import CommitMarker
 
 
+class CommittedInPart(Exception):  # noqa: N818 - a signal inside this package
+    """Another run of the work would repeat its write to another alias."""
+
+
 class OtherAliases:
     """Follows all aliases but one, through all attempts of a call."""
 
@@ -21,10 +25,10 @@ class OtherAliases:
         self._own_alias = own_alias
         self._marker = CommitMarker()
 
-    @property
-    def keep_writes(self) -> bool:
-        """Whether a write of the work has outlasted its attempt."""
-        return self._marker.has_committed
+    def refuse_repeat(self) -> None:
+        """Raise CommittedInPart if a write of the work has outlasted its attempt."""
+        if self._marker.has_committed:
+            raise CommittedInPart
 
     @contextmanager
     def watching(self) -> Generator[None]:

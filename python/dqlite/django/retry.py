@@ -25,7 +25,7 @@ from dqlite import exceptions
 from dqlite._blocking.executor import finish
 from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts, is_commit_of_work
 from dqlite.django._attempt import CommitMarker
-from dqlite.django._other_aliases import OtherAliases
+from dqlite.django._other_aliases import CommittedInPart, OtherAliases
 from dqlite.django.base import DatabaseWrapper
 
 __all__ = ["run_atomic"]
@@ -36,10 +36,6 @@ _IN_PART: Final = (
     "the transaction has failed after the work had written to another alias; it is not retried, so "
     "check each database before you repeat it"
 )
-
-
-class _CommittedInPart(Exception):  # noqa: N818 - a signal inside this module
-    """Another run of the work would repeat its write to another alias."""
 
 
 def run_atomic(
@@ -103,14 +99,13 @@ def run_atomic(
                 finish(state.store_token(partial(_run, alias)))
 
                 # This follows the token, which may prove that nothing is left to do.
-                if others.keep_writes:
-                    raise _CommittedInPart
+                others.refuse_repeat()
 
                 watching = others.watching() if state.has_token else nullcontext()
                 with connection.raising_first_error(), watching:
                     result = work(*args)
                 hooks, is_committing = list(connection.run_on_commit), True
-        except _CommittedInPart:
+        except CommittedInPart:
             raise OperationalError(_IN_PART) from exceptions.OutcomeUnknownError(_IN_PART)
         except TokenUsed:
             # Django has rolled back after the unanswered commit, and has dropped its functions.
