@@ -71,13 +71,12 @@ fn fullness_of_database(mut database: &Database) -> Result<Fullness> {
         let sql = format!("SELECT EXISTS (SELECT 1 FROM {})", quoted(&table));
         match database.integer(&sql) {
             Ok(0) => {}
-            Ok(_) => return Ok(Fullness::Rows),
             // Only the nodes can read this table. An extension keeps its rows in ordinary tables,
             // which have their own turn.
             Err(failure) if failure.message.contains(NO_MODULE) => {}
             Err(failure) if failure.status == ExitStatus::Damaged => return Err(failure),
-            // For example, the table needs a collation of the application.
-            Err(_) => return Ok(Fullness::Rows),
+            // A table may have rows although it needs a collation of the application.
+            Ok(_) | Err(_) => return Ok(Fullness::Rows),
         }
     }
     Ok(Fullness::NoRows)

@@ -143,7 +143,7 @@ impl Client<'_> {
                 RequestKind::OPEN | RequestKind::DUMP | RequestKind::SALVAGE
                     if !place.become_client() =>
                 {
-                    self.turn_away()
+                    self.turn_away();
                 }
                 RequestKind::OPEN => self.open(request)?,
                 RequestKind::PIPELINE => self.answer_relay(place, request)?,

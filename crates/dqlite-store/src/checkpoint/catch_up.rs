@@ -279,7 +279,7 @@ impl CatchUp<'_, '_> {
         if let Some(reason) = findings.read_error
             && !self.lost.is_empty()
         {
-            self.outlast(reason)?;
+            self.outlast(&reason)?;
         }
 
         for (block, source) in &findings.found {
@@ -308,7 +308,7 @@ impl CatchUp<'_, '_> {
                 Ok(None) => return Err(io::Error::other(format!("page {number} has no link"))),
                 // The hash of a stored page is in its link, so the search has not read the page.
                 Err(reason) => {
-                    self.outlast(reason)?;
+                    self.outlast(&reason)?;
                     let position = TreePosition::of_page(number);
                     let stored = source.base().ok_or(ErrorKind::InvalidData)?;
                     self.lost.push(stored.block(position)?);
@@ -319,7 +319,7 @@ impl CatchUp<'_, '_> {
     }
 
     /// Ends the attempt after an error of the own disk that may pass, unless that error has lasted.
-    fn outlast(&self, reason: io::Error) -> io::Result<()> {
+    fn outlast(&self, reason: &io::Error) -> io::Result<()> {
         let is_damage = reason.kind() == ErrorKind::InvalidData;
         let failed_searches = &self.store.failed_searches;
         if is_damage || failed_searches.load(Ordering::Relaxed) >= MAX_FAILED_SEARCHES {
