@@ -58,6 +58,18 @@ def test_good_backup_outlasts_empty_ones(conn, url, emptying, options):
     assert kept() == [newest]
 
 
+def test_records_of_migrations_make_no_backup_good(conn, url):
+    conn.execute("CREATE TABLE t AS SELECT 1 AS v")
+    good, _ = backup(url, 2001)
+
+    conn.execute("DELETE FROM t")
+    with conn.lease("dqlite-migrations"):
+        for table in "django_migrations", "auth_permission", "alembic_version":
+            conn.execute(f"CREATE TABLE {table} AS SELECT 1 AS v")
+    migrated, _ = backup(url, 2002)
+    assert kept() == [good, migrated]
+
+
 def test_empty_files_of_an_earlier_version_do_not_count(conn, url, database):
     conn.execute("CREATE TABLE t AS SELECT 1 AS v")
     good, _ = backup(url, 2001)

@@ -29,6 +29,24 @@ const MAX_PAGES_WITHOUT_ROWS: u32 = 10_000;
 const TABLES: &str = "SELECT name FROM pragma_table_list WHERE schema = 'main' \
      AND type IN ('table', 'virtual') AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\'";
 
+/// A deployment fills these tables in a database that has lost everything, so their rows prove no
+/// data. Each entry is the beginning of a name.
+const BOOKKEEPING: [&str; 13] = [
+    "_dqlite_",
+    "django_migrations",
+    "django_content_type",
+    "django_site",
+    "auth_permission",
+    "alembic_version",
+    "_sqlx_migrations",
+    "refinery_schema_history",
+    "__drizzle_migrations",
+    "_prisma_migrations",
+    "knex_migrations",
+    "kysely_migration",
+    "payload_migrations",
+];
+
 /// Looks into a backup, which may be compressed.
 pub(crate) fn fullness_of(path: &Path) -> Result<Fullness> {
     let content = Input::of(path, path.to_owned(), None)?.content();
@@ -68,6 +86,10 @@ fn fullness_of_database(mut database: &Database) -> Result<Fullness> {
     }
 
     for table in database.texts(TABLES)? {
+        if BOOKKEEPING.iter().any(|start| table.starts_with(start)) {
+            continue;
+        }
+
         let sql = format!("SELECT EXISTS (SELECT 1 FROM {})", quoted(&table));
         match database.integer(&sql) {
             Ok(0) => {}
