@@ -104,12 +104,17 @@ impl CredentialProvider for Container {
             return Ok(Arc::clone(&issued.credential));
         }
 
-        let fetched = self.fetch_with_retries().await;
-        let issued = fetched.map_err(|error| object_store::Error::Generic {
-            store: "S3",
-            source: format!("cannot get the credentials of the container: {error}").into(),
-        })?;
-        Ok(Arc::clone(&known.insert(issued).credential))
+        match (self.fetch_with_retries().await, &*known) {
+            (Ok(issued), _) => Ok(Arc::clone(&known.insert(issued).credential)),
+            // The next request tries to renew them again.
+            (Err(_), Some(former)) if former.expiry > Time::now() => {
+                Ok(Arc::clone(&former.credential))
+            }
+            (Err(error), _) => Err(object_store::Error::Generic {
+                store: "S3",
+                source: format!("cannot get the credentials of the container: {error}").into(),
+            }),
+        }
     }
 }
 
