@@ -217,7 +217,8 @@ fn damage_problem(report: &Report) -> Option<Problem> {
     }
 
     let detail = format!(
-        "{}. Check its disk; if no other member supplies the pages, drop and restore each",
+        "{}. Check its disk; if no other member supplies the pages, save the other rows with \
+         `dqlite backup --salvage`, and then drop and restore each",
         names.join(", ")
     );
     Some(Problem::new("has damaged databases", detail))

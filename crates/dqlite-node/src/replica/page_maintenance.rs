@@ -128,7 +128,8 @@ impl Maintenance {
         }
 
         for damage in round.damaged {
-            let advice = "if that lasts, start the other members, or drop and restore the database";
+            let advice = "if that lasts, start the other members, or save the other rows with \
+                          `dqlite backup --salvage`, and then drop and restore the database";
             self.state
                 .warn("page_damaged", format!("{damage}; {advice}"));
         }

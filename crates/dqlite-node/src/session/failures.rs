@@ -308,8 +308,9 @@ pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
         Error::Damaged(reason) => failure(
             Code::CORRUPT,
             format!(
-                "{reason}, on {}; the node repairs it if another member has it, so try again, or \
-                 drop and restore the database",
+                "{reason}, on {}; the node repairs it if another member has it, so try again; \
+                 otherwise save the other rows with `dqlite backup --salvage`, and then drop and \
+                 restore the database",
                 replica.own.address
             ),
         ),
