@@ -94,7 +94,7 @@ pub struct Store {
     pub(crate) has_outdated_root: AtomicBool,
     /// What a failed attempt to catch up has fetched.
     pub(crate) partial_copy: Mutex<Option<Snapshot>>,
-    /// The attempts in a row in which a read error may have hidden a block that the leader has lost.
+    /// The attempts to catch up in which a read error may have hidden the last copy of a block.
     pub(crate) failed_searches: AtomicU32,
     pub(crate) mismatch_alarm: MismatchAlarm,
     /// How often the damage was taken for a repair.

@@ -180,7 +180,8 @@ mod tests {
                     file.read(&mut output, offset as u64)
                 };
 
-                let is_short = result.as_ref().is_err_and(|it| it.kind() == ErrorKind::UnexpectedEof);
+                let kind = result.as_ref().err().map(io::Error::kind);
+                let is_short = kind == Some(ErrorKind::UnexpectedEof);
                 if result.is_err() && !is_short {
                     prop_assert!(!directory.awaits_unnamed_write());
                     break;
