@@ -13,7 +13,7 @@ from dqlite import _native, exceptions
 from dqlite._blocking.callback_savepoints import CallbackSavepoints
 from dqlite._blocking.connection_lock import ConnectionLock, refuse_nested_call
 from dqlite._connect_options import Options, Timeout, seconds_left
-from dqlite._core.executor import Executor
+from dqlite._core.executor import DELAYED_COMMITS, Executor
 from dqlite._core.functions import Callee
 from dqlite._core.transaction import all_or_nothing
 from dqlite._core.transaction_control import TransactionControl
@@ -111,7 +111,7 @@ class BlockingExecutor(Executor):
 
         is_watched = self.readonly or self.loggers or self.trace is not None or self.on_success
         is_checked = self.statement_checks or self.options.consistency == "linearizable"
-        if is_watched or is_checked or (control and control.manual):
+        if is_watched or is_checked or DELAYED_COMMITS or (control and control.manual):
             return finish(self.perform(projection, sql, args, timeout, control))
         seconds, lock, begun = self.seconds(timeout), self.lock, monotonic()
         deadline = None if seconds is None else begun + seconds

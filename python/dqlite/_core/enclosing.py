@@ -43,7 +43,7 @@ _ENCLOSING: Final[ContextVar[tuple[Enclosing, ...]]] = ContextVar("dqlite_enclos
 
 def enter(core: Executor, is_open: Callable[[], bool], orm_pool: object = None) -> Enclosing:
     """Note that the transaction of `core` encloses what this thread or task runs next."""
-    entered = Enclosing(core, is_open, _caller(), orm_pool)
+    entered = Enclosing(core, is_open, current_caller(), orm_pool)
 
     # A block that has failed to begin, or has ended in another context, has left its entry.
     still_open = [other for other in _ENCLOSING.get() if other.is_open()]
@@ -62,7 +62,7 @@ def transactions() -> list[Enclosing]:
     if not inherited:
         return []
 
-    caller = _caller()
+    caller = current_caller()
     own = [one for one in inherited if one.caller == caller]
     return [one for one in own if one.is_open() and one.core.in_transaction]
 
@@ -159,7 +159,7 @@ def _has_only_main(schemas: list[Any] | None) -> bool:
     return schemas is not None and len(schemas) == 1
 
 
-def _caller() -> object:
+def current_caller() -> tuple[int, object]:
     """Return the thread and its running task. This imports no event loop."""
     for module in ("trio.lowlevel", "asyncio"):
         current_task = getattr(sys.modules.get(module), "current_task", None)

@@ -27,12 +27,16 @@ from dqlite._core.write_lock import LockState, state_after
 from dqlite._query_log import Logger, QueryTimer, shown_text
 
 if TYPE_CHECKING:
+    from dqlite._core.delayed_commit import DelayedCommit
     from dqlite._core.functions import Callee
 
-__all__ = ["RUN", "UNSENT", "Executor", "Fate"]
+__all__ = ["DELAYED_COMMITS", "RUN", "UNSENT", "Executor", "Fate"]
 
 _WAITED: Final = _native.Projection("value")
 _SESSION_LOST: Final = (True, "")
+
+DELAYED_COMMITS: Final[list[DelayedCommit]] = []
+"""Those of all connections. The list is empty unless this process runs Alembic's migrations."""
 
 
 class Fate:
@@ -79,6 +83,9 @@ class Executor(Attempts):
         where necessary; `timeout` limits all of it. `only_if` is asked after the wait; if it says
         no, the result is None.
         """
+        if DELAYED_COMMITS:
+            await self.end_delayed_commits(sql)
+
         seconds = self.seconds(timeout)
         deadline = None if seconds is None else monotonic() + seconds
         begun = monotonic() if self.loggers else 0.0
@@ -117,6 +124,11 @@ class Executor(Attempts):
                 self.give_turn(turn)
         return answer
 
+    async def end_delayed_commits(self, sql: str = "") -> None:
+        """Commit what a migration has delayed, before a statement or a look at `in_transaction`."""
+        for delayed in tuple(DELAYED_COMMITS):
+            await delayed.end_before(self, sql)
+
     async def perform_sets(
         self, projection: _native.Projection, sql: str, sets: Iterable[Any], seconds: float | None
     ) -> Any:
@@ -148,6 +160,7 @@ class Executor(Attempts):
 
         Without `may_reconnect`, the loss of the session counts as the event.
         """
+        await self.end_delayed_commits()
         seconds = self.seconds(...)
         with self.guard():
             turn = await self.take_turn(seconds)
@@ -180,6 +193,8 @@ class Executor(Attempts):
         """
         if control is None or not control.manual:
             return False
+        if DELAYED_COMMITS:
+            await self.end_delayed_commits()
         begin = control.implicit_begin(sql, in_transaction=self.in_transaction)
         if begin is not None:
             await self.perform(RUN, begin, ())

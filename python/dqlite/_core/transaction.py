@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, get_args
 from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout
 from dqlite._core import enclosing
-from dqlite._core.executor import RUN, Executor
+from dqlite._core.executor import DELAYED_COMMITS, RUN, Executor
 from dqlite._core.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl, begin_statement, check_readonly
 
@@ -88,6 +88,8 @@ class Block:
             raise exceptions.InterfaceError(text)
         self._check_borrower()
         self._check_outside_call()
+        if DELAYED_COMMITS:
+            await self._core.end_delayed_commits()
 
         with self._core.guard():
             self._block = await self._core.enter_block(self._begin_timeout)
@@ -235,6 +237,7 @@ class Block:
 
 async def is_in_own_transaction(core: Executor) -> bool:
     """Return whether the caller has a transaction open, and not another task or thread."""
+    await core.end_delayed_commits()
     if not core.in_transaction:
         return False
     try:

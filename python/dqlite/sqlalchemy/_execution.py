@@ -18,7 +18,8 @@ from dqlite.sqlalchemy._connection import session_state
 class DqliteExecutionContext(SQLiteExecutionContext):
     """Prepares the connection for SELECT ... FOR UPDATE and for DROP TABLE."""
 
-    _drops_table = False
+    drops_table = False
+    """Whether the statement is a DROP TABLE from which the dialect protects child rows."""
 
     def create_cursor(self) -> Any:
         """Return the cursor for this statement."""
@@ -60,7 +61,7 @@ class DqliteExecutionContext(SQLiteExecutionContext):
     def post_exec(self) -> None:
         """Run after each successful statement."""
         super().post_exec()
-        if self._drops_table and not self._driver.in_transaction:  # in autocommit mode
+        if self.drops_table and not self._driver.in_transaction:  # in autocommit mode
             _foreign_keys.resume(self._driver, "transaction")
 
     def handle_dbapi_exception(self, e: BaseException) -> None:
@@ -81,6 +82,7 @@ class DqliteExecutionContext(SQLiteExecutionContext):
         return level
 
     def _take_write_lock(self) -> None:
+        _migrations.commit_delayed(self.root_connection)
         driver = self._driver
         if not driver.in_transaction:
             if _transactions.begins_at_write(driver):
@@ -92,7 +94,8 @@ class DqliteExecutionContext(SQLiteExecutionContext):
         table = _foreign_keys.dropped_table(self.statement or "")
         if table is None:
             return
-        self._drops_table = True
+        self.drops_table = True
+        _migrations.commit_delayed(self.root_connection)
         if self._driver.in_transaction:
             _foreign_keys.check_drop(self._driver, table)
         else:

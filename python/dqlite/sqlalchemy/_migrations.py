@@ -13,10 +13,10 @@ from sqlalchemy.schema import DropTable
 
 from dqlite import exceptions
 from dqlite._blocking.executor import finish
-from dqlite._core.executor import Fate
+from dqlite._core.delayed_commit import DelayedCommit, cannot_notice
+from dqlite._core.executor import Executor
 from dqlite._core.migration_lease import MigrationLease, Wait, say_on_stderr, wait_for_write_lock
-from dqlite._native import statement_verb
-from dqlite._sql.text import pragma
+from dqlite._core.transaction_control import TransactionControl, is_transactional_write
 from dqlite.sqlalchemy._connection import await_, session_state
 from dqlite.sqlalchemy._transactions import begins_at_write
 
@@ -28,6 +28,9 @@ _NO_GUARD: Final = nullcontext()
 
 _RUNS: Final[weakref.WeakKeyDictionary[Any, _Run]] = weakref.WeakKeyDictionary()
 """Each ``Connection`` that has the lease."""
+
+_DELAYING_RUNS: Final[dict[Executor, _Run]] = {}
+"""The runs that have a `DelayedCommit`. A rollback tells the dialect no ``Connection``."""
 
 
 def begin(connection: Any) -> None:
@@ -47,7 +50,7 @@ def end(_connection: Any, record: Any) -> None:
 
     # The garbage collector cannot wait for an event loop. The lease then expires.
     with suppress(exc.MissingGreenlet):
-        after_transaction(record)
+        _end_run(record.info)
 
 
 @contextmanager
@@ -62,7 +65,10 @@ def running_alone(connection: Any) -> Generator[None]:
     try:
         yield
         with _errors_of_sqlalchemy():
-            run.commit_early_transaction(connection)
+            run.succeed()
+    except BaseException:
+        run.fail()
+        raise
     finally:
         # The caller of Alembic commits, as with `engine.begin()`. The node would end that
         # transaction if the renewals stopped, and the release would wait for its write lock.
@@ -75,7 +81,18 @@ def running_alone(connection: Any) -> Generator[None]:
 
 def after_transaction(pooled: Any) -> None:
     """Release the lease of a run that has left its transaction to this commit or rollback."""
-    if _RUNS and (run := pooled.info.pop(_ENDING_RUN, None)) is not None:
+    if not _RUNS:
+        return
+
+    try:
+        info = pooled.info
+    except NotImplementedError:
+        return  # SQLAlchemy's stand-in during the first connect of an engine
+    _end_run(info)
+
+
+def _end_run(info: dict[Any, Any]) -> None:
+    if (run := info.pop(_ENDING_RUN, None)) is not None:
         run.end()
 
 
@@ -88,56 +105,152 @@ def guarding(context: Any, sql: str) -> AbstractContextManager[None]:
     """Return the block in which the dialect executes a statement."""
     if context is None or not has_lease(context.root_connection):
         return _NO_GUARD
-    return _RUNS[context.root_connection].guarding(context.root_connection, sql)
+
+    # Foreign keys are enforced again after the commit of such a drop, so that must not wait.
+    may_delay = cannot_notice(sql) and not context.drops_table
+    connection = context.root_connection
+    return _RUNS[connection].guarding(connection, sql, may_delay=may_delay)
+
+
+def commit_delayed(connection: Any) -> None:
+    """Commit what a run has delayed, before the dialect asks whether a transaction is open."""
+    if has_lease(connection):
+        _RUNS[connection].commit_delayed()
+
+
+def roll_back_after_ddl(dialect: Any, pooled: Any) -> bool:
+    """Roll back what follows the delayed DDL of a revision. Return False if there is no such DDL.
+
+    The driver would commit the DDL. But Alembic also rolls back if the revision has failed, and
+    only the end of the run tells whether it has.
+    """
+    if not _RUNS:
+        return False
+
+    core = dialect.get_driver_connection(pooled.dbapi_connection)._core  # noqa: SLF001 - ours
+    run = _DELAYING_RUNS.get(core)
+    return run is not None and run.roll_back_after_ddl()
 
 
 class _Run:
     """A run of migrations that has the lease.
 
-    Its first write begins a transaction, so that a revision commits together with its version.
-    That transaction is *early* as long as the driver would have committed each statement or
-    savepoint of it at once, as ``sqlite+dqlite://`` does with DDL.
+    Its first write begins a transaction, so that a revision commits together with its version. If
+    the driver would have committed that write at once, the transaction is a `DelayedCommit`.
     """
 
-    def __init__(self, connection: Any, lease: MigrationLease) -> None:
+    def __init__(self, connection: Any, lease: MigrationLease, wait: Wait) -> None:
         self._connection = weakref.ref(connection)
         self._lease = lease
-        self._early: Fate | None = None
-        """Identifies the last transaction that was early."""
-        self._savepoints = 0
-        """The number of open savepoints in that transaction."""
+        self._wait = wait
+        self._delayed: DelayedCommit | None = None
+        """The last one, which may have ended."""
+        self._has_returned = False
+        """Whether Alembic has returned, and only the transaction of its caller is left."""
 
     @contextmanager
-    def guarding(self, connection: Any, sql: str) -> Generator[None]:
-        # Revisions for SQLite rely on DDL being committed at once. In a transaction, SQLite would
-        # ignore `PRAGMA foreign_keys = OFF`, and the rebuild after it would delete child rows.
-        if _needs_no_transaction(sql):
-            self.commit_early_transaction(connection)
+    def guarding(self, connection: Any, sql: str, *, may_delay: bool) -> Generator[None]:
+        self._check_nothing_lost()
+        if not may_delay:
+            self.commit_delayed()
 
         core = session_state(connection)
-        was_open = core.in_transaction
-        is_autocommit = not begins_at_write(connection.connection.dbapi_connection)
-        if not is_autocommit and statement_verb(sql) == "savepoint":
-            self._lease.guard(core)  # else its RELEASE would commit
-
-        with self._lease.guarding(core, sql, is_autocommit=is_autocommit):
-            if core.in_transaction and not was_open:
-                self._early, self._savepoints = core.fate, 0
-            if self._savepoints == 0 and _driver_would_begin(connection, sql):
-                self._early = None
+        if self._delayed is not None and self._delayed.state == "delayed":
+            block = self._continuing_delay(self._delayed, _control(connection), sql)
+        elif core.in_transaction or not is_transactional_write(sql):
+            block = self._lease.guarding(core, sql, is_autocommit=False)
+        else:
+            block = self._first_write(connection, sql, may_delay=may_delay)
+        with block:
             yield
 
-        self._savepoints += {"savepoint": 1, "release": -1}.get(statement_verb(sql), 0)
+    def commit_delayed(self) -> None:
+        if self._delayed is not None:
+            self._wait(self._delayed.commit())
 
-    def commit_early_transaction(self, connection: Any) -> None:
-        core = session_state(connection)
-        if core.in_transaction and core.fate is self._early and self._savepoints == 0:
-            connection.dialect.do_commit(connection.connection)
+    def roll_back_after_ddl(self) -> bool:
+        delayed = self._delayed
+        if self._has_returned or delayed is None:
+            return False
+        if delayed.state not in {"delayed", "in_savepoint"}:
+            return False
+
+        try:
+            self._wait(delayed.undo_savepoint())
+        except exceptions.Error:
+            delayed.forget()  # so the driver rolls back everything, and the run fails
+            return False
+        return True
+
+    def succeed(self) -> None:
+        self._has_returned = True
+        self._check_nothing_lost()
+        self.commit_delayed()
+
+    def fail(self) -> None:
+        self._has_returned = True
+        if self._delayed is not None:
+            with suppress(exceptions.Error):  # the first error says more
+                self._wait(self._delayed.discard())
+        self._forget_delayed()
 
     def end(self) -> None:
+        self._forget_delayed()
         if (connection := self._connection()) is not None:
             del _RUNS[connection]
         self._lease.release()
+
+    @contextmanager
+    def _first_write(self, connection: Any, sql: str, *, may_delay: bool) -> Generator[None]:
+        """Run a write outside a transaction. The guard begins one in place of the driver."""
+        core, control = session_state(connection), _control(connection)
+        driver_begins = control.implicit_begin(sql, in_transaction=False) is not None
+        is_delayed = may_delay and not driver_begins and begins_at_write(control)
+
+        with self._lease.guarding(core, sql, is_autocommit=not (driver_begins or is_delayed)):
+            try:
+                yield
+            except Exception as error:
+                if is_delayed or (driver_begins and control.withdraws_begin(error)):
+                    with suppress(exceptions.Error):  # the first error says more
+                        self._wait(core.rollback())
+                raise
+
+        if is_delayed:
+            self._forget_delayed()
+            self._delayed = DelayedCommit(core, self._wait)
+            _DELAYING_RUNS[core] = self
+
+    @contextmanager
+    def _continuing_delay(
+        self, delayed: DelayedCommit, control: TransactionControl, sql: str
+    ) -> Generator[None]:
+        """Run a statement after delayed ones, whose transaction has passed the guard."""
+        if control.implicit_begin(sql, in_transaction=False) is not None:
+            self._wait(delayed.begin_savepoint())
+
+        try:
+            with delayed.passing():
+                yield
+        except exceptions.Error as error:
+            if control.withdraws_begin(error):
+                self._wait(delayed.undo_savepoint())
+            raise
+
+    def _check_nothing_lost(self) -> None:
+        """Keep a revision that has caught an error from recording its version without its DDL."""
+        if self._delayed is not None and self._delayed.state == "lost":
+            text = (
+                "an earlier error has ended the transaction that had the DDL of this revision, so "
+                "the run cannot go on. Do not catch that error, and run the migrations again"
+            )
+            raise exceptions.OperationalError(text, outcome="not_sent", retry="no")
+
+    def _forget_delayed(self) -> None:
+        if self._delayed is not None:
+            self._delayed.forget()
+            _DELAYING_RUNS.pop(self._delayed.core, None)
+            self._delayed = None
 
 
 def _start_run(connection: Any) -> _Run | None:
@@ -154,21 +267,15 @@ def _start_run(connection: Any) -> _Run | None:
     lease = MigrationLease(core, wait)
     if not lease.acquire(say_on_stderr):
         return None
-    _RUNS[connection] = _Run(connection, lease)
+    _RUNS[connection] = _Run(connection, lease, wait)
     return _RUNS[connection]
 
 
-def _driver_would_begin(connection: Any, sql: str) -> bool:
+def _control(connection: Any) -> TransactionControl:
+    """Return the rules by which the driver of a ``Connection`` begins transactions."""
     driver = connection.dialect.get_driver_connection(connection.connection.dbapi_connection)
-    control = driver._implicit()  # noqa: SLF001 - of this package
-    return control.implicit_begin(sql, in_transaction=False) is not None
-
-
-def _needs_no_transaction(sql: str) -> bool:
-    """Return whether a statement fails or has no effect inside a transaction."""
-    if (found := pragma(sql)) is not None:
-        return found.name == "foreign_keys" and found.value is not None
-    return statement_verb(sql) in {"attach", "begin", "detach", "vacuum"}
+    control: TransactionControl = driver._implicit()  # noqa: SLF001 - of this package
+    return control
 
 
 @contextmanager

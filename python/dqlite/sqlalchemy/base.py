@@ -228,7 +228,8 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def do_rollback(self, dbapi_connection: Any) -> None:
         """Roll back, and enforce foreign keys again if a DROP TABLE has suspended that."""
-        super().do_rollback(dbapi_connection)
+        if not _migrations.roll_back_after_ddl(self, dbapi_connection):
+            super().do_rollback(dbapi_connection)
         _foreign_keys.resume(dbapi_connection.dbapi_connection, "transaction")
         _migrations.after_transaction(dbapi_connection)
 

@@ -395,6 +395,7 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
 
     async def _end(self, sql: str) -> None:
         self._core.check_end(sql)
+        await self._core.end_delayed_commits()
         if self._control.manual and self._core.in_transaction:
             await self._core.perform(RUN, sql, ())
 

@@ -1,0 +1,144 @@
+"""Delays the commit of statements that the driver would have committed at once.
+
+``sqlite3`` commits DDL at once, and Alembic's revisions rely on that. A run of migrations delays
+that commit, so that a revision commits together with its version. The revision must not notice:
+
+- The delay lasts only across the statements that the run lets pass; see `cannot_notice`.
+- Any other statement or call on the connection first commits. So does a statement of another
+  connection to the database in the same thread or task, which would miss the DDL or wait for it.
+- A transaction that the driver would begin after the DDL is a savepoint. Its rollback keeps the
+  DDL, and its commit ends the delay. Nothing can commit the DDL alone while it is open.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from typing import Final, Literal
+
+from dqlite import _native
+from dqlite._core import enclosing
+from dqlite._core.executor import DELAYED_COMMITS, RUN, Executor
+from dqlite._core.migration_lease import Wait
+from dqlite._sql.text import CHANGING, pragma
+
+_SAVEPOINT: Final = "dqlite_after_ddl"
+
+_ORDINARY_VERBS: Final = CHANGING | {"alter", "analyze", "create", "drop", "reindex", "select"}
+_READING_PRAGMAS: Final = frozenset(
+    """
+    database_list foreign_key_check foreign_key_list index_info index_list index_xinfo
+    integrity_check quick_check table_info table_list table_xinfo
+    """.split()  # noqa: SIM905 - a table of words
+)
+_READING_WITHOUT_VALUE: Final = frozenset({"foreign_keys", "legacy_alter_table", "user_version"})
+
+State = Literal["delayed", "in_savepoint", "broken", "committed", "lost"]
+"""``delayed``: the program has no transaction. ``in_savepoint``: it has one, after the DDL."""
+
+
+def cannot_notice(sql: str) -> bool:
+    """Return whether a statement is known to work alike inside and outside a transaction."""
+    found = pragma(sql)
+    if found is None:
+        return _native.statement_verb(sql) in _ORDINARY_VERBS
+    if found.name in _READING_WITHOUT_VALUE:
+        return found.value is None
+    return found.name in _READING_PRAGMAS
+
+
+class DelayedCommit:
+    """A transaction that has only statements which the program takes for committed."""
+
+    def __init__(self, core: Executor, wait: Wait) -> None:
+        """Delay the commit of the open transaction. Call `forget` in the end."""
+        self.core = core
+        self._wait = wait
+        self._fate = core.fate
+        self._process = os.getpid()
+        self._thread, self._task = enclosing.current_caller()
+        self._has_savepoint = False
+        self._is_passing = False
+        DELAYED_COMMITS.append(self)
+
+    @property
+    def state(self) -> State:
+        """What has become of the delayed statements."""
+        if self._fate.state == "committed":
+            return "committed"
+        if self.core.closed or self.core.fate is not self._fate or not self.core.in_transaction:
+            return "lost"
+        if self.core.broken:
+            return "broken"
+        return "in_savepoint" if self._has_savepoint else "delayed"
+
+    def forget(self) -> None:
+        """Let the transaction be an ordinary one from now on; idempotent."""
+        with suppress(ValueError):
+            DELAYED_COMMITS.remove(self)
+
+    @contextmanager
+    def passing(self) -> Generator[None]:
+        """Return a block whose statements do not end the delay."""
+        outer, self._is_passing = self._is_passing, True
+        try:
+            yield
+        finally:
+            self._is_passing = outer
+
+    async def begin_savepoint(self) -> None:
+        """Do what stands for the program's BEGIN."""
+        await self._send(f"SAVEPOINT {_SAVEPOINT}")
+        self._has_savepoint = True
+
+    async def undo_savepoint(self) -> None:
+        """Do what stands for the program's ROLLBACK. The delay goes on."""
+        if self.state == "in_savepoint":
+            await self._send(f"ROLLBACK TO {_SAVEPOINT}")
+            await self._send(f"RELEASE {_SAVEPOINT}")
+            self._has_savepoint = False
+
+    async def commit(self) -> None:
+        """End the delay, unless that would commit a transaction of the program."""
+        if self.state == "delayed":
+            await self._send("COMMIT")
+
+    async def discard(self) -> None:
+        """Undo the delayed statements, or leave that to the rollback of the program."""
+        self.forget()
+        if self.state == "delayed" or (self.state == "broken" and not self._has_savepoint):
+            await self.core.rollback()
+
+    async def end_before(self, asker: Executor, sql: str) -> None:
+        """Commit if a statement of any connection could notice the delay."""
+        if self._is_passing or self._process != os.getpid():
+            return
+
+        if asker is not self.core:
+            await self._end_for_other(asker)
+        elif self.state == "in_savepoint" and _native.statement_verb(sql) == "rollback":
+            await self.undo_savepoint()
+            await self.commit()
+            await self._send("BEGIN")  # for the ROLLBACK to end
+        else:
+            await self.commit()
+
+    async def _end_for_other(self, asker: Executor) -> None:
+        # Only the name counts: the other connection may have no session yet, or use a follower.
+        if asker.options.config.database != self.core.options.config.database:
+            return
+
+        # A run outside an event loop also waits for the tasks of a loop that a revision starts.
+        thread, task = enclosing.current_caller()
+        if thread != self._thread or self._task not in (None, task):
+            return
+
+        if isinstance(asker, type(self.core)):
+            await self.commit()
+        else:
+            self._wait(self.commit())  # a synchronous call cannot await an asynchronous one
+
+    async def _send(self, sql: str) -> None:
+        with self.passing():
+            await self.core.perform(RUN, sql, ())
