@@ -25,14 +25,20 @@ from dqlite._sql.text import CHANGING, pragma
 
 _SAVEPOINT: Final = "dqlite_after_ddl"
 
-_ORDINARY_VERBS: Final = CHANGING | {"alter", "analyze", "create", "drop", "reindex", "select"}
+_ORDINARY_VERBS: Final = (
+    CHANGING
+    | {"alter", "analyze", "create", "drop", "reindex"}
+    | {"empty", "explain", "select", "values"}
+)
 _READING_PRAGMAS: Final = frozenset(
     """
-    database_list foreign_key_check foreign_key_list index_info index_list index_xinfo
-    integrity_check quick_check table_info table_list table_xinfo
+    compile_options database_list foreign_key_check foreign_key_list index_info index_list
+    index_xinfo integrity_check page_count quick_check table_info table_list table_xinfo
     """.split()  # noqa: SIM905 - a table of words
 )
-_READING_WITHOUT_VALUE: Final = frozenset({"foreign_keys", "legacy_alter_table", "user_version"})
+_READING_WITHOUT_VALUE: Final = frozenset(
+    {"foreign_keys", "legacy_alter_table", "schema_version", "user_version"}
+)
 
 State = Literal["delayed", "in_savepoint", "broken", "committed", "lost"]
 """``delayed``: the program has no transaction. ``in_savepoint``: it has one, after the DDL."""

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, Timeout, deadline_after
@@ -27,7 +27,6 @@ from dqlite._core.write_lock import LockState, state_after
 from dqlite._query_log import Logger, QueryTimer, shown_text
 
 if TYPE_CHECKING:
-    from dqlite._core.delayed_commit import DelayedCommit
     from dqlite._core.functions import Callee
 
 __all__ = ["DELAYED_COMMITS", "RUN", "UNSENT", "Executor", "Fate"]
@@ -35,7 +34,15 @@ __all__ = ["DELAYED_COMMITS", "RUN", "UNSENT", "Executor", "Fate"]
 _WAITED: Final = _native.Projection("value")
 _SESSION_LOST: Final = (True, "")
 
-DELAYED_COMMITS: Final[list[DelayedCommit]] = []
+
+class Delay(Protocol):
+    """What an executor needs of a `DelayedCommit`."""
+
+    async def end_before(self, asker: Executor, sql: str) -> None:
+        """Commit if this statement could notice the delay."""
+
+
+DELAYED_COMMITS: Final[list[Delay]] = []
 """Those of all connections. The list is empty unless this process runs Alembic's migrations."""
 
 

@@ -139,6 +139,8 @@ def test_failed_revision_leaves_nothing(upgrade, conn, has_rows):
     def revision():
         add_column()
         assert len(sa.inspect(op.get_bind()).get_columns("parent")) == 3
+        for harmless in "\n", "-- nothing", "VALUES (1)", "PRAGMA schema_version":
+            op.execute(harmless)
         with op.batch_alter_table("child", recreate="always" if has_rows else "never") as batch:
             batch.create_index("by_parent", ["parent"])
         raise ZeroDivisionError
@@ -296,3 +298,16 @@ def test_autocommit_block_follows_ddl(upgrade, conn):
 def test_rollback_of_the_driver_right_after_ddl_undoes_nothing(upgrade, conn):
     upgrade(lambda: (add_column(), roll_back_driver()))
     assert (has_column(conn), has_version(conn)) == (True, True)
+
+
+def test_session_on_the_bind_commits_with_the_revision(upgrade, conn):
+    def revision():
+        add_column()
+        with Session(bind=op.get_bind()) as session:
+            session.execute(sa.text(RENAME))
+            session.commit()
+        raise ZeroDivisionError
+
+    with pytest.raises(ZeroDivisionError):
+        upgrade(revision)
+    assert (has_column(conn), name(conn), has_version(conn)) == (False, "old", False)
