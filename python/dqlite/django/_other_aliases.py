@@ -38,7 +38,11 @@ class OtherAliases:
                 if alias != self._own_alias:
                     other = connections[alias]
                     execute = partial(self._execute, was_in_block=other.in_atomic_block)
-                    wrappers.enter_context(other.execute_wrapper(execute))
+
+                    # `execute_wrapper` removes the last entry. That may be a wrapper which the
+                    # program has added meanwhile, in a handler of `connection_created`.
+                    other.execute_wrappers.insert(0, execute)
+                    wrappers.callback(other.execute_wrappers.remove, execute)
             yield
 
     def _execute(

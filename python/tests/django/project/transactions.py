@@ -453,6 +453,10 @@ def token_repeats_no_write_to_another_alias() -> None:
 
     assert list(audit.values_list("name", flat=True)) == ["rolled back", "alone", "committed"]
 
+    wrappers = connections["audit"].execute_wrappers
+    run_atomic(wrappers.append, print, token="wrapper")
+    assert wrappers == [print]
+
 
 def hooks_after_a_lost_commit() -> None:
     """The functions of `on_commit` run once, whether or not the unanswered commit took effect."""
