@@ -37,7 +37,10 @@ def read_segment(path):
 def read_log(node):
     directory = Path(node.data_dir)
     segments = sorted([*directory.glob("[0-9]*-[0-9]*"), *directory.glob("open-*")])
-    return [entry for segment in segments for entry in read_segment(segment)]
+    try:
+        return [entry for segment in segments for entry in read_segment(segment)]
+    except FileNotFoundError:  # a running node has renamed or removed a segment
+        return read_log(node)
 
 
 def differences(node):
