@@ -27,11 +27,11 @@ _WITHOUT_WRITE: Final = frozenset(
 
 
 class _Writes(enum.Enum):
-    NONE = enum.auto()
-    UNCOMMITTED = enum.auto()
-    COMMITTING = enum.auto()
+    NONE = "none"
+    UNCOMMITTED = "uncommitted"
+    COMMITTING = "committing"
     """A commit has begun. No event tells its result."""
-    STORED = enum.auto()
+    STORED = "stored"
 
 
 class OtherBind:
