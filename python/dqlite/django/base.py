@@ -182,7 +182,9 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         Provide whether this block has taken the lease. It takes none inside a transaction, whose
         write lock the holder would need, or if the client may not write.
         """
-        if self._migration_lease is not None or not self.get_autocommit():
+        # `get_autocommit` connects, unless a test has replaced `ensure_connection` by a mock.
+        is_usable = self.get_autocommit() and self.connection is not None
+        if self._migration_lease is not None or not is_usable:
             yield False
             return
 
