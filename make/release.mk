@@ -25,7 +25,8 @@ crates: ## the packaged crates with Debian's libraries inside, in target/package
 
 .PHONY: dist
 DIST_TARGETS ?= $(foreach libc,gnu musl,x86_64-unknown-linux-$(libc) aarch64-unknown-linux-$(libc))
-dist: docs crates ## a release for Linux in dist/release: wheels, crates, executables, images, manual; WHEEL_PROFILE=dev and DIST_TARGETS= to try it
+dist: export DQLITE_PINNED_ONLY = 1
+dist: crates docs ## a release for Linux in dist/release: wheels, crates, executables, images, manual, pinned packages; WHEEL_PROFILE=dev and DIST_TARGETS= to try it
 	$(STAGE) "Debian packages of images" $(APT_INSTALL) ca-certificates libc6-amd64-cross libc6-arm64-cross tzdata
 	PATH=$(CURDIR)/$(BIN):$$PATH PYTHONPATH=tools $(STAGE) "source distribution" \
 	  $(BIN)/python -c 'import build_backend; build_backend.build_sdist("dist")'
@@ -33,21 +34,31 @@ dist: docs crates ## a release for Linux in dist/release: wheels, crates, execut
 	$(STAGE) --show "files of the release" tools/pack-release $(WHEEL_PROFILE) $(DIST_TARGETS)
 
 .PHONY: image
-# Only cargo knows whether an earlier build has the pinned packages, so make must not skip it.
+# Only cargo knows whether an earlier build obeys DQLITE_PINNED_ONLY, so make must not skip it.
 image: ## the container image for this machine: dist/dqlite-image.tar
-	DQLITE_PINNED_ONLY=1 $(MAKE) --assume-new=Cargo.lock build PROFILE=release
+	$(MAKE) --assume-new=Cargo.lock build PROFILE=release
 	mkdir -p dist
 	strip -o target/release/dqlite-stripped target/release/dqlite
 	tools/build-image target/release/dqlite-stripped dist/dqlite-image.tar
 
+.PHONY: move-pins check-pins
+move-pins: ## pins the versions of Debian's libraries that the mirror has today, and runs the tests of raft and the store
+	$(STAGE) --show pins cargo run --quiet --locked -p dqlite-build --bin move-pins
+	DQLITE_PINNED_ONLY=1 $(MAKE) build-tests
+	DQLITE_PINNED_ONLY=1 $(STAGE) "tests of raft and the store" cargo nextest run $(TESTED) \
+	  --filterset 'package(/^dqlite-(build|raft|raft-sys|store)$$/) | test(/^versions::mixed_clusters::mixed::/)'
+
+check-pins: ## fails if the mirror has newer versions than the pinned ones
+	$(STAGE) --show pins cargo run --quiet --locked -p dqlite-build --bin move-pins -- --check
+
 .PHONY: test-wheel
 test-wheel: build test-tools wheel ## installs the wheel in new environments; builds against a mirror that has dropped a pinned package
-	$(STAGE) "wheel tests" $(BIN)/pytest tests/install/test_{wheel,bad_input,unpinned}.py \
+	$(STAGE) "wheel tests" $(BIN)/pytest tests/install/test_{wheel,bad_input,unpinned,publishing}.py \
 	  $(if $(filter-out release,$(WHEEL_PROFILE)),-k 'not optimized')
 
 .PHONY: test-install
 test-install: build test-tools ## installs in new environments from a git URL, the source distribution and the Rust crate
-	$(STAGE) "installation tests" $(BIN)/pytest tests/install/test_{distributions,python_source,rust}.py
+	$(STAGE) "installation tests" $(BIN)/pytest tests/install/test_{distributions,dropped_pins,python_source,rust}.py
 
 .PHONY: test-systems
 test-systems: test-tools wheel ## the wheel in minimal systems of Debian 11, 13 and the next one (as root)

@@ -1,102 +1,153 @@
 """A mirror of Debian in a folder, with small packages and an index that a new key signs."""
 
+import lzma
 import platform
 import subprocess
-from email.utils import formatdate
+import sys
+from collections.abc import Iterable
 from hashlib import sha256
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
+from installation import mounted
+
 ARCHITECTURE = {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()]
 POOL = "pool/main"
-INDEX = f"main/binary-{ARCHITECTURE}/Packages"
+INDEX = f"main/binary-{ARCHITECTURE}/Packages.xz"
+PINNED_DATE = "2026-10-30"
+# Mounts that make Debian play a distribution without apt and dpkg.
+WITHOUT_APT = (
+    "for it in /usr/lib/apt /usr/share/python-apt /usr/share/keyrings; do"
+    " test ! -d $it || mount -t tmpfs none $it; done"
+    " && for it in apt-get apt-config dpkg dpkg-deb; do mount --bind /bin/false /usr/bin/$it; done"
+)
 
 
 class Package(NamedTuple):
-    """The package of the library `name`, such as `dqlite`."""
-
     name: str
     version: str
     content: bytes
+    directory: str = POOL
+    depends: str = "libc6"
 
     @classmethod
-    def build(cls, name: str, version: str) -> "Package":
+    def of_library(cls, name: str, version: str) -> "Package":
+        """The package of a library, such as `dqlite`."""
+        with TemporaryDirectory() as folder:
+            write_library(Path(folder), name, version)
+            library = Path(folder, f"lib{name}.a").read_bytes()
+        return cls.of_file(f"lib{name}-dev", version, f"usr/lib/lib{name}.a", library)
+
+    @classmethod
+    def of_file(cls, name: str, version: str, path: str, content: bytes) -> "Package":
         with TemporaryDirectory() as folder:
             files, package = Path(folder, "files"), Path(folder, "package.deb")
             write(files / "DEBIAN/control", control(name, version).encode())
-            write_library(files / "usr/lib", name, version)
+            write(files / path, content)
             run("dpkg-deb", "-Zxz", "-z0", "--nocheck", "--build", files, package)
             return cls(name, version, package.read_bytes())
 
     @property
     def file_name(self) -> str:
-        return f"lib{self.name}-dev_{self.version}_{ARCHITECTURE}.deb"
+        return f"{self.name}_{self.version}_{ARCHITECTURE}.deb"
 
     @property
     def checksum(self) -> str:
         return sha256(self.content).hexdigest()
 
     def line_of_lock_file(self) -> str:
-        return f"lib{self.name}-dev {self.version} {ARCHITECTURE} {POOL} {self.checksum}\n"
+        return f"{self.name} {self.version} {ARCHITECTURE} {self.directory} {self.checksum}\n"
 
     def record_of_index(self) -> str:
-        file = f"Filename: {POOL}/{self.file_name}\nSize: {len(self.content)}\n"
-        return f"{control(self.name, self.version)}{file}SHA256: {self.checksum}\n\n"
+        file = f"Filename: {self.directory}/{self.file_name}\nSHA256: {self.checksum}\n"
+        return f"{control(self.name, self.version)}Depends: {self.depends}\n{file}\n"
 
 
 class Key:
-    """A new key. The folder `keyrings` has its public part under the name of Debian's keyring."""
+    """A new key. As Debian's do, it signs with a subkey."""
 
     def __init__(self, folder: Path) -> None:
         self.home = folder / "gnupg"
-        self.keyrings = folder / "keyrings"
         self.home.mkdir(mode=0o700)
-        self._gpg("--passphrase=", "--quick-generate-key", "mirror", "ed25519", "sign", "never")
-        write(self.keyrings / "debian-archive-keyring.gpg", self._gpg("--export"))
+        self.gpg("--passphrase=", "--quick-generate-key", "mirror", "ed25519", "cert", "never")
 
-    def sign(self, text: str) -> bytes:
-        return self._gpg("--clearsign", stdin=text.encode())
+        listing = self.gpg("--with-colons", "--list-keys").decode().splitlines()
+        self.fingerprint = next(line.split(":")[9] for line in listing if line.startswith("fpr:"))
+        self.gpg("--passphrase=", "--quick-add-key", self.fingerprint, "ed25519", "sign", "never")
 
     def close(self) -> None:
         """End the daemon that gpg has started for this key."""
         run("gpgconf", "--homedir", self.home, "--kill", "all")
 
-    def _gpg(self, *arguments: str, stdin: bytes = b"") -> bytes:
+    def gpg(self, *arguments: str, stdin: bytes = b"") -> bytes:
         return run("gpg", "--homedir", self.home, "--batch", *arguments, stdin=stdin)
 
 
 class Mirror:
-    """The suite sid of a mirror."""
+    """The suite sid of a mirror, and a snapshot archive whose address the apt of that sid has."""
 
     def __init__(self, folder: Path, key: Key) -> None:
-        self.folder = folder
-        self.key = key
-        self.url = folder.as_uri()
-        self.suite = folder / "dists/sid"
+        self.folder = folder / "debian"
+        self.url = url_of(self.folder)
+        self.suite = self.folder / "dists/sid"
+        self.archive = folder / "archive/debian"
+        self.signers = [key]
+        self.keyring = [key]
+        self.codename = "sid"
 
-    def publish(self, *packages: Package) -> None:
-        """Add the files of `packages`, and sign an index that lists only these."""
+    def publish(self, *libraries: Package) -> None:
+        """Add the files of `libraries`, and sign an index that lists no other libraries."""
+        packages = [*libraries, *self._system_packages()]
         for package in packages:
             write(self.file_of(package), package.content)
 
-        index = "".join(package.record_of_index() for package in packages).encode()
+        index = lzma.compress("".join(one.record_of_index() for one in packages).encode())
         write(self.suite / INDEX, index)
 
         release = (
-            f"Suite: unstable\nCodename: sid\nDate: {formatdate(usegmt=True)}\n"
-            f"Architectures: {ARCHITECTURE}\nComponents: main\n"
+            f"Suite: unstable\nCodename: {self.codename}\nDate: Sat, 02 Jan 2027 08:08:01 UTC\n"
             f"SHA256:\n {sha256(index).hexdigest()} {len(index)} {INDEX}\n"
-        )
-        write(self.suite / "Release", release.encode())
-        write(self.suite / "InRelease", self.key.sign(release))
+        ).encode()
+        write(self.suite / "Release", release)
+        signatures = [key.gpg("--detach-sign", stdin=release) for key in self.signers]
+        write(self.suite / "Release.gpg", b"".join(signatures))
 
     def file_of(self, package: Package) -> Path:
-        return self.folder / POOL / package.file_name
+        return self.folder / package.directory / package.file_name
+
+    def archived_file_of(self, package: Package) -> Path:
+        snapshot = self.archive / f"{PINNED_DATE.replace('-', '')}T235959Z"
+        return snapshot / package.directory / package.file_name
+
+    def _system_packages(self) -> list[Package]:
+        keys = b"".join(key.gpg("--export") for key in self.keyring)
+        keyring = "usr/share/keyrings/debian-archive-keyring.pgp"
+        library = f"\0{url_of(self.archive)}/@SNAPSHOTID@/\0".encode()
+        return [
+            Package.of_file("debian-archive-keyring", "2025.1", keyring, keys),
+            Package.of_file("libapt-pkg7.0", "3.3", "usr/lib/libapt-pkg.so.7.0.0", library),
+            Package("apt", "3.3", b"", depends="libapt-pkg7.0 (>= 3.3), libc6"),
+        ]
+
+
+def lock_file(packages: Iterable[Package], key: Key) -> str:
+    lines = "".join(package.line_of_lock_file() for package in packages)
+    return f"date {PINNED_DATE}\nkey {key.fingerprint}\n{lines}"
+
+
+def url_of(folder: Path) -> str:
+    """The address of a folder, for a command that `beside_mirrors` has wrapped."""
+    return f"http://127.0.0.1{folder}"
+
+
+def beside_mirrors(mounts: str, *command: str | Path) -> list[str | Path]:
+    """The command in a network that has nothing but the mirrors."""
+    return mounted(mounts, sys.executable, Path(__file__).with_name("serve_mirrors.py"), *command)
 
 
 def control(name: str, version: str) -> str:
-    return f"Package: lib{name}-dev\nVersion: {version}\nArchitecture: {ARCHITECTURE}\n"
+    return f"Package: {name}\nVersion: {version}\nArchitecture: {ARCHITECTURE}\n"
 
 
 def write_library(folder: Path, name: str, version: str) -> None:

@@ -1,7 +1,6 @@
 """A checkout that builds in seconds: the real build code, around an executable of a few lines.
 
-A build can trust no other keyring than Debian's. So each command runs in a mount namespace, where
-the key of the test stands in that place. The namespace has no network.
+Each command runs in a network namespace that has nothing but the mirrors of the test.
 """
 
 import os
@@ -11,8 +10,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from installation import ROOT, mounted
-from signed_mirror import Key, Package, write
+from installation import ROOT
+from signed_mirror import Key, Package, beside_mirrors, lock_file, write
 
 WORKSPACE = """
 [workspace]
@@ -25,6 +24,7 @@ edition = "2024"
 rust-version = "1.95"
 keywords = []
 categories = []
+readme = false
 
 [workspace.dependencies]
 tempfile = "3"
@@ -47,6 +47,10 @@ path = "main.rs"
 
 [build-dependencies]
 dqlite-build.path = "../dqlite-build"
+"""
+MODULE_CRATE = """
+[features]
+beside-executable = []
 """
 # The tests share a target directory. The variable CASE makes each begin with a run of this script.
 BUILD_SCRIPT = """
@@ -101,8 +105,9 @@ class Checkout:
         self.folder = folder
         self.executable = folder / "target/release/dqlite"
         self.bin = folder / "python/dqlite/_bin"
+        self.lock_file = folder / "crates/dqlite-build/packages.lock"
         self.variables: dict[str, str] = {}
-        self._keyrings = trusted.keyrings
+        self.mounts = "true"
 
         not_copied = shutil.ignore_patterns("packages", "tests")
         crate = "crates/dqlite-build"
@@ -115,11 +120,11 @@ class Checkout:
         (included,) = re.findall(r"^include = \[$.*?^]$", project, re.MULTILINE | re.DOTALL)
         files = {
             "Cargo.toml": WORKSPACE,
-            "crates/dqlite-build/packages.lock": "".join(map(Package.line_of_lock_file, pinned)),
+            "crates/dqlite-build/packages.lock": lock_file(pinned, trusted),
             "crates/dqlite-cli/Cargo.toml": CRATE.format(name="dqlite-cli") + EXECUTABLE_CRATE,
             "crates/dqlite-cli/build.rs": BUILD_SCRIPT,
             "crates/dqlite-cli/main.rs": MAIN,
-            "crates/dqlite-python/Cargo.toml": CRATE.format(name="dqlite-python"),
+            "crates/dqlite-python/Cargo.toml": CRATE.format(name="dqlite-python") + MODULE_CRATE,
             "crates/dqlite-python/src/main.rs": "fn main() {}",
             "pyproject.toml": PROJECT + included,
             "python/dqlite/__init__.py": "",
@@ -147,7 +152,7 @@ class Checkout:
         environment["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin"
         environment["CARGO_NET_OFFLINE"] = "true"
         return subprocess.run(
-            mounted(f"mount --bind {self._keyrings} /usr/share/keyrings", *command),
+            beside_mirrors(self.mounts, *command),
             cwd=self.folder,
             env=environment | self.variables | variables,
             stdout=subprocess.PIPE,

@@ -9,11 +9,11 @@ from hashlib import sha256
 
 import pytest
 from installation import ROOT, Installation, mounted
+from signed_mirror import WITHOUT_APT
 
 pytestmark = pytest.mark.timeout(600)
 
 HIDE = "for it in {} /usr/share/python-apt; do test ! -d $it || mount -t tmpfs none $it; done"
-WITHOUT_APT = HIDE.format("/usr/lib/apt") + " && mount --bind /dev/null /usr/bin/apt-get"
 UBUNTU = (
     HIDE.format("/etc/apt /var/lib/apt/lists /var/lib/dpkg /var/cache/apt")
     + """
@@ -38,10 +38,10 @@ def developer(cargo, tmp_path_factory):
 @pytest.fixture(scope="module")
 def mirror(developer):
     """A directory that has the locked packages where a mirror of Debian has them."""
-    developer.run("cargo", "run", *MANIFEST, "-p", "dqlite-build")
+    developer.run("cargo", "run", *MANIFEST, "--bin", "pack-libraries")
     crate, top = developer.home / "clone/crates/dqlite-build", developer.home / "debian"
     for line in (crate / "packages.lock").read_text().splitlines():
-        if not line.startswith("#"):
+        if line.startswith("lib"):
             name, version, architecture, place, _ = line.split()
             (top / place).mkdir(parents=True, exist_ok=True)
             for file in crate.glob(f"packages/{name}_{version}_{architecture}.deb"):

@@ -1,7 +1,7 @@
 //! Unpacks a Debian package: an `ar` archive with the files in its member `data.tar.xz`.
 
 use std::io::Read as _;
-use std::path::{Component, Path};
+use std::path::{Path, PathBuf};
 use std::{fs, str};
 
 use crate::Result;
@@ -11,28 +11,55 @@ const HEADER_SIZE: usize = 60;
 
 /// Writes the static library `archive` and the C headers of `package` into `directory`.
 pub(crate) fn unpack(package: &[u8], archive: &str, directory: &Path) -> Result<()> {
-    let mut compressed = member(package, "data.tar.xz").ok_or("it has no member data.tar.xz")?;
-    let mut files = Vec::new();
-    lzma_rs::xz_decompress(&mut compressed, &mut files)?;
-    let mut has_archive = false;
-    for entry in tar::Archive::new(&files[..]).entries()? {
-        let mut entry = entry?;
-        let path = entry.path()?.into_owned();
-        let Some(Component::Normal(name)) = path.components().next_back() else {
-            continue;
-        };
-        let is_header = path.parent() == Some(Path::new("./usr/include"));
-        if entry.header().entry_type().is_file() && (is_header || name == archive) {
-            let mut content = Vec::new();
-            entry.read_to_end(&mut content)?;
-            fs::write(directory.join(name), content)?;
-            has_archive |= name == archive;
-        }
-    }
-    if !has_archive {
+    let is_header = |path: &Path| path.parent() == Some(Path::new("./usr/include"));
+    let files = files(package, |path| is_header(path) || path.ends_with(archive))?;
+    if !files.iter().any(|(path, _)| path.ends_with(archive)) {
         return Err(format!("it has no file {archive}").into());
     }
+
+    for (path, content) in files {
+        if let Some(name) = path.file_name() {
+            fs::write(directory.join(name), content)?;
+        }
+    }
     Ok(())
+}
+
+/// Returns the content of the first regular file whose name begins with `prefix`.
+pub(crate) fn file(package: &[u8], prefix: &str) -> Result<Vec<u8>> {
+    let is_wanted = |path: &Path| {
+        let name = path.file_name().unwrap_or_default();
+        name.to_string_lossy().starts_with(prefix)
+    };
+    match files(package, is_wanted)?.into_iter().next() {
+        Some((_, content)) => Ok(content),
+        None => Err(format!("it has no file {prefix}*").into()),
+    }
+}
+
+/// Returns what `compressed`, in the format xz, holds.
+pub(crate) fn decompress(mut compressed: &[u8]) -> Result<Vec<u8>> {
+    let mut content = Vec::new();
+    lzma_rs::xz_decompress(&mut compressed, &mut content)?;
+    Ok(content)
+}
+
+/// Returns the paths and contents of the wanted regular files.
+fn files(package: &[u8], is_wanted: impl Fn(&Path) -> bool) -> Result<Vec<(PathBuf, Vec<u8>)>> {
+    let compressed = member(package, "data.tar.xz").ok_or("it has no member data.tar.xz")?;
+    let data = decompress(compressed)?;
+
+    let mut files = Vec::new();
+    for entry in tar::Archive::new(&data[..]).entries()? {
+        let mut entry = entry?;
+        let path = entry.path()?.into_owned();
+        if entry.header().entry_type().is_file() && is_wanted(&path) {
+            let mut content = Vec::new();
+            entry.read_to_end(&mut content)?;
+            files.push((path, content));
+        }
+    }
+    Ok(files)
 }
 
 fn member<'a>(archive: &'a [u8], name: &str) -> Option<&'a [u8]> {

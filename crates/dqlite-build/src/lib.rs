@@ -1,36 +1,42 @@
 //! Finds the static libraries that dqlite links, and the [`Sources`] of the executable, for build
 //! scripts.
 //!
-//! The libraries come from Debian's `-dev` packages. The file `packages.lock` names each package
-//! with its version and SHA-256. The first of these places that has a library is used:
+//! The libraries come from Debian's `-dev` packages. The file `packages.lock` pins each package by
+//! its version and SHA-256. The first of these places that has a library is used:
 //!
-//! 1. The directory `DQLITE_LIB_DIR`. It holds the locked packages, or static libraries with their
+//! 1. The directory `DQLITE_LIB_DIR`. It holds the pinned packages, or static libraries with their
 //!    `pkgconfig` directory.
 //! 2. The directory `packages` of this crate. Packaged crates and source distributions have it.
 //! 3. The cache, `dqlite/packages` in `XDG_CACHE_HOME` or `~/.cache`.
 //! 4. The mirror `DQLITE_DEBIAN_MIRROR`, or else Debian's mirrors in apt's configuration, and then
 //!    the default mirror that the package `python-apt-common` names. Ubuntu has that package too.
 //!    If it is not installed, the build downloads it with apt.
+//! 5. Debian's snapshot archive, at the date of the lock file.
+//! 6. A newer package of the same series from the mirror's suite sid, with a warning. Debian's
+//!    signature then takes the place of the pinned checksum.
 //!
-//! If the mirrors have dropped a locked version, the build takes the current one of the same series
-//! from Debian sid, and prints a warning. That needs apt, which then checks Debian's signature in
-//! place of the lock file, and only against `debian-archive-keyring`.
-//!
-//! Such a package, like a static library of the user, is *unpinned*. A node calls private functions
-//! of libdqlite, and the linker does not notice if their signatures change. So wheels and images
-//! are built with `DQLITE_PINNED_ONLY`, which refuses unpinned libraries, also one that an earlier
-//! build has left.
+//! A newer package, like a static library of the user, is *unpinned*. A node calls private
+//! functions of libdqlite, and the linker does not notice if their signatures change. So a node
+//! tests them at its start, and a release is built with `DQLITE_PINNED_ONLY`. That variable refuses
+//! unpinned libraries, also one that an earlier build has left.
 
 mod deb;
+mod index;
 mod lock;
 mod mirror;
+mod pins;
+mod program;
 mod search;
+mod signature;
+mod snapshot;
 mod sources;
+mod version;
 
 use std::path::{Path, PathBuf};
 use std::{env, fs, process};
 
 pub use lock::{Library, Package};
+pub use pins::PinMove;
 pub use search::{Search, Unpacked};
 pub use sources::Sources;
 
@@ -67,8 +73,8 @@ pub fn wrap_replaced_functions() {
 
 /// Links `library` statically.
 ///
-/// The crate gets the variable `DQLITE_UNPINNED_NAME`, such as `DQLITE_UNPINNED_SQLITE3`. It is
-/// empty for the locked package. Otherwise it names the library and both versions.
+/// The crate gets the variable `DQLITE_UNPINNED_NAME`, such as `DQLITE_UNPINNED_SQLITE3`. It has
+/// the notice that nodes warn with, or is empty.
 ///
 /// Ends the build script with a message if the library cannot be had.
 pub fn link(library: Library) -> Unpacked {
@@ -85,7 +91,7 @@ pub fn link(library: Library) -> Unpacked {
     instruct(&format!("rustc-link-lib={kind}={}", library.name()));
 
     let name = library.name().to_uppercase();
-    let notice = unpacked.unpinned.as_deref().unwrap_or_default();
+    let notice = unpacked.notice.as_deref().unwrap_or_default();
     instruct(&format!("rustc-env=DQLITE_UNPINNED_{name}={notice}"));
     // The wheel's list of components is made from this.
     if let Some(package) = &unpacked.package {
@@ -108,9 +114,9 @@ pub fn unpack(library: Library) -> Unpacked {
         process::exit(1)
     });
 
-    // A wheel must not reuse a build with an unpinned library from the target directory. The locked
-    // package is right with any value of these variables, so its build is not repeated.
-    if unpacked.unpinned.is_some() {
+    // A release must not reuse a build with an unpinned library from the target directory. The
+    // pinned package is right with any value of these variables, so its build is not repeated.
+    if !unpacked.is_pinned {
         instruct("rerun-if-env-changed=DQLITE_PINNED_ONLY");
         instruct("rerun-if-env-changed=DQLITE_DEBIAN_MIRROR");
     }
@@ -136,6 +142,16 @@ fn architecture(target: &str) -> Result<&'static str> {
         )
         .into()),
     }
+}
+
+/// Fails unless `content` has the checksum `expected`, in hexadecimal.
+fn check_sha256(content: &[u8], expected: &str) -> Result<()> {
+    let digits = hmac_sha256::Hash::hash(content).map(|byte| format!("{byte:02x}"));
+    let found = digits.concat();
+    if found != expected {
+        return Err(format!("wrong checksum: SHA-256 is {found}, not {expected}").into());
+    }
+    Ok(())
 }
 
 fn read(path: &Path) -> Result<Vec<u8>> {

@@ -1,10 +1,78 @@
 //! The lock file: which package holds each library.
 
-use std::fmt::Write as _;
+use std::fmt;
 
-use crate::Result;
+use crate::{Result, check_sha256, version};
 
 const LOCK: &str = include_str!("../packages.lock");
+const HEADING: &str = "\
+# Debian's packages whose static libraries are linked. `make move-pins` writes this file.
+# date: a day on which the suite sid had all these files. A snapshot archive is asked for that day.
+# key: the fingerprint of a key with which Debian signs sid. A newer package needs its signature.
+# Other lines: package, version, architecture, directory in a mirror, SHA-256.
+";
+
+/// The content of `packages.lock`.
+#[derive(Debug)]
+pub(crate) struct Lock {
+    /// Such as `2026-10-30`.
+    pub(crate) date: String,
+    pub(crate) keys: Vec<String>,
+    pub(crate) packages: Vec<Package>,
+}
+
+impl Lock {
+    /// The lock file of this crate.
+    pub(crate) fn current() -> Result<Self> {
+        Self::parse(LOCK)
+    }
+
+    fn parse(text: &str) -> Result<Self> {
+        let (mut date, mut keys, mut packages) = (None, Vec::new(), Vec::new());
+        for line in text.lines().filter(|line| !line.starts_with('#')) {
+            let not_understood = || format!("packages.lock has an unknown line: {line}");
+            match line.split_whitespace().collect::<Vec<_>>()[..] {
+                [] => {}
+                ["date", day] => date = Some(day.to_owned()),
+                ["key", fingerprint] => keys.push(fingerprint.to_owned()),
+                [name, version, architecture, directory, sha256] => packages.push(Package {
+                    library: Library::in_package(name).ok_or_else(not_understood)?,
+                    version: version.to_owned(),
+                    architecture: architecture.to_owned(),
+                    directory: directory.to_owned(),
+                    sha256: sha256.to_owned(),
+                }),
+                _ => return Err(not_understood().into()),
+            }
+        }
+
+        Ok(Self {
+            date: date.ok_or("packages.lock has no date")?,
+            keys,
+            packages,
+        })
+    }
+}
+
+impl fmt::Display for Lock {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(out, "{HEADING}date {}", self.date)?;
+        for key in &self.keys {
+            writeln!(out, "key {key}")?;
+        }
+
+        for package in &self.packages {
+            let (name, version) = (package.library.package(), &package.version);
+            let (directory, sha256) = (&package.directory, &package.sha256);
+            let architecture = &package.architecture;
+            writeln!(
+                out,
+                "{name:14} {version:10} {architecture} {directory:21} {sha256}"
+            )?;
+        }
+        Ok(())
+    }
+}
 
 /// A static library from Debian.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -48,6 +116,17 @@ impl Library {
         }
     }
 
+    fn in_package(name: &str) -> Option<Self> {
+        let all = [
+            Self::Dqlite,
+            Self::Uv,
+            Self::Sqlite,
+            Self::Lz4,
+            Self::Xxhash,
+        ];
+        all.into_iter().find(|library| library.package() == name)
+    }
+
     /// How the versions begin that have the same binary interface as the locked one.
     pub(crate) fn series(self) -> &'static str {
         match self {
@@ -60,7 +139,7 @@ impl Library {
 }
 
 /// One file in a mirror of Debian.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Package {
     /// The library in it.
     pub library: Library,
@@ -77,22 +156,19 @@ pub struct Package {
 impl Package {
     /// Looks `library` up in the lock file.
     pub fn locked(library: Library, architecture: &str) -> Result<Self> {
-        let wanted = library.package();
-        for line in LOCK.lines() {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            if let [name, version, built_for, directory, sha256] = fields[..]
-                && (name, built_for) == (&wanted, architecture)
-            {
-                return Ok(Self {
-                    library,
-                    version: version.to_owned(),
-                    architecture: architecture.to_owned(),
-                    directory: directory.to_owned(),
-                    sha256: sha256.to_owned(),
-                });
+        for package in Lock::current()?.packages {
+            if package.library == library && package.architecture == architecture {
+                return Ok(package);
             }
         }
-        Err(format!("packages.lock has no {wanted} for {architecture}").into())
+
+        let name = library.package();
+        Err(format!("packages.lock has no {name} for {architecture}").into())
+    }
+
+    /// All packages of the lock file, for each processor.
+    pub fn all_locked() -> Result<Vec<Self>> {
+        Ok(Lock::current()?.packages)
     }
 
     /// The name of the file.
@@ -103,19 +179,41 @@ impl Package {
 
     /// The version without Debian's revision.
     pub(crate) fn upstream_version(&self) -> &str {
-        let parts = self.version.rsplit_once('-');
-        parts.map_or(&self.version, |(upstream, _)| upstream)
+        version::split(&self.version).0
     }
 
     /// Fails unless `content` has the checksum of this package.
     pub(crate) fn check(&self, content: &[u8]) -> Result<()> {
-        let mut found = String::new();
-        for byte in hmac_sha256::Hash::hash(content) {
-            write!(found, "{byte:02x}")?;
-        }
-        if found != self.sha256 {
-            return Err(format!("wrong checksum: SHA-256 is {found}, not {}", self.sha256).into());
+        check_sha256(content, &self.sha256)
+    }
+
+    /// Fails unless this package can stand in for `locked`.
+    ///
+    /// The locked version itself must not pass. An index could give it another checksum than the
+    /// lock file does.
+    pub(crate) fn check_succeeds(&self, locked: &Self) -> Result<()> {
+        let (found, series) = (&self.version, locked.library.series());
+        if !found.starts_with(series) || version::compare(found, &locked.version).is_le() {
+            return Err(format!("sid has version {found}, which is not a newer {series}x").into());
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lock_file_is_written_as_it_was_read() {
+        let written = Lock::current().unwrap().to_string();
+        assert!(written.lines().eq(LOCK.lines()), "{written}");
+    }
+
+    #[test]
+    fn unknown_line_and_missing_date_are_errors() {
+        let error = |text| Lock::parse(text).unwrap_err().to_string();
+        assert!(error("date 2026-10-30\nlibfoo-dev 1 amd64 pool 00").contains("libfoo-dev"));
+        assert!(error("key 00").contains("no date"));
     }
 }

@@ -1,15 +1,16 @@
 //! The order of the places where a library is looked for.
 
+use std::cell::LazyCell;
 use std::path::{Path, PathBuf};
 use std::{env, fs, iter, process};
 
-use crate::lock::{Library, Package};
-use crate::{Result, deb, instruct, mirror, read};
+use crate::index::Index;
+use crate::lock::{Library, Lock, Package};
+use crate::{Result, deb, instruct, mirror, read, snapshot, version};
 
-/// Why an unpinned library is refused, and which builds take one.
+/// Why an unpinned library is refused.
 const PINNED_ONLY: &str = "Only the pinned package will do, because DQLITE_PINNED_ONLY is set. \
-    Each build of a wheel or an image sets it, also `pip install .`. `pip install --editable .`, \
-    `make build` and `cargo install` take another version of the series, and nodes then warn.";
+    `make dist` sets it; `make move-pins` pins the versions that Debian has today.";
 
 /// A static library that is ready for the linker.
 #[derive(Debug)]
@@ -20,8 +21,10 @@ pub struct Unpacked {
     pub version: String,
     /// The package that it came from; `None` for a library of the user.
     pub package: Option<Package>,
-    /// A notice for the operator of a node, unless the library is from the locked package.
-    pub unpinned: Option<String>,
+    /// Whether it came from the package of the lock file.
+    pub is_pinned: bool,
+    /// What a node tells its operator about this library at each start.
+    pub notice: Option<String>,
 }
 
 /// The places where a library is looked for, in this order.
@@ -35,6 +38,9 @@ pub struct Search {
     pub cache: PathBuf,
     /// The user's mirror, `DQLITE_DEBIAN_MIRROR`. Without one, the machine's are used.
     pub mirror: Option<String>,
+    /// The snapshot archive in apt's configuration: a URL with `@SNAPSHOTID@`, or `no`. Without
+    /// one, the apt of the mirror is asked.
+    pub snapshot_archive: Option<String>,
     /// A directory for downloads, which no other process uses.
     pub scratch: PathBuf,
     /// `DQLITE_PINNED_ONLY`: refuses a newer package, and a static library of the user.
@@ -53,6 +59,7 @@ impl Search {
             packaged: Path::new(env!("CARGO_MANIFEST_DIR")).join("packages"),
             cache: caches.as_deref().unwrap_or(scratch).join("dqlite/packages"),
             mirror: variable("DQLITE_DEBIAN_MIRROR"),
+            snapshot_archive: snapshot::configured(),
             scratch: scratch.to_owned(),
             is_pinned_only: variable("DQLITE_PINNED_ONLY").is_some(),
         }
@@ -76,47 +83,125 @@ impl Search {
             return copy_own_library(given, locked, directory);
         }
 
-        let (package, content) = match self.locked_content(locked) {
-            Ok(content) => (locked.clone(), content),
-            Err(Failure::Refused(reason)) => return Err(refused(locked, &reason)),
-            Err(Failure::NotFound(mut reasons)) if self.is_pinned_only => {
-                reasons.push(PINNED_ONLY.to_owned());
-                return Err(not_found(locked, &reasons));
-            }
-            Err(Failure::NotFound(reasons)) => self.successor(locked, reasons)?,
-        };
+        let (package, content) = self.pinned_or_newer(locked)?;
         deb::unpack(&content, &archive, directory)
             .map_err(|error| format!("cannot unpack {}: {error}", package.file_name()))?;
 
-        let unpinned = if package.sha256 == locked.sha256 {
-            None
-        } else {
-            Some(unpinned_notice(locked, &package.version, "a mirror"))
-        };
+        let is_pinned = package == *locked;
+        let mut notice = None;
+        if !is_pinned {
+            let (old, new, sha256) = (locked.file_name(), &package.version, &package.sha256);
+            instruct(&format!(
+                "warning=no mirror or snapshot gave the pinned {old}; using the untested version \
+                 {new}, which Debian has signed (SHA-256 {sha256})"
+            ));
+            notice = unpinned_notice(locked, &package.version, "a mirror");
+        }
+
         Ok(Unpacked {
             directory: directory.to_owned(),
             version: package.upstream_version().to_owned(),
             package: Some(package),
-            unpinned,
+            is_pinned,
+            notice,
         })
     }
 
     /// Returns the content of exactly this package, with its checksum checked.
     pub fn content(&self, package: &Package) -> Result<Vec<u8>> {
-        match self.locked_content(package) {
-            Ok(content) => Ok(content),
-            Err(Failure::Refused(reason)) => Err(refused(package, &reason)),
-            Err(Failure::NotFound(reasons)) => Err(not_found(package, &reasons)),
+        let index = LazyCell::new(|| self.index(&package.architecture));
+        self.pinned(package, &index)
+            .map_err(|failure| failure.explained(package))
+    }
+
+    /// Returns the signed index of the first mirror that has one.
+    pub(crate) fn index(&self, architecture: &str) -> Result<Index> {
+        let keys = Lock::current()?.keys;
+        let mut reasons = Vec::new();
+        for mirror in self.mirrors() {
+            match mirror.and_then(|it| Index::fetch(&it, architecture, &keys, &self.scratch)) {
+                Ok(index) => return Ok(index),
+                Err(error) => reasons.push(error.to_string()),
+            }
+        }
+        Err(reasons.join("; ").into())
+    }
+
+    fn pinned_or_newer(&self, locked: &Package) -> Result<(Package, Vec<u8>)> {
+        // The index has 11 MB, and most builds do not need it.
+        let index = LazyCell::new(|| self.index(&locked.architecture));
+        let mut reasons = match self.pinned(locked, &index) {
+            Ok(content) => return Ok((locked.clone(), content)),
+            Err(Failure::NotFound(reasons)) => reasons,
+            Err(refusal) => return Err(refusal.explained(locked)),
+        };
+
+        if self.is_pinned_only {
+            reasons.push(PINNED_ONLY.to_owned());
+        } else {
+            match self.newer(locked, &index) {
+                Ok(found) => return Ok(found),
+                Err(error) => reasons.push(format!("no newer version: {error}")),
+            }
+        }
+        Err(Failure::NotFound(reasons).explained(locked))
+    }
+
+    /// Looks for exactly this package, at last in the snapshot archive.
+    fn pinned(
+        &self,
+        package: &Package,
+        index: &LazyIndex<impl FnOnce() -> Result<Index>>,
+    ) -> Found {
+        let mut reasons = match self.at_hand_or_on_mirror(package) {
+            Err(Failure::NotFound(reasons)) => reasons,
+            settled => return settled,
+        };
+
+        // The user has not chosen the archive, and a proxy may answer for it with a page of its
+        // own. So a wrong checksum does not end the search.
+        let snapshot = self.snapshot(index).map_err(|error| error.to_string());
+        match snapshot.map(|snapshot| self.download(&snapshot, package)) {
+            Ok(Ok(content)) => return Ok(content),
+            Ok(Err(failure)) => reasons.push(format!("no snapshot: {}", failure.reason())),
+            Err(reason) => reasons.push(format!("no snapshot: {reason}")),
+        }
+        Err(Failure::NotFound(reasons))
+    }
+
+    /// Returns the address of the mirror as it was at the date of the lock file.
+    fn snapshot(&self, index: &LazyIndex<impl FnOnce() -> Result<Index>>) -> Result<String> {
+        let date = Lock::current()?.date;
+        if let Some(archive) = &self.snapshot_archive {
+            return snapshot::mirror(archive, &date);
+        }
+
+        match &**index {
+            Ok(index) => snapshot::mirror(&snapshot::default_of_apt(index)?, &date),
+            Err(error) => Err(format!("apt names no archive, and {error}").into()),
         }
     }
 
-    fn locked_content(&self, package: &Package) -> std::result::Result<Vec<u8>, Failure> {
-        let name = package.file_name();
+    /// Takes the version that sid has today.
+    fn newer(&self, locked: &Package, index: &Result<Index>) -> Result<(Package, Vec<u8>)> {
+        let index = index.as_ref().map_err(ToString::to_string)?;
+        let package = index.package(locked.library)?;
+        package.check_succeeds(locked)?;
+
+        let content = self
+            .at_hand_or_on_mirror(&package)
+            .map_err(Failure::reason)?;
+        Ok((package, content))
+    }
+
+    fn at_hand_or_on_mirror(&self, package: &Package) -> Found {
         if let Some(given) = self.given.as_ref().filter(|given| !given.is_dir()) {
             let given = given.display();
             let message = format!("DQLITE_LIB_DIR is {given}, which is not a directory");
             return Err(Failure::Refused(message));
         }
+
+        let name = package.file_name();
         for directory in self.given.iter().chain([&self.packaged]) {
             let path = directory.join(&name);
             if path.exists() {
@@ -124,56 +209,36 @@ impl Search {
                 return verified(package, content, &path.to_string_lossy());
             }
         }
+
         // A damaged file in the cache is fetched again.
         if let Ok(content) = fs::read(self.cache.join(&name))
             && package.check(&content).is_ok()
         {
             return Ok(content);
         }
+
         let mut reasons = Vec::new();
         for mirror in self.mirrors() {
-            let fetch =
-                |mirror: String| Ok((mirror::fetch(&mirror, package, &self.scratch)?, mirror));
-            match mirror.and_then(fetch) {
-                Ok((content, mirror)) => {
-                    let content = verified(package, content, &format!("{name} from {mirror}"))?;
-                    // The build needs no cache, and the home directory may be read-only.
-                    let _ = self.keep(&name, &content);
-                    return Ok(content);
-                }
+            match mirror.map(|mirror| self.download(&mirror, package)) {
+                Ok(Err(Failure::NotFound(more))) => reasons.extend(more),
+                Ok(settled) => return settled,
                 Err(error) => reasons.push(error.to_string()),
             }
         }
         Err(Failure::NotFound(reasons))
     }
 
-    /// Takes a newer version, because no mirror gave the locked one.
-    fn successor(&self, locked: &Package, mut reasons: Vec<String>) -> Result<(Package, Vec<u8>)> {
-        for mirror in self.mirrors().flatten() {
-            let package = match mirror::current(&mirror, locked, &self.scratch) {
-                Ok(package) => package,
-                Err(error) => {
-                    reasons.push(format!("no newer version: {error}"));
-                    continue;
-                }
-            };
+    /// Fetches `package`, checks it, and keeps it in the cache.
+    fn download(&self, mirror: &str, package: &Package) -> Found {
+        let name = package.file_name();
+        let url = format!("{mirror}/{}/{name}", package.directory);
+        let content = mirror::download(&url, &self.scratch.join(&name))
+            .map_err(|error| Failure::NotFound(vec![error.to_string()]))?;
+        let content = verified(package, content, &format!("{name} from {mirror}"))?;
 
-            match self.locked_content(&package) {
-                Ok(content) => {
-                    let (old, new, sha256) =
-                        (locked.file_name(), &package.version, &package.sha256);
-                    instruct(&format!(
-                        "warning=the mirror has dropped {old}; using {new}, SHA-256 {sha256}"
-                    ));
-                    return Ok((package, content));
-                }
-                Err(Failure::Refused(reason)) => reasons.push(reason),
-                Err(Failure::NotFound(more)) => reasons.extend(more),
-            }
-            // That search has asked the other mirrors already.
-            break;
-        }
-        Err(not_found(locked, &reasons))
+        // The build needs no cache, and the home directory may be read-only.
+        let _ = self.keep(&name, &content);
+        Ok(content)
     }
 
     /// The default mirror comes last, and is looked up only if the others have failed. Ubuntu needs
@@ -195,6 +260,9 @@ impl Search {
     }
 }
 
+type LazyIndex<F> = LazyCell<Result<Index>, F>;
+type Found = std::result::Result<Vec<u8>, Failure>;
+
 enum Failure {
     /// A place has something wrong. The search ends, so that the user hears of it.
     Refused(String),
@@ -202,11 +270,23 @@ enum Failure {
     NotFound(Vec<String>),
 }
 
-fn verified(
-    package: &Package,
-    content: Vec<u8>,
-    origin: &str,
-) -> std::result::Result<Vec<u8>, Failure> {
+impl Failure {
+    fn reason(self) -> String {
+        match self {
+            Self::Refused(reason) => reason,
+            Self::NotFound(reasons) => reasons.join("\n"),
+        }
+    }
+
+    /// Adds what was tried, and what the user can do.
+    fn explained(self, package: &Package) -> crate::Error {
+        let name = package.file_name();
+        let reason = format!("cannot get Debian's package {name}:\n{}", self.reason());
+        refused(package, &reason)
+    }
+}
+
+fn verified(package: &Package, content: Vec<u8>, origin: &str) -> Found {
     match package.check(&content) {
         Ok(()) => Ok(content),
         Err(error) => Err(Failure::Refused(format!("{origin}: {error}"))),
@@ -214,35 +294,30 @@ fn verified(
 }
 
 fn refused(package: &Package, reason: &str) -> crate::Error {
-    format!("{reason}\n{}", advice(package)).into()
-}
-
-fn not_found(package: &Package, reasons: &[String]) -> crate::Error {
-    let reasons = reasons.join("\n");
-    let name = package.file_name();
-    format!(
-        "cannot get Debian's package {name}:\n{reasons}\n{}",
-        advice(package)
-    )
-    .into()
-}
-
-fn advice(package: &Package) -> String {
-    format!(
+    let (directory, name) = (&package.directory, package.file_name());
+    let advice = format!(
         "Set DQLITE_DEBIAN_MIRROR to the URL of a mirror or snapshot of Debian, such as \
-         https://HOST/debian, that has {}/{}. It serves every Linux distribution, and nothing is \
-         installed. Or set DQLITE_LIB_DIR to a directory with that file.",
-        package.directory,
-        package.file_name()
-    )
+         https://HOST/debian, that has {directory}/{name}. It serves every Linux distribution, \
+         and nothing is installed. Or set DQLITE_LIB_DIR to a directory with that file."
+    );
+    format!("{reason}\n{advice}").into()
 }
 
-/// Says that `version` from `origin` stands in for `locked`.
+/// Says that `version` from `origin` stands in for `locked`, if an operator should know.
 ///
-/// `tools/build-image` searches an executable for this text.
-fn unpinned_notice(locked: &Package, version: &str, origin: &str) -> String {
+/// A node uses private parts of libdqlite, but only the public interface of SQLite. SQLite keeps
+/// that interface and its file format in all later versions 3.
+fn unpinned_notice(locked: &Package, version: &str, origin: &str) -> Option<String> {
+    let (upstream, _) = version::split(version);
+    let is_older = version::compare(upstream, locked.upstream_version()).is_lt();
+    if locked.library == Library::Sqlite && !is_older {
+        return None;
+    }
+
     let (name, pinned) = (locked.library.name(), &locked.version);
-    format!("this build links lib{name} {version} from {origin}, not the pinned package ({pinned})")
+    Some(format!(
+        "this build links lib{name} {version} from {origin}, not the pinned package ({pinned})"
+    ))
 }
 
 /// Copies the user's static library from `given` into `directory`.
@@ -256,7 +331,8 @@ fn copy_own_library(given: &Path, locked: &Package, directory: &Path) -> Result<
 
     Ok(Unpacked {
         directory: directory.to_owned(),
-        unpinned: Some(unpinned_notice(locked, &version, "DQLITE_LIB_DIR")),
+        is_pinned: false,
+        notice: unpinned_notice(locked, &version, "DQLITE_LIB_DIR"),
         version,
         package: None,
     })

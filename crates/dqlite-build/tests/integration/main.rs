@@ -36,6 +36,10 @@ impl Machine {
             packaged: place("packaged"),
             cache: place("cache"),
             mirror: Some(format!("file://{}", place("mirror").display())),
+            snapshot_archive: Some(format!(
+                "file://{}/@SNAPSHOTID@",
+                place("archive").display()
+            )),
             scratch: place("scratch"),
             is_pinned_only: false,
         };
@@ -162,9 +166,31 @@ fn own_library_comes_first_and_must_be_of_the_series() {
 }
 
 #[test]
+fn own_sqlite_has_a_notice_only_if_it_is_older() {
+    let machine = Machine::new();
+    let locked = Package {
+        version: "3.53.4-2".to_owned(),
+        ..Package::locked(Library::Sqlite, "amd64").unwrap()
+    };
+    write(&machine.path("given/libsqlite3.a"), ARCHIVE);
+
+    for (version, has_notice) in [("3.9.0", true), ("3.53.4", false), ("3.100.0", false)] {
+        let description = machine.path("given/pkgconfig/sqlite3.pc");
+        write(&description, format!("Version: {version}\n").as_bytes());
+        let found = machine.search.unpack(&locked, machine.home.path()).unwrap();
+        assert!(!found.is_pinned);
+        assert_eq!(found.notice.is_some(), has_notice, "{version}");
+    }
+}
+
+#[test]
 fn both_processors_get_the_same_versions() {
     for library in Library::OF_A_NODE {
-        let version = |architecture| Package::locked(library, architecture).unwrap().version;
+        // Debian can rebuild a package for one processor alone, and then appends `+b1`.
+        let version = |architecture| {
+            let version = Package::locked(library, architecture).unwrap().version;
+            version.split("+b").next().unwrap().to_owned()
+        };
         assert_eq!(version("amd64"), version("arm64"));
     }
 }

@@ -1,15 +1,15 @@
 //! The warning of a node whose libdqlite or SQLite is not from the pinned package. PURE.
 
-/// Returns the warning for a library, given its `notice` from the build. The notice of the pinned
-/// package is empty.
+/// Returns the warning for a library, given its `notice` from the build. The notice is empty for
+/// the pinned package, and for a newer SQLite.
 pub(super) fn warning(notice: &str) -> Option<String> {
     if notice.is_empty() {
         return None;
     }
 
     Some(format!(
-        "{notice}; only that package is tested. For production, install a wheel or an image, or \
-         build again with DQLITE_PINNED_ONLY=1 and a snapshot of Debian in DQLITE_DEBIAN_MIRROR"
+        "{notice}; only that package is tested. For production, install a release, or build again \
+         with DQLITE_PINNED_ONLY=1 and the pinned packages in DQLITE_LIB_DIR"
     ))
 }
 
