@@ -126,13 +126,22 @@ jobs:
     if: vars.PUBLISH_CRATES == 'true'
     runs-on: ubuntu-24.04
     container: rust:1.95-bookworm
+    # The first release waits about two hours for the registry. A second run of this job resumes.
+    timeout-minutes: 300
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: apt-get update && make crates
-      # Cargo packs them again. It counts Debian's libraries, which git ignores, as changes.
-      - run: cargo publish --locked --workspace --allow-dirty --no-verify
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+          path: dist/release
+      # The release has the pinned packages, also if Debian has dropped them since.
+      - run: |
+          git config --global --add safe.directory "$PWD"
+          tar --extract --file dist/release/dqlite-*-debian-packages.tar.gz --directory dist
+          DQLITE_LIB_DIR=$(echo "$PWD"/dist/dqlite-*-debian-packages) DQLITE_PINNED_ONLY=1 make crates
+      - run: tools/publish-crates
         env:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
 
