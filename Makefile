@@ -24,8 +24,8 @@ INSTALLED := $(VENV)/.installed-$(PROFILE)
 EMBEDDED := target/sqlx/dqlite
 # The same packages and features in every command, so that cargo compiles the crates once.
 TESTED := --locked --features dqlite-client/deadpool,dqlite-client/refinery,dqlite-client/stream
-# With an example, cargo chooses the features of the tests, and so compiles nothing twice.
-BUILD_EXECUTABLE := cargo build $(TESTED) --profile $(PROFILE) --bin dqlite --example quickstart
+# Exists once the tests are built in this profile.
+HAS_TESTS := $(BUILT)/.has-tests
 # Prints one line with the time of a command. Its output goes to target/logs, and is shown if it fails.
 STAGE := tools/stage
 # The last commit that counts as released.

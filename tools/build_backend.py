@@ -1,12 +1,10 @@
 """The PEP 517 back end: the executable, then the wheel by maturin.
 
 ``pip install .`` builds for this machine. ``--config-settings portable=true`` builds a wheel for
-every Linux with glibc 2.17 or newer; zig, which links it, comes from PyPI. The crates are compiled
-in the same way for both. ``profile=NAME`` gives a portable wheel another of cargo's profiles, and
-``target=TRIPLE`` another processor or C library.
+every Linux with glibc 2.17 or newer; zig, which links it, comes from PyPI. ``profile=NAME`` gives a
+portable wheel another of cargo's profiles, and ``target=TRIPLE`` another processor or C library.
 
-On Linux the executable needs Debian's static libraries, which a source distribution contains. A
-wheel takes only the pinned packages; an editable installation also takes newer ones.
+On Linux the executable needs Debian's static libraries, which a source distribution contains.
 ``client-only=true`` leaves the executable out. On other systems it has no commands for nodes.
 """
 
@@ -41,6 +39,8 @@ TARGETS: Final = {
     "x86_64-unknown-linux-musl": ("x86_64-linux-musl", "musllinux_1_2"),
     "aarch64-unknown-linux-musl": ("aarch64-linux-musl", "musllinux_1_2"),
 }
+# With this feature, the executable and the module share their compiled crates.
+SHARED_CRATES: Final = "--features=dqlite-python/beside-executable"
 LINKER: Final = ROOT / "tools/link-portable"
 CRATE_LICENCES: Final = ROOT / "crates/dqlite-cli/licenses/crates.txt"
 
@@ -73,23 +73,19 @@ def build_wheel(
     directory: str, config_settings: Settings = None, metadata_directory: str | None = None
 ) -> str:
     """Build the wheel with all that a node needs."""
-    # A wheel may be copied to other machines, and this hook cannot tell whether it will be: pip
-    # calls it for `pip install .` as it does for `pip wheel .`.
-    os.environ["DQLITE_PINNED_ONLY"] = "1"
-
     with _own_executable_aside():
         if _is_set(config_settings, "portable"):
             return _build_portable(directory, config_settings or {}, metadata_directory)
-        _add_native_executable(config_settings)
-        return maturin.build_wheel(directory, config_settings, metadata_directory)
+        settings = _add_native_executable(config_settings)
+        return maturin.build_wheel(directory, settings, metadata_directory)
 
 
 def build_editable(
     directory: str, config_settings: Settings = None, metadata_directory: str | None = None
 ) -> str:
     """Build in place; the executable goes into the source tree."""
-    _add_native_executable(config_settings)
-    return maturin.build_editable(directory, config_settings, metadata_directory)
+    settings = _add_native_executable(config_settings)
+    return maturin.build_editable(directory, settings, metadata_directory)
 
 
 def build_sdist(directory: str, config_settings: Settings = None) -> str:
@@ -97,7 +93,7 @@ def build_sdist(directory: str, config_settings: Settings = None) -> str:
     _check_cargo()
     pack = ["cargo", "run", "--locked", "-p", "dqlite-build", "--bin", "pack-libraries"]
     if subprocess.run(pack, cwd=ROOT, check=False).returncode:
-        sys.exit("dqlite: a source distribution needs the locked packages; the error stands above")
+        sys.exit("dqlite: cannot pack Debian's libraries; the error stands above")
     return maturin.build_sdist(directory, config_settings)
 
 
@@ -115,11 +111,11 @@ def _build_portable(directory: str, settings: Mapping[str, Any], metadata: str |
         os.environ.update(_cross_compiler(target))
         cargo += ["--target", target]
     # Optimizing the whole program takes minutes and makes the wheel smaller. These arguments apply
-    # to the last crate only, so the other crates of a release build are reused.
+    # to the last crate only.
     link = ["-C", "lto=fat", "-C", "codegen-units=1"] if profile == "release" else []
     link += ["-C", f"linker={LINKER}"]
     arguments = ["--compatibility", tag, "--compression-level", "9", *cargo, "--", *link]
-    _add_executable([*cargo, "--", "-C", "strip=symbols", *link])
+    _add_executable(["rustc", *cargo, "--", "-C", "strip=symbols", *link])
     return maturin.build_wheel(directory, {"build-args": shlex.join(arguments)}, metadata)
 
 
@@ -176,21 +172,28 @@ def _check_cargo() -> None:
         )
 
 
-def _add_native_executable(settings: Settings) -> None:
-    """Add the executable for this machine, unless it is unwanted or cannot be built."""
+def _add_native_executable(settings: Settings) -> Settings:
+    """Add the executable for this machine, unless it is unwanted or cannot be built.
+
+    Returns the settings with which maturin builds the module.
+    """
     host = _host()
     if _is_set(settings, "client-only"):
-        return
+        return settings
     # Alpine's own Rust has another vendor in the name.
     if "-linux-" in host and re.sub(r"-\w+-linux-", "-unknown-linux-", host) not in TARGETS:
         _say("the executable needs x86-64 or arm64: only the client is built")
-        return
-    _add_executable(["--profile", "release"])
+        return settings
+
+    _add_executable(["build", "--release", "-p", "dqlite-python", SHARED_CRATES])
+    arguments = [SHARED_CRATES, *maturin.get_maturin_pep517_args(settings)]
+    return {"maturin.build-args": shlex.join(arguments)}
 
 
-def _add_executable(arguments: Sequence[str]) -> None:
+def _add_executable(cargo_command: Sequence[str]) -> None:
     """Put the executable and what belongs to it where maturin's `include` finds them."""
-    command = ["cargo", "rustc", "--locked", "-p", "dqlite-cli", "--bin=dqlite"]
+    verb, *arguments = cargo_command
+    command = ["cargo", verb, "--locked", "-p", "dqlite-cli", "--bin=dqlite"]
     command += ["--message-format", "json-render-diagnostics", *arguments]
     built = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=False)
     if built.returncode:

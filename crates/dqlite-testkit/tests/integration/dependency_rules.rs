@@ -225,7 +225,13 @@ fn native_module_has_no_tokio() {
 
 #[test]
 fn applications_link_neither_sqlite_nor_raft() {
-    let graph = Graph::resolve(&["--all-features"]);
+    // The feature `beside-executable` names dqlite-cli. The linker takes nothing from that crate or
+    // from its dependencies, as long as its library is empty.
+    let library = include_str!("../../../dqlite-cli/src/lib.rs");
+    assert!(library.lines().all(|line| line.starts_with("//!")));
+    let mut graph = Graph::resolve(&["--all-features"]);
+    graph.0.insert("dqlite-cli".to_owned(), BTreeSet::new());
+
     for name in ["dqlite", "dqlite-python"] {
         let tree = graph.tree(name);
         assert!(tree.contains("dqlite-proto"), "the tree of {name} was read");
