@@ -85,6 +85,8 @@ class ConnectionLock:
         self.block: object | None = None
         self.thread = threading.get_ident()
         """The thread that holds the lock, or was the last to hold it."""
+        self.last_user = self.thread
+        """The thread that has borrowed or used the connection last. A pool sets it, too."""
         self._callers: dict[int, list[bool]] = {}
         """The threads that hold the lock or wait for it, with the results of their `acquire`."""
         self._depth = 0
@@ -125,7 +127,7 @@ class ConnectionLock:
             results.extend(map(self._lock.acquire, (False,)))
             if not results[0]:
                 self._wait(results, timeout)
-            self.thread = me
+            self.thread = self.last_user = me
         except BaseException:
             self.restore(me, None)
             raise

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import selectors
-import sys
 import threading
-import traceback
 import warnings
 from collections.abc import Callable
 from time import monotonic
@@ -84,14 +82,12 @@ class Lender(SessionPool):
             self.forget(member)
             raise
 
-        # From here on, the caller may pass the connection to another thread.
-        member.connection.lock.thread = threading.get_ident()
-        member.holder = member.entered_by = None
         return connection
 
     def reclaim(self, lent: PooledConnection, member: SessionMember) -> None:
         """Clean a connection and return it to the pool."""
-        member.holder = threading.get_ident()
+        # A signal handler that closes the pool during this call must not wait for the connection.
+        member.connection.lock.last_user = threading.get_ident()
         if member.connection.is_in_call():
             member.connection.close()  # the interrupted call would go on beside the next borrower
 
@@ -106,16 +102,6 @@ class Lender(SessionPool):
             raise
         lent.detach()
         self.take_back(member)
-
-    async def close(self, timeout: float | None) -> None:
-        """See `SessionPool.close`."""
-        # A signal handler can raise inside `__enter__`, which then gets no `__exit__`. The
-        # traceback keeps that connection borrowed while the exception leaves `with pool:`.
-        for frame, _ in traceback.walk_tb(sys.exc_info()[2]):
-            if frame.f_code is PooledConnection.__enter__.__code__:
-                frame.f_locals["self"].release()
-
-        await super().close(timeout)
 
     def _initialise(self, member: SessionMember) -> None:
         """Call `init` if the session is new."""
@@ -212,11 +198,6 @@ class PooledConnection(Connection):
 
     def __enter__(self) -> PooledConnection:
         """Return the connection itself."""
-        # Web frameworks enter and leave the block of a generator in different worker threads. So
-        # only the main thread, in which signal handlers run, is likely to leave its block itself.
-        thread = threading.get_ident()
-        if self._lender is not None and thread == threading.main_thread().ident:
-            self._member.entered_by = thread
         return self
 
     def __exit__(
@@ -233,10 +214,16 @@ class PooledConnection(Connection):
         lender = getattr(self, "_lender", None)
         if lender is None:
             return
+
         session = self._member.connection.session
-        if lender.closed or (session is not None and session.foreign):
-            return
+        if session is not None and session.foreign:
+            return  # a copy made by fork
+
+        # A closed pool must learn of it, too: its `close` may be waiting, or has left it open.
         lender.forget(self._member)
+        if lender.closed:
+            return
+
         warnings.warn(
             f"{self.name!r} was garbage-collected before it was given back to its pool",
             ResourceWarning,

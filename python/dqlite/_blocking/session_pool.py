@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 import threading
-from functools import partial
 from time import monotonic
 from typing import Any, TypeAlias
 
 from dqlite import exceptions
 from dqlite._blocking.executor import BlockingExecutor
-from dqlite._blocking.interruption import is_interrupting
 from dqlite._connect_options import Options
 from dqlite._core import after_fork
 from dqlite._core.pool_state import Member, PoolCounters, PoolLimits, PoolState
@@ -34,7 +31,7 @@ class _Waiter:
 
     def serve(self, member: SessionMember | None) -> None:
         if member is not None:
-            member.holder = self._thread
+            member.connection.lock.last_user = self._thread
         self.served, self.member = True, member
         self.done.release()
 
@@ -42,60 +39,23 @@ class _Waiter:
         self.serve(None)
 
 
-def _is_held_by_caller(member: SessionMember) -> bool:
-    """Return whether only the current thread can return a borrowed connection."""
-    if member.holder == threading.get_ident():
-        return True
-    return member.connection.lock.is_used_by_caller() or member.connection.is_in_call()
+def _is_in_use_by_caller(member: SessionMember) -> bool:
+    """Return whether the current thread is inside a call or a transaction block of a connection.
 
-
-def _is_out_of_reach(member: SessionMember) -> bool:
-    """Return whether a borrowed connection probably cannot return while the caller waits.
-
-    Between two calls, nothing tells whether a thread has passed its connection on. Ordinary code
-    knows that, and waits only if it has. A signal handler or a finalizer can come at any step, such
-    as between `acquire` and its ``with`` block, and the interrupted code then returns nothing.
+    The connection then cannot return while this thread waits.
     """
-    if _is_held_by_caller(member):
-        return True
-
-    users = (member.connection.lock.thread, member.entered_by)
-    return member.holder is None and threading.get_ident() in users and is_interrupting()
+    connection = member.connection
+    return connection.lock.is_used_by_caller() or connection.is_in_call()
 
 
-def _seems_held_by_caller(member: SessionMember) -> bool:
-    """Return whether the current thread probably has a borrowed connection.
+def _belongs_to_caller(member: SessionMember) -> bool:
+    """Return whether the current thread uses a connection, or has borrowed or used it last.
 
-    This is no proof: the thread may have passed the connection on, also with its ``with`` block in
-    an ``ExitStack``. So this alone must never make a call fail, or close a connection.
+    The thread may have passed the connection on since. So this must never make a call fail, or
+    close a connection.
     """
-    if _is_held_by_caller(member):
-        return True
-
-    me = threading.get_ident()
-    if member.holder is not None or member.connection.lock.thread != me:
-        return False
-
-    # Under gevent, `me` is a greenlet and never matches. `threading.active_count` would overlook
-    # the other greenlets.
-    threads = sys._current_frames().keys()  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
-    return member.entered_by == me or threads == {me}
-
-
-def _cannot_return(member: SessionMember) -> bool:
-    """Return whether both guesses agree. A handler may itself pass connections to other threads."""
-    return _seems_held_by_caller(member) and _is_out_of_reach(member)
-
-
-def _is_skipped_by_close(member: SessionMember, timeout: float | None) -> bool:
-    """Return whether `close` does not wait for a borrowed connection."""
-    # Without a timeout, a wait for the caller's own connection would never end. A wrong guess
-    # only ends the wait early, and leaves the connection open until its return.
-    if timeout is None:
-        return _seems_held_by_caller(member) or _is_out_of_reach(member)
-
-    # With one, a wrong guess would close the connection of another thread too early.
-    return _cannot_return(member)
+    is_last_user = member.connection.lock.last_user == threading.get_ident()
+    return is_last_user or _is_in_use_by_caller(member)
 
 
 class SessionPool(PoolState[BlockingExecutor, _Waiter]):
@@ -135,14 +95,14 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
             waiter = _Waiter(turn)
             self.enqueue(waiter)
 
-            if not waiter.served and (is_nested or self._are_all_held_by_caller()):
+            if not waiter.served and (is_nested or self._are_all_in_use_by_caller()):
                 self.cancel(waiter)
                 raise self._waits_for_itself()
         return self._wait(waiter, timeout)
 
     def borrow(self, member: SessionMember) -> SessionMember:
         """Record that the current thread has borrowed a connection."""
-        member.holder = threading.get_ident()
+        member.connection.lock.last_user = threading.get_ident()
         return super().borrow(member)
 
     def take_back(self, member: SessionMember) -> None:
@@ -168,8 +128,6 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
         with self.lock:
             self.check_open()
             members = [self._new_member() for _ in range(self.reserve_missing())]
-            for member in members:
-                member.holder = threading.get_ident()
             self.borrowed.update({member.connection: member for member in members})
             return members
 
@@ -186,17 +144,19 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
     async def close(self, timeout: float | None) -> None:
         """Refuse further use, and block until other threads have returned their connections.
 
-        With a timeout, everything is closed afterwards. Without one, the connections of the caller
-        are closed at their return, so that a statement which a signal has interrupted can finish.
+        With a timeout, everything is closed afterwards. Without one, the caller's own connections
+        stay usable, and are closed at their return.
         """
-        is_own = partial(_is_skipped_by_close, timeout=timeout)
+        # Without a timeout, a wait for the caller's own connection could last for ever. With one,
+        # the connection is closed next, so a thread to which it was passed must get its time.
+        is_skipped = _belongs_to_caller if timeout is None else _is_in_use_by_caller
 
         if self._is_locked_by_caller():
             self.closed = True  # see `_continue_close`
         else:
             with self.lock:
                 self.refuse()
-                self._returned.wait_for(lambda: all(map(is_own, self._lent())), timeout)
+                self._returned.wait_for(lambda: all(map(is_skipped, self._lent())), timeout)
                 self.remove_idle(list(self.idle))
 
         if timeout is not None:
@@ -231,7 +191,7 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
 
     def _timeout_advice(self) -> str:
         """Name the likely cause. It is no proof, so the caller has waited nevertheless."""
-        if not any(map(_seems_held_by_caller, self._lent())):
+        if not any(map(_belongs_to_caller, self._lent())):
             return ""
         return (
             ": this thread seems to have borrowed a connection itself, which it cannot return "
@@ -243,13 +203,9 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
         """Return a copy, because a finalizer may return a connection during a loop."""
         return list(self.borrowed.values())
 
-    def _are_all_held_by_caller(self) -> bool:
+    def _are_all_in_use_by_caller(self) -> bool:
         members = self._lent()
-
-        # The first guess is cheap, and fails unless this thread would wait for a long time.
-        if len(members) != self.size or not all(map(_seems_held_by_caller, members)):
-            return False
-        return all(map(_is_out_of_reach, members))
+        return len(members) == self.size and all(map(_is_in_use_by_caller, members))
 
     def _waits_for_itself(self) -> exceptions.PoolTimeoutError:
         self.counters.timeouts += 1

@@ -69,7 +69,7 @@ C = TypeVar("C", bound=Executor)
 class Member(Generic[C]):
     """A connection of the pool, idle or borrowed."""
 
-    __slots__ = ("connection", "entered_by", "expires", "holder", "initialised")
+    __slots__ = ("connection", "expires", "initialised")
 
     def __init__(self, connection: C, on_leader_lost: Callable[[str], None]) -> None:
         """Start without a session."""
@@ -78,10 +78,6 @@ class Member(Generic[C]):
         self.expires = 0.0
         self.initialised = 0
         """The session number for which `init` was called."""
-        self.holder: int | None = None
-        """For threads: the one that must return the connection; None if any thread may do that."""
-        self.entered_by: int | None = None
-        """For threads: the main thread, if it has entered a ``with`` block of the connection."""
 
     def is_expired(self) -> bool:
         """Return whether the session is due for renewal."""

@@ -300,9 +300,9 @@ class Pool(SharedPool[ExecutorPool]):
     async def close(self, timeout: float | None = None) -> None:
         """Refuse further use, wait for borrowed connections, close everything; idempotent.
 
-        After `timeout` seconds, connections that are still borrowed are closed as well. A
-        `ConnectionPool` does not wait for those that only the calling thread can return. Without a
-        timeout, it closes them at their return.
+        After `timeout` seconds, connections that are still borrowed are closed as well. Without a
+        timeout, a `ConnectionPool` does not wait for those of the calling thread. They stay usable,
+        and are closed at their return.
         """
         for other in list(self._others.values()):
             await other.close(timeout)

@@ -84,33 +84,21 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
         is borrowed or returned. A forked child process can use the pool, too; it opens connections
         of its own.
 
-        .. rubric:: Signal handlers and finalizers
+        .. rubric:: Waiting for the caller's own connections
 
-        A statement of a handler in the middle of a call runs on another connection. If the thread
-        is in a call or a block on all of them, it raises ``PoolTimeoutError`` at once. A write
-        waits for the interrupted transaction until ``busy_timeout``, and then fails, as with two
-        connections of ``sqlite3``. ``close()`` in such a handler waits only for other threads. The
-        thread's own connections are closed at their return, or at once if ``timeout`` is given.
+        A borrowed connection may be passed to another thread. It belongs to the thread that has
+        borrowed or used it last.
 
-        A connection from ``acquire()`` may be passed to another thread. So between calls and
-        transaction blocks, a pool goes by the thread that has borrowed or used it last. That thread
-        is the *sure* holder if it is the only thread, or the main thread in the connection's
-        ``with`` block.
+        - ``close()`` does not wait for the connections of the calling thread. They stay usable, and
+          are closed at their return. It waits for all others without a limit. So give it a timeout
+          if the caller must return a connection that another thread has used last.
+        - ``close(timeout)`` and ``acquire()`` wait until their timeout, except for a connection on
+          which the caller is inside a call or a ``transaction()`` block. If that is true of all
+          connections, ``acquire()`` raises ``PoolTimeoutError`` at once.
 
-        - If that thread has all connections, its ``acquire()`` waits until the timeout, and the
-          error names the likely cause. In a handler, the sure holder gets ``PoolTimeoutError`` at
-          once.
-        - Its ``close()`` waits for the connection without a limit, except in a handler or for the
-          sure holder.
-        - Its ``close(timeout)`` waits until the timeout. In a handler, the sure holder closes the
-          connection at once.
-
-        For ``close()``, a handler in the main thread also counts each connection whose ``with``
-        block that thread has entered. Give ``close`` a timeout if a thread must return a connection
-        that another thread has used last, if a handler has passed connections on, in a callback of
-        ``weakref.ref``, or in a finalizer that is defined as ``__del__ = close``. A program that
-        keeps a handler's tuple ``(signum, frame)`` in a local variable can be taken for that
-        handler.
+        The same rules apply in signal handlers and finalizers. Their statements run on another
+        connection than the interrupted call. A write waits for the interrupted transaction until
+        ``busy_timeout``, and then fails, as with two connections of ``sqlite3``.
         """
 
     @async_only
@@ -512,9 +500,9 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
     async def close(self, timeout: float | None = None) -> None:
         """Refuse further use, wait for borrowed connections, close everything; idempotent.
 
-        After `timeout` seconds, connections that are still borrowed are closed as well. A
-        `ConnectionPool` does not wait for those that only the calling thread can return. Without a
-        timeout, it closes them at their return.
+        After `timeout` seconds, connections that are still borrowed are closed as well. Without a
+        timeout, a `ConnectionPool` does not wait for those of the calling thread. They stay usable,
+        and are closed at their return.
         """
         for other in list(self._others.values()):
             await other.close(timeout)

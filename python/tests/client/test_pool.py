@@ -154,6 +154,31 @@ def test_close_fails_waiting_threads(url, until):
     pool.release(held)
 
 
+def test_exception_before_release_leaves_the_pool_beside_another_thread(url):
+    """An embedded node has such a thread."""
+    with ThreadPoolExecutor(1) as threads:
+        threads.submit(int).result()
+        with pytest.raises(KeyError), dqlite.ConnectionPool(url, min_size=2) as pool:
+            conn = pool.acquire()
+            raise KeyError
+
+    assert pool.get_size() == 1
+    assert conn.fetchval("select 1") == 1
+    pool.release(conn)
+    assert pool.get_size() == 0
+
+
+def test_close_ends_when_a_forgotten_connection_is_collected(url, until):
+    pool = dqlite.ConnectionPool(url)
+    with ThreadPoolExecutor(1) as threads:
+        held = []
+        threads.submit(lambda: held.append(pool.acquire())).result()
+        threads.submit(until, lambda: pool.closed)
+        threads.submit(held.clear)
+        pool.close()
+    assert pool.get_size() == 0
+
+
 def test_released_connection_is_unusable(pool, server):
     with pool.acquire() as conn:
         assert conn.fetchval("select 1") == 1

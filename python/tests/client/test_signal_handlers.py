@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import signal
 import sys
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
+from itertools import product
 
 import pytest
 
@@ -237,8 +239,14 @@ def test_pool_closes_in_handler_and_the_statement_finishes(
     assert conn.fetchval("select count(*) from t") == 1
 
 
-@pytest.mark.parametrize("timeout", [None, HOUR])
-@pytest.mark.parametrize("place", ["_granted", "borrow", "open_by", "put_back", "remove_idle"])
+POOL_STEPS = ["_granted", "borrow", "put_back", "remove_idle"]
+
+
+@pytest.mark.parametrize(
+    ("place", "timeout"),
+    # At `open_by`, the thread is in no call of the connection, so `close` waits for its timeout.
+    [*product(POOL_STEPS, [None, HOUR]), ("open_by", None), ("open_by", 0.01)],
+)
 def test_pool_closes_at_any_step_of_its_own_call(url, place, timeout):
     pool = dqlite.ConnectionPool(url, min_size=2)
 
@@ -258,22 +266,6 @@ def in_signal_handler(work):
     signal.raise_signal(signal.SIGUSR1)
 
 
-def in_signal_handler_with_varargs(work):
-    before = signal.signal(signal.SIGUSR1, lambda *_: work())
-    signal.raise_signal(signal.SIGUSR1)
-    signal.signal(signal.SIGUSR1, before)
-
-
-def in_signal_handler_that_deletes_its_arguments(work):
-    def handler(number, frame):
-        del number, frame
-        work()
-
-    before = signal.signal(signal.SIGUSR1, handler)
-    signal.raise_signal(signal.SIGUSR1)
-    signal.signal(signal.SIGUSR1, before)
-
-
 def in_del(work):
     class Finalized:
         def __del__(self):
@@ -286,13 +278,11 @@ def in_weakref_finalize(work):
     weakref.finalize(set(), work)
 
 
-INTERRUPTIONS = [
-    in_signal_handler,
-    in_signal_handler_with_varargs,
-    in_signal_handler_that_deletes_its_arguments,
-    in_del,
-    in_weakref_finalize,
-]
+def in_ordinary_code(work):
+    work()
+
+
+INTERRUPTIONS = [in_signal_handler, in_del, in_weakref_finalize, in_ordinary_code]
 
 
 @pytest.fixture
@@ -329,7 +319,7 @@ def test_handler_closes_pool_at_each_step_of_a_statement(url):
 
 @pytest.mark.usefixtures("idle_thread")
 @pytest.mark.parametrize("interrupt", INTERRUPTIONS)
-def test_handler_does_not_wait_for_a_connection_between_its_calls(url, interrupt):
+def test_close_does_not_wait_for_its_own_connection_between_calls(url, interrupt):
     pool = dqlite.ConnectionPool(url, max_size=1)
     own = pool.acquire()
 
@@ -355,26 +345,8 @@ def test_exception_at_the_start_of_a_block_does_not_make_close_wait(url, error):
     pool = dqlite.ConnectionPool(url)
     with pytest.raises(error):
         work()
-    assert pool.get_size() == 0
 
-
-def test_arguments_that_a_handler_has_stored_do_not_count_as_a_signal(url, until, idle_thread):
-    def release_later():
-        until(lambda: pool.closed)
-        pool.release(passed)
-
-    def shut_down(_number, _frame):
-        pool.close()
-
-    received = []
-    before = signal.signal(signal.SIGUSR1, lambda *arguments: received.append(arguments))
-    signal.raise_signal(signal.SIGUSR1)
-    signal.signal(signal.SIGUSR1, before)
-
-    pool = dqlite.ConnectionPool(url)
-    passed = pool.acquire()
-    idle_thread.submit(release_later)
-    shut_down(*received[0])
+    gc.collect()  # the traceback has kept the connection
     assert pool.get_size() == 0
 
 
@@ -391,18 +363,30 @@ def test_nested_acquire_keeps_no_variable_of_its_caller_alive(url):
         assert work(pool, 0.01) is None
 
 
-def test_handler_does_not_wait_for_its_block_whose_connection_a_thread_has_used(url, idle_thread):
+def test_connection_belongs_to_the_thread_that_has_used_it_last(url, idle_thread):
     pool = dqlite.ConnectionPool(url)
-    with pool.acquire() as own:
-        assert idle_thread.submit(own.fetchval, "select 1").result() == 1
-        in_signal_handler(pool.close)
+    conn = idle_thread.submit(pool.acquire).result()
+    assert conn.fetchval("select 1") == 1
+
+    pool.close()
+    assert conn.fetchval("select 2") == 2
+    pool.release(conn)
     assert pool.get_size() == 0
 
 
-@pytest.mark.usefixtures("idle_thread")
-def test_handler_with_a_timeout_closes_the_connection_of_its_block_at_once(url):
+def test_handler_does_not_wait_for_a_connection_that_its_thread_is_returning(url, idle_thread):
     pool = dqlite.ConnectionPool(url)
-    with pool.acquire() as own:
+    conn = idle_thread.submit(pool.acquire).result()
+
+    with at_call_of("clean", pool.close):
+        pool.release(conn)
+    assert pool.closed
+    assert pool.get_size() == 0
+
+
+def test_handler_with_a_timeout_closes_the_connection_of_its_transaction_at_once(url):
+    pool = dqlite.ConnectionPool(url)
+    with pool.acquire() as own, pytest.raises(dqlite.ClosedError), own.transaction():
         in_signal_handler(lambda: pool.close(HOUR))
         assert own.closed
 
@@ -418,27 +402,13 @@ def test_handler_with_a_timeout_waits_for_a_connection_that_was_passed_on(url, u
     assert result.result() == 1
 
 
-def test_handler_does_not_wait_in_acquire_for_the_connection_of_its_block(url):
+def test_handler_waits_in_acquire_until_the_timeout_between_calls(url):
     seen = []
-    with dqlite.ConnectionPool(url, max_size=1, acquire_timeout=HOUR) as pool, pool.acquire():
-        in_signal_handler(outcome_of(pool.acquire, seen))
+    with dqlite.ConnectionPool(url, max_size=1) as pool, pool.acquire():
+        in_signal_handler(outcome_of(lambda: pool.acquire(0.01), seen))
+
     assert isinstance(seen[0], dqlite.PoolTimeoutError)
-
-
-def test_ordinary_call_of_a_handler_waits_for_a_passed_connection(url, until, idle_thread):
-    def shut_down(number=None, frame=None):
-        del number, frame
-        pool.close()
-
-    pool = dqlite.ConnectionPool(url)
-    passed_on = pool.acquire()
-    idle_thread.submit(until, lambda: pool.closed)
-    idle_thread.submit(pool.release, passed_on)
-
-    before = signal.signal(signal.SIGUSR1, shut_down)
-    shut_down()
-    signal.signal(signal.SIGUSR1, before)
-    assert pool.get_size() == 0
+    assert "within 0.01 s" in str(seen[0])
 
 
 def test_handler_waits_in_acquire_for_a_connection_that_it_has_passed_on(url, until, idle_thread):
@@ -618,18 +588,14 @@ def test_exception_at_any_step_of_the_lock_leaves_it_free(conn, is_many):
     assert step > 3
 
 
-def test_close_waits_for_a_connection_that_another_thread_has_not_used_yet(url, until):
+def test_connection_that_another_thread_has_not_used_yet_survives_close(url, idle_thread):
     pool = dqlite.ConnectionPool(url)
     passed_on = pool.acquire()
+    pool.close()
 
-    def work():
-        until(lambda: pool.closed)
-        pool.release(passed_on)
-
-    with ThreadPoolExecutor(1) as threads:
-        threads.submit(work)
-        pool.close()
-        assert pool.get_size() == 0
+    assert idle_thread.submit(passed_on.fetchval, "select 1").result() == 1
+    idle_thread.submit(pool.release, passed_on).result()
+    assert pool.get_size() == 0
 
 
 @pytest.mark.parametrize("call", ["acquire", "close"])
