@@ -639,9 +639,7 @@ class Connection(SharedConnection[BlockingExecutor]):
 
     def close(self) -> None:
         """Close the session, which rolls back an open transaction. Idempotent."""
-        self._core.closed = True
-        if self._core.session is not None:
-            self._core.session.terminate()
+        self._core.close()
         self.close_others()
 
     def close_others(self) -> None:

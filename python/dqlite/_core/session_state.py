@@ -289,7 +289,11 @@ class SessionState:
     def close(self) -> None:
         """Close the session and refuse further use; idempotent."""
         self.closed = True
-        self.terminate()
+
+        # Unlike `terminate`, this leaves an open transaction broken. A pool may close a borrowed
+        # connection, and the borrower's commit must then fail instead of finding nothing to do.
+        if self.session is not None:
+            self.session.terminate()
 
     def mark(self, *, broken: bool) -> None:
         """Set whether the open transaction can only be rolled back."""

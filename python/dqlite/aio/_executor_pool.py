@@ -166,7 +166,10 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         self.refuse()
         for task in self._tasks:
             task.cancel()
+
         for member in self.take_all():
+            if member.connection.in_transaction:
+                member.connection.mark(broken=True)  # the borrower's commit must fail
             member.connection.close()
         self._wake_closing()
 

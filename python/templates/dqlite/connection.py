@@ -959,9 +959,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         if ASYNC:
             self.terminate()
         else:
-            self._core.closed = True
-            if self._core.session is not None:
-                self._core.session.terminate()
+            self._core.close()
             self.close_others()
 
     @sync_only

@@ -228,6 +228,17 @@ async def test_close_timeout(url):
         await held.fetchval("select 1")
 
 
+async def test_commit_fails_after_close_has_rolled_back(url):
+    async with dqlite.create_pool(url) as pool, pool.acquire() as conn:
+        await conn.begin()
+        await conn.execute("create table t(a)")
+        await pool.close(timeout=0.01)
+
+        with pytest.raises(dqlite.ClosedError):
+            await conn.commit()
+        await conn.rollback()
+
+
 async def test_max_lifetime(url):
     async with dqlite.create_pool(url, max_size=1, max_lifetime=0.001) as pool:
         for _ in range(2):

@@ -179,6 +179,21 @@ def test_close_ends_when_a_forgotten_connection_is_collected(url, until):
     assert pool.get_size() == 0
 
 
+@pytest.mark.parametrize("closer", ["pool", "connection"])
+def test_commit_fails_after_close_has_rolled_back(url, closer):
+    with dqlite.ConnectionPool(url) as pool, pool.acquire() as conn:
+        conn.begin()
+        conn.execute("create table t(a)")
+        if closer == "pool":
+            pool.close(timeout=0.01)
+        else:
+            conn.close()
+
+        with pytest.raises(dqlite.ClosedError):
+            conn.commit()
+        conn.rollback()
+
+
 def test_released_connection_is_unusable(pool, server):
     with pool.acquire() as conn:
         assert conn.fetchval("select 1") == 1
