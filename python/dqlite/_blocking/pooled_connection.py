@@ -168,6 +168,14 @@ class PooledConnection(Connection):
         if self._lender is not None:
             self._lender.reclaim(self, self._member)
 
+    def close(self) -> None:
+        """Close the session, and free its place in the pool. `release` may still be called."""
+        super().close()
+
+        lender = self._lender
+        if lender is not None:
+            lender.forget(self._member)
+
     def detach(self) -> None:
         """Give up the session; any further use of this object is an InterfaceError."""
         self._lender = self._pool = None
@@ -220,8 +228,9 @@ class PooledConnection(Connection):
             return  # a copy made by fork
 
         # A closed pool must learn of it, too: its `close` may be waiting, or has left it open.
+        is_closed = lender.closed or self.closed
         lender.forget(self._member)
-        if lender.closed:
+        if is_closed:
             return
 
         warnings.warn(

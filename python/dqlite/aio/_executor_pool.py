@@ -123,7 +123,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         member = self.borrowed.pop(executor, None)
         if member is None:
             if executor.closed:
-                return  # the pool was terminated, or has moved to another event loop
+                return  # it was closed, or the pool has moved to another event loop
             text = "this connection is not one of this pool"
             raise exceptions.InterfaceError(text)
         executor.close_block()
@@ -136,7 +136,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
             self._settle(member)
 
     def forget(self, executor: Executor) -> None:
-        """Remove a connection whose borrower was garbage-collected."""
+        """Remove a connection that its borrower has closed, or has left to the garbage collector."""
         member = self.borrowed.get(executor)
         if member is not None:
             self._remove(member)

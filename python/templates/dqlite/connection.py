@@ -973,8 +973,12 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
     def terminate(self) -> None:
         """Close the session without an event loop."""
         self._close_others()
-        if self._lent is not None:
-            self._lent.close()
+        if self._lent is None:
+            return
+
+        self._lent.close()
+        if self._on_lost is not None:
+            self._lent.discard(self._on_lost)  # frees the place in the pool, from any thread
 
     @async_only
     def give_back(self) -> Executor | None:

@@ -239,6 +239,29 @@ async def test_commit_fails_after_close_has_rolled_back(url):
         await conn.rollback()
 
 
+async def test_closed_connection_frees_its_place(url):
+    async with dqlite.create_pool(url, max_size=1) as pool:
+        closed = await pool.acquire()
+        await closed.close()
+        assert pool.get_size() == 0
+
+        async with pool.acquire() as conn:
+            await closed.close()
+            await pool.release(closed)
+            assert await conn.fetchval("select 1") == 1
+            assert (pool.get_size(), pool.get_idle_size()) == (1, 0)
+
+
+async def test_connection_that_a_thread_closes_serves_a_waiting_task(url, eventually):
+    async with dqlite.create_pool(url, max_size=1) as pool:
+        held = await pool.acquire()
+        waiting = asyncio.create_task(pool.fetchval("select 1"))
+        await eventually(lambda: pool.get_stats()["waiting"] == 1)
+
+        await asyncio.to_thread(held.terminate)
+        assert await waiting == 1
+
+
 async def test_max_lifetime(url):
     async with dqlite.create_pool(url, max_size=1, max_lifetime=0.001) as pool:
         for _ in range(2):

@@ -194,6 +194,31 @@ def test_commit_fails_after_close_has_rolled_back(url, closer):
         conn.rollback()
 
 
+def test_closed_connection_frees_its_place(url):
+    with dqlite.ConnectionPool(url, max_size=1) as pool:
+        closed = pool.acquire()
+        closed.close()
+
+        with pool.acquire() as conn:
+            closed.close()
+            pool.release(closed)
+            assert conn.fetchval("select 1") == 1
+            assert (pool.get_size(), pool.get_idle_size()) == (1, 0)
+
+        pool.acquire().close()  # no warning
+        assert pool.get_stats()["closed"] == 2
+
+
+def test_closed_connection_serves_a_waiting_thread(url, until):
+    with dqlite.ConnectionPool(url, max_size=1) as pool, ThreadPoolExecutor(1) as threads:
+        held = pool.acquire()
+        waiting = threads.submit(pool.fetchval, "select 1")
+        until(lambda: pool.get_stats()["waiting"] == 1)
+
+        held.close()
+        assert waiting.result() == 1
+
+
 def test_released_connection_is_unusable(pool, server):
     with pool.acquire() as conn:
         assert conn.fetchval("select 1") == 1
