@@ -11,6 +11,7 @@ from typing import Any, NoReturn, TypeAlias
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, deadline_after, seconds_left
 from dqlite._core import after_fork
+from dqlite._core.enclosing import current_caller
 from dqlite._core.executor import DELAYED_COMMITS
 from dqlite._core.pool_state import Member, PoolLimits, PoolState
 from dqlite.aio import _event_loop
@@ -72,14 +73,20 @@ class ExecutorPool(PoolState[Executor, Waiter]):
                 text = f"the pool is not open after {timeout} s: {error}"
                 raise exceptions.PoolTimeoutError(text) from error
 
-    async def acquire(self, timeout: float | None) -> Executor:
-        """Borrow an idle connection or a new one; wait if all are in use."""
+    async def acquire(self, timeout: float | None, task: object = None) -> Executor:
+        """Borrow an idle connection or a new one; wait if all are in use.
+
+        The connection belongs to `task`, by default to the running one.
+        """
         loop = self._bind()
         deadline = deadline_after(timeout)
+
         turn = self.ask()
         if isinstance(turn, int):
             turn = await self._wait(self._enqueue(turn, loop, timeout, None), timeout)
         member = turn or self.borrow(await self._open(deadline))
+        member.task = weakref.ref(task or current_caller()[1])
+
         if self.closed or not self._is_ready(member):
             try:
                 self.check_open()
@@ -126,8 +133,13 @@ class ExecutorPool(PoolState[Executor, Waiter]):
                 return  # it was closed, or the pool has moved to another event loop
             text = "this connection is not one of this pool"
             raise exceptions.InterfaceError(text)
+
+        member.task = None
         executor.close_block()
         executor.options = self.options  # the borrower may have changed some
+        if self.closed and not self._closing:
+            executor.close()  # `close` has ended, so nobody would wait for a task that resets it
+
         has_reset = self.hooks is not None and self.hooks.reset is not None
         if (executor.needs_reset() or has_reset) and not executor.closed:
             self._resetting.add(member)
@@ -148,24 +160,35 @@ class ExecutorPool(PoolState[Executor, Waiter]):
             member.expires = 0.0
 
     async def close(self, timeout: float | None = None) -> None:
-        """Refuse further use, wait for borrowed connections, close everything."""
+        """Refuse further use, and wait until other tasks have returned their connections.
+
+        With a timeout, everything is closed afterwards. Without one, the caller's own connections
+        stay usable, and are closed at their return.
+        """
         self.refuse()
+
         deadline = deadline_after(timeout)
-        while self.borrowed:
+        skipped_task = current_caller()[1] if timeout is None else None
+        while not all(_belongs_to(member, skipped_task) for member in self.borrowed.values()):
             returned: _event_loop.Pending = _event_loop.running().create_future()
             self._closing.append(returned)
             if not await _event_loop.is_over(returned, seconds_left(deadline)):
                 break
+
         tasks = list(self._tasks)
-        self.terminate()
+        if timeout is None and self.borrowed:
+            self._cancel_tasks()
+            self.remove_idle(list(self.idle))
+        else:
+            self.terminate()
+
         for task in tasks:
             await _event_loop.is_over(task, None)
 
     def terminate(self) -> None:
         """Close everything at once."""
         self.refuse()
-        for task in self._tasks:
-            task.cancel()
+        self._cancel_tasks()
 
         for member in self.take_all():
             if member.connection.in_transaction:
@@ -327,8 +350,9 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         except Exception:  # noqa: BLE001 - no caller is left; the connection is closed instead
             member.connection.close()
         finally:
-            self._resetting.discard(member)
-            self._settle(member)
+            if member in self._resetting:  # else the pool has closed it
+                self._resetting.remove(member)
+                self._settle(member)
 
     def _wake_closing(self) -> None:
         """Let `close` check again whether connections are borrowed."""
@@ -337,10 +361,26 @@ class ExecutorPool(PoolState[Executor, Waiter]):
             if not returned.done():
                 returned.set_result(None)
 
+    def _cancel_tasks(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+
+        # A task that is cancelled before its first step cannot close its connection.
+        while self._resetting:
+            self.remove(self._resetting.pop())
+
     def _start_task(self, work: Coroutine[Any, Any, None]) -> None:
         task = _event_loop.start(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+
+
+def _belongs_to(member: _Member, task: object) -> bool:
+    """Return whether a task has borrowed a connection.
+
+    Its later use does not count, because `asyncio.gather` runs each call in a task of its own.
+    """
+    return task is not None and member.task is not None and member.task() is task
 
 
 async def _maintain(reference: weakref.ref[ExecutorPool]) -> None:
