@@ -41,6 +41,7 @@ from dqlite import _native, exceptions
 from dqlite._core.cursor import leave as leave  # noqa: PLC0414 - a public name
 from dqlite._core.cursor import pairs as pairs  # noqa: PLC0414 - a public name
 from dqlite._core.cursor import whole as whole  # noqa: PLC0414 - a public name
+from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.unread_rows import UnreadRows
 
 ArrowTable = _native.ArrowTable
@@ -131,6 +132,7 @@ class ArrowStream:
         """Close it."""
         self.close()
 
+    @skipped_at_exit
     def __del__(self) -> None:
         """End the stream."""
         leave = getattr(self, "_leave", _nothing)

@@ -33,6 +33,7 @@ from dqlite._core.connection import SharedConnection
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.cursor import BatchResult
 from dqlite._core.executor import RUN
+from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.lease import LeaseCore
 from dqlite._core.queue import QueueCore
 from dqlite._core.script import run_script
@@ -667,6 +668,7 @@ class Connection(SharedConnection[BlockingExecutor]):
             return "<dqlite.Connection closed>"
         return f"<dqlite.Connection {self.name!r} at {self.address}>"
 
+    @skipped_at_exit
     def __del__(self) -> None:
         """Warn if the connection was not closed."""
         core = getattr(self, "_lent", None)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dqlite import _native, arrow
 from dqlite._connect_options import Timeout
 from dqlite._core.cursor import StreamedCursor
+from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.unread_rows import RowMaker, UnreadRows
 from dqlite._sql.parameters import Params, arguments
 from dqlite._sql.text import classify
@@ -250,6 +251,7 @@ class Cursor(StreamedCursor):
         if self._source is not None:
             self._leave()
 
+    @skipped_at_exit
     def __del__(self) -> None:
         """Drop rows that have not arrived yet."""
         self._leave()

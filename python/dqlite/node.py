@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from dqlite import _native, _platform, exceptions
+from dqlite._core.finalizer import skipped_at_exit
 from dqlite._node.event_thread import EventThread, LogThread, end_all_threads
 from dqlite._node.properties import NodeProperties
 from dqlite._node_options import NodeOptions, own_tls, present
@@ -364,6 +365,7 @@ class Node(NodeProperties):
         text = "cannot pickle 'Node': it owns a process"
         raise TypeError(text)
 
+    @skipped_at_exit
     def __del__(self) -> None:
         """Warn and stop the node if that was not done."""
         process = getattr(self, "_handle", None)

@@ -22,6 +22,7 @@ from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types
 from dqlite._core import enclosing
 from dqlite._core.companions import Companions
 from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.lease import LeaseCore
 from dqlite._core.pool import SharedPool
 from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
@@ -387,6 +388,7 @@ class ConnectionPool(SharedPool[Lender]):
         """Close the pool."""
         self.close()
 
+    @skipped_at_exit
     def __del__(self) -> None:
         """Warn if the pool was not closed."""
         lender = getattr(self, "_lender", None)

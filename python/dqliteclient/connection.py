@@ -12,6 +12,7 @@ from typing import Any, NoReturn
 
 from dqlite import exceptions as canonical
 from dqlite._connect_options import options
+from dqlite._core.finalizer import skipped_at_exit
 from dqlite._discovery.dial_bridge import DialBridge, reject_all
 from dqlite._discovery.leader_request import DialFunc
 from dqlite.aio._executor import Executor
@@ -306,6 +307,7 @@ class DqliteConnection:
         text = "cannot pickle 'DqliteConnection': it owns a socket"
         raise TypeError(text)
 
+    @skipped_at_exit
     def __del__(self) -> None:
         """Warn if the connection was not closed."""
         executor = getattr(self, "_executor", None)

@@ -13,6 +13,7 @@ from typing import Any, Final, NoReturn
 
 from dqlite import exceptions as canonical
 from dqlite._connect_options import Options, options
+from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.pool_state import PoolLimits
 from dqlite._discovery.dial_bridge import DialBridge, is_accepted, reject_all
 from dqlite._discovery.leader_request import DialFunc
@@ -209,6 +210,7 @@ class ConnectionPool:
         text = "cannot pickle 'ConnectionPool': it owns sockets"
         raise TypeError(text)
 
+    @skipped_at_exit
     def __del__(self) -> None:
         """Warn if the pool was not closed."""
         executors = getattr(self, "_executors", None)

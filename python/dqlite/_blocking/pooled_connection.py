@@ -15,6 +15,7 @@ from dqlite._blocking.executor import BlockingExecutor, finish
 from dqlite._blocking.session_pool import SessionMember, SessionPool
 from dqlite._connect_options import Options, Timeout, deadline_after
 from dqlite._core.cursor import ALL_ROWS
+from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.pool_state import PoolLimits
 from dqlite._core.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl
@@ -217,6 +218,7 @@ class PooledConnection(Connection):
         """Return the connection to its pool."""
         self.release()
 
+    @skipped_at_exit
     def __del__(self) -> None:
         """Warn if the connection was not returned, and free its place in the pool."""
         lender = getattr(self, "_lender", None)

@@ -10,6 +10,7 @@ from typing import Any, Final, Literal
 from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout, deadline_after, seconds_left
 from dqlite._core.executor import Executor
+from dqlite._core.finalizer import skipped_at_exit
 
 _FOREVER: Final = float("inf")
 
@@ -71,6 +72,7 @@ class OwnConnection:
         """Close the connection. A loop over this object ends, also in another task or thread."""
         self._core.close()
 
+    @skipped_at_exit
     def __del__(self) -> None:
         """Close its connection, so that ``break`` leaves nothing open."""
         core: Executor | None = getattr(self, "_core", None)

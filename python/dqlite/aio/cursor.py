@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dqlite import _native, arrow, exceptions
 from dqlite._connect_options import Timeout
 from dqlite._core.cursor import ALL_ROWS, StreamedCursor
+from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.unread_rows import UnreadRows, is_sql_error
 from dqlite.aio import _event_loop
 from dqlite.aio._pending import PendingResult
@@ -252,6 +253,7 @@ class Cursor(StreamedCursor):
         """Close it."""
         await self.close()
 
+    @skipped_at_exit
     def __del__(self) -> None:
         """Drop rows that have not arrived yet; the event loop does the work."""
         if self._source is None or self._connection is None:

@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator, Callable
 from typing import Any, NoReturn
 
 from dqlite import _native
+from dqlite._core.finalizer import skipped_at_exit
 from dqlite._discovery.dial_bridge import DialBridge
 from dqlite._sql import scripts
 from dqlite.aio._executor import Executor
@@ -83,6 +84,7 @@ class AsyncConnection(UnsupportedMethods, AsyncConnectionCalls):
         await self._session()
         return self
 
+    @skipped_at_exit
     def __del__(self) -> None:
         """Warn if the connection was not closed."""
         executor = getattr(self, "_executor", None)

@@ -32,6 +32,7 @@ from dqlite._core.connection import SharedConnection
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.cursor import BatchResult
 from dqlite._core.executor import DELAYED_COMMITS, RUN
+from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.lease import LeaseCore
 from dqlite._core.queue import QueueCore
 from dqlite._core.script import run_script
@@ -1009,6 +1010,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
             return "<dqlite.aio.Connection closed>"
         return f"<dqlite.aio.Connection {self.name!r} at {self.address}>"
 
+    @skipped_at_exit
     def __del__(self) -> None:
         """Warn if the connection was not closed."""
         core = getattr(self, "_lent", None)

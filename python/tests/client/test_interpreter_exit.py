@@ -1,7 +1,9 @@
-"""The interpreter exits cleanly while other threads wait in the native module."""
+"""The interpreter exits cleanly with open connections, and while threads wait for a node."""
 
 import subprocess
 import sys
+
+import pytest
 
 PROGRAM = """
 import sys, threading, time
@@ -26,3 +28,46 @@ def test_exit_during_queries(url):
         program = [sys.executable, "-c", PROGRAM, url, str(pause / 500)]
         ended = subprocess.run(program, capture_output=True, text=True, timeout=50, check=False)
         assert (ended.returncode, ended.stderr) == (0, "")
+
+
+LEFT_OPEN = """
+import asyncio, os, sys
+import dqlite, dqlite.aio, dqliteclient, dqlitedbapi.aio
+
+url, address, own_address, folder, holder = sys.argv[1:]
+LARGE = (
+    "with recursive n(i) as (select 1 union all select i + 1 from n limit 5000) "
+    "select i, zeroblob(1000) from n"
+)
+
+def open_synchronous():
+    node = dqlite.Node(own_address, folder)
+    node.start()
+    pool = dqlite.ConnectionPool(url)
+    stream = dqlite.connect(url).execute(LARGE).fetch_arrow_stream()
+    return node, dqlite.ConnectionPool(url), pool.acquire().execute(LARGE), stream
+
+async def open_asynchronous():
+    pool = await dqlite.create_pool(url)
+    conn = await pool.acquire()
+    return (
+        pool,
+        await conn.execute(LARGE),
+        conn.watch("select 1"),
+        await dqliteclient.connect(address),
+        await dqliteclient.create_pool([address]),
+        await dqlitedbapi.aio.aconnect(address),
+    )
+
+sys.modules[holder].left_open = open_synchronous(), asyncio.run(open_asynchronous())
+os.package = dqlite  # Python clears only the modules that are still referenced
+"""
+
+
+# Python clears the globals of `os` after those of dqlite, and those of `__main__` before them.
+@pytest.mark.parametrize("holder", ["__main__", "os"])
+def test_finalizers_print_nothing_at_exit(url, server, addresses, tmp_path, holder):
+    arguments = [url, server.address, addresses(1)[0], str(tmp_path), holder]
+    program = [sys.executable, "-W", "always::ResourceWarning", "-c", LEFT_OPEN, *arguments]
+    ended = subprocess.run(program, capture_output=True, text=True, timeout=50, check=False)
+    assert (ended.returncode, ended.stderr) == (0, "")
