@@ -213,9 +213,9 @@ class Loop:
         return Future()
 
     def call_soon(self, callback: _Callback, *args: Any, context: Any = None) -> None:
-        """Call `callback` in the next round."""
+        """Call `callback` in the next round, if the trio run has one."""
         del context
-        self._token.run_sync_soon(callback, *args)
+        self.call_soon_threadsafe(callback, *args)
 
     def call_soon_threadsafe(self, callback: _Callback, *args: Any) -> None:
         """Call `callback` from any thread; it does not run if the trio run has ended."""

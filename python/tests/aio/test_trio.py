@@ -14,6 +14,7 @@ import trio.testing
 
 import dqlite
 import dqlite.aio
+from dqlite.aio import _trio_loop
 
 ENDLESS = "with recursive n(i) as (select 1 union all select i + 1 from n) select count(*) from n"
 MANY = "with recursive n(i) as (select 1 union all select i + 1 from n limit {}) select i from n"
@@ -275,6 +276,21 @@ def test_run_ends_with_pending_requests(url):
     with pytest.warns(ResourceWarning, match="garbage-collected"):
         trio.run(main)
         gc.collect()
+
+
+def test_last_callback_of_a_run_may_schedule_another():
+    """A connection does that while it reads a large result, and would print the error."""
+    called = []
+
+    def read_on(loop):
+        called.append(True)
+        loop.call_soon(read_on, loop)
+
+    async def main():
+        read_on(_trio_loop.current())
+
+    trio.run(main)
+    assert len(called) > 1
 
 
 def test_collected_in_another_thread(url):
