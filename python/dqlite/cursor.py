@@ -88,12 +88,14 @@ class Cursor(StreamedCursor):
         answer, session = self._connection.run(
             sql, arguments(params, more), shape or "tuple", timeout
         )
+
         if not isinstance(answer, _native.Stream):
             self._take(answer)
         elif session is not None:
             self._take_stream(answer, session)
         if shape is None:
             self._unread.make = self._maker()
+
         result = self._result
         has_rows = result is not None and result.columns is not None and result.lastrowid is None
         self._returning = (sql, self._connection.statements) if has_rows else None

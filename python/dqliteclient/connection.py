@@ -71,6 +71,7 @@ class DqliteConnection:
             max_message_size=max_message_size,
         )
         parse_address(address)
+
         self._set_up(
             address,
             database,
@@ -161,6 +162,7 @@ class DqliteConnection:
             self._bridge = await DialBridge.open(
                 self._dial_func, self._dial_timeout, [self._address], self.redirect_policy
             )
+
         checked = options(
             self._address if self._bridge is None else self._bridge,
             database=self._database,
@@ -170,10 +172,12 @@ class DqliteConnection:
             reconnect=False,
             redirect_policy=self.redirect_policy if self._bridge is None else reject_all,
         ).without_busy_retries()
+
         executor = Executor(checked)
         executor.on_connect = partial(check_leader, self.redirect_policy)
         with connect_errors(self._address, self._attempt_timeout):
             await executor.open(self._attempt_timeout)
+
         self._limits.apply(executor)
         self._executor = executor
 
@@ -263,6 +267,7 @@ class DqliteConnection:
         executor = self._session()
         with no_raw_message():
             block = await executor.enter_block(...)
+
         try:
             if block is None or executor.in_transaction:
                 text = "Nested transactions are not supported; use SAVEPOINT"

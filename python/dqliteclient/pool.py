@@ -86,6 +86,7 @@ class ConnectionPool:
                 "cluster=; pass them to the ClusterClient"
             )
             raise ValueError(text)
+
         self._cluster = cluster or ClusterClient(
             MemoryNodeStore(addresses) if node_store is None else node_store,
             timeout=timeout,
@@ -99,6 +100,7 @@ class ConnectionPool:
             trust_server_heartbeat=trust_server_heartbeat,
             dial_func=dial_func,
         )
+
         self._bridge: DialBridge | None = None
         self._database = database
         self._sizes = (min_size, max_size)
@@ -228,6 +230,7 @@ class ConnectionPool:
             executors = await self._opened_in_time()
         else:
             self._check_usable()
+
         try:
             executor = await self._acquire(executors)
         except canonical.PoolTimeoutError as error:
@@ -242,6 +245,7 @@ class ConnectionPool:
         except canonical.Error as error:
             with package_errors(None):
                 raise error  # noqa: TRY201 - for the context manager
+
         self._limits.apply(executor)
         return executors, Statements(executor, self._limits, self._timeout)
 
@@ -291,6 +295,7 @@ class ConnectionPool:
         known = [node.address for node in await self._cluster.nodes()]
         min_size, max_size = self._sizes
         addresses = [leader, *(address for address in known if address != leader)]
+
         self._close_bridge()
         if self._cluster.dial_func is not None:
             seconds, policy = self._cluster.attempt_timeout, self._cluster.redirect_policy
@@ -298,6 +303,7 @@ class ConnectionPool:
             self._bridge = await DialBridge.open(
                 self._cluster.dial_func, seconds, addresses, policy
             )
+
         checked = self._options(addresses if self._bridge is None else self._bridge)
         executors = ExecutorPool(
             checked, PoolLimits(min_size, max_size, 0, _NO_LIMIT_S, _NO_LIMIT_S)

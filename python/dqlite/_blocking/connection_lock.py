@@ -119,7 +119,7 @@ class ConnectionLock:
                 refuse_nested_call()
             return False
 
-        # A signal handler can run right behind `acquire`. So the thread is noted first, and
+        # A signal handler can run right after `acquire`. So the thread is noted first, and
         # `extend` stores the result before any Python code runs.
         results: list[bool] = []
         try:

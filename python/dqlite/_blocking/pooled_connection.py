@@ -53,6 +53,7 @@ class Lender(SessionPool):
         seconds = config.connect_timeout
         if timeout is not None:
             seconds = min(seconds, timeout)
+
         members = self.add_missing()
         dials = [_native.Dial(config, seconds) for _ in members]
         try:
@@ -68,6 +69,7 @@ class Lender(SessionPool):
             for member in members:
                 self.forget(member)
             raise
+
         for member in members:
             self.take_back(member)
 
@@ -122,6 +124,7 @@ class Lender(SessionPool):
         if member.is_expired():
             member.connection.terminate()
         self._connect(connection, member, deadline)
+
         if check is not None:
             try:
                 check(connection)
@@ -129,6 +132,7 @@ class Lender(SessionPool):
                 member.connection.terminate()
                 self._connect(connection, member, deadline)
                 check(connection)
+
         if setup is not None:
             setup(connection)
 

@@ -310,6 +310,7 @@ class SessionState:
         """Return the seconds to wait before `sql` is retried; raise `error` if it must not be."""
         if error.outcome is exceptions.Outcome.NOT_SENT and error.retry == "no":
             raise error  # wrong arguments: the text may not be a statement at all
+
         kind = _native.statement_kind(sql)
         inside = self.in_transaction
         self.note(error, sql)
@@ -317,6 +318,7 @@ class SessionState:
             attempts = StatementAttempts(kind, busy_until=begun + self.options.busy_timeout)
         if inside and kind == "rollback" and self.broken:
             return attempts, 0.0  # the loss of the session has rolled back
+
         pause = attempts.pause_after(error, monotonic(), in_transaction=inside)
         can_retry = self.options.reconnect or isinstance(error, exceptions.BusyError)
         if pause is None or not can_retry:

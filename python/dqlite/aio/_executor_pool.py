@@ -25,7 +25,7 @@ _Member: TypeAlias = Member[Executor]
 class ExecutorPool(PoolState[Executor, Waiter]):
     """Opens and closes connections, and runs statements on the next free one.
 
-    `Pool` is the public face. A task maintains the pool in the background while it is open.
+    `Pool` is its public interface. A task maintains the pool in the background while it is open.
     """
 
     def __init__(
@@ -59,6 +59,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         except BaseException:
             self.terminate()
             raise
+
         failed = [error for error in errors if error is not None]
         if failed:
             self.terminate()
@@ -114,6 +115,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
                 return answer
         else:
             executor = (turn or self.borrow(await self._open(deadline_after(timeout)))).connection
+
         try:
             future = None if DELAYED_COMMITS else executor.lane.submit(*request)
             if future is None:
@@ -217,18 +219,21 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         """Return the running event loop. The pool moves to it if its own one runs no more."""
         loop = _event_loop.running()
         self.check_open()
-        if self._loop is not loop:
-            if self._loop is not None:
-                if self._loop.is_running():
-                    text = (
-                        "pool is bound to a different event loop, which is running: "
-                        "create one pool for each event loop"
-                    )
-                    raise exceptions.InterfaceError(text)
-                self._leave_loop(self._loop)
-            self._loop = loop
-            self._has_trio = hasattr(loop, "wait_for")
-            self._start_task(_maintain(weakref.ref(self)))
+        if self._loop is loop:
+            return loop
+
+        if self._loop is not None:
+            if self._loop.is_running():
+                text = (
+                    "pool is bound to a different event loop, which is running: "
+                    "create one pool for each event loop"
+                )
+                raise exceptions.InterfaceError(text)
+            self._leave_loop(self._loop)
+
+        self._loop = loop
+        self._has_trio = hasattr(loop, "wait_for")
+        self._start_task(_maintain(weakref.ref(self)))
         return loop
 
     def _leave_loop(self, loop: _event_loop.Loop) -> None:

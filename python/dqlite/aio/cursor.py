@@ -117,10 +117,12 @@ class Cursor(StreamedCursor):
         """
         self._check()
         await self._start()
+
         unread = self._unread
         source = self._to_arrow(batch_rows, types, is_whole=True)
         if isinstance(source, arrow.ArrowTable):
             return source
+
         table = await _batch(*source)
         if table is None:
             text = "the rest of this result was already read as Arrow data"

@@ -130,8 +130,10 @@ class AsyncConnection(UnsupportedMethods, AsyncConnectionCalls):
             )
             raise InterfaceError(text)
         self._loop = loop
+
         if self._executor is not None:
             return self._executor
+
         if self._opening is None:
             self._opening = asyncio.Lock()
         async with self._opening:
