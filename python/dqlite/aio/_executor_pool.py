@@ -86,7 +86,8 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         if isinstance(turn, int):
             turn = await self._wait(self._enqueue(turn, loop, timeout, None), timeout)
         member = turn or self.borrow(await self._open(deadline))
-        member.task = weakref.ref(task or current_caller()[1])
+        task = task or current_caller()[1]
+        member.task = None if task is None else weakref.ref(task)
 
         if self.closed or not self._is_ready(member):
             try:
@@ -150,7 +151,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
             self._settle(member)
 
     def forget(self, executor: Executor) -> None:
-        """Remove a connection that its borrower has closed, or has left to the garbage collector."""
+        """Remove a connection that its borrower has closed or left to the garbage collector."""
         member = self.borrowed.get(executor)
         if member is not None:
             self._remove(member)
