@@ -19,6 +19,7 @@ COLUMNS = "name UNIQUE, previous"
 SCHEMA = f"""
     CREATE TABLE plain (id INTEGER PRIMARY KEY, {COLUMNS});
     CREATE TABLE serial (id INTEGER PRIMARY KEY AUTOINCREMENT, {COLUMNS});
+    CREATE TABLE counted (id INTEGER PRIMARY KEY AUTOINCREMENT, {COLUMNS});
     CREATE TABLE keyless ({COLUMNS});
     CREATE TABLE watched (id INTEGER PRIMARY KEY, {COLUMNS});
     CREATE TABLE guarded (id INTEGER PRIMARY KEY, {COLUMNS});
@@ -33,8 +34,9 @@ SCHEMA = f"""
     CREATE TRIGGER after_watched AFTER INSERT ON watched
         BEGIN INSERT INTO seen VALUES (new.id); END;
     CREATE TRIGGER before_guarded INSERT ON guarded BEGIN INSERT INTO seen VALUES (new.id); END;
+    CREATE TRIGGER counting AFTER INSERT ON counted BEGIN INSERT INTO seen VALUES (changes()); END;
 """
-RESERVABLE = ["plain", "serial", "keyless", "watched"]
+RESERVABLE = ["plain", "serial", "counted", "keyless", "watched"]
 HUGE = 10**18
 
 
@@ -153,11 +155,14 @@ def random_insert(rng, table):
     return (None if has_query else len(names)), text
 
 
-def id_behind_reserved(sqlite, table, count, reserved):
-    """The first of `count` free ids, or None if SQLite's own choice meets no reserved id.
+def id_after_reserved(sqlite, table, count, reserved):
+    """The first of `count` free ids, or None if the insert skips no reserved id.
 
-    The rows of a query begin behind all reserved ids.
+    The rows of a query begin after all reserved ids.
     """
+    if table == "counted":
+        return None
+
     (largest,) = sqlite.execute(
         f"SELECT max(coalesce((SELECT max(rowid) FROM {table}), 0), "
         "coalesce((SELECT seq FROM sqlite_sequence WHERE name = ?), 0))",
@@ -195,9 +200,8 @@ def test_ordinary_client_gets_sqlites_results_and_skips_only_reserved_ids(connec
         if seed % 2:
             ordinary.execute("CREATE TEMP TABLE notes (v)")
 
-        counting = "AFTER INSERT ON serial BEGIN INSERT INTO seen VALUES (changes()); END"
         for conn in (sqlite, ordinary):
-            conn.execute(f"CREATE TRIGGER counting {counting}")
+            conn.execute("INSERT INTO sqlite_sequence VALUES ('serial', 0)")
 
         for _ in range(400):
             table, choice = rng.choice([*RESERVABLE, "guarded"]), rng.random()
@@ -209,8 +213,11 @@ def test_ordinary_client_gets_sqlites_results_and_skips_only_reserved_ids(connec
             else:
                 count, text = random_insert(rng, table)
                 reserved = set().union(*(one.reserved for one in bystanders))
-                first_id = id_behind_reserved(sqlite, table, count, reserved)
+                first_id = id_after_reserved(sqlite, table, count, reserved)
                 skips += first_id is not None
+                if table == "serial" and first_id is not None:
+                    raise_sequence = "UPDATE sqlite_sequence SET seq = ? WHERE name = 'serial'"
+                    sqlite.execute(raise_sequence, [first_id - 1])
                 assert reply(ordinary, text(None)) == reply(sqlite, text(first_id)), text(None)
 
         for table in [*RESERVABLE, "guarded", "seen", "sqlite_sequence"]:
@@ -327,6 +334,35 @@ def test_trigger_sees_the_changes_of_the_previous_statement(
     ordinary.executescript(f"{begin}; INSERT INTO {table} (name) VALUES (7), (8), (9)")
     ordinary.commit()
     assert ordinary.execute("SELECT v FROM seen").fetchall()[-3:] == [(changes,)] * 3
+
+
+@pytest.mark.parametrize("begin", ["", "BEGIN;", "BEGIN CONCURRENT; UPDATE many SET n = n;"])
+def test_insert_whose_trigger_calls_changes_takes_a_reserved_id(ordinary, mine, begin):
+    ordinary.execute("""
+        CREATE TRIGGER one AFTER DELETE ON numbers
+        BEGIN INSERT INTO serial (previous) VALUES (changes()); END
+    """)
+    mine.execute("BEGIN CONCURRENT")
+    assert insert(mine, "serial") == 1
+
+    ordinary.execute("UPDATE many SET n = n")
+    ordinary.executescript(f"{begin} DELETE FROM numbers")
+    ordinary.commit()
+
+    with pytest.raises(dqlite.BusyError):
+        mine.commit()
+    rows = ordinary.execute("SELECT id, previous FROM serial").fetchall()
+    assert rows == [(1, 150), (2, 150), (3, 150)]
+
+
+def test_failed_insert_leaves_a_gap_where_it_has_skipped(ordinary, mine):
+    mine.execute("BEGIN CONCURRENT")
+    assert insert(mine, "serial") == 1
+    with pytest.raises(sqlite3.IntegrityError):
+        ordinary.execute("INSERT INTO serial (name) VALUES (1), (1)")
+
+    mine.rollback()
+    assert insert(ordinary, "serial") == 2
 
 
 @pytest.mark.parametrize("is_first", [False, True])

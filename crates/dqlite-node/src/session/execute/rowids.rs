@@ -14,7 +14,7 @@ use std::cell::RefMut;
 
 use dqlite_proto::{Code, Failure};
 use dqlite_store::rusqlite::Statement;
-use dqlite_store::{NewRows, ReservedRowids};
+use dqlite_store::{NewRows, ReservedRowids, RowidSupply};
 
 use super::step::Call;
 use super::{Attempt, Executor};
@@ -114,11 +114,26 @@ impl<'a> Executor<'a> {
             return Ok(None);
         };
         let mut plan = self.plan(call.sql)?;
-        let skips = self.skip_in_tables(rowids, &mut plan, call.params, own)?;
 
+        if plan.needs_real_changes {
+            let step = || self.step_with_reserved(rowids, &mut plan, reserved, call);
+            return rowids.pause_reservations(step);
+        }
+
+        let _claim = self.skip_in_tables(rowids, &mut plan, call.params, own)?;
+        self.step_with_reserved(rowids, &mut plan, reserved, call)
+    }
+
+    /// Steps a write with its reserved ids, if it has any. `None` if one is taken.
+    fn step_with_reserved(
+        &self,
+        rowids: &RowidSupply,
+        plan: &mut Plan<'a>,
+        reserved: Option<&ReservedRowids>,
+        call: &mut Call<'_, '_>,
+    ) -> Result<Option<Observed>, Failure> {
         let Some(reserved) = reserved else {
-            let stepped = self.step(&mut plan.statement, call);
-            return self.end_skips(skips, stepped).map(Some);
+            return self.step(&mut plan.statement, call).map(Some);
         };
 
         let Choice::Rewritten(insert) = plan.choose(call.params) else {
@@ -132,7 +147,7 @@ impl<'a> Executor<'a> {
             return Ok(None);
         };
         let stepped = rowids.repeat(reserved, || self.step(rewritten, call));
-        self.end_skips(skips, stepped).map(Some)
+        stepped.map(Some)
     }
 
     /// The plan of a query or a change of rows. Call this inside `Feed::run` before a

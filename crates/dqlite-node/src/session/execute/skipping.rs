@@ -9,27 +9,22 @@
 //! | in another table, of an INSERT that can be rewritten | an id for the first row, in the text |
 //! | all others | nothing: if a row takes a reserved id, the owner of that id has a conflict |
 //!
+//! A statement with [`Plan::needs_real_changes`] is among the others. A raised sequence stays if
+//! the statement fails, and leaves a gap, as in PostgreSQL.
+//!
 //! In each case, nobody can reserve an id that the running statement may take.
 
-use dqlite_proto::{Code, Failure, ParamsRef};
-use dqlite_store::rusqlite::{self, Statement};
+use dqlite_proto::{Failure, ParamsRef};
+use dqlite_store::rusqlite::Statement;
 use dqlite_store::{Counts, Error, ReservedRowids, RowidClaim, RowidSupply, Use};
 
 use super::Executor;
 use super::step::Call;
 use crate::session::failures;
 use crate::session::history::Observed;
-use crate::session::plans::{Choice, Insert, MAX_SQL_BYTES, Numbering, Plan, RaisedSequence};
+use crate::session::plans::{Choice, Insert, MAX_SQL_BYTES, Numbering, Plan};
 
 type Stepped = Result<Observed, Failure>;
-
-/// What the node has prepared for the running statement.
-pub(super) struct Skips<'r> {
-    claim: RowidClaim<'r>,
-    raised: Vec<RaisedSequence>,
-    /// See [`Plan::needs_real_changes`].
-    needs_real_changes: bool,
-}
 
 impl<'a> Executor<'a> {
     /// Steps a statement whose writes hold the lock.
@@ -71,7 +66,7 @@ impl<'a> Executor<'a> {
         rowids.pause_reservations(|| self.step(statement, call))
     }
 
-    /// Claims the tables in which SQLite chooses the ids, and raises their sequences behind the
+    /// Claims the tables in which SQLite chooses the ids, and raises their sequences above the
     /// reserved ids. `own` has the reservations of the transaction itself.
     pub(super) fn skip_in_tables<'r>(
         &self,
@@ -79,45 +74,25 @@ impl<'a> Executor<'a> {
         plan: &mut Plan<'_>,
         params: ParamsRef<'_>,
         own: &[&ReservedRowids],
-    ) -> Result<Skips<'r>, Failure> {
-        let mut skips = Skips {
-            claim: rowids.claim(),
-            raised: Vec::new(),
-            needs_real_changes: plan.needs_real_changes,
-        };
+    ) -> Result<RowidClaim<'r>, Failure> {
+        assert!(!plan.needs_real_changes, "a raise would change `changes()`");
 
+        let claim = rowids.claim();
         for numbering in plan.numbered_by_sqlite(params) {
             // The table may have been dropped since the plan. The store then refuses the write,
             // and the feed repeats it with a new plan.
             let Ok(largest_id) = self.on_own_behalf(|| numbering.largest_id()) else {
                 continue;
             };
-            let next_id = skips.claim.add_table(&numbering.table, largest_id, own);
+
+            let next_id = claim.add_table(&numbering.table, largest_id, own);
             if let Some(next_id) = next_id
                 && numbering.has_autoincrement
             {
-                self.raise(numbering, next_id, &mut skips)?;
+                self.raise(numbering, next_id)?;
             }
         }
-        Ok(skips)
-    }
-
-    /// Ends the claim, and returns the result of the statement.
-    pub(super) fn end_skips(&self, skips: Skips<'_>, stepped: Stepped) -> Stepped {
-        // A violated constraint is common, and should cost no ids, as in SQLite. After any other
-        // error, a raised sequence may stay, and leave a gap.
-        let is_violation = |failure: &Failure| failure.code.primary() == Code::CONSTRAINT;
-        if stepped.as_ref().is_err_and(is_violation) && self.connection.has_unpublished_writes() {
-            // The next statement may need the real count, which is 0 except after `OR FAIL`.
-            let (sqlite, changes) = (self.connection.sqlite(), self.rows_affected());
-            for raised in skips.raised {
-                self.write_unnoticed(|| {
-                    raised.lower(sqlite)?;
-                    raised.set_changes(sqlite, changes)
-                })?;
-            }
-        }
-        stepped
+        Ok(claim)
     }
 
     /// Has the store refuse a write under a new schema before SQLite runs it, so that the feed
@@ -166,7 +141,7 @@ impl<'a> Executor<'a> {
         locked.map_err(|error| failures::of_store(error, self.replica))
     }
 
-    /// Steps a write on the tip. `None` if it has no valid plan, and so has not run.
+    /// Steps a write on the tip. `None` if it cannot skip, and so has not run.
     fn step_skipping(
         &self,
         rowids: &RowidSupply,
@@ -176,84 +151,67 @@ impl<'a> Executor<'a> {
         let Ok(mut plan) = self.plan(call.sql) else {
             return Ok(None);
         };
-        let mut skips = self.skip_in_tables(rowids, &mut plan, call.params, &[])?;
+        if plan.needs_real_changes {
+            return Ok(None);
+        }
 
+        let claim = self.skip_in_tables(rowids, &mut plan, call.params, &[])?;
         let stepped = match plan.choose(call.params) {
-            Choice::Rewritten(insert) => self.insert_skipping(insert, &mut skips, statement, call),
+            Choice::Rewritten(insert) => self.insert_skipping(insert, &claim, statement, call),
             Choice::Unchanged | Choice::NeedsLock => Some(self.step(statement, call)),
         };
-        let Some(stepped) = stepped else {
+
+        // The schema has changed since the plan.
+        if stepped.is_none() {
             drop(plan);
             self.plans.borrow_mut().clear();
-            return Ok(None);
-        };
-        self.end_skips(skips, stepped).map(Some)
+        }
+        stepped.transpose()
     }
 
     /// Steps an INSERT whose rows have no ids. `None` if its plan does not fit the schema.
     fn insert_skipping(
         &self,
         insert: &mut Insert<'a>,
-        skips: &mut Skips<'_>,
+        claim: &RowidClaim<'_>,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Option<Stepped> {
         let rows = self.new_rows(insert)?;
-        let Some(first_id) = skips.claim.add_rows(&rows) else {
+        let Some(first_id) = claim.add_rows(&rows) else {
             return Some(self.step(statement, call));
         };
 
         if insert.numbering.has_autoincrement {
-            let raised = self.raise(&mut insert.numbering, first_id, skips);
+            let raised = self.raise(&insert.numbering, first_id);
             return Some(raised.and_then(|()| self.step(statement, call)));
         }
 
         // The rows get the ids that SQLite chooses, and not the claimed ones. The client's
         // authorizer must see the client's own statement.
         if insert.fails_differently() || self.functions.has_authorizer() {
-            skips.claim.add_table(&rows.table, rows.largest_id, &[]);
+            claim.add_table(&rows.table, rows.largest_id, &[]);
             return Some(self.step(statement, call));
         }
 
         let rewritten = self.rewritten(insert)?;
-        let stepped = skips.claim.skip_to(first_id, || self.step(rewritten, call));
+        let stepped = claim.skip_to(first_id, || self.step(rewritten, call));
         (!self.is_outdated(insert, &stepped)).then_some(stepped)
     }
 
+    /// Raises a sequence. The client sees no change of `last_insert_rowid()`, `changes()` and
+    /// `total_changes()`.
+    ///
     /// Outside a transaction, SQLite commits this write at once. But the store publishes it only
     /// together with the client's statement.
-    fn raise(
-        &self,
-        numbering: &mut Numbering<'_>,
-        id: i64,
-        skips: &mut Skips<'_>,
-    ) -> Result<(), Failure> {
-        let (sqlite, changes) = (self.connection.sqlite(), self.rows_affected());
-        let raised = self.write_unnoticed(|| {
-            let raised = numbering.raise(sqlite, id)?;
-            // This takes time for each row that the client's previous statement has changed.
-            if skips.needs_real_changes {
-                raised.set_changes(sqlite, changes)?;
-            }
-            Ok(raised)
-        })?;
-
-        skips.raised.push(raised);
-        Ok(())
-    }
-
-    /// Writes without a change of `last_insert_rowid()`, `changes()` and `total_changes()`.
-    fn write_unnoticed<T>(
-        &self,
-        write: impl FnOnce() -> rusqlite::Result<T>,
-    ) -> Result<T, Failure> {
+    fn raise(&self, numbering: &Numbering<'_>, next_id: i64) -> Result<(), Failure> {
         let sqlite = self.connection.sqlite();
         let (rowid, counts) = (sqlite.last_insert_rowid(), self.feed.counts());
 
-        let written = self.on_own_behalf(write);
+        let raised = self.on_own_behalf(|| numbering.raise(sqlite, next_id));
 
         self.connection.set_last_insert_rowid(rowid);
         self.connection.change_counts().set(sqlite, counts);
-        written
+        raised
     }
 }

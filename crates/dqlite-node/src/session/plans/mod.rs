@@ -15,16 +15,17 @@ use dqlite_store::rusqlite::{Connection, Result, Statement, StatementStatus};
 use dqlite_store::{NewRows, ReservedRowids, Use, is_own_function};
 
 use self::insert::{Key, Shape};
-pub(super) use self::numbering::{Numbering, RaisedSequence};
+pub(super) use self::numbering::Numbering;
 use self::tables::Table;
 use super::verbs::kind;
 
-/// So many plans stay prepared, with so much SQL.
+/// The number of plans that stay prepared.
 const MAX_PLANS: usize = 128;
+/// The limit for the SQL of all plans together.
 pub(super) const MAX_SQL_BYTES: usize = 256 << 10;
-/// Between requests, the clients' statements in the plans of a session take at most so much
-/// memory. The rewritten statements take about as much again. No shared budget counts either, and
-/// an INSERT of 8,000 rows needs 5 MiB.
+/// The memory that the clients' statements in the plans of a session may take between requests.
+/// The rewritten statements take about as much again. No shared budget counts either, and an INSERT
+/// of 8,000 rows needs 5 MiB.
 const MAX_IDLE_BYTES: usize = 256 << 10;
 
 /// The plans of a session, for one version of its schema.
@@ -47,6 +48,7 @@ pub(super) struct Plan<'a> {
     numbered_by_sqlite: Vec<Numbering<'a>>,
     /// True if the statement may call `changes()` after one of its triggers has written. Only
     /// SQLite's own counter is right then, because SQLite restores it at the end of each trigger.
+    /// A write to `sqlite_sequence` would change that counter, so the statement skips no ids.
     pub(super) needs_real_changes: bool,
 }
 
@@ -228,6 +230,7 @@ impl<'a> Plan<'a> {
     /// The tables in which SQLite may choose any number of ids that the node cannot replace.
     pub(super) fn numbered_by_sqlite(&mut self, params: ParamsRef<'_>) -> Vec<&mut Numbering<'a>> {
         let needs_lock = matches!(self.choose(params), Choice::NeedsLock);
+
         let mut tables: Vec<_> = self.numbered_by_sqlite.iter_mut().collect();
         if needs_lock && let Method::Insert(insert, _) = &mut self.method {
             tables.push(&mut insert.numbering);
