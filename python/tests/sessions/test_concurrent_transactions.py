@@ -691,6 +691,27 @@ def test_writer_with_a_short_timeout_takes_a_learned_lock(tmp_path, is_known_to_
         assert failures < 5
 
 
+def test_learned_lock_outlasts_the_statistics_of_its_statement(tmp_path):
+    (address,) = free_addresses(1)
+    with (
+        dqlite.Node(address, tmp_path, busy_timeout_ms=0) as node,
+        dqlite.connect(f"{address}/app", busy_timeout=0) as mine,
+        dqlite.connect(f"{address}/app", busy_timeout=0) as other,
+    ):
+        mine.executescript(SCHEMA)
+
+        # The statistics keep 1,000 statements, and then forget the 100 with the least time.
+        for number in range(1400):
+            other.fetch(f"{ROWS.format(1000)} SELECT count(*) AS c{number} FROM c")
+            if number >= 1000 and number % 50 == 0:
+                ending = ending_of_reader(mine, other, has_rival=True, first=["SELECT 1"])
+                assert ending == "conflict"
+
+        for _ in range(3):
+            ending_of_reader(mine, other, has_rival=False, first=["SELECT 1"])
+        assert learned_locks(node, "app").keys() == {"SELECT ?"}
+
+
 def test_locks_that_writers_take_back_end_the_locking(server, database, mine, other):
     learn(mine, other)
     for _ in range(20):

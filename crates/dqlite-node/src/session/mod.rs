@@ -34,7 +34,7 @@ use dqlite_store::{Access, Connection};
 use tokio::runtime::Handle;
 
 use self::consistency::Consistency;
-use self::execute::{Executor, Output};
+use self::execute::{Executor, LearnedLocks, Learning, Output};
 use self::failures::{failure, malformed, not_leader, refused};
 use self::open_tokens::{OpenTokens, SessionTokens};
 use self::statement_log::StatementLog;
@@ -64,6 +64,7 @@ pub(crate) struct SessionSettings {
     in_flight: Option<Arc<InFlight>>,
     busy_timeout: Duration,
     open_tokens: OpenTokens,
+    learned_locks: LearnedLocks,
 }
 
 impl SessionSettings {
@@ -82,6 +83,7 @@ impl SessionSettings {
             in_flight,
             busy_timeout: Duration::from_millis(config.busy_timeout_ms.into()),
             open_tokens: OpenTokens::default(),
+            learned_locks: LearnedLocks::default(),
         }
     }
 
@@ -139,16 +141,17 @@ impl<'a> Session<'a> {
         listed: Listed<'a>,
         holder_detail: HolderDetail,
     ) -> Self {
-        let (max_reply_bytes, statements) = (settings.max_reply_bytes, listed.statements());
+        let learning = Learning::new(&settings.learned_locks, listed.database());
         let tokens = SessionTokens::new(&settings.open_tokens, listed.database());
+
         Self {
             settings,
             executor: Executor::new(
                 replica,
                 channel,
                 connection,
-                max_reply_bytes,
-                statements,
+                settings.max_reply_bytes,
+                learning,
                 tokens,
             ),
             consistency: Consistency::of(connection.access()),

@@ -5,7 +5,7 @@ pub(crate) mod counters;
 pub(crate) mod credentials;
 pub mod in_flight;
 pub(crate) mod node_state;
-mod normalized_sql;
+pub(crate) mod normalized_sql;
 pub(crate) mod process;
 mod recent_events;
 pub(crate) mod revocations;

@@ -12,7 +12,7 @@ use dqlite_proto::activity::SessionInfo;
 use dqlite_store::{LockProbe, ProgressProbe};
 use parking_lot::{Condvar, Mutex};
 
-use super::statement_totals::{Known, RequestStatistics, StatementFinder, StatementTotals, Totals};
+use super::statement_totals::{Known, RequestStatistics, StatementTotals, Totals};
 
 /// Nodes open a database of this name to ask each other for their positions.
 pub(crate) const PROBE_DATABASE: &str = "position";
@@ -90,6 +90,7 @@ impl Sessions {
         while identity.id == 0 || all.contains_key(&identity.id) {
             identity.id = fastrand::u64(IDS);
         }
+
         let work = Work {
             statement: None,
             is_active: false,
@@ -103,6 +104,7 @@ impl Sessions {
             work: work.into(),
         });
         all.insert(session.identity.id, Arc::clone(&session));
+
         Listed {
             sessions: self,
             database: session.identity.database.as_str().into(),
@@ -116,6 +118,7 @@ impl Sessions {
         let mut sessions = self.snapshot();
         sessions.retain(|session| !session.is_probe());
         let mut list: Vec<_> = sessions.iter().map(|it| it.describe()).collect();
+
         let holders = list.iter().filter(|it| it.holds_lock);
         let holders: BTreeMap<_, _> = holders.map(|it| (it.database.clone(), it.id)).collect();
         for info in &mut list {
@@ -123,6 +126,7 @@ impl Sessions {
                 .waits_for
                 .map(|none| *holders.get(&info.database).unwrap_or(&none));
         }
+
         list.sort_by_key(|it| std::cmp::Reverse((it.holds_lock, it.state != "idle", it.state_age)));
         list
     }
@@ -226,11 +230,7 @@ impl Session {
     }
 }
 
-impl<'a> Listed<'a> {
-    pub(crate) fn statements(&self) -> StatementFinder<'a> {
-        self.sessions.statements.finder(Arc::clone(&self.database))
-    }
-
+impl Listed<'_> {
     pub(crate) fn database(&self) -> &str {
         &self.database
     }
@@ -246,7 +246,7 @@ impl<'a> Listed<'a> {
         Some(holder.describe())
     }
 
-    /// For a session that copies databases, at the begin and at the end of a request.
+    /// For a session that copies databases, at the start and at the end of a request.
     pub(crate) fn set_active(&self, is_active: bool) {
         let mut work = self.session.work.lock();
         (work.is_active, work.since) = (is_active, Instant::now());
@@ -271,6 +271,7 @@ impl<'a> Listed<'a> {
     ) {
         let find = |sql| (self.sessions.statements).find(&mut self.known, &self.database, sql);
         let changed = (statistics.conflict.as_ref()).map(|it| it.sql.as_deref().map(find));
+
         let mut work = self.session.work.lock();
         if let Some(totals) = &work.statement {
             if has_run {
@@ -279,11 +280,15 @@ impl<'a> Listed<'a> {
             if statistics.took_lock_early {
                 totals.early_locks.fetch_add(1, Ordering::Relaxed);
             }
+            if statistics.took_learned_lock {
+                totals.learned_locks.fetch_add(1, Ordering::Relaxed);
+            }
             if let Some(changed) = changed {
                 let changed = changed.as_ref().unwrap_or(totals);
                 changed.conflicts.fetch_add(1, Ordering::Relaxed);
             }
         }
+
         work.transaction_since =
             in_transaction.then(|| work.transaction_since.unwrap_or(work.since));
         (work.is_active, work.since) = (false, now);

@@ -10,11 +10,10 @@ use parking_lot::Mutex;
 use twox_hash::XxHash3_64;
 
 use super::normalized_sql::normalized;
-use super::statement_conflicts::Record;
 
 /// A full table forgets the tenth of its statements that has taken the least time.
 const MAX_STATEMENTS: usize = 1000;
-/// A session finds so many of its statements without the lexer and the table's lock.
+/// The number of statements that a session finds without the lexer and the table's lock.
 const MAX_KNOWN: usize = 64;
 
 /// A database and the text of a statement.
@@ -28,15 +27,8 @@ pub(crate) struct StatementTotals(Mutex<HashMap<Key, Arc<Totals>>>);
 #[derive(Debug, Default)]
 pub(super) struct Known(HashMap<u64, Arc<Totals>>);
 
-/// Finds the totals of the statements of one session.
-pub(crate) struct StatementFinder<'a> {
-    table: &'a StatementTotals,
-    database: Arc<str>,
-    known: Known,
-}
-
 #[derive(Debug, Default)]
-pub(crate) struct Totals {
+pub(super) struct Totals {
     pub(super) text: Arc<str>,
     calls: AtomicU64,
     errors: AtomicU64,
@@ -45,9 +37,7 @@ pub(crate) struct Totals {
     lock_wait_ns: AtomicU64,
     pub(super) conflicts: AtomicU64,
     pub(super) early_locks: AtomicU64,
-    learned_locks: AtomicU64,
-    /// The record of the concurrent transactions that begin with this statement.
-    pub(crate) record: Mutex<Record>,
+    pub(super) learned_locks: AtomicU64,
     is_forgotten: AtomicBool,
 }
 
@@ -59,6 +49,8 @@ pub(crate) struct RequestStatistics {
     pub(crate) lock_wait: Duration,
     /// True if a concurrent transaction has taken the write lock before its COMMIT.
     pub(crate) took_lock_early: bool,
+    /// True if that was a learned lock.
+    pub(crate) took_learned_lock: bool,
     pub(crate) conflict: Option<Conflict>,
 }
 
@@ -84,18 +76,11 @@ impl StatementTotals {
             info.learned_locks = totals.learned_locks.load(Relaxed);
             info
         };
+
         let mut list: Vec<_> = self.0.lock().iter().map(describe).collect();
         list.retain(|it| it.calls + it.conflicts + it.early_locks + it.learned_locks > 0);
         list.sort_by_key(|it| std::cmp::Reverse(it.time));
         list
-    }
-
-    pub(super) fn finder(&self, database: Arc<str>) -> StatementFinder<'_> {
-        StatementFinder {
-            table: self,
-            database,
-            known: Known::default(),
-        }
     }
 
     pub(super) fn find(&self, known: &mut Known, database: &Arc<str>, sql: &str) -> Arc<Totals> {
@@ -107,6 +92,7 @@ impl StatementTotals {
         {
             return Arc::clone(totals);
         }
+
         let totals = self.add(Arc::clone(database), normalized(sql).into());
         if known.0.len() >= MAX_KNOWN {
             known.0.clear();
@@ -126,6 +112,7 @@ impl StatementTotals {
                 totals.is_forgotten.store(true, Relaxed);
             }
         }
+
         let new = || {
             Arc::new(Totals {
                 text,
@@ -136,18 +123,7 @@ impl StatementTotals {
     }
 }
 
-impl StatementFinder<'_> {
-    pub(crate) fn find(&mut self, sql: &str) -> Arc<Totals> {
-        self.table.find(&mut self.known, &self.database, sql)
-    }
-}
-
 impl Totals {
-    /// A transaction has taken the write lock before this statement, because of the record.
-    pub(crate) fn count_learned_lock(&self) {
-        self.learned_locks.fetch_add(1, Relaxed);
-    }
-
     pub(super) fn count(&self, call: &RequestStatistics, time: Duration) {
         let nanos = |time: Duration| time.as_nanos().try_into().unwrap_or(u64::MAX);
         let statistics = [

@@ -157,10 +157,7 @@ impl Executor<'_> {
         transaction: &mut Transaction,
         sql: &str,
     ) -> Result<(), Failure> {
-        let Some(totals) = self.learning.advises_lock(sql) else {
-            return Ok(());
-        };
-        if self.is_query_only() {
+        if !self.learning.advises_lock(sql) || self.is_query_only() {
             return Ok(());
         }
 
@@ -174,7 +171,7 @@ impl Executor<'_> {
         if !self.connection.lock_revocably(timeout) {
             return Ok(());
         }
-        totals.count_learned_lock();
+        self.counters.count_learned_lock();
         self.counters.count_early_lock();
 
         // The insert of a token has fixed the state before the wait. Without a move, the

@@ -34,7 +34,8 @@ use dqlite_store::rusqlite::{self, Statement, TransactionState};
 use dqlite_store::{Access, Connection, Error, Inputs};
 
 use self::counters::Counters;
-use self::learning::{Learning, ending_without_conflict};
+use self::learning::ending_without_conflict;
+pub(super) use self::learning::{LearnedLocks, Learning};
 use self::step::Call;
 use super::failures;
 use super::feed::Feed;
@@ -50,7 +51,7 @@ use super::verbs::{
 };
 use crate::channel::Channel;
 use crate::replica::Replica;
-use crate::status::statement_totals::{RequestStatistics, StatementFinder};
+use crate::status::statement_totals::RequestStatistics;
 
 /// A larger buffer for rows is freed after its statement.
 const KEPT_BYTES: usize = 8 << 10;
@@ -64,7 +65,7 @@ pub(super) enum Output<'a> {
     Held,
     /// Nowhere: the statement runs a second time, for the digest of its rows.
     Digest,
-    /// Into one message of at most so many bytes.
+    /// Into one message, with this limit in bytes.
     Message(&'a mut Vec<u8>, usize),
 }
 
@@ -107,7 +108,7 @@ impl<'a> Executor<'a> {
         channel: &'a Arc<Channel>,
         connection: &'a Connection,
         max_reply_bytes: usize,
-        statements: StatementFinder<'a>,
+        learning: Learning<'a>,
         tokens: SessionTokens<'a>,
     ) -> Self {
         Self {
@@ -127,7 +128,7 @@ impl<'a> Executor<'a> {
             buffer: RefCell::default(),
             digest_key: RandomState::new(),
             counters: Counters::default(),
-            learning: Learning::new(statements),
+            learning,
             tokens: RefCell::new(tokens),
         }
     }
