@@ -9,8 +9,8 @@ use dqlite_log::SimulatedDirectory;
 use dqlite_log::names::PAGES;
 use dqlite_log::snapshot::Content as _;
 use dqlite_store::{
-    CheckPosition, Host, PAGE_BYTES, PageFile, Settings, Snapshot, State, Store, check_entry,
-    expanded_bytes, summarize_entry,
+    CheckPosition, Host, PAGE_BYTES, PageFile, PragmaKind, Settings, Snapshot, State, Store,
+    check_entry, expanded_bytes, summarize_entry,
 };
 use twox_hash::XxHash3_64;
 
@@ -168,6 +168,7 @@ fn store_on(directory: SimulatedDirectory) -> Store {
         page_file_threshold_bytes: u64::MAX,
         spill_bytes: u64::MAX,
         draft_window_bytes: 0,
+        pragmas: |_, _| PragmaKind::Refused("no statement runs here"),
     };
     let page_file = Arc::new(PageFile::new(Arc::new(directory), 0));
     Store::new(settings, Arc::new(Follower), page_file)

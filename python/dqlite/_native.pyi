@@ -75,6 +75,7 @@ __all__ = [
     "put_statement",
     "quote_identifier",
     "schema_trouble",
+    "setting_scope",
     "split",
     "split_lines",
     "statement_kind",
@@ -258,6 +259,7 @@ def needs_fence(sql: str) -> bool:
 
 def is_complete(text: str) -> bool: ...
 def pragma_substitute(sql: str) -> str | None: ...
+def setting_scope(name: str) -> Literal["session", "schema"] | None: ...
 def parameters(sql: str) -> list[str | None]:
     """The names of a statement's parameters in order, None for those without one."""
 

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use dqlite_proto::sql::{self, StatementKind, Token, TokenKind, Tokens};
+use dqlite_proto::sql::{self, PragmaEffect, StatementKind, Token, TokenKind, Tokens};
 use dqlite_proto::{Params, Value};
 
 use crate::error::Error;
@@ -10,31 +10,6 @@ use crate::request::Stmt;
 
 /// SQLite's limit.
 const MAX_PARAMETERS: usize = 32_766;
-
-/// The argument of these pragmas names what they read.
-const QUERY_PRAGMAS: [&str; 10] = [
-    "foreign_key_check",
-    "foreign_key_list",
-    "index_info",
-    "index_list",
-    "index_xinfo",
-    "integrity_check",
-    "quick_check",
-    "table_info",
-    "table_list",
-    "table_xinfo",
-];
-
-/// With a value, these pragmas change the database or nothing. All others may change the session.
-const DATABASE_PRAGMAS: [&str; 7] = [
-    "application_id",
-    "incremental_vacuum",
-    "journal_mode",
-    "optimize",
-    "synchronous",
-    "user_version",
-    "wal_checkpoint",
-];
 
 /// `ANALYZE` of these names creates `temp.sqlite_stat1`, even without a temporary object.
 const TEMPORARY_SCHEMA: [&str; 3] = ["temp", "sqlite_temp_master", "sqlite_temp_schema"];
@@ -122,7 +97,7 @@ impl<'a> Statement<'a> {
             StatementKind::RollbackTo => Effect::RollbackTo,
             StatementKind::Commit => Effect::Commit,
             StatementKind::Rollback => Effect::Rollback,
-            _ if self.is_pragma_of(&QUERY_PRAGMAS) || !self.lexed.may_write() => Effect::Read,
+            _ if self.is_reading_pragma() || !self.lexed.may_write() => Effect::Read,
             _ => Effect::Write,
         }
     }
@@ -146,7 +121,7 @@ impl<'a> Statement<'a> {
     /// Returns true if SQLite may change something by only preparing the statement.
     pub(crate) fn acts_when_prepared(&self) -> bool {
         match self.lexed.pragma {
-            Some(pragma) => pragma.has_value && !self.is_pragma_of(&QUERY_PRAGMAS),
+            Some(pragma) => pragma.has_value && !self.is_reading_pragma(),
             None => self.kind() == StatementKind::Explain && self.words().any(|it| it.is("pragma")),
         }
     }
@@ -159,7 +134,10 @@ impl<'a> Statement<'a> {
                 .words()
                 .any(|it| TEMPORARY_SCHEMA.iter().any(|name| is(&it, name))),
             StatementKind::Create => self.names_temporary_object(),
-            _ if self.is_pragma_of(&DATABASE_PRAGMAS) => {
+            _ if self.lexed.pragma.is_some_and(|it| {
+                matches!(it.effect(), PragmaEffect::Writes | PragmaEffect::Refused(_))
+            }) =>
+            {
                 self.acts_when_prepared() && self.names_temporary_object()
             }
             _ => self.acts_when_prepared(),
@@ -219,6 +197,10 @@ impl<'a> Statement<'a> {
             pushed.map_err(|violation| Error::input(violation.to_string()))?;
         }
         Ok(params)
+    }
+
+    fn is_reading_pragma(&self) -> bool {
+        self.lexed.pragma.is_some_and(|it| it.effect().only_reads())
     }
 
     fn is_pragma_of(&self, names: &[&str]) -> bool {

@@ -22,6 +22,7 @@ pub mod host;
 pub mod membership;
 mod node_context;
 mod peer;
+mod pragmas;
 mod replica;
 mod resources;
 mod revocation_list;

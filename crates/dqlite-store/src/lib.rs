@@ -93,7 +93,7 @@ pub use crate::host::{DiskClaim, Host, Interrupt};
 pub use crate::page::pool::{
     PAGE_BYTES, Page, PageBuffer, prepare_chunks_with, release_free_pages,
 };
-pub use crate::sqlite::authorizer::{Action, ClientAuthorizer, is_reading_pragma};
+pub use crate::sqlite::authorizer::{Action, ClientAuthorizer};
 pub use crate::sqlite::functions::{add_functions, built_in_function, is_own_function};
 #[cfg(target_os = "linux")]
 pub use crate::sqlite::limits::temporary_file::{set_data_directory, with_temporary_directory};
@@ -109,7 +109,8 @@ pub use crate::sqlite::view::pending::PendingCommit;
 pub use crate::sqlite::view::revocable_lock::LockOutcome;
 pub use crate::state::State;
 pub use crate::store::{
-    Access, Expansion, INTERNAL_DATABASE, Settings, Statistics, Store, is_draft,
+    Access, Expansion, INTERNAL_DATABASE, PragmaKind, PragmaRule, Settings, Statistics, Store,
+    is_draft,
 };
 pub use crate::whole::exclusive::{IfExists, PendingDrop, TargetDatabase, Transfer};
 pub use crate::whole::rewrite::Rewrite;

@@ -54,8 +54,27 @@ pub struct Settings {
     pub page_file_threshold_bytes: u64,
     /// A larger transaction keeps its pages in a temporary file, and is committed through a draft.
     pub spill_bytes: u64,
-    /// So many bytes of a draft may be on their way to raft.
+    /// The number of bytes of a draft that may be on their way to raft.
     pub draft_window_bytes: u64,
+    /// Classifies the PRAGMAs of all connections. It must refuse those that change the journal or
+    /// the locks, on which the store relies.
+    pub pragmas: PragmaRule,
+}
+
+/// Classifies a PRAGMA by its name, and by whether it has a value. The name need not be UTF-8.
+pub type PragmaRule = fn(&[u8], bool) -> PragmaKind;
+
+/// What the store must know of a PRAGMA.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PragmaKind {
+    /// It changes neither the database nor the connection.
+    Reads,
+    /// It may write to the database, and leaves the connection as it is.
+    Writes,
+    /// With a value, it may change the connection.
+    Other,
+    /// No statement may use it, for this reason.
+    Refused(&'static str),
 }
 
 /// Counts of this node's committed entries with more than one transaction.

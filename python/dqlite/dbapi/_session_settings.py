@@ -16,15 +16,6 @@ from dqlite._sql.text import pragma, shortened, unquoted, words
 
 _HEAD_TOKENS: Final = 8
 """The length of ``CREATE UNIQUE INDEX IF NOT EXISTS temp.``"""
-_SETTINGS_OF_ONE_SCHEMA: Final = {"cache_size", "max_page_count", "mmap_size", "secure_delete"}
-_SETTINGS: Final = frozenset(
-    """
-    analysis_limit automatic_index cache_size cache_spill cell_size_check count_changes foreign_keys
-    full_column_names legacy_alter_table max_page_count mmap_size query_only recursive_triggers
-    reverse_unordered_selects secure_delete short_column_names temp_store threads trusted_schema
-    """.split()  # noqa: SIM905 - a table of words
-)
-"""PRAGMAs that last as long as a session. Others, such as ``user_version``, must not run again."""
 _DEFINING: Final = frozenset({"alter", "attach", "create", "detach", "drop"})
 _ENDING: Final = frozenset({"commit", "release", "rollback"})
 _TEMPORARY_OBJECTS: Final = """SELECT name FROM sqlite_temp_master WHERE name NOT GLOB 'sqlite_*'
@@ -58,17 +49,21 @@ class SessionSettings:
             state.temporary_objects.append(shortened(sql))
         if verb in _DEFINING and state.temporary_objects:
             self._is_list_outdated = True
+
         if self._is_list_outdated and verb in _DEFINING | _ENDING and not state.in_transaction:
             rows = await state.inspect(_TEMPORARY_OBJECTS, deadline)
             if rows is not None:
                 state.temporary_objects, self._is_list_outdated = [row[0] for row in rows], False
         elif verb == "pragma" and (found := pragma(sql)) and found.value is not None:
+            # A PRAGMA without a scope, such as `user_version`, must not run again.
+            scope = _native.setting_scope(found.name)
             is_ignored = found.name == "foreign_keys" and state.in_transaction  # by SQLite
+
             # A new session has no attached database, and would fail at its setting each time. Any
             # other setting applies to the whole connection, and must not vanish without an error.
             is_attached = (found.schema or "main").lower() not in {"main", "temp"}
-            is_lost = is_attached and found.name in _SETTINGS_OF_ONE_SCHEMA
-            if found.name in _SETTINGS and not is_lost and not is_ignored:
+            is_lost = is_attached and scope == "schema"
+            if scope is not None and not is_lost and not is_ignored:
                 self._pragmas.pop((found.schema, found.name), None)
                 self._pragmas[found.schema, found.name] = sql
 

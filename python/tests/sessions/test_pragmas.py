@@ -34,6 +34,8 @@ REFUSED = [
     ("page_size=8192", "PRAGMA page_size .* 4096"),
     ("writable_schema=ON", "PRAGMA writable_schema .* damage"),
     ("hard_heap_limit=5", "PRAGMA hard_heap_limit .* all databases"),
+    ("main.Soft_Heap_Limit=5", "PRAGMA soft_heap_limit .* all databases"),
+    ("delete_database", "PRAGMA delete_database .* one node only"),
 ]
 
 

@@ -95,6 +95,7 @@ impl Machine {
             page_file_threshold_bytes: sizes.threshold_bytes,
             spill_bytes: sizes.spill_bytes,
             draft_window_bytes: sizes.draft_window_bytes,
+            pragmas: crate::pragmas::kind,
         };
         let store = Arc::new(Store::new(settings, host.clone(), Arc::clone(&page_file)));
         host.members.read_from(&store);

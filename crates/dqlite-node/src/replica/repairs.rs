@@ -437,6 +437,7 @@ mod tests {
             page_file_threshold_bytes: 0,
             spill_bytes: u64::MAX,
             draft_window_bytes: 0,
+            pragmas: crate::pragmas::kind,
         };
         let store = Store::new(settings, Arc::new(IdleHost), page_file);
 

@@ -1,7 +1,6 @@
 //! What the first words of a statement say about it. PURE.
 
-use dqlite_proto::sql::{self, StatementKind, Token, TokenKind, Tokens};
-use dqlite_store::is_reading_pragma;
+use dqlite_proto::sql::{self, PragmaEffect, StatementKind, Token, TokenKind, Tokens};
 
 /// What a statement may write. The first word tells it, so that every statement can afford this.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -74,26 +73,14 @@ pub(super) fn is_inspection(text: &str) -> bool {
     let Some(pragma) = first.pragma.filter(|it| !it.is("data_version")) else {
         return false;
     };
-    is_reading_pragma(pragma.name, pragma.has_value) && !is_assigning_pragma(text)
+    pragma.effect().only_reads() && !is_assigning_pragma(text)
 }
 
 /// Returns true if the reply to this inspection follows from the schema and the session alone.
 pub(super) fn inspects_only_schema(text: &str) -> bool {
-    const PRAGMAS: [&str; 10] = [
-        "collation_list",
-        "database_list",
-        "foreign_key_list",
-        "function_list",
-        "index_info",
-        "index_list",
-        "index_xinfo",
-        "table_info",
-        "table_list",
-        "table_xinfo",
-    ];
     let pragma = sql::statements(text).next().and_then(|it| it.pragma);
     kind(text) == StatementKind::Explain
-        || pragma.is_some_and(|it| PRAGMAS.iter().any(|name| it.is(name)))
+        || pragma.is_some_and(|it| it.effect() == PragmaEffect::ReadsSchema)
 }
 
 /// Returns true for a PRAGMA that decides which triggers a statement runs.

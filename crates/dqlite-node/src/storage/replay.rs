@@ -57,6 +57,7 @@ pub(super) fn new_store(page_file: Arc<PageFile>) -> Store {
         page_file_threshold_bytes: u64::MAX,
         spill_bytes: u64::MAX,
         draft_window_bytes: 0,
+        pragmas: crate::pragmas::kind,
     };
     Store::new(settings, Arc::new(Bystander), page_file)
 }

@@ -14,7 +14,7 @@ use crate::outcome::Effect;
 
 pub use begin::{BEGIN_CONCURRENT, is_begin_concurrent};
 pub use parameters::{MixedParameters, Parameters, PositionalValues, ordinal};
-pub use pragmas::pragma_substitute;
+pub use pragmas::{PragmaEffect, pragma_substitute};
 pub use token::{Token, TokenKind, Tokens};
 
 /// Splits a text into its statements. Blanks, comments and extra semicolons are skipped.
@@ -266,8 +266,8 @@ impl Pragma<'_> {
     }
 
     fn may_write(self) -> bool {
-        const ACTIVE: [&str; 3] = ["optimize", "incremental_vacuum", "wal_checkpoint"];
-        self.has_value || ACTIVE.iter().any(|name| self.is(name))
+        // A node refuses the checkpoint, but SQLite would write.
+        self.has_value || self.effect() == PragmaEffect::Writes || self.is("wal_checkpoint")
     }
 }
 

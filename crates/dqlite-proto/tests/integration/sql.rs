@@ -351,6 +351,41 @@ fn each_statement_has_its_own_parameters() {
 }
 
 #[test]
+fn effect_of_a_pragma_follows_from_its_name_and_its_value() {
+    use dqlite_proto::sql::PragmaEffect::{
+        Other, Reads, ReadsSchema, Refused, SetsSession, Writes,
+    };
+
+    let effect = |text: &str| one(&format!("PRAGMA {text}")).pragma.expect(text).effect();
+    for (text, expected) in [
+        ("main.Table_Info(t)", ReadsSchema),
+        ("user_version", Reads),
+        ("user_version = 1", Writes),
+        ("optimize", Writes),
+        ("'query_only'(1)", SetsSession),
+        ("journal_mode", Other),
+        ("unknown = 1", Other),
+    ] {
+        assert_eq!(effect(text), expected, "{text}");
+    }
+
+    for text in [
+        "busy_timeout",
+        "busy_timeout = 1",
+        "journal_mode = OFF",
+        "main.Locking_Mode = EXCLUSIVE",
+        "page_size = 4096",
+        "synchronous = FULL",
+        "wal_checkpoint",
+        "writable_schema = ON",
+        "hard_heap_limit = 1000",
+        "delete_database",
+    ] {
+        assert!(matches!(effect(text), Refused(_)), "{text}");
+    }
+}
+
+#[test]
 fn pragma_name_and_value_are_parsed() {
     let cases: [(&str, &[u8], bool); 7] = [
         ("PRAGMA optimize", b"optimize", false),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dqlite_proto::fence;
-use dqlite_proto::sql::{self, TokenKind, Tokens};
+use dqlite_proto::sql::{self, Pragma, PragmaEffect, TokenKind, Tokens};
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 
@@ -21,6 +21,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(parameters, module)?)?;
     module.add_function(wrap_pyfunction!(pragma_substitute, module)?)?;
     module.add_function(wrap_pyfunction!(quote_identifier, module)?)?;
+    module.add_function(wrap_pyfunction!(setting_scope, module)?)?;
     module.add_function(wrap_pyfunction!(split, module)?)?;
     module.add_function(wrap_pyfunction!(split_lines, module)?)?;
     module.add_function(wrap_pyfunction!(statement_kind, module)?)?;
@@ -99,6 +100,20 @@ fn quote_identifier(name: &Bound<'_, PyString>) -> PyResult<String> {
 #[pyfunction]
 fn pragma_substitute(sql: &str) -> Option<&'static str> {
     sql::pragma_substitute(sql)
+}
+
+/// Returns "session" or "schema" for the name of a PRAGMA whose value lasts as long as a session.
+#[pyfunction]
+fn setting_scope(name: &str) -> Option<&'static str> {
+    let pragma = Pragma {
+        name: name.as_bytes(),
+        has_value: true,
+    };
+    match pragma.effect() {
+        PragmaEffect::SetsSession => Some("session"),
+        PragmaEffect::SetsSchema => Some("schema"),
+        _ => None,
+    }
 }
 
 /// Returns true if the text ends with a complete statement.

@@ -35,7 +35,7 @@ use crate::sqlite::view::pending::PendingCommit;
 use crate::sqlite::view::revocable_lock::LockOutcome;
 use crate::sqlite::view::schema_guard::SchemaGuard;
 use crate::sqlite::view::{View, Writes};
-use crate::store::{Access, Store};
+use crate::store::{Access, PragmaRule, Store};
 use crate::sync::lock;
 
 /// Instructions of SQLite's machine between two looks at the interrupt.
@@ -56,6 +56,7 @@ pub struct Connection {
     sqlite: rusqlite::Connection,
     view: Arc<Mutex<View>>,
     access: Access,
+    pragmas: PragmaRule,
     client_authorizer: Mutex<Option<ClientAuthorizer>>,
     client: Arc<Client>,
     change_counts: ChangeCounts,
@@ -126,6 +127,7 @@ impl Connection {
             sqlite,
             view,
             access,
+            pragmas: store.shared.settings.pragmas,
             client_authorizer: Mutex::default(),
             client,
         };
@@ -520,6 +522,7 @@ impl Connection {
     fn authorize(&self) -> rusqlite::Result<()> {
         let rules = Rules {
             access: self.access,
+            pragmas: self.pragmas,
             client: lock(&self.client_authorizer).clone(),
         };
         vfs::authorize(&self.sqlite, Some(rules))

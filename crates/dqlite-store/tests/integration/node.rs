@@ -10,8 +10,8 @@ use dqlite_log::snapshot::Content as _;
 use dqlite_log::{Directory, File, SimulatedDirectory};
 use dqlite_store::rusqlite::types::Value;
 use dqlite_store::{
-    Access, Connection, Entry, EntryForm, Error, Host, Interrupt, PAGE_BYTES, PageFile, Settings,
-    Snapshot, State, Store, rusqlite,
+    Access, Connection, Entry, EntryForm, Error, Host, Interrupt, PAGE_BYTES, PageFile, PragmaKind,
+    Settings, Snapshot, State, Store, rusqlite,
 };
 
 pub(crate) const NAME: &str = "app";
@@ -23,7 +23,19 @@ pub(crate) const SETTINGS: Settings = Settings {
     page_file_threshold_bytes: u64::MAX,
     spill_bytes: u64::MAX,
     draft_window_bytes: 2 * PAGE_BYTES as u64,
+    pragmas: pragma_kind,
 };
+
+/// The PRAGMAs that these tests need. A node has the whole table.
+fn pragma_kind(name: &[u8], has_value: bool) -> PragmaKind {
+    match (name, has_value) {
+        (b"busy_timeout", _) | (b"journal_mode" | b"writable_schema", true) => {
+            PragmaKind::Refused("a test")
+        }
+        (b"integrity_check" | b"quick_check", _) | (_, false) => PragmaKind::Reads,
+        _ => PragmaKind::Other,
+    }
+}
 
 pub(crate) type Rows = Vec<Vec<Value>>;
 

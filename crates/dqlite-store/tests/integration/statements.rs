@@ -82,13 +82,7 @@ fn dangerous_statements_are_refused() {
         "PRAGMA busy_timeout",
         "PRAGMA busy_timeout = 1",
         "PRAGMA journal_mode = OFF",
-        "PRAGMA main.Locking_Mode = EXCLUSIVE",
-        "PRAGMA page_size = 4096",
-        "PRAGMA synchronous = FULL",
-        "PRAGMA wal_checkpoint",
-        "PRAGMA writable_schema = ON",
-        "PRAGMA hard_heap_limit = 1000",
-        "PRAGMA delete_database",
+        "PRAGMA main.writable_schema = ON",
     ] {
         assert_eq!(client.code(sql), ffi::SQLITE_AUTH, "{sql}");
     }
