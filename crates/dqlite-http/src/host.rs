@@ -34,12 +34,16 @@ pub trait Host: Debug + Send + Sync + 'static {
 
     /// Connects to the node, with the rights of a verified credential.
     ///
-    /// The connection speaks the wire protocol, with four additions. The body of each ROWS begins
-    /// with a blob of the declared types, each of which ends with a NUL. A RESULT with the status
-    /// of the transaction ends each request that succeeds. PREPARE keeps no statement: its
-    /// reply is ROWS without rows, and a RESULT that counts one row if the statement may write.
-    /// In place of the id of a statement, a request has the flags [`NEW_STREAM`] and
-    /// [`WITHOUT_FOREIGN_KEYS`].
+    /// The connection speaks the wire protocol, with these additions:
+    ///
+    /// - The body of each ROWS begins with a blob of the declared types. Each ends with a NUL.
+    /// - A RESULT with the status of the transaction ends each request that succeeds.
+    /// - A reply with that status also tells whether the session has changed. See
+    ///   [`mark_changed_session`](crate::mark_changed_session).
+    /// - PREPARE keeps no statement. Its reply is ROWS without rows, and a RESULT that counts one
+    ///   row if the statement may write.
+    /// - In place of the id of a statement, a request has the flags [`NEW_STREAM`] and
+    ///   [`WITHOUT_FOREIGN_KEYS`].
     fn connect(
         &self,
         credential: Option<Peer>,

@@ -77,6 +77,7 @@ pub use access::{Access, is_own_host};
 pub use fuzzing::check_body;
 pub use host::{ClientAddress, Host, Leader, NEW_STREAM, Transport, WITHOUT_FOREIGN_KEYS};
 pub use limits::{LOCK_TIMEOUT, MAX_PIPELINE_BYTES};
+pub use link::mark_changed_session;
 pub use listener::Listener;
 pub use metrics::Metrics;
 pub use relay::refuse_link;

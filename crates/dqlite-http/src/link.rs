@@ -21,6 +21,8 @@ use crate::limits::SMALL_BYTES;
 
 const READ_BYTES: usize = 8 << 10;
 const MAX_FAILURE_BYTES: usize = 4 << 10;
+/// The byte of a header that has the mark of a changed session. It follows the status.
+const MARK_OFFSET: usize = 7;
 
 pub(crate) struct Link {
     transport: Box<dyn Transport>,
@@ -30,6 +32,8 @@ pub(crate) struct Link {
 pub(crate) struct Message {
     pub(crate) kind: ResponseKind,
     pub(crate) status: Option<TransactionStatus>,
+    /// See [`mark_changed_session`].
+    pub(crate) has_changed_session: bool,
     pub(crate) body: Bytes,
 }
 
@@ -74,9 +78,11 @@ impl Link {
         if size > SMALL_BYTES {
             self.input = BytesMut::from(&self.input[..]);
         }
+
         Ok(Message {
             kind: ResponseKind(Header::decode(header).kind),
             status: TransactionStatus::of_header(header),
+            has_changed_session: header[MARK_OFFSET] != 0,
             body,
         })
     }
@@ -116,6 +122,12 @@ impl Message {
     }
 }
 
+/// Marks an encoded reply of a session that may differ from a new one: by a setting, a temporary
+/// object or an attached database. Such a session stays with its stream.
+pub fn mark_changed_session(reply: &mut [u8]) {
+    reply[MARK_OFFSET] = 1;
+}
+
 /// Sets a flag of an encoded request. Flags are in the second half of the first word of its body.
 pub(crate) fn set_flag(request: &mut [u8], flag: u32) {
     let flags = &mut request[WORD + WORD / 2..2 * WORD];
@@ -124,7 +136,7 @@ pub(crate) fn set_flag(request: &mut [u8], flag: u32) {
     }
 }
 
-/// Encodes a request that has so many parameters.
+/// Encodes a request, with the number of its parameters.
 pub(crate) fn encode(request: &AnyRequest<'_>, params: usize) -> Result<Vec<u8>, String> {
     let (schema, mut bytes) = (u8::from(params > PARAMS_V0_MAX), Vec::new());
     let encoded = request.encode(schema, &mut bytes);

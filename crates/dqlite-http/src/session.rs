@@ -29,13 +29,21 @@ pub(crate) struct Done {
     pub(crate) columns: Vec<Column>,
     pub(crate) last_insert_id: i64,
     pub(crate) rows_affected: u64,
-    pub(crate) status: TransactionStatus,
+    pub(crate) state: State,
+}
+
+/// What a session reports of itself after each request.
+#[derive(Clone, Copy)]
+pub(crate) struct State {
+    pub(crate) transaction: TransactionStatus,
+    /// True if the session must not serve another stream.
+    pub(crate) has_changed: bool,
 }
 
 /// A request that has not succeeded.
 pub(crate) enum Failed {
     /// The session goes on.
-    Statement(Failure, TransactionStatus),
+    Statement(Failure, State),
     /// The node has ended the session.
     Session(Failure),
     /// The session had ended before the request.
@@ -97,7 +105,12 @@ impl Session {
         loop {
             let received = timeout_at(out.deadline, self.link.receive(MAX_RESPONSE_BYTES)).await;
             let message = received.map_err(late)??;
-            match (message.kind, message.status) {
+            let state = message.status.map(|transaction| State {
+                transaction,
+                has_changed: message.has_changed_session,
+            });
+
+            match (message.kind, state) {
                 (ResponseKind::ROWS, _) => {
                     let (types, frame) = decode_rows(&message.body)?;
                     let columns = columns.get_or_insert_with(|| describe(&frame, types));
@@ -106,21 +119,19 @@ impl Session {
                     let added = out.add_rows(&frame).await;
                     added.map_err(|why| Failed::NoAnswer(why.to_owned()))?;
                 }
-                (ResponseKind::RESULT, Some(status)) => {
+                (ResponseKind::RESULT, Some(state)) => {
                     let mut body = Reader::new(&message.body);
                     return Ok(Done {
                         columns: columns.unwrap_or_default(),
                         last_insert_id: body.i64().map_err(io::Error::other)?,
                         rows_affected: body.u64().map_err(io::Error::other)?,
-                        status,
+                        state,
                     });
                 }
-                (_, status) => {
+                _ => {
                     let failure = message.failure()?;
-                    return Err(match status {
-                        Some(status) if !ends_session(&failure) => {
-                            Failed::Statement(failure, status)
-                        }
+                    return Err(match state {
+                        Some(state) if !ends_session(&failure) => Failed::Statement(failure, state),
                         _ => Failed::Session(failure),
                     });
                 }

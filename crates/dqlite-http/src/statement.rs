@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use dqlite_proto::sql::{self, PragmaEffect, StatementKind, Token, TokenKind, Tokens};
+use dqlite_proto::sql::{self, StatementKind, Token, TokenKind, Tokens};
 use dqlite_proto::{Params, Value};
 
 use crate::error::Error;
@@ -10,9 +10,6 @@ use crate::request::Stmt;
 
 /// SQLite's limit.
 const MAX_PARAMETERS: usize = 32_766;
-
-/// `ANALYZE` of these names creates `temp.sqlite_stat1`, even without a temporary object.
-const TEMPORARY_SCHEMA: [&str; 3] = ["temp", "sqlite_temp_master", "sqlite_temp_schema"];
 
 /// One statement.
 #[derive(Debug)]
@@ -35,14 +32,6 @@ pub(crate) enum Effect {
     RollbackTo,
     Commit,
     Rollback,
-}
-
-/// What a statement leaves in its session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Setting {
-    ForeignKeys(bool),
-    /// Another pragma, an attached database, or a temporary object.
-    Other,
 }
 
 impl Effect {
@@ -126,34 +115,20 @@ impl<'a> Statement<'a> {
         }
     }
 
-    /// In doubt this reports a setting. A missed one would reach the next stream of the session.
-    pub(crate) fn setting(&self) -> Option<Setting> {
-        let has_setting = match self.kind() {
-            StatementKind::Attach => true,
-            StatementKind::Analyze => self
-                .words()
-                .any(|it| TEMPORARY_SCHEMA.iter().any(|name| is(&it, name))),
-            StatementKind::Create => self.names_temporary_object(),
-            _ if self.lexed.pragma.is_some_and(|it| {
-                matches!(it.effect(), PragmaEffect::Writes | PragmaEffect::Refused(_))
-            }) =>
-            {
-                self.acts_when_prepared() && self.names_temporary_object()
-            }
-            _ => self.acts_when_prepared(),
-        };
-        if !has_setting {
+    /// The value for which `PRAGMA foreign_keys` asks; `None` for any other statement.
+    ///
+    /// Only the text has this request, because SQLite ignores it inside a transaction.
+    pub(crate) fn requested_foreign_keys(&self) -> Option<bool> {
+        let pragma = self.lexed.pragma?;
+        if !pragma.is("foreign_keys") || !pragma.has_value {
             return None;
-        }
-        if !self.is_pragma_of(&["foreign_keys"]) {
-            return Some(Setting::Other);
         }
 
         // SQLite reads `-1`, and each word that it does not know, as off.
         let is_value = |token: &Token<'_>| token.text != b"=" && token.kind != TokenKind::Open;
         let mut rest = self.words().skip_while(is_value).skip(1);
         let is_on = |value: Token<'_>| ["on", "1", "true", "yes"].iter().any(|it| is(&value, it));
-        Some(Setting::ForeignKeys(rest.next().is_some_and(is_on)))
+        Some(rest.next().is_some_and(is_on))
     }
 
     /// The name of each parameter with its prefix, in SQLite's order. A `?` has none.
@@ -201,20 +176,6 @@ impl<'a> Statement<'a> {
 
     fn is_reading_pragma(&self) -> bool {
         self.lexed.pragma.is_some_and(|it| it.effect().only_reads())
-    }
-
-    fn is_pragma_of(&self, names: &[&str]) -> bool {
-        let pragma = self.lexed.pragma;
-        pragma.is_some_and(|pragma| names.iter().any(|name| pragma.is(name)))
-    }
-
-    /// Finds `CREATE TEMP TABLE t`, `CREATE TABLE temp.t` and `PRAGMA temp.user_version`, but no
-    /// column of that name.
-    fn names_temporary_object(&self) -> bool {
-        let mut head = self
-            .words()
-            .take_while(|it| it.kind != TokenKind::Open && !it.is("as"));
-        head.any(|it| is(&it, "temp") || is(&it, "temporary"))
     }
 
     fn words(&self) -> impl Iterator<Item = Token<'a>> {
@@ -276,33 +237,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_and_temporary_objects_are_found_in_all_spellings() {
-        use Setting::{ForeignKeys, Other};
-
+    fn requests_for_foreign_keys_are_found_in_all_spellings() {
         for (text, expected) in [
             ("PRAGMA foreign_keys", None),
-            ("PRAGMA foreign_keys = ON;", Some(ForeignKeys(true))),
-            (
-                "pragma main.\"foreign_keys\"('yes')",
-                Some(ForeignKeys(true)),
-            ),
-            ("PRAGMA foreign_keys=off -- on", Some(ForeignKeys(false))),
-            ("PRAGMA foreign_keys = -1", Some(ForeignKeys(false))),
-            ("PRAGMA query_only(1)", Some(Other)),
-            ("EXPLAIN PRAGMA query_only = 1", Some(Other)),
-            ("PRAGMA table_info(t)", None),
-            ("PRAGMA user_version = 3", None),
-            ("PRAGMA temp.user_version = 3", Some(Other)),
-            ("ATTACH ':memory:' AS m", Some(Other)),
-            ("CREATE /**/ TEMPORARY VIEW v AS SELECT 1", Some(Other)),
-            ("CREATE TABLE IF NOT EXISTS [temp].t (a)", Some(Other)),
-            ("CREATE TABLE weather (temp)", None),
-            ("ANALYZE 'temp'", Some(Other)),
-            ("ANALYZE sqlite_temp_schema", Some(Other)),
-            ("ANALYZE main", None),
+            ("PRAGMA foreign_keys = ON;", Some(true)),
+            ("pragma main.\"foreign_keys\"('yes')", Some(true)),
+            ("PRAGMA foreign_keys=off -- on", Some(false)),
+            ("PRAGMA foreign_keys = -1", Some(false)),
+            ("PRAGMA query_only(1)", None),
         ] {
             let statement = Statement::only(text).unwrap();
-            assert_eq!(statement.setting(), expected, "{text}");
+            assert_eq!(statement.requested_foreign_keys(), expected, "{text}");
         }
     }
 

@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::json;
 use crate::limits::SMALL_BYTES;
 use crate::request::{Body, Endpoint, Request, Sql, count_requests};
-use crate::statement::{Effect, Setting, Statement};
+use crate::statement::{Effect, Statement};
 
 const LONE_PRAGMA: &str = "PRAGMA foreign_keys would end with this request; send it with the \
                            statements that need it, in one script and before its BEGIN; or, for \
@@ -41,7 +41,8 @@ pub(crate) enum Reach {
 #[derive(Clone, Copy)]
 struct Facts {
     effect: Effect,
-    has_setting: bool,
+    /// An EXPLAIN prepares any statement, and so may change the session.
+    is_explain: bool,
 }
 
 impl Summary {
@@ -107,7 +108,7 @@ impl Walk {
         let (summary, effect) = (&mut self.summary, facts.effect);
         summary.may_commit |= effect.may_commit(self.is_surely_in_transaction);
         summary.reach = summary.reach.max(match effect {
-            Effect::Read if !facts.has_setting => Reach::Queries,
+            Effect::Read if !facts.is_explain => Reach::Queries,
             Effect::Read | Effect::Write => Reach::Changes,
             _ => Reach::Transactions,
         });
@@ -127,7 +128,7 @@ impl Walk {
 fn facts(text: &str) -> impl Iterator<Item = Facts> {
     Statement::all(text).map(|statement| Facts {
         effect: statement.effect(),
-        has_setting: statement.setting().is_some(),
+        is_explain: statement.kind() == StatementKind::Explain,
     })
 }
 
@@ -178,14 +179,14 @@ pub(crate) fn lone_preparation(body: &Body, drops_keep_rows: bool) -> Option<Err
             };
 
             for statement in Statement::all(text) {
-                if let Some(Setting::ForeignKeys(are_on)) = statement.setting() {
+                if let Some(are_on) = statement.requested_foreign_keys() {
                     disables_foreign_keys = !are_on;
                 }
                 match statement.effect() {
                     Effect::Begin => begins = true,
                     Effect::Savepoint => (begins, has_savepoint) = (true, true),
                     Effect::Release | Effect::Commit | Effect::Rollback => return None,
-                    // That client also closes a script whose savepoint has writes behind it.
+                    // That client also closes a script whose savepoint has writes after it.
                     _ if has_savepoint || statement.kind() == StatementKind::Pragma => {}
                     _ => return None,
                 }
@@ -227,7 +228,7 @@ pub(crate) fn unknown_outcome(body: &Body, why: &str) -> Vec<u8> {
 
     // `@libsql/client` needs one error for a batch. It awaits only the first error of a step, and
     // the other rejected promises would end its process. Python's `libsql` needs errors of steps,
-    // because it ignores `get_autocommit` behind a failed request. The former sends none.
+    // because it ignores `get_autocommit` after a failed request. The former sends none.
     let asks_for_state = (body.requests.iter()).any(|it| matches!(it, Request::GetAutocommit));
 
     json::begin_results(&mut out);

@@ -215,6 +215,9 @@ def test_cursor_gives_a_baton_only_for_state(stream, count):
     assert stream.column("SELECT x FROM t") == ["1"]
 
 
+TEMPORARY_TRIGGER = "CREATE TEMP TRIGGER x AFTER INSERT ON t BEGIN SELECT 1; END"
+
+
 @pytest.mark.parametrize(
     ("change", "query", "changed"),
     [
@@ -222,6 +225,9 @@ def test_cursor_gives_a_baton_only_for_state(stream, count):
         ("PRAGMA \vforeign_keys = off", "PRAGMA foreign_keys", "0"),
         ("PRAGMA query_only = on", "PRAGMA query_only", "1"),
         ("CREATE TABLE temp.u (a)", "SELECT count(*) FROM temp.sqlite_schema", "1"),
+        ("EXPLAIN PRAGMA foreign_keys = off", "PRAGMA foreign_keys", "0"),
+        ("PRAGMA temp.user_version = 3", "PRAGMA temp.user_version", "3"),
+        (TEMPORARY_TRIGGER, "SELECT count(*) FROM temp.sqlite_schema", "1"),
         ("ANALYZE temp", "SELECT count(*) > 0 FROM temp.sqlite_schema", "1"),
         ("ATTACH ':memory:' AS m", "SELECT sum(name = 'm') FROM pragma_database_list", "1"),
     ],
@@ -231,6 +237,24 @@ def test_settings_stay_with_their_stream(stream, change, query, changed):
     assert stream.column(query) == [changed]
     stream.send(CLOSE)
     assert stream.column(query) != [changed]
+
+
+def test_statements_that_leave_nothing_in_the_session_get_no_baton(stream):
+    for sql in [
+        "CREATE TABLE temp (a)",
+        "ANALYZE main.temp",
+        "ALTER TABLE temp RENAME TO u",
+        "CREATE INDEX i ON u (a)",
+        "CREATE VIRTUAL TABLE f USING fts5(a)",
+        "VACUUM",
+        "PRAGMA user_version = 3",
+        "PRAGMA temp.table_info(u)",
+        "PRAGMA journal_mode = WAL",
+        "PRAGMA synchronous = NORMAL",
+        "PRAGMA foreign_keys = ON",
+    ]:
+        stream.result(sql)
+        assert stream.baton is None, sql
 
 
 def test_lone_pragma_cannot_pretend_to_switch_foreign_keys_off(stream):

@@ -26,8 +26,8 @@ pub(crate) use self::turn::Turn;
 use crate::baton::{Baton, Contents};
 use crate::error::Error;
 use crate::limits::{MAX_STORED_BYTES, MAX_STORED_TEXTS};
-use crate::session::Session;
-use crate::statement::{Setting, Statement};
+use crate::session::{Session, State};
+use crate::statement::Statement;
 
 /// What lasts from one request to the next.
 #[derive(Default)]
@@ -61,7 +61,7 @@ enum Settings {
     Default,
     /// The client has asked for this. SQLite has ignored it if a transaction was open.
     ForeignKeysOff,
-    /// The session must not serve another stream.
+    /// The session reports that it has changed, and so must not serve another stream.
     Changed { has_foreign_keys_off: bool },
     /// The session is gone, and the client has not been told.
     Lost,
@@ -86,6 +86,19 @@ impl Settings {
                 has_foreign_keys_off: !are_on,
             },
             Self::Lost => Self::Lost,
+        }
+    }
+
+    /// Follows the report of the session. The client's request for foreign keys stays.
+    const fn with_session(self, has_changed: bool) -> Self {
+        let has_foreign_keys_off = self.has_foreign_keys_off();
+        match self {
+            Self::Lost => Self::Lost,
+            _ if has_changed => Self::Changed {
+                has_foreign_keys_off,
+            },
+            _ if has_foreign_keys_off => Self::ForeignKeysOff,
+            _ => Self::Default,
         }
     }
 }
@@ -184,23 +197,11 @@ impl Stream {
         self.drops_keep_rows && statement.drops_table()
     }
 
-    /// A PRAGMA acts when it is prepared, so it counts even if it fails.
-    fn note_setting(&mut self, setting: Setting) {
-        match setting {
-            Setting::Other => {
-                let has_foreign_keys_off = self.settings.has_foreign_keys_off();
-                self.settings = Settings::Changed {
-                    has_foreign_keys_off,
-                };
-            }
-            Setting::ForeignKeys(false) => self.settings = self.settings.with_foreign_keys(false),
-            Setting::ForeignKeys(true) => {}
-        }
-    }
+    fn follow(&mut self, state: State) {
+        self.settings = self.settings.with_session(state.has_changed);
 
-    fn follow(&mut self, status: TransactionStatus) {
-        self.transaction = match (status, self.transaction) {
-            // A BEGIN has failed. The writes behind it must not commit one by one.
+        self.transaction = match (state.transaction, self.transaction) {
+            // A BEGIN has failed. The writes after it must not commit one by one.
             (TransactionStatus::Idle, ended @ (Transaction::Lost | Transaction::NotBegun)) => ended,
             (TransactionStatus::Idle, _) => Transaction::None,
             (_, open @ Transaction::Open { .. }) => open,

@@ -16,7 +16,7 @@ use crate::metrics::{Loss, Metrics};
 use crate::output::Output;
 use crate::pool::Pool;
 use crate::session::{Done, Failed, Session};
-use crate::statement::{Effect, Setting, Statement};
+use crate::statement::{Effect, Statement};
 use crate::tokens::Client;
 
 const GONE: &str = "its stream has expired or was ended, or the leader has changed";
@@ -153,7 +153,7 @@ impl<'a> Turn<'a> {
 
         // The next session has foreign keys. `migrate()` of `@libsql/client` ends with this PRAGMA,
         // and never awaits it, so its error would end the client's process.
-        if self.halted.is_some() && statement.setting() == Some(Setting::ForeignKeys(true)) {
+        if self.halted.is_some() && statement.requested_foreign_keys() == Some(true) {
             return Ok(Counts::default());
         }
 
@@ -191,12 +191,11 @@ impl<'a> Turn<'a> {
             self.admit(Effect::Read)?;
             let (sql, params) = (READ_SCHEMA, ParamsRef::NONE);
             let read_schema = link::encode(&AnyRequest::QuerySql { sql, params }, 0);
-            self.call(read_schema.map_err(Error::input)?, None, false)
-                .await?;
+            self.call(read_schema.map_err(Error::input)?, false).await?;
 
             let sql = statement.text;
             let prepare = self.encode(statement, &AnyRequest::Prepare { sql }, 0)?;
-            let done = self.call(prepare, None, false).await?;
+            let done = self.call(prepare, false).await?;
 
             let checked = self.out.check_room(json::size_of_columns(&done.columns));
             checked.map(|()| done).map_err(|why| self.give_up(why))
@@ -212,7 +211,7 @@ impl<'a> Turn<'a> {
         statement: &Statement<'_>,
         params: &Params,
     ) -> Result<Counts, Error> {
-        let (effect, setting) = (statement.effect(), statement.setting());
+        let effect = statement.effect();
         self.admit(effect)?;
 
         let in_transaction = self.stream.has_open_transaction();
@@ -225,7 +224,16 @@ impl<'a> Turn<'a> {
         let may_commit = effect.may_commit(in_transaction);
         self.stream.has_written |= effect == Effect::Write;
         let request = self.encode(statement, &request, count)?;
-        let done = self.call(request, setting, may_commit).await?;
+
+        let called = self.call(request, may_commit).await;
+
+        // A PRAGMA acts when it is prepared, so it counts even if it fails. A stream that has lost
+        // its session has nothing to keep.
+        let foreign_keys = statement.requested_foreign_keys();
+        if foreign_keys == Some(false) && self.stream.has_session() {
+            self.stream.settings = self.stream.settings.with_foreign_keys(false);
+        }
+        let done = called?;
 
         let stream = &mut self.stream;
         if effect == Effect::Begin && stream.has_open_transaction() {
@@ -233,7 +241,7 @@ impl<'a> Turn<'a> {
             stream.transaction = Transaction::Open { is_read_only };
         }
         // SQLite ignores this PRAGMA inside a transaction.
-        if setting == Some(Setting::ForeignKeys(true)) && !in_transaction {
+        if foreign_keys == Some(true) && !in_transaction {
             stream.settings = stream.settings.with_foreign_keys(true);
         }
 
@@ -282,7 +290,7 @@ impl<'a> Turn<'a> {
         result
     }
 
-    /// Encodes the request for a statement of the client, which has so many parameters.
+    /// Encodes the request for a statement of the client, with the number of its parameters.
     fn encode(
         &self,
         statement: &Statement<'_>,
@@ -297,12 +305,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Sends an encoded request to the session of the stream, or else to one of the pool.
-    async fn call(
-        &mut self,
-        mut request: Vec<u8>,
-        setting: Option<Setting>,
-        may_commit: bool,
-    ) -> Result<Done, Error> {
+    async fn call(&mut self, mut request: Vec<u8>, may_commit: bool) -> Result<Done, Error> {
         let is_first_use = !self.stream.has_session();
         if is_first_use {
             link::set_flag(&mut request, NEW_STREAM);
@@ -317,9 +320,6 @@ impl<'a> Turn<'a> {
             result = self.send(&request, false).await?;
         }
 
-        if let (Some(setting), Ok(_) | Err(Failed::Statement(..))) = (setting, &result) {
-            self.stream.note_setting(setting);
-        }
         self.conclude(result, may_commit)
     }
 
@@ -363,13 +363,13 @@ impl<'a> Turn<'a> {
         let (why, is_unknown) = match result {
             Ok(done) => {
                 self.may_have_committed |= may_commit;
-                self.stream.follow(done.status);
+                self.stream.follow(done.state);
                 return Ok(done);
             }
-            Err(Failed::Statement(failure, status)) if !(may_commit && is_unknown(&failure)) => {
+            Err(Failed::Statement(failure, state)) if !(may_commit && is_unknown(&failure)) => {
                 // `OR FAIL` commits the rows before the one that fails.
                 self.may_have_committed |= may_commit;
-                self.stream.follow(status);
+                self.stream.follow(state);
                 return Err(Error::of(failure));
             }
             Err(Failed::Statement(failure, _) | Failed::Session(failure)) => {

@@ -296,6 +296,18 @@ impl Channel {
         }
     }
 
+    /// Replies to a stream of SQL over HTTP, whose session no other stream may use.
+    pub(crate) fn reply_of_changed_session(&self, response: &Response, status: TransactionStatus) {
+        let mut state = self.state.lock();
+        add(&state.settings.counters.replies, 1);
+
+        let start = state.output.len();
+        response.encode(&mut state.output);
+        let reply = &mut state.output[start..];
+        status.add_to(reply);
+        dqlite_http::mark_changed_session(reply);
+    }
+
     /// Counts a refused request, and answers it.
     pub(crate) fn refuse(&self, reason: RefusalReason, failure: Failure) {
         self.state.lock().settings.counters.refuse(reason);

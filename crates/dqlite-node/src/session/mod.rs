@@ -207,9 +207,7 @@ impl<'a> Session<'a> {
         let Err(failure) = result else { return true };
         let is_over = failures::ends_session(&failure);
         let failure = failures::blame_disk(self.name_lock_holder(failure), self.executor.replica);
-        self.executor
-            .channel
-            .reply_with_status(&Response::Failure(failure), status);
+        self.reply_with_state(&Response::Failure(failure));
         !is_over
     }
 
@@ -430,6 +428,7 @@ impl<'a> Session<'a> {
         };
 
         self.log.begin(RequestKind::BATCH, &batch.text());
+
         // The client runs a failed batch again, which must not call a function twice.
         let reply = functions.without_calls(|| batch.run(&self.executor, &mut self.statements))?;
         self.reply(&reply)
@@ -462,14 +461,24 @@ impl<'a> Session<'a> {
 
     #[expect(clippy::unnecessary_wraps, reason = "it ends functions that can fail")]
     fn reply(&self, response: &Response) -> Result<(), Failure> {
-        let executor = &self.executor;
-        if executor.serves_http() {
-            let status = executor.transaction_status();
-            executor.channel.reply_with_status(response, status);
+        if self.executor.serves_http() {
+            self.reply_with_state(response);
         } else {
-            executor.channel.reply(response);
+            self.executor.channel.reply(response);
         }
         Ok(())
+    }
+
+    /// Replies with the status of the transaction. A stream of SQL over HTTP also learns whether
+    /// the session has changed. Other clients get no such mark, because older ones do not know it.
+    fn reply_with_state(&self, response: &Response) {
+        let executor = &self.executor;
+        let status = executor.transaction_status();
+        if executor.serves_http() && executor.has_changed() {
+            executor.channel.reply_of_changed_session(response, status);
+        } else {
+            executor.channel.reply_with_status(response, status);
+        }
     }
 
     fn sql<'b>(&self, body: &mut Reader<'b>) -> Result<&'b str, Failure> {

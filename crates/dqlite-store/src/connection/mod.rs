@@ -10,6 +10,7 @@
 pub(crate) mod rowid_supply;
 pub(crate) mod upgrade;
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::task::Waker;
 use std::time::Duration;
@@ -58,6 +59,8 @@ pub struct Connection {
     access: Access,
     pragmas: PragmaRule,
     client_authorizer: Mutex<Option<ClientAuthorizer>>,
+    /// Shared with the authorizer. See [`Self::watch_for_change`].
+    has_seen_change: Arc<AtomicBool>,
     client: Arc<Client>,
     change_counts: ChangeCounts,
     /// `None` if the connection only reads.
@@ -129,6 +132,7 @@ impl Connection {
             access,
             pragmas: store.shared.settings.pragmas,
             client_authorizer: Mutex::default(),
+            has_seen_change: Arc::default(),
             client,
         };
 
@@ -162,6 +166,20 @@ impl Connection {
     /// that, a session that is at its limit could not free any memory.
     pub fn with_memory_reserve<T>(&self, work: impl FnOnce() -> T) -> T {
         limits::memory::with_reserve(work)
+    }
+
+    /// Also returns true if the statement that `prepare` prepares may leave a setting, a temporary
+    /// object or an attached database. `PRAGMA foreign_keys` does not count: ask
+    /// [`Self::has_foreign_keys`].
+    pub fn watch_for_change<T>(&self, prepare: impl FnOnce() -> T) -> (T, bool) {
+        self.has_seen_change.store(false, Relaxed);
+        let prepared = prepare();
+        (prepared, self.has_seen_change.load(Relaxed))
+    }
+
+    /// Returns true if SQLite enforces foreign keys, as it does on a new connection.
+    pub fn has_foreign_keys(&self) -> bool {
+        self.sqlite.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY) == Ok(true)
     }
 
     /// Lets `work` prepare or run a statement without foreign keys. Unlike the PRAGMA, this also
@@ -524,6 +542,7 @@ impl Connection {
             access: self.access,
             pragmas: self.pragmas,
             client: lock(&self.client_authorizer).clone(),
+            has_seen_change: Arc::clone(&self.has_seen_change),
         };
         vfs::authorize(&self.sqlite, Some(rules))
     }

@@ -6,6 +6,7 @@
 
 use std::ffi::c_int;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use rusqlite::ffi;
 
@@ -20,6 +21,8 @@ pub(crate) struct Rules {
     pub(crate) access: Access,
     pub(crate) pragmas: PragmaRule,
     pub(crate) client: Option<ClientAuthorizer>,
+    /// Set for each action that the store allows, and that changes the connection.
+    pub(crate) has_seen_change: Arc<AtomicBool>,
 }
 
 /// What SQLite asks. Names need not be UTF-8.
@@ -45,6 +48,10 @@ impl Rules {
         }
         if self.access == Access::ReadOnly && !action.only_reads(self.pragmas) {
             return ffi::SQLITE_DENY;
+        }
+
+        if action.changes_connection(self.pragmas) {
+            self.has_seen_change.store(true, Relaxed);
         }
 
         // The client comes last, so it can only forbid more.
@@ -87,6 +94,25 @@ impl Action<'_> {
             ffi::SQLITE_SELECT | ffi::SQLITE_RECURSIVE | ffi::SQLITE_READ | ffi::SQLITE_FUNCTION
             // Virtual tables prepare these also when they are only read. The view refuses them.
             | ffi::SQLITE_INSERT | ffi::SQLITE_UPDATE | ffi::SQLITE_DELETE => true,
+            _ => false,
+        }
+    }
+
+    /// Returns true if the action may leave a setting, a temporary object or an attached database.
+    fn changes_connection(&self, pragmas: PragmaRule) -> bool {
+        let is_temporary = || is_named(self.database, "temp");
+        match self.code {
+            ffi::SQLITE_ATTACH => true,
+            // Each new object is an insert into the schema table. Other actions prove nothing:
+            // the rename of any table also updates the temporary schema.
+            ffi::SQLITE_INSERT => is_temporary(),
+            // Migrations switch foreign keys off and on again. SQLite can tell their present state.
+            ffi::SQLITE_PRAGMA if is_named(self.first, "foreign_keys") => false,
+            ffi::SQLITE_PRAGMA if self.second.is_some() => match self.pragma_kind(pragmas) {
+                PragmaKind::Reads | PragmaKind::Refused(_) => false,
+                PragmaKind::Writes => is_temporary(),
+                PragmaKind::Other => true,
+            },
             _ => false,
         }
     }

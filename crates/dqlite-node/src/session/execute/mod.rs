@@ -90,6 +90,8 @@ pub(super) struct Executor<'a> {
     pub(super) functions: Functions<'a>,
     /// Whether the running request has [`dqlite_http::WITHOUT_FOREIGN_KEYS`].
     pub(super) skips_foreign_keys: Cell<bool>,
+    /// True once the authorizer has seen a statement of the client that may change the session.
+    is_marked: Cell<bool>,
     /// Borrowed for the whole of a statement, and passed down to what may change it.
     transaction: RefCell<Transaction>,
     feed: Feed<'a>,
@@ -117,6 +119,7 @@ impl<'a> Executor<'a> {
             connection,
             functions: Functions::new(channel, connection, max_reply_bytes),
             skips_foreign_keys: Cell::new(false),
+            is_marked: Cell::new(false),
             transaction: RefCell::default(),
             feed: Feed::new(connection, SystemTime::now).with_memory_limit(replica.memory.limit()),
             plans: RefCell::default(),
@@ -135,6 +138,12 @@ impl<'a> Executor<'a> {
 
     pub(super) fn transaction_status(&self) -> TransactionStatus {
         self.transaction.borrow().status()
+    }
+
+    /// Returns true if the session may differ from a new one: by a setting, a temporary object or
+    /// an attached database.
+    pub(super) fn has_changed(&self) -> bool {
+        self.is_marked.get() || !self.connection.has_foreign_keys()
     }
 
     /// Returns true if SQLite has an open transaction. An aborted transaction is not open.

@@ -37,7 +37,12 @@ impl<'a> Executor<'a> {
             && let Some(substitute) = sql::pragma_substitute(sql)
         {
             drop(prepared);
-            return self.prepare_in(transaction, substitute);
+
+            // A substitute has no effect, even if it is a PRAGMA with a value.
+            let was_marked = self.is_marked.get();
+            let prepared = self.prepare_in(transaction, substitute);
+            self.is_marked.set(was_marked);
+            return prepared;
         }
 
         // `SQLITE_BUSY` says nothing about the schema, and the lock has just been waited for.
@@ -118,7 +123,15 @@ impl<'a> Executor<'a> {
             // With foreign keys, SQLite cannot even prepare the drop of a parent whose child has
             // lost another parent.
             let prepare = || self.connection.sqlite().prepare(&marked);
-            match self.with_requested_foreign_keys(prepare) {
+            let watched = || self.connection.watch_for_change(prepare);
+            let (prepared, may_change) = self.with_requested_foreign_keys(watched);
+
+            // A PRAGMA acts when it is prepared, so it counts even if it fails.
+            if may_change {
+                self.is_marked.set(true);
+            }
+
+            match prepared {
                 Ok(statement) => Ok(Some(statement)),
                 Err(rusqlite::Error::Empty) => Ok(None),
                 Err(error) => Err(failures::of_sqlite(error)),
