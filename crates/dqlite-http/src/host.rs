@@ -15,6 +15,9 @@ pub const NEW_STREAM: u32 = 1;
 /// The flag of a request whose statement runs without foreign keys, even in a transaction.
 pub const WITHOUT_FOREIGN_KEYS: u32 = 2;
 
+/// The flag of a request in a read-only transaction. The session refuses its writes.
+pub const READ_ONLY: u32 = 4;
+
 /// A node. No method may block.
 pub trait Host: Debug + Send + Sync + 'static {
     /// The leader, as far as the node knows.
@@ -42,8 +45,8 @@ pub trait Host: Debug + Send + Sync + 'static {
     ///   [`mark_changed_session`](crate::mark_changed_session).
     /// - PREPARE keeps no statement. Its reply is ROWS without rows, and a RESULT that counts one
     ///   row if the statement may write.
-    /// - In place of the id of a statement, a request has the flags [`NEW_STREAM`] and
-    ///   [`WITHOUT_FOREIGN_KEYS`].
+    /// - In place of the id of a statement, a request has the flags [`NEW_STREAM`],
+    ///   [`WITHOUT_FOREIGN_KEYS`] and [`READ_ONLY`].
     fn connect(
         &self,
         credential: Option<Peer>,

@@ -75,7 +75,9 @@ mod upload;
 pub use access::{Access, is_own_host};
 #[doc(hidden)]
 pub use fuzzing::check_body;
-pub use host::{ClientAddress, Host, Leader, NEW_STREAM, Transport, WITHOUT_FOREIGN_KEYS};
+pub use host::{
+    ClientAddress, Host, Leader, NEW_STREAM, READ_ONLY, Transport, WITHOUT_FOREIGN_KEYS,
+};
 pub use limits::{LOCK_TIMEOUT, MAX_PIPELINE_BYTES};
 pub use link::mark_changed_session;
 pub use listener::Listener;

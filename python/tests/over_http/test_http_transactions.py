@@ -240,6 +240,34 @@ def test_read_only_transaction_refuses_writes(stream):
     assert codes == ["ok", "ok", "SQLITE_READONLY", "ok", "ok"]
 
 
+@pytest.mark.parametrize("begin", ["BEGIN", "BEGIN IMMEDIATE"])
+def test_read_only_transaction_refuses_a_query_that_writes(stream, begin):
+    rows = [f"INSERT INTO f VALUES ('{word}')" for word in "ab"]
+    stream.send("CREATE VIRTUAL TABLE f USING fts4(a)", *rows)
+
+    optimize = "SELECT optimize(f) FROM f LIMIT 1"
+    codes = stream.codes(f"{begin} TRANSACTION READONLY", optimize, "COMMIT")
+    assert codes == ["ok", "SQLITE_READONLY", "ok"]
+    assert stream.baton is None
+    assert stream.column("SELECT count(*) FROM f_segdir") == ["2"]
+
+
+def test_read_only_transaction_neither_waits_for_a_writer_nor_yields_to_a_pragma(stream, cluster):
+    writer = cluster.stream(stream.database)
+    writer.send("BEGIN", TWO)
+
+    stream.send("BEGIN TRANSACTION READONLY", "PRAGMA query_only = OFF")
+    writes = [ONE, "PRAGMA user_version = 1", "CREATE TEMP TABLE u (a)", "DROP TABLE t"]
+    assert stream.codes(*writes) == ["SQLITE_READONLY"] * 4
+    assert writer.codes("COMMIT") == ["ok"]
+    assert stream.codes("COMMIT", ONE) == ["ok", "ok"]
+
+
+def test_read_only_transaction_keeps_query_only_of_its_stream(stream):
+    stream.send("PRAGMA query_only = ON", "BEGIN TRANSACTION READONLY", "SELECT 1", "COMMIT")
+    assert stream.codes(ONE) == ["SQLITE_READONLY"]
+
+
 def test_malformed_request_does_not_make_a_driver_forget_its_transaction(stream):
     stream.send("BEGIN", ONE)
     not_a_number = {"type": "float", "value": None}

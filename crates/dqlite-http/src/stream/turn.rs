@@ -9,7 +9,7 @@ use tokio::task::yield_now;
 
 use super::{Settings, Stream, Transaction};
 use crate::error::{Error, Refusal};
-use crate::host::{NEW_STREAM, WITHOUT_FOREIGN_KEYS};
+use crate::host::{NEW_STREAM, READ_ONLY, WITHOUT_FOREIGN_KEYS};
 use crate::json::{self, Counts, Description, Parameter};
 use crate::link;
 use crate::metrics::{Loss, Metrics};
@@ -272,10 +272,6 @@ impl<'a> Turn<'a> {
                 "SQLITE_ABORT",
                 "this statement had no effect: its transaction has failed to begin",
             )),
-            Transaction::Open { is_read_only: true } if effect == Effect::Write => Err(Error::new(
-                "SQLITE_READONLY",
-                "attempt to write in a read-only transaction",
-            )),
             Transaction::None | Transaction::Open { .. } => Ok(()),
         }
     }
@@ -300,6 +296,12 @@ impl<'a> Turn<'a> {
         let mut request = link::encode(request, params).map_err(Error::input)?;
         if self.stream.skips_foreign_keys(statement) {
             link::set_flag(&mut request, WITHOUT_FOREIGN_KEYS);
+        }
+
+        // A BEGIN IMMEDIATE may replace a read-only transaction that a failure has rolled back.
+        let is_read_only = self.stream.transaction == Transaction::Open { is_read_only: true };
+        if is_read_only && statement.kind() != StatementKind::Begin {
+            link::set_flag(&mut request, READ_ONLY);
         }
         Ok(request)
     }

@@ -134,6 +134,13 @@ pub(super) fn read_only() -> Failure {
     failure(Code::READONLY, message)
 }
 
+pub(super) fn read_only_transaction() -> Failure {
+    failure(
+        Code::READONLY,
+        "attempt to write in a read-only transaction",
+    )
+}
+
 pub(super) fn read_only_credential() -> Failure {
     failure(Code::READONLY, "refused: the credential is read-only")
 }

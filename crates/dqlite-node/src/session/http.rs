@@ -2,7 +2,7 @@
 //!
 //! [`dqlite_http::Host::connect`] describes the additions. `rows` adds the declared types.
 
-use dqlite_http::{NEW_STREAM, WITHOUT_FOREIGN_KEYS};
+use dqlite_http::{NEW_STREAM, READ_ONLY, WITHOUT_FOREIGN_KEYS};
 use dqlite_proto::{Failure, RequestKind, Response};
 use dqlite_store::Counts;
 
@@ -17,6 +17,7 @@ impl Session<'_> {
 
         let skips_foreign_keys = flags & WITHOUT_FOREIGN_KEYS != 0;
         self.executor.skips_foreign_keys.set(skips_foreign_keys);
+        self.executor.is_read_only.set(flags & READ_ONLY != 0);
     }
 
     /// Forgets the rowid and the counts of the stream that had this session before.

@@ -90,6 +90,8 @@ pub(super) struct Executor<'a> {
     pub(super) functions: Functions<'a>,
     /// Whether the running request has [`dqlite_http::WITHOUT_FOREIGN_KEYS`].
     pub(super) skips_foreign_keys: Cell<bool>,
+    /// Whether the running request has [`dqlite_http::READ_ONLY`].
+    pub(super) is_read_only: Cell<bool>,
     /// True once the authorizer has seen a statement of the client that may change the session.
     is_marked: Cell<bool>,
     /// Borrowed for the whole of a statement, and passed down to what may change it.
@@ -119,6 +121,7 @@ impl<'a> Executor<'a> {
             connection,
             functions: Functions::new(channel, connection, max_reply_bytes),
             skips_foreign_keys: Cell::new(false),
+            is_read_only: Cell::new(false),
             is_marked: Cell::new(false),
             transaction: RefCell::default(),
             feed: Feed::new(connection, SystemTime::now).with_memory_limit(replica.memory.limit()),
@@ -213,7 +216,7 @@ impl<'a> Executor<'a> {
         self.channel.check_takeover(sql)?;
         let renewal = self.channel.note_renewal(sql, params);
         let run = || self.run_admitted(transaction, prepared, params, output);
-        let result = self.with_reserve_for(sql, run);
+        let result = self.with_requested_read_only(|| self.with_reserve_for(sql, run));
         match (&result, renewal) {
             (Ok(()), _) => self.channel.note_guard(sql, params),
             (Err(failure), Some(renewal)) => renewal.note_failure(failure),
@@ -407,6 +410,40 @@ impl<'a> Executor<'a> {
             self.connection.without_foreign_keys(work)
         } else {
             work()
+        }
+    }
+
+    /// Runs the client's statement under `PRAGMA query_only`, if its request says so.
+    ///
+    /// Only SQLite knows whether a statement writes: `SELECT optimize(t) FROM t` does. The setting
+    /// lasts for one statement, so the client's own PRAGMA cannot switch it off.
+    fn with_requested_read_only(
+        &self,
+        run: impl FnOnce() -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        if !self.is_read_only.get() {
+            return run();
+        }
+
+        // The PRAGMA acts when it is prepared. Its step would make SQLite prepare all statements of
+        // the session again.
+        let sqlite = self.connection.sqlite();
+        let apply = |pragma| sqlite.prepare(pragma).map(drop);
+        let was_on = sqlite.query_row("PRAGMA query_only", [], |row| row.get::<_, bool>(0));
+        let was_on = was_on.map_err(failures::of_sqlite)?;
+        apply("PRAGMA query_only = ON").map_err(failures::of_sqlite)?;
+
+        let result = run();
+
+        // The session must not go on with a setting that its client has not made.
+        if !was_on && let Err(error) = apply("PRAGMA query_only = OFF") {
+            return Err(Failure::ending_session(error.to_string()));
+        }
+        match result {
+            Err(failure) if failure.code == Code::READONLY => {
+                Err(failures::read_only_transaction())
+            }
+            result => result,
         }
     }
 
