@@ -35,10 +35,10 @@ pub(crate) use self::input::Request;
 pub(crate) use self::sleep::Wakeup;
 pub(crate) use self::socket::{Socket, Wait};
 
-/// Replies are sent when so many bytes wait, or when they have waited for this long.
+/// Replies are sent when this many bytes wait, or when they have waited for this long.
 const MAX_UNSENT_BYTES: usize = 64 << 10;
 const MAX_UNSENT_TIME: Duration = Duration::from_millis(1);
-/// A running statement reads at most so much ahead. The end of a connection arrives only after all
+/// A running statement reads at most this far ahead. The end of a connection arrives only after all
 /// its data.
 const MAX_READ_AHEAD_BYTES: usize = 4 << 20;
 
@@ -104,7 +104,7 @@ pub(crate) struct Closed;
 /// What the client has open while its next request is awaited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientState {
-    /// No request has arrived yet. Nothing behind the first one is read, because raft may get the
+    /// No request has arrived yet. Nothing after the first one is read, because raft may get the
     /// socket.
     New,
     NoDatabase,

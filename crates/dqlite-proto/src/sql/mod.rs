@@ -84,7 +84,7 @@ impl<'a> Statement<'a> {
 
     /// Returns the effect on the database, which decides the outcome when the reply is lost.
     ///
-    /// `is_nested` is true if a transaction stays open behind this statement whatever it does. It
+    /// `is_nested` is true if a transaction stays open after this statement whatever it does. It
     /// matters for RELEASE: releasing the savepoint that began the transaction commits it.
     pub fn effect(&self, is_nested: bool) -> Effect {
         match self.kind {
@@ -307,7 +307,7 @@ struct StatementReader<'a> {
     end: usize,
     last: Token<'a>,
     /// True if a `;` precedes that token in the body of a trigger.
-    behind_semicolon: bool,
+    follows_semicolon: bool,
     depth: u32,
     head: Head,
     /// True after the word RETURNING, until the next token shows whether it is a clause.
@@ -318,16 +318,16 @@ struct StatementReader<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Head {
     Verb,
-    /// Behind EXPLAIN: the explained statement determines the end.
+    /// After EXPLAIN: the explained statement determines the end.
     Explained,
     /// Among the common tables of WITH.
     With,
-    /// Behind CREATE: it may be a trigger.
+    /// After CREATE: it may be a trigger.
     Create,
     Trigger,
-    /// Behind PRAGMA.
+    /// After PRAGMA.
     Pragma,
-    /// Behind ROLLBACK: TO may follow.
+    /// After ROLLBACK: TO may follow.
     Rollback,
     Body,
 }
@@ -348,7 +348,7 @@ impl<'a> StatementReader<'a> {
             statement,
             end: first.start,
             last: *first,
-            behind_semicolon: false,
+            follows_semicolon: false,
             depth: 0,
             head: Head::Verb,
             maybe_returning: false,
@@ -357,7 +357,7 @@ impl<'a> StatementReader<'a> {
 
     /// Returns true if a `;` ends the statement here. The body of a trigger ends with `; END`.
     fn ends_here(&self) -> bool {
-        self.head != Head::Trigger || (self.last.is("END") && self.behind_semicolon)
+        self.head != Head::Trigger || (self.last.is("END") && self.follows_semicolon)
     }
 
     fn finish(mut self, text: &'a [u8], semicolon: Option<&Token<'a>>) -> Option<Statement<'a>> {
@@ -382,7 +382,7 @@ impl<'a> StatementReader<'a> {
             _ => {}
         }
         self.head(token);
-        self.behind_semicolon = self.last.kind == TokenKind::Semicolon;
+        self.follows_semicolon = self.last.kind == TokenKind::Semicolon;
         self.last = *token;
     }
 
@@ -405,8 +405,8 @@ impl<'a> StatementReader<'a> {
         match self.head {
             Head::Verb | Head::Explained => self.verb(token),
             Head::With if self.depth == 0 && token.kind == TokenKind::Word => {
-                let behind = self.last.kind == TokenKind::Close;
-                if behind && !token.is("AS") {
+                let follows_table = self.last.kind == TokenKind::Close;
+                if follows_table && !token.is("AS") {
                     self.statement.kind = StatementKind::of(token);
                     self.head = Head::Body;
                 }

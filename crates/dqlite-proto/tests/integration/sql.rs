@@ -475,7 +475,7 @@ fn invalid_parameter_is_scanned_once() {
 }
 
 #[test]
-fn vertical_tab_is_a_blank_only_behind_another_blank() {
+fn vertical_tab_is_a_blank_only_after_another_blank() {
     assert_eq!(Tokens::new(b"a \x0b\x0bb").count(), 2);
     assert_eq!(Tokens::new(b"a\x0bb").count(), 3);
 }

@@ -46,7 +46,7 @@ pub(crate) struct Raft {
     directory: OnceLock<Arc<dyn Directory>>,
     /// The states of the database after the entries that the node has stored, and not applied.
     pub(crate) unapplied: Mutex<Vec<State>>,
-    /// So many replays of the log fail.
+    /// The number of replays of the log that fail.
     pub(crate) failing_replays: AtomicU64,
     pub(crate) set_aside: Mutex<Vec<State>>,
     pub(crate) has_bad_temporary_file: AtomicBool,
@@ -158,7 +158,7 @@ impl Node {
         Self::on(settings, directory)
     }
 
-    /// The same, but each transaction spills once it has so many pages.
+    /// The same, but each transaction spills once it has this number of pages.
     pub(crate) fn spilling(directory: &SimulatedDirectory, pages: u64) -> Self {
         let settings = Settings {
             page_file_threshold_bytes: 0,
