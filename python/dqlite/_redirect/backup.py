@@ -18,7 +18,7 @@ from dqlite._connect_options import NO_FOREIGN_KEYS
 from dqlite._core.executor import RUN, Executor
 from dqlite._core.functions import FunctionKey, FunctionTable
 from dqlite._core.transaction import Block
-from dqlite._redirect.native_classes import CONNECTION
+from dqlite._redirect._private import CONNECTION
 from dqlite._redirect.served import served_by
 from dqlite._sql.text import unquoted, words
 

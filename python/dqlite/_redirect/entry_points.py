@@ -9,8 +9,8 @@ from contextvars import ContextVar
 from functools import wraps
 from typing import Any, Final, NamedTuple
 
+from dqlite._redirect._private import CONNECTION, obstacle
 from dqlite._redirect.connection import Connection
-from dqlite._redirect.native_classes import CONNECTION, obstacle
 
 _MODULES: Final[tuple[Any, ...]] = (sqlite3, sqlite3.dbapi2)
 

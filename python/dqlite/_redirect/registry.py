@@ -29,11 +29,11 @@ from typing import Any, Final, cast
 
 from dqlite import exceptions
 from dqlite._redirect import placeholder
+from dqlite._redirect._private import obstacle
 from dqlite._redirect.connection import Connection
 from dqlite._redirect.entry_points import EntryPoints, with_factory
 from dqlite._redirect.existence import update_while_connected
 from dqlite._redirect.names import NamedFile, named_file
-from dqlite._redirect.native_classes import obstacle
 from dqlite._redirect.paths import RedirectedPath, has_data, resolved
 from dqlite._redirect.shutdown import local_file_test
 from dqlite._redirect.subclasses import Wrappers

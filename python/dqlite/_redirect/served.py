@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from dqlite._redirect.native_classes import ORIGINALS
+from dqlite._redirect._private import ORIGINALS
 
 _LINK_FIELDS: Final = tuple(
     (native, members["row_factory"])

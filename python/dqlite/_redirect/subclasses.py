@@ -28,9 +28,7 @@ from typing import Any, Final
 
 from dqlite import exceptions
 from dqlite._native import quote_identifier
-from dqlite._redirect.backup import backup
-from dqlite._redirect.members import ForwardingMethod, Method, forwarding_attribute
-from dqlite._redirect.native_classes import (
+from dqlite._redirect._private import (
     CONNECTION,
     CURSOR,
     ORIGINALS,
@@ -38,6 +36,8 @@ from dqlite._redirect.native_classes import (
     obstacle,
     replace_members,
 )
+from dqlite._redirect.backup import backup
+from dqlite._redirect.members import ForwardingMethod, Method, forwarding_attribute
 from dqlite._redirect.served import Link, is_of, link_of, served_by, set_link
 from dqlite.dbapi.cursor import check_cursor
 
