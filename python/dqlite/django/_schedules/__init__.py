@@ -6,7 +6,7 @@ schedule stays while a worker lists it, and the worker that started last decides
 
 Workers of version 0.1 list nothing, and store their schedules only at their start. So only a
 starting worker removes a schedule that no listing has had. They also remove all schedules that they
-lack; `_tombstones` keeps the runs of these.
+lack; `compat` keeps the runs of these.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from uuid import uuid4
 from dqlite._core.queue import schedule_times
 from dqlite._job_record import encoded
 from dqlite.connection import Connection
-from dqlite.django import _tombstones
+from dqlite.django._schedules import compat as tombstones
 from dqlite.queues import Queue
 
 RENEWAL_INTERVAL_S: Final = 5.0
@@ -118,9 +118,9 @@ def renew(conn: Connection, queue: Queue, wanted: Wanted) -> None:
     thread would hold the write lock meanwhile.
     """
     _renew_listing(conn, queue, wanted)
-    _tombstones.install(conn)
+    tombstones.install(conn)
     changes = _changes(conn, queue, wanted, is_start=False)
-    if not any(changes) and not _tombstones.are_due(conn, queue.name, wanted):
+    if not any(changes) and not tombstones.are_due(conn, queue.name, wanted):
         return
 
     with conn.transaction():
@@ -178,15 +178,15 @@ def _changes(conn: Connection, queue: Queue, wanted: Wanted, *, is_start: bool) 
 def _apply_changes(conn: Connection, queue: Queue, wanted: Wanted, *, is_start: bool) -> list[str]:
     """Change the schedules inside a transaction, and return the names of the removed ones."""
     # This comes first, so that other times in the settings find the former run, as in any change.
-    _tombstones.restore(conn, queue.name, wanted)
+    tombstones.restore(conn, queue.name, wanted)
 
     changes = _changes(conn, queue, wanted, is_start=is_start)
     for name in changes.to_store:
         queue.schedule(name, **wanted[name])
     for name in changes.to_remove:
         queue.unschedule(name)
-        _tombstones.forget(conn, queue.name, name)
-    _tombstones.install(conn)
+        tombstones.forget(conn, queue.name, name)
+    tombstones.install(conn)
 
     conn.execute(_FORGET_EXPIRED, [queue.name])
     return changes.to_remove
