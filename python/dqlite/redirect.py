@@ -1,3 +1,5 @@
+# The redirect is complete, and gets no further case. A library that reaches its file in another way
+# gets a workaround in the manual, and a source that `backup` refuses goes through `dqlite restore`.
 """Sends ``sqlite3.connect`` to a cluster, for libraries that take only the path of a file.
 
 The connections have the defaults, adapters and converters of ``sqlite3``, pass its ``isinstance``
@@ -107,8 +109,9 @@ a file of dqlite. The originals return when the last redirect ends, unless a red
 still exists.
 
 The wrapping needs CPython, ``ctypes`` and Python's own ``sqlite3``, not a replacement such as
-pysqlite3. Otherwise a subclass raises ``NotSupportedError`` for a redirected path, and a local
-connection's ``backup`` refuses a redirected target. Plain connections work.
+pysqlite3. It uses private parts of CPython, which the first redirect checks. If anything is
+missing, a subclass raises ``NotSupportedError`` with Python's version for a redirected path, and a
+local connection's ``backup`` refuses a redirected target. Plain connections work.
 
 The refusals come from an audit hook. That hook slows each audited call a little, such as ``id``, so
 ``copy.deepcopy`` can take twice as long. Python cannot remove the hook, but it refuses nothing once

@@ -1,1 +1,1 @@
-"""The parts of `dqlite.redirect`."""
+"""The parts of `dqlite.redirect`, which is complete: add no further case."""

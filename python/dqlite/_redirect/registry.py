@@ -18,7 +18,6 @@ from __future__ import annotations
 import atexit
 import logging
 import os
-import sys
 import threading
 import warnings
 from collections.abc import Iterable, Sequence
@@ -29,7 +28,7 @@ from typing import Any, Final, cast
 
 from dqlite import exceptions
 from dqlite._redirect import placeholder
-from dqlite._redirect._private import obstacle
+from dqlite._redirect._private import obstacle, watch_files
 from dqlite._redirect.connection import Connection
 from dqlite._redirect.entry_points import EntryPoints, with_factory
 from dqlite._redirect.existence import update_while_connected
@@ -88,16 +87,7 @@ class Registry:
 
     def _add_hooks(self) -> None:
         """Python cannot remove an audit hook, so one hook serves all redirections."""
-        is_finalizing = sys.is_finalizing
-
-        # Python calls this for every event, even for `id`. A bound method would be much slower.
-        def audit(event: str, args: tuple[Any, ...]) -> None:
-            if event == "sqlite3.connect":
-                self._check_local_opening(args[0])
-            elif event == "shutil.copyfile" and not is_finalizing():
-                self._report_copy(args[0])
-
-        sys.addaudithook(audit)
+        watch_files(self._check_local_opening, self._report_copy)
         atexit.register(self._end_at_exit)
         self._has_hooks = True
 

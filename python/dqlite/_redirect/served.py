@@ -3,19 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
-from dqlite._redirect._private import ORIGINALS
-
-_LINK_FIELDS: Final = tuple(
-    (native, members["row_factory"])
-    for native, members in ORIGINALS.items()
-    if "row_factory" in members  # another interpreter or binding may differ, and gets no links
-)
-"""Where a real object of ``sqlite3`` has its link. A subclass with ``__slots__`` has no other room.
-
-C code never calls a link as a row factory, because the object's own connection is closed.
-"""
+from dqlite._redirect._private import LINK_FIELDS
 
 
 class Served:
@@ -34,7 +24,7 @@ class Link(NamedTuple):
 
 def _lookups() -> tuple[Callable[[object], Link | None], Callable[[object], Any]]:
     """Return functions that use no global and no builtin; `members` gives the reason."""
-    fields, link_class, served_class = _LINK_FIELDS, Link, Served
+    fields, link_class, served_class = LINK_FIELDS, Link, Served
     type_of, is_subclass = type, issubclass
 
     def link_of(instance: object) -> Link | None:
@@ -55,11 +45,6 @@ def _lookups() -> tuple[Callable[[object], Link | None], Callable[[object], Any]
 
 
 link_of, served_by = _lookups()
-
-
-def set_link(native: Any, instance: object, link: Link) -> None:
-    """Link an instance of `native`. The ``__init__`` of that class removes the link again."""
-    ORIGINALS[native]["row_factory"].__set__(instance, link)
 
 
 def is_of(kind: Any, instance: object) -> bool:

@@ -21,13 +21,12 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import suppress
 from enum import IntEnum
 from functools import cache, partial
 from typing import Any, Final
 
 from dqlite import exceptions
-from dqlite._native import quote_identifier
 from dqlite._redirect._private import (
     CONNECTION,
     CURSOR,
@@ -35,10 +34,12 @@ from dqlite._redirect._private import (
     Members,
     obstacle,
     replace_members,
+    set_columns,
+    set_link,
 )
 from dqlite._redirect.backup import backup
 from dqlite._redirect.members import ForwardingMethod, Method, forwarding_attribute
-from dqlite._redirect.served import Link, is_of, link_of, served_by, set_link
+from dqlite._redirect.served import Link, is_of, link_of, served_by
 from dqlite.dbapi.cursor import check_cursor
 
 Serve = Callable[..., Any]
@@ -189,21 +190,10 @@ def new_cursor(connection: Any, factory: Any = CURSOR) -> Any:
 
 
 def describe(cursor: Any, names: tuple[str, ...]) -> None:
-    """Give a linked cursor these columns in C, where ``sqlite3.Row(cursor, row)`` reads them.
-
-    Only a query sets that field. Its connection is closed again, so C code cannot write to it.
-    """
+    """Let ``sqlite3.Row(cursor, row)`` find these columns in a linked cursor."""
     link = link_of(cursor)
-    if link is None:  # the program has initialized the cursor again, for a file
-        return
-
-    columns = ", ".join(f"0 AS {quote_identifier(name)}" for name in names)
-    with closing(CONNECTION(":memory:", check_same_thread=False)) as local:
-        try:
-            _C_CURSOR["__init__"](cursor, local)
-        finally:
-            set_link(CURSOR, cursor, link)
-        _C_CURSOR["execute"](cursor, f"SELECT {columns} WHERE 0")
+    if link is not None:  # else the program has initialized the cursor again, for a file
+        set_columns(cursor, link, names)
 
 
 def _backup(source: Any, /, target: Any, **options: Any) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import platform
 import sqlite3
 import subprocess
 import sys
@@ -181,10 +182,24 @@ sys.modules["_sqlite3"] = None
 """
 
 
+COPIED_DICTIONARY = """
+import gc
+get_referents = gc.get_referents
+gc.get_referents = lambda proxy: [dict(found) for found in get_referents(proxy)]
+"""
+
+OTHER_REFERENTS = "import gc; gc.get_referents = lambda proxy: []"
+
+
 @pytest.mark.parametrize(
     ("before", "need"),
-    [("import sys; sys.modules['ctypes'] = None", "ctypes"), (OTHER_BINDING, "own module")],
-    ids=["no ctypes", "other binding"],
+    [
+        ("import sys; sys.modules['ctypes'] = None", "ctypes"),
+        (OTHER_BINDING, "own module"),
+        (COPIED_DICTIONARY, "members can be replaced"),
+        (OTHER_REFERENTS, "members can be replaced"),
+    ],
+    ids=["no ctypes", "other binding", "copied dictionary", "other referents"],
 )
 def test_only_subclasses_are_refused_where_classes_cannot_be_wrapped(run, conn, before, need):
     program = f"""
@@ -197,7 +212,32 @@ with redirect():
         error_of(served.cursor, OwnCursor),
     ):
         assert error.startswith("NotSupportedError") and {need!r} in error, error
+        assert "Python {platform.python_version()}" in error, error
     assert type(sqlite3.connect("local.db", factory=Own)) is Own
 """
     run(program, before)
+    assert conn.fetchval("SELECT a FROM t") == 7
+
+
+REFUSING_HOOK = """
+import logging, sys
+logging.basicConfig()
+
+def refuse(event, args):
+    if event == "sys.addaudithook":
+        raise RuntimeError("no further hooks")
+
+sys.addaudithook(refuse)
+"""
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_redirect_warns_only_if_python_drops_its_audit_hook(run, conn, is_refused):
+    program = """
+with redirect():
+    sqlite3.connect("app.db").execute("CREATE TABLE t AS SELECT 7 AS a")
+"""
+    done = run(program, REFUSING_HOOK if is_refused else "import logging; logging.basicConfig()")
+    warning = f"Python {platform.python_version()} does not call the audit hook"
+    assert (warning in done.stderr) == is_refused, done.stderr
     assert conn.fetchval("SELECT a FROM t") == 7
