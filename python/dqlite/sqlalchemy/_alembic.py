@@ -8,16 +8,13 @@ For other dialects and in offline mode, the wrapper only calls the original.
 from __future__ import annotations
 
 from contextlib import nullcontext
-from functools import wraps
-from typing import Any, Final
+from typing import Any
 
 from alembic.ddl.sqlite import SQLiteImpl
 from alembic.runtime.migration import MigrationContext
 
-from dqlite.sqlalchemy import _foreign_keys, _migrations
+from dqlite.sqlalchemy import _foreign_keys, _migrations, _private
 from dqlite.sqlalchemy.base import BaseDialect
-
-_ORIGINAL_RUN: Final = MigrationContext.run_migrations
 
 
 class DqliteImpl(SQLiteImpl):
@@ -43,28 +40,15 @@ class DqliteImpl(SQLiteImpl):
             self.static_output("PRAGMA foreign_keys = OFF;")
 
 
-@wraps(_ORIGINAL_RUN)
-def _run_migrations(self: MigrationContext, **kw: Any) -> None:
-    if self.as_sql or not isinstance(self.dialect, BaseDialect):
-        _ORIGINAL_RUN(self, **kw)
+def _run_migrations(original: Any, context: MigrationContext, /, **kw: Any) -> None:
+    if context.as_sql or not isinstance(context.dialect, BaseDialect):
+        original(context, **kw)
         return
 
-    _migrations.begin(self.connection)
-    with nullcontext() if _only_reads(self.opts) else _migrations.running_alone(self.connection):
-        _ORIGINAL_RUN(self, **kw)
+    connection = context.connection
+    _migrations.begin(connection)
+    with nullcontext() if _private.only_reads(context) else _migrations.running_alone(connection):
+        original(context, **kw)
 
 
-def _only_reads(options: dict[str, Any]) -> bool:
-    """Return whether a run applies no revision, as those of ``current`` and ``check``.
-
-    Among Alembic's commands, ``upgrade``, ``downgrade`` and ``stamp`` have a destination. A
-    program's own function may apply revisions without one.
-    """
-    if options.get("dont_mutate"):
-        return True
-
-    is_command = getattr(options.get("fn"), "__module__", None) == "alembic.command"
-    return is_command and "destination_rev" not in options
-
-
-MigrationContext.run_migrations = _run_migrations  # type: ignore[method-assign]
+_private.wrap_run_migrations(_run_migrations)

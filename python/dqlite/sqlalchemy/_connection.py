@@ -4,9 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from sqlalchemy import util
-from sqlalchemy.util import concurrency
-
 from dqlite._core.executor import Executor
 from dqlite._discovery.dial_bridge import DialBridgeThread
 from dqlite.dbapi._restoring import RestoringConnection
@@ -17,9 +14,6 @@ if TYPE_CHECKING:
 
     from dqlite import dbapi
     from dqlite.aio import dbapi as async_dbapi
-
-# Renamed in SQLAlchemy 2.1.
-await_: Any = getattr(util, "await_only", None) or concurrency.await_
 
 
 def driver_connection(session: Session) -> dbapi.Connection:
@@ -35,7 +29,7 @@ async def async_driver_connection(session: AsyncSession) -> async_dbapi.Connecti
 
 
 def session_state(connection: Any) -> Executor:
-    """Return the state of the session behind a ``Connection`` of SQLAlchemy."""
+    """Return the state of the session that serves a ``Connection`` of SQLAlchemy."""
     # The pool's own `driver_connection` is None after `detach`.
     driver = connection.dialect.get_driver_connection(connection.connection.dbapi_connection)
     core: Executor = driver._core  # noqa: SLF001 - of this package

@@ -1,4 +1,3 @@
-# ruff: noqa: SLF001 - no event of SQLAlchemy can keep a block from ending quietly
 """The errors of an engine, and of a transaction that the node has ended.
 
 SQLAlchemy wraps an error of the driver in one class, the first that has the name of a base class.
@@ -15,6 +14,7 @@ from sqlalchemy.orm import Session
 
 from dqlite import exceptions
 from dqlite._core.session_state import is_repeated_by_commit
+from dqlite.sqlalchemy import _private
 from dqlite.sqlalchemy._connection import session_state
 
 _ENDED_TRANSACTIONS: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
@@ -99,16 +99,16 @@ def _keep_block_failing(session: Session, _previous: Any) -> None:
     the program has caught the error. No event can change that. But the block commits if it takes
     the transaction for active, and that commit raises PendingRollbackError with the first error.
     """
-    transaction: Any = session.get_transaction()
-    if transaction is None or transaction.is_active:
+    # This handler sees each session of the process, also those of other databases.
+    transaction = session.get_transaction()
+    if transaction is None or transaction.is_active or not _ENDED_TRANSACTIONS:
         return
 
-    for connection, inner, is_own, _ in set(transaction._connections.values()):
+    for connection, inner, is_own in _private.connections_of(transaction):
         if inner not in _ENDED_TRANSACTIONS:
             continue
 
-        is_closed = transaction._transaction_is_closed
-        transaction._transaction_is_active = lambda is_closed=is_closed: not is_closed()
+        _private.commit_at_end_of_block(transaction)
         if not is_own:
             _keep_joined_block_failing(connection, inner)
 
@@ -116,7 +116,7 @@ def _keep_block_failing(session: Session, _previous: Any) -> None:
 def _keep_joined_block_failing(connection: Any, transaction: Any) -> None:
     """Do the same for ``with engine.begin()``, if the flush has rolled back its transaction."""
     error = commit_error(connection)
-    if connection._trans_context_manager is not transaction or error is None:
+    if error is None or not _private.is_in_block_of(connection, transaction):
         return
 
     def refuse(*_arguments: Any) -> None:
@@ -124,7 +124,7 @@ def _keep_joined_block_failing(connection: Any, transaction: Any) -> None:
         if connection.get_transaction() is transaction:
             raise error
 
-    connection._transaction, transaction.is_active = transaction, True
+    _private.reactivate(connection, transaction)
     event.listen(connection, "commit", refuse)
     # A statement would begin a transaction of the driver, which the next block would commit.
     event.listen(connection, "before_cursor_execute", refuse)

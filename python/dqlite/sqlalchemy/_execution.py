@@ -32,13 +32,15 @@ class DqliteExecutionContext(SQLiteExecutionContext):
 
     def answering_connection(self) -> Any:
         """Return the connection, or the one for its consistency level if the statement reads."""
+        own = self.root_connection.connection
         level = self._read_level()
         if level.consistency == "leader" or _transactions.begins_at_read(self._driver):
-            return self._dbapi_connection
+            return own
         if getattr(self.compiled, "is_for_update", False):
-            return self._dbapi_connection
+            return own
+
         found = connection_for(self._driver, level, self.unicode_statement or "")
-        return self._dbapi_connection if found is self._driver else found
+        return own if found is self._driver else found
 
     def prepare_connection(self) -> None:
         """Run before each statement, where SQLAlchemy handles the errors of the driver."""
@@ -83,6 +85,7 @@ class DqliteExecutionContext(SQLiteExecutionContext):
 
     def _take_write_lock(self) -> None:
         _migrations.commit_delayed(self.root_connection)
+
         driver = self._driver
         if not driver.in_transaction:
             if _transactions.begins_at_write(driver):
@@ -94,6 +97,7 @@ class DqliteExecutionContext(SQLiteExecutionContext):
         table = _foreign_keys.dropped_table(self.statement or "")
         if table is None:
             return
+
         self.drops_table = True
         _migrations.commit_delayed(self.root_connection)
         if self._driver.in_transaction:

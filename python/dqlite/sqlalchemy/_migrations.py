@@ -17,12 +17,12 @@ from dqlite._core.delayed_commit import DelayedCommit, cannot_notice
 from dqlite._core.executor import Executor
 from dqlite._core.migration_lease import MigrationLease, Wait, say_on_stderr, wait_for_write_lock
 from dqlite._core.transaction_control import TransactionControl, is_transactional_write
-from dqlite.sqlalchemy._connection import await_, session_state
+from dqlite.sqlalchemy import _private
+from dqlite.sqlalchemy._connection import session_state
 from dqlite.sqlalchemy._transactions import begins_at_write
 
 _MIGRATING: Final = "dqlite_migrating"
 _ENDING_RUN: Final = "dqlite_ending_run"
-_BATCH_PREFIX: Final = "_alembic_tmp_"
 
 _NO_GUARD: Final = nullcontext()
 
@@ -256,7 +256,7 @@ class _Run:
 def _start_run(connection: Any) -> _Run | None:
     """Wait until the connection may migrate. Return None if it does so without a new lease."""
     core = session_state(connection)
-    wait: Wait = await_ if connection.dialect.is_async else finish
+    wait: Wait = _private.await_ if connection.dialect.is_async else finish
 
     if has_lease(connection) or connection.connection.dbapi_connection.session_mode == "read_only":
         return None
@@ -297,6 +297,6 @@ def _keep_first_error(connection: Any, statement: Any, *_: Any) -> None:
         return
 
     table: Any = statement.element
-    is_cleanup = table.name.startswith(_BATCH_PREFIX)
-    if is_cleanup and (connection.invalidated or session_state(connection).broken):
+    has_ended = connection.invalidated or session_state(connection).broken
+    if has_ended and _private.is_table_of_batch(table.name):
         raise handled

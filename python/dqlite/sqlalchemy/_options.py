@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from dqlite.sqlalchemy import _private
+
 
 class _Applied(NamedTuple):
     """The options that were accepted. The ``Connection`` itself also lists refused ones."""
@@ -37,13 +39,10 @@ def restore(connection: Any) -> None:
         return
 
     dialect, pooled = connection.dialect, connection.connection
-    record = pooled._connection_record  # noqa: SLF001 - no public way
     for name, value in applied.options.items():
         characteristic = dialect.connection_characteristics[name]
         if characteristic.transactional:
             characteristic.set_characteristic(dialect, pooled.dbapi_connection, value)
-            if record is not None:  # a detached connection does not return to the pool
-                reset = partial(characteristic.reset_characteristic, dialect)
-                record.finalize_callback.append(reset)
+            _private.call_at_checkin(pooled, partial(characteristic.reset_characteristic, dialect))
 
     _APPLIED[connection] = applied._replace(pooled=pooled)

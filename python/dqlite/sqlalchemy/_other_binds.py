@@ -12,9 +12,9 @@ from contextlib import AsyncExitStack, ExitStack
 from typing import Any, Final, TypeAlias
 
 from sqlalchemy import Connection
-from sqlalchemy.event.registry import _EventKey  # pyright: ignore[reportPrivateUsage]
 
 from dqlite import _native
+from dqlite.sqlalchemy import _private
 
 Attempt: TypeAlias = "ExitStack[bool | None] | AsyncExitStack[bool | None]"
 """Runs its callbacks at the end of one attempt."""
@@ -92,11 +92,8 @@ class OtherBind:
 
 def listen(attempt: Attempt, target: Any, name: str, handler: Callable[..., None]) -> None:
     """Register an event handler for one attempt. A session or a connection may outlive that."""
-    # This is what `event.listen` does. But in SQLAlchemy 2.0.23, that function does not recognize
-    # a connection of `engine.execution_options()` as a target.
-    key: Any = _EventKey(target, name, handler, target)
-    key.listen()
-    attempt.callback(key.remove)
+    remove = _private.listen(target, name, handler)
+    attempt.callback(remove)
 
 
 def _is_in_transaction(connection: Any) -> bool:
@@ -107,5 +104,5 @@ def _is_in_transaction(connection: Any) -> bool:
     if isinstance(known, bool):
         return known
 
-    has_level = connection._is_autocommit_isolation()  # noqa: SLF001 - public only since 2.0.43
+    has_level = _private.is_autocommit(connection)
     return not has_level and getattr(driver, "autocommit", None) is not True

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections import deque
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from sqlalchemy import pool
-from sqlalchemy.connectors import asyncio as connectors
-from sqlalchemy.connectors.asyncio import AsyncAdapt_dbapi_cursor, AsyncAdapt_dbapi_ss_cursor
-from sqlalchemy.dialects.sqlite.aiosqlite import AsyncAdapt_aiosqlite_connection
 from sqlalchemy.engine import URL
 
 from dqlite import dbapi
@@ -21,57 +16,36 @@ from dqlite._discovery.leader_request import DialFunc
 from dqlite.aio._executor import Executor
 from dqlite.aio.dbapi import Connection
 from dqlite.dbapi._session_settings import SessionSettings
-from dqlite.sqlalchemy._connection import await_ as _await
+from dqlite.sqlalchemy import _private
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
+from dqlite.sqlalchemy._private import await_ as _await
 from dqlite.sqlalchemy._transactions import ChosenLevel, EngineControl
 from dqlite.sqlalchemy.base import BaseDialect, DqliteDialect, session_options
 
-if not TYPE_CHECKING and not hasattr(connectors, "AsyncAdapt_terminate"):
 
-    class AsyncAdapt_terminate:  # noqa: N801 - SQLAlchemy's name
-        """SQLAlchemy has this class from 2.0.44 on."""
-
-        __slots__ = ()
-
-        def terminate(self) -> None:
-            """Close the socket without waiting."""
-            self._terminate_force_close()
-
-else:
-    from sqlalchemy.connectors.asyncio import AsyncAdapt_terminate
-
-
-class AdaptedCursor(AsyncAdapt_dbapi_cursor):
+class AdaptedCursor(_private.CursorAdapter):
     """Adapts the asyncio cursor to SQLAlchemy's synchronous interface."""
 
     __slots__ = ()
 
     async def _executemany_async(self, operation: Any, seq_of_parameters: Any) -> Any:
         done = await super()._executemany_async(operation, seq_of_parameters)
-        if self._cursor.description:
-            self._rows = deque(await self._cursor.fetchall())
+        await _private.buffer_rows(self)
         return done
 
 
-class AdaptedStream(AsyncAdapt_dbapi_ss_cursor):
+class AdaptedStream(_private.StreamAdapter):
     """The same for streamed results."""
 
     __slots__ = ()
 
 
-class _AiosqliteAdapter(AsyncAdapt_aiosqlite_connection):
-    """The adapter of aiosqlite with our cursors.
+class AdaptedConnection(_private.ConnectionAdapter, _private.TerminateAdapter):
+    """Adapts the asyncio connection to SQLAlchemy's synchronous interface."""
 
-    Programs look for its class before they set `isolation_level`.
-    """
-
-    __slots__ = ("_execute_mutex", "chosen_level")
+    __slots__ = ("chosen_level", "enforcement_resumes")
     chosen_level: ChosenLevel | None
-
-    def __init__(self, dbapi: Any, connection: Any) -> None:
-        """Adapt an open connection."""
-        super().__init__(dbapi, connection)
-        self._execute_mutex = asyncio.Lock()  # the base class of SQLAlchemy 2.0 has none
+    enforcement_resumes: str | None
 
     def cursor(self, server_side: bool = False) -> Any:
         """Return a new cursor."""
@@ -84,84 +58,78 @@ class _AiosqliteAdapter(AsyncAdapt_aiosqlite_connection):
         cursor.execute(operation, parameters)
         return cursor
 
-
-class AdaptedConnection(_AiosqliteAdapter, AsyncAdapt_terminate):
-    """Adapts the asyncio connection to SQLAlchemy's synchronous interface."""
-
-    __slots__ = ("enforcement_resumes",)
-    enforcement_resumes: str | None
-
     def commit(self) -> None:
         """Commit the open transaction, also that of an explicit BEGIN at the level AUTOCOMMIT."""
-        _await(self._connection.commit())
+        _await(self.driver_connection.commit())
         if self.in_transaction:
             self.execute("COMMIT")
 
     def rollback(self) -> None:
         """Roll back the open transaction, also that of an explicit BEGIN."""
-        _await(self._connection.rollback())
+        _await(self.driver_connection.rollback())
         if self.in_transaction:
             self.execute("ROLLBACK")
 
     @property
     def closed(self) -> bool:
         """True if the connection was closed or lost."""
-        return bool(self._connection.closed)
+        return bool(self.driver_connection.closed)
 
     @property
     def in_transaction(self) -> bool:
         """True if a transaction is open, according to the server's last response."""
-        return bool(self._connection.in_transaction)
+        return bool(self.driver_connection.in_transaction)
 
     @property
     def autocommit(self) -> bool | int:
         """True if each statement is committed automatically."""
-        return self._connection.autocommit  # type: ignore[no-any-return]
+        return self.driver_connection.autocommit  # type: ignore[no-any-return]
 
     @autocommit.setter
     def autocommit(self, value: bool | int) -> None:
-        if value != self._connection.autocommit and self._connection.in_transaction:
+        if value != self.driver_connection.autocommit and self.driver_connection.in_transaction:
             self.rollback()
-        self._connection.autocommit = value
+        self.driver_connection.autocommit = value
 
     @property
     def isolation_level(self) -> str | None:
         """The mode of implicit transactions, or None for none. Setting None commits."""
-        return self._connection.isolation_level  # type: ignore[no-any-return]
+        return self.driver_connection.isolation_level  # type: ignore[no-any-return]
 
     @isolation_level.setter
     def isolation_level(self, value: str | None) -> None:
         if value is None:
             self.commit()
-        self._connection.isolation_level = value
+        self.driver_connection.isolation_level = value
 
     @property
     def session_mode(self) -> Any:
         """The mode in which transactions begin."""
-        return self._connection.session_mode
+        return self.driver_connection.session_mode
 
     @session_mode.setter
     def session_mode(self, value: Any) -> None:
-        self._connection.session_mode = value
+        self.driver_connection.session_mode = value
 
     @property
     def consistency(self) -> Any:
         """The consistency level."""
-        return self._connection.consistency
+        return self.driver_connection.consistency
 
     def with_consistency(self, consistency: Any, **options: Any) -> AdaptedConnection:
         """Return a connection with another consistency level."""
-        return type(self)(self.dbapi, self._connection.with_consistency(consistency, **options))
+        other = self.driver_connection.with_consistency(consistency, **options)
+        return type(self)(self.dbapi, other)
 
     def ping(self) -> bool:
         """Return True if the connection reaches the leader."""
-        return bool(_await(self._connection.ping()))
+        return bool(_await(self.driver_connection.ping()))
 
     async def _terminate_graceful_close(self) -> None:
-        await self._connection.close()
+        await self.driver_connection.close()
 
     def _terminate_force_close(self) -> None:
-        self._connection.terminate()
+        self.driver_connection.terminate()
 
 
 class _AioModule:
@@ -210,7 +178,7 @@ class AsyncioDriver(BaseDialect):
 
     def get_driver_connection(self, connection: Any) -> Any:
         """Return the asyncio connection."""
-        return connection._connection  # noqa: SLF001 - as SQLAlchemy's adapters keep it
+        return connection.driver_connection
 
 
 class DqliteDialect_aio(AsyncioDriver, DqliteDialect):  # noqa: N801 - SQLAlchemy's naming scheme

@@ -27,6 +27,7 @@ from dqlite.sqlalchemy import (
     _migrations,
     _options,
     _pool_events,
+    _private,
     _transactions,
 )
 from dqlite.sqlalchemy._connection import EngineConnection, session_state
@@ -91,7 +92,9 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def __init__(self, session_mode: SessionMode | None = None, **kw: Any) -> None:
         """Accept arguments of ``create_engine``; options in the URL take precedence."""
+        _private.check_overrides()
         super().__init__(**kw)
+
         self.session_mode: SessionMode = "auto"
         self._names_session_mode = False
         self._choose_session_mode(session_mode)
@@ -180,8 +183,9 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def _set_connection_characteristics(self, connection: Any, characteristics: Any) -> None:
         _options.restore(connection)
-        base: Any = super()
-        base._set_connection_characteristics(connection, characteristics)  # noqa: SLF001 - our base
+        super()._set_connection_characteristics(  # pyright: ignore[reportUnknownMemberType]
+            connection, characteristics
+        )
         _options.note_applied(connection, characteristics)
 
     def do_execute(self, cursor: Any, statement: Any, parameters: Any, context: Any = None) -> None:
@@ -256,7 +260,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
     def reset_isolation_level(self, dbapi_conn: Any) -> None:
         """Return to the level of the engine, or to none: SERIALIZABLE is not the same as none."""
         _transactions.clear_level(dbapi_conn)
-        if self._on_connect_isolation_level is not None:
+        if _private.has_isolation_level(self):
             super().reset_isolation_level(dbapi_conn)  # pyright: ignore[reportUnknownMemberType]
 
     def get_isolation_level(self, dbapi_connection: Any) -> Any:

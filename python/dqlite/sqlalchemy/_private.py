@@ -1,0 +1,239 @@
+# ruff: noqa: SLF001 - the job of this module
+"""All that the dialects use of the private parts of SQLAlchemy and Alembic.
+
+Any release may change these parts. Often nothing would fail: an assignment to a renamed attribute
+succeeds, and the override of a renamed method is never called. So each function checks its parts
+first, and raises NotSupportedError with the version of the library.
+
+Overrides of private methods stay in their classes. `OVERRIDDEN` lists them for `check_overrides`.
+Alembic is optional, so only its functions import it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+from collections import deque
+from collections.abc import Callable, Mapping
+from functools import wraps
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Final
+
+from sqlalchemy import util
+from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
+
+from dqlite import exceptions
+
+
+def _unsupported(library: str, part: str) -> exceptions.NotSupportedError:
+    version = importlib.import_module(library.lower()).__version__
+    text = (
+        f"dqlite needs {part}, which {library} {version} has changed or removed. Upgrade dqlite, "
+        f"or install a version of {library} that it supports"
+    )
+    return exceptions.NotSupportedError(text, outcome="not_sent")
+
+
+def _require(owner: object, *names: str, library: str = "SQLAlchemy") -> None:
+    for name in names:
+        if not hasattr(owner, name):
+            owner_name = getattr(owner, "__name__", type(owner).__name__)
+            raise _unsupported(library, f"{owner_name}.{name}")
+
+
+try:
+    from sqlalchemy.connectors import asyncio as connectors
+    from sqlalchemy.connectors.asyncio import AsyncAdapt_dbapi_cursor, AsyncAdapt_dbapi_ss_cursor
+    from sqlalchemy.dialects.sqlite.aiosqlite import AsyncAdapt_aiosqlite_connection
+    from sqlalchemy.event import registry
+
+    if TYPE_CHECKING or not hasattr(util, "await_only"):
+        from sqlalchemy.util.concurrency import await_ as _await
+    else:
+        _await = util.await_only  # its name before SQLAlchemy 2.1
+except ImportError as error:
+    raise _unsupported("SQLAlchemy", f"an import ({error})") from error  # noqa: EM101 - no message
+
+await_: Any = _await
+"""Waits for a coroutine inside SQLAlchemy's greenlet."""
+
+CursorAdapter = AsyncAdapt_dbapi_cursor
+StreamAdapter = AsyncAdapt_dbapi_ss_cursor
+
+if not TYPE_CHECKING and not hasattr(connectors, "AsyncAdapt_terminate"):
+
+    class TerminateAdapter:
+        """SQLAlchemy has this class from 2.0.44 on."""
+
+        __slots__ = ()
+
+        def terminate(self) -> None:
+            """Close the socket without waiting."""
+            self._terminate_force_close()
+
+        async def _terminate_graceful_close(self) -> None:
+            raise NotImplementedError
+
+        def _terminate_force_close(self) -> None:
+            raise NotImplementedError
+
+else:
+    TerminateAdapter = connectors.AsyncAdapt_terminate
+
+
+class ConnectionAdapter(AsyncAdapt_aiosqlite_connection):
+    """The adapter of aiosqlite, with the lock that `CursorAdapter` needs.
+
+    Programs look for aiosqlite's class before they set `isolation_level`.
+    """
+
+    __slots__ = ("_execute_mutex",)
+
+    def __init__(self, dbapi: Any, connection: Any) -> None:
+        """Adapt an open connection."""
+        super().__init__(dbapi, connection)
+        self._execute_mutex = asyncio.Lock()  # the base class of SQLAlchemy 2.0 has none
+
+
+OVERRIDDEN: Final[Mapping[type, tuple[str, ...]]] = {
+    SQLiteDialect_pysqlite: ("_get_server_version_info", "_set_connection_characteristics"),
+    CursorAdapter: ("_executemany_async",),
+    TerminateAdapter: ("_terminate_force_close", "_terminate_graceful_close"),
+}
+
+
+def check_overrides() -> None:
+    """Raise unless SQLAlchemy has each private method that our classes override."""
+    for base, names in OVERRIDDEN.items():
+        _require(base, *names)
+
+
+async def buffer_rows(adapter: Any) -> None:
+    """Fetch the rows of the last statement, if it has any, into a `CursorAdapter`."""
+    _require(adapter, "_cursor", "_rows")
+    if adapter._cursor.description:
+        adapter._rows = deque(await adapter._cursor.fetchall())
+
+
+def has_isolation_level(dialect: Any) -> bool:
+    """Return whether ``create_engine`` was given an isolation level."""
+    _require(dialect, "_on_connect_isolation_level")
+    return dialect._on_connect_isolation_level is not None
+
+
+def is_autocommit(connection: Any) -> bool:
+    """Return whether a ``Connection`` has the level AUTOCOMMIT. Only 2.0.43 has a public way."""
+    _require(connection, "_is_autocommit_isolation")
+    return bool(connection._is_autocommit_isolation())
+
+
+def call_at_checkin(pooled: Any, reset: Callable[[Any], None]) -> None:
+    """Call `reset` with the driver's connection when that returns to its pool."""
+    # The proxy passes unknown names on to the driver's connection, which has no such attribute.
+    _require(pooled, "_connection_record")
+    record = pooled._connection_record
+    if record is None:  # a detached connection does not return
+        return
+
+    _require(record, "finalize_callback")
+    record.finalize_callback.append(reset)
+
+
+def listen(target: Any, name: str, handler: Callable[..., None]) -> Callable[[], None]:
+    """Register an event handler, and return the function that removes it.
+
+    This is what ``event.listen`` does. But in SQLAlchemy 2.0.23, that function does not recognize
+    a connection of ``engine.execution_options()`` as a target.
+    """
+    _require(registry, "_EventKey")
+    key_class: Any = registry._EventKey  # pyright: ignore[reportPrivateUsage]
+    _require(key_class, "listen", "remove")
+
+    key = key_class(target, name, handler, target)
+    key.listen()
+    return key.remove
+
+
+def connections_of(transaction: Any) -> list[tuple[Any, Any, bool]]:
+    """Return the connections of a session's transaction.
+
+    Each comes with its own transaction, and with whether the session commits that.
+    """
+    _require(transaction, "_connections")
+    entries = set(transaction._connections.values())  # each is there for its engine, too
+    return [(connection, inner, is_own) for connection, inner, is_own, _ in entries]
+
+
+def commit_at_end_of_block(transaction: Any) -> None:
+    """Let ``with session.begin()`` call ``commit`` although its transaction is inactive."""
+    _require(transaction, "_transaction_is_active", "_transaction_is_closed")
+    is_closed = transaction._transaction_is_closed
+    transaction._transaction_is_active = lambda: not is_closed()
+
+
+def is_in_block_of(connection: Any, transaction: Any) -> bool:
+    """Return whether the innermost ``with`` block of a ``Connection`` has this transaction."""
+    _require(connection, "_trans_context_manager")
+    return connection._trans_context_manager is transaction
+
+
+def reactivate(connection: Any, transaction: Any) -> None:
+    """Make a transaction that was rolled back the active one of its ``Connection`` again."""
+    _require(connection, "_transaction")
+    _require(transaction, "is_active")
+    connection._transaction = transaction
+    transaction.is_active = True
+
+
+def wrap_run_migrations(wrapper: Callable[..., None]) -> None:
+    """Let ``MigrationContext.run_migrations`` call ``wrapper(original, context, **kw)``."""
+    from alembic.runtime.migration import MigrationContext  # noqa: PLC0415 - optional
+
+    _require(MigrationContext, "run_migrations", library="Alembic")
+    original = MigrationContext.run_migrations
+
+    @wraps(original)
+    def run_migrations(self: MigrationContext, **kw: Any) -> None:
+        wrapper(original, self, **kw)
+
+    MigrationContext.run_migrations = run_migrations  # type: ignore[method-assign]
+
+
+def only_reads(context: Any) -> bool:
+    """Return whether a ``MigrationContext`` applies no revision, as in ``current`` and ``check``.
+
+    Among Alembic's commands, ``upgrade``, ``downgrade`` and ``stamp`` have a destination. A
+    program's own function may apply revisions without one.
+    """
+    _require(context, "opts", library="Alembic")
+    options = context.opts
+
+    # If one of these two keys is renamed, a run only takes a lease that it does not need.
+    if options.get("dont_mutate"):
+        return True
+    if getattr(options.get("fn"), "__module__", None) != "alembic.command":
+        return False
+
+    _check_destination_key()
+    return "destination_rev" not in options
+
+
+def _check_destination_key() -> None:
+    """Raise if the key has another name. Each ``upgrade`` would run without the lease."""
+    from alembic.config import Config  # noqa: PLC0415 - optional
+    from alembic.runtime.environment import EnvironmentContext  # noqa: PLC0415 - optional
+
+    script: Any = SimpleNamespace(as_revision_number=str)
+    try:
+        EnvironmentContext(Config(), script, destination_rev="head").get_revision_argument()
+    except KeyError as error:
+        raise _unsupported("Alembic", "the option destination_rev") from error  # noqa: EM101
+
+
+def is_table_of_batch(name: str) -> bool:
+    """Return whether a table is the new one that a batch of Alembic fills, and then renames."""
+    from alembic.operations.batch import ApplyBatchImpl  # noqa: PLC0415 - optional
+
+    _require(ApplyBatchImpl, "_calc_temp_name", library="Alembic")
+    prefix = ApplyBatchImpl._calc_temp_name("")  # pyright: ignore[reportPrivateUsage]
+    return name.startswith(prefix)
