@@ -20,35 +20,25 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from functools import partial, wraps
+from functools import partial
 from typing import Any
 
-from django.core.management.commands import migrate
 from django.db import DEFAULT_DB_ALIAS, OperationalError, connections
-from django.db.migrations.executor import MigrationExecutor
-from django.db.models.signals import post_migrate
 
 from dqlite._core.migration_lease import Say, say_on_stderr
+from dqlite.django import _private
 from dqlite.django.schema import migration_transaction
 
 
 def install() -> None:
     """Wrap Django's functions. Call this once."""
-    _wrap(migrate.Command, "handle", _handle)
-    _wrap(MigrationExecutor, "migrate", _migrate)
-    _wrap(post_migrate, "send", _send_post_migrate)
-    _wrap(MigrationExecutor, "apply_migration", partial(_run_migration, is_backwards=False))
-    _wrap(MigrationExecutor, "unapply_migration", partial(_run_migration, is_backwards=True))
-
-
-def _wrap(owner: object, name: str, wrapper: Callable[..., Any]) -> None:
-    original = getattr(owner, name)
-
-    @wraps(original)
-    def wrapped(*args: Any, **kwargs: Any) -> Any:
-        return wrapper(original, *args, **kwargs)
-
-    setattr(owner, name, wrapped)
+    _private.wrap_migrations(
+        handle=_handle,
+        migrate=_migrate,
+        after_migrate=_send_post_migrate,
+        apply=partial(_run_migration, is_backwards=False),
+        unapply=partial(_run_migration, is_backwards=True),
+    )
 
 
 def _handle(original: Any, command: Any, *args: Any, **options: Any) -> Any:
@@ -74,7 +64,7 @@ def _migrate(
     with _lease(executor.connection) as is_new:
         # A plan of the caller's own cannot be made anew. Its migrations are checked one by one.
         if is_new and _is_outdated(executor) and plan in (None, executor.migration_plan(targets)):
-            _reload(executor.loader)
+            _private.reload_records(executor.loader)
             plan, state = executor.migration_plan(targets), None
         return original(executor, targets, plan, state, *args, **kwargs)
 
@@ -130,16 +120,6 @@ def _is_outdated(executor: Any) -> bool:
     return bool(changed - loader.replacements.keys())
 
 
-def _reload(loader: Any) -> None:
-    """Read the records again, and keep the operations that ``pre_migrate`` has added."""
-    before = loader.graph.nodes
-    loader.build_graph()
-
-    nodes = loader.graph.nodes
-    for key in nodes.keys() & before.keys():
-        nodes[key] = before[key]
-
-
 def _refuse_if_done(executor: Any, migration: Any, *, is_backwards: bool) -> None:
     """Raise if another run has done this step since the plan. Call this under the write lock.
 
@@ -167,24 +147,16 @@ def _refuse_if_done(executor: Any, migration: Any, *, is_backwards: bool) -> Non
 @contextmanager
 def _reporting_success_last(executor: Any) -> Generator[None]:
     """Hold back the report of a success until the block ends, so that "OK" follows the commit."""
-    report = executor.progress_callback
-    if report is None:
-        yield
-        return
+    successes: list[Callable[[], None]] = []
 
-    successes = []
-
-    def hold_back(action: str, *details: Any) -> None:
-        if action.endswith("_success"):
-            successes.append((action, *details))
+    def hold_back(report: Callable[..., None], action: str, *details: Any) -> None:
+        if action in {"apply_success", "unapply_success"}:
+            successes.append(partial(report, action, *details))
         else:
             report(action, *details)
 
-    executor.progress_callback = hold_back
-    try:
+    with _private.wrapping_progress(executor, hold_back):
         yield
-    finally:
-        executor.progress_callback = report
 
-    for success in successes:
-        report(*success)
+    for report_success in successes:
+        report_success()

@@ -11,6 +11,7 @@ from typing import Any
 from django.db import connections
 
 from dqlite._core.transaction_control import is_transactional_write
+from dqlite.django import _private
 from dqlite.django._attempt import CommitMarker
 
 
@@ -38,11 +39,7 @@ class OtherAliases:
                 if alias != self._own_alias:
                     other = connections[alias]
                     execute = partial(self._execute, was_in_block=other.in_atomic_block)
-
-                    # `execute_wrapper` removes the last entry. That may be a wrapper which the
-                    # program has added meanwhile, in a handler of `connection_created`.
-                    other.execute_wrappers.insert(0, execute)
-                    wrappers.callback(other.execute_wrappers.remove, execute)
+                    wrappers.enter_context(_private.wrapping_statements(other, execute))
             yield
 
     def _execute(

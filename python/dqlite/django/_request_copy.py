@@ -11,6 +11,7 @@ from typing import IO, Any
 
 from django.conf import settings
 
+from dqlite.django import _private
 from dqlite.django._attempt import forbid_retry
 
 
@@ -21,13 +22,13 @@ class SavedRequest:
         """Save the request, and begin to keep what is read of its body."""
         self._request = request
 
-        stream = vars(request).get("_stream")
+        stream = _private.body_stream(request)
         if stream is not None:
             # WSGI gives the body only once. ASGI has stored it already.
             if not _is_seekable(stream):
                 stream = _RecordedStream(stream)
             self._position = stream.tell()
-            request._stream = _KeptOpen(stream)  # noqa: SLF001 - Django has no public way
+            _private.set_body_stream(request, _KeptOpen(stream))
 
         # Django's stream has taken the methods of the input already, so it does not come this way.
         if "wsgi.input" in request.META:
@@ -35,10 +36,11 @@ class SavedRequest:
 
         self._attributes = dict(vars(request))
         self._meta = dict(request.META)
+        self._files = _private.parsed_files(request)
 
     def can_restore(self) -> bool:
         """Return False if a run has closed an upload that an outer middleware has parsed."""
-        return not any(upload.closed for upload in _uploads(self._attributes))
+        return not any(upload.closed for upload in _uploads(self._files))
 
     def restore(self) -> None:
         """Undo what a run has done to the request.
@@ -46,21 +48,23 @@ class SavedRequest:
         Middleware and views keep objects there, such as the user. If the first run has subtracted
         5 from the balance of that object, the second run must not subtract 5 more.
         """
-        attributes = vars(self._request)
-        if "_files" not in self._attributes:
-            for upload in _uploads(attributes):
+        if self._files is None:
+            for upload in _uploads(_private.parsed_files(self._request)):
                 upload.close()
 
+        attributes = vars(self._request)
         attributes.clear()
         attributes.update(self._attributes)
         self._request.META.clear()
         self._request.META.update(self._meta)
 
         # `_body` is read anew, because a middleware may have replaced it with the decoded body.
-        if "_stream" in attributes:
-            attributes["_stream"].seek(self._position)
+        stream = _private.body_stream(self._request)
+        if stream is not None:
+            stream.seek(self._position)
+
         # An outer middleware may have parsed the form.
-        for upload in _uploads(attributes):
+        for upload in _uploads(self._files):
             upload.seek(0)
 
 
@@ -71,9 +75,8 @@ def _is_seekable(stream: Any) -> bool:
     return hasattr(stream, "seekable") and stream.seekable()
 
 
-def _uploads(attributes: dict[str, Any]) -> list[Any]:
-    # The REST framework stores a plain dictionary without files there, too.
-    files = attributes.get("_files")
+def _uploads(files: Any) -> list[Any]:
+    # The REST framework stores a plain dictionary without files in the request, too.
     if not files:
         return []
     return list(chain.from_iterable(uploads for _, uploads in files.lists()))

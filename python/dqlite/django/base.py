@@ -10,13 +10,12 @@ from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property
 from itertools import tee
-from types import FrameType
 from typing import Any, ClassVar, Final, cast
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import Error, connections
 from django.db.backends.sqlite3 import base as sqlite
-from django.db.transaction import Atomic, TransactionManagementError
+from django.db.transaction import TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
 from dqlite import codes, dbapi
@@ -32,7 +31,7 @@ from dqlite._core.transaction_control import (
     begin_statement,
 )
 from dqlite._query_log import LoggedQuery
-from dqlite.django import _migrate
+from dqlite.django import _migrate, _private
 from dqlite.django._attempt import (
     CommitMarker,
     ReportingErrorWrapper,
@@ -78,6 +77,7 @@ saves it overwrites their change without an error.
 
 _NO_GUARD: Final = nullcontext()
 
+_private.check_overrides()
 _migrate.install()
 
 
@@ -242,8 +242,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def run_and_clear_commit_hooks(self) -> None:
         """Call the functions of `on_commit`. They are an effect even if the block has only read."""
-        hooks: list[Any] = self.run_on_commit
-        if any(not isinstance(function, CommitMarker) for _, function, _ in hooks):
+        if any(not isinstance(hook, CommitMarker) for hook in _private.commit_hooks(self)):
             forbid_retry()
         super().run_and_clear_commit_hooks()
 
@@ -467,7 +466,12 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def _must_not_conflict(self) -> bool:
         """Return whether the outermost block takes the write lock at once, despite the mode."""
-        return self._request_needs_lock() or (self.is_concurrent() and _is_block_of_django())
+        if self._request_needs_lock():
+            return True
+
+        # No program can retry a block of Django's own, and `get_or_create()` expects an
+        # IntegrityError where a concurrent transaction has a conflict.
+        return self.is_concurrent() and _private.is_block_of_django()
 
     def _request_needs_lock(self) -> bool:
         """Return whether the request has had its conflict, or could not run again after one."""
@@ -517,7 +521,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         # But a block that has caught the error would then lose its writes without an exception.
         is_raising = sys.exc_info()[1] is not self._early_savepoints[sid]
         if is_raising or was_requested or not self._is_broken():
-            self._rollback()
+            _private.roll_back_inside_block(self)
 
     def _savepoint_commit(self, sid: str) -> None:
         if sid in self._early_savepoints:
@@ -589,23 +593,6 @@ class CursorWrapper(dbapi.Cursor):
             return super().executemany(
                 _converted(query), ([_bindable(value) for value in params] for params in sets)
             )
-
-
-def _is_block_of_django() -> bool:
-    """Return whether Django's own code is entering `atomic`, as in ``delete()`` or the admin.
-
-    No program can retry such a block, and ``get_or_create()`` expects an IntegrityError where a
-    concurrent transaction has a conflict. Django tells a backend nothing about the block, so this
-    looks at the caller. For a decorated function that is `contextlib`, also with ATOMIC_REQUESTS.
-    """
-    entering = Atomic.__enter__.__code__
-    frame: FrameType | None = sys._getframe()  # noqa: SLF001 - documented
-    while frame is not None and frame.f_code is not entering:
-        frame = frame.f_back
-
-    if frame is None or frame.f_back is None:
-        return False
-    return str(frame.f_back.f_globals.get("__name__")).startswith("django.")
 
 
 def _converted(query: str) -> str:

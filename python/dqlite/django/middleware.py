@@ -61,6 +61,7 @@ from django.http import (
 
 from dqlite import exceptions
 from dqlite._core.transaction_retry import UNSET, TransactionAttempts
+from dqlite.django import _private
 from dqlite.django._attempt import Attempt, current_attempt, forbid_retry
 from dqlite.django._request_copy import SavedRequest
 from dqlite.django.base import DatabaseWrapper
@@ -229,8 +230,8 @@ def _watch(database: Any) -> None:
     if isinstance(database, DatabaseWrapper):
         database.report_to_attempt()
     else:
-        # Django calls this method for each cursor, `atomic` and `on_commit`.
-        database.ensure_connection = partial(_use_other_backend, database)
+        # Each use counts as an effect: its commits are not seen, and even a SELECT can write.
+        _private.call_before_each_use(database, forbid_retry)
 
 
 def _watch_new_connection(connection: Any, **_: Any) -> None:
@@ -238,9 +239,3 @@ def _watch_new_connection(connection: Any, **_: Any) -> None:
     _watch(connection)
     if not isinstance(connection, DatabaseWrapper):
         forbid_retry()
-
-
-def _use_other_backend(database: Any) -> None:
-    """Count each use as an effect: its commits are not seen, and even a SELECT can write."""
-    forbid_retry()
-    type(database).ensure_connection(database)

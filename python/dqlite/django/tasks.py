@@ -54,7 +54,7 @@ from dqlite._blocking.executor import finish
 from dqlite._core.queue import schedule_times
 from dqlite._core.worker import exit_child
 from dqlite._job_record import JobRecord
-from dqlite.django import _schedules
+from dqlite.django import _private, _schedules
 from dqlite.django.base import DatabaseWrapper
 from dqlite.queues import Job, Queue
 
@@ -86,7 +86,9 @@ class TaskBackend(BaseTaskBackend):
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         """Check the options; ImproperlyConfigured names unknown ones."""
+        _private.check_task_results(TaskResult)
         super().__init__(alias, params)
+
         if unknown := sorted(self.options.keys() - _KNOWN_OPTIONS):
             text = (
                 f"settings.TASKS[{alias!r}]['OPTIONS'] has unknown names: {', '.join(unknown)}; "
@@ -216,7 +218,7 @@ class TaskBackend(BaseTaskBackend):
 
     def _finished(self, result: TaskResult, status: Any, value: Any = None, **more: Any) -> None:
         result = replace(result, status=status, finished_at=timezone.now(), **more)
-        object.__setattr__(result, "_return_value", value)
+        _private.set_return_value(result, value)
         task_finished.send(type(self), task_result=result)
 
     def _driver(self, database: Any) -> Any:
@@ -251,7 +253,7 @@ class TaskBackend(BaseTaskBackend):
             errors=[] if record.error is None else [_error_of(record.error)],
             worker_ids=[f"attempt {number + 1}" for number in range(record.attempt)],
         )
-        object.__setattr__(result, "_return_value", record.result)
+        _private.set_return_value(result, record.result)
         return result
 
 

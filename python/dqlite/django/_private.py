@@ -1,0 +1,243 @@
+# pyright: basic
+# ruff: noqa: SLF001 - the job of this module
+"""All that the backend uses of Django's private parts, and all that it replaces in Django.
+
+Any release may change these parts. Often nothing would fail: an assignment to a renamed attribute
+succeeds, and the override of a renamed method is never called. So each part is checked before its
+first use, and ImproperlyConfigured names the version of Django.
+
+Overrides of private methods stay in their classes, as in any backend. `OVERRIDDEN` lists them.
+"""
+
+from __future__ import annotations
+
+import io
+import sys
+from collections.abc import Callable, Generator, Mapping
+from contextlib import contextmanager
+from functools import cache, partial, wraps
+from types import FrameType
+from typing import Any, Final
+
+import django
+from django.core.exceptions import ImproperlyConfigured
+from django.core.handlers.wsgi import WSGIRequest
+from django.core.management.commands.migrate import Command as MigrateCommand
+from django.db.backends.base.creation import BaseDatabaseCreation
+from django.db.backends.sqlite3.base import DatabaseWrapper
+from django.db.backends.sqlite3.operations import DatabaseOperations
+from django.db.migrations.executor import MigrationExecutor
+from django.db.models.signals import post_migrate
+from django.db.transaction import Atomic
+
+OVERRIDDEN: Final[Mapping[type, tuple[str, ...]]] = {
+    DatabaseWrapper: (
+        "_savepoint",
+        "_savepoint_commit",
+        "_savepoint_rollback",
+        "_set_autocommit",
+        "_start_transaction_under_autocommit",
+    ),
+    BaseDatabaseCreation: (
+        "_clone_test_db",
+        "_create_test_db",
+        "_destroy_test_db",
+        "_get_test_db_name",
+    ),
+    DatabaseOperations: ("_quote_params_for_last_executed_query",),
+}
+
+Wrapper = Callable[..., Any]
+"""Takes the original function, and then the arguments of its call."""
+
+
+def check_overrides() -> None:
+    """Raise unless Django has each private method that our classes override."""
+    for base, names in OVERRIDDEN.items():
+        _require(base, *names)
+
+
+# Connections and transactions.
+
+
+def roll_back_inside_block(database: Any) -> None:
+    """Roll the whole transaction back. Inside `atomic`, Django's ``rollback`` refuses that."""
+    _require(database, "_rollback")
+    database._rollback()
+
+
+def commit_hooks(database: Any) -> list[Callable[[], object]]:
+    """Return the functions of ``on_commit`` that wait for the commit."""
+    _require(database, "run_on_commit")
+    return [function for _, function, _ in database.run_on_commit]
+
+
+def is_block_of_django() -> bool:
+    """Return whether Django's own code is entering `atomic`, as in ``delete()`` or the admin.
+
+    Django tells a backend nothing about the block, so this looks at the caller. For a decorated
+    function that is `contextlib`, also with ATOMIC_REQUESTS.
+    """
+    _require(Atomic.__enter__, "__code__")
+    entering = Atomic.__enter__.__code__
+
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and frame.f_code is not entering:
+        frame = frame.f_back
+
+    if frame is None or frame.f_back is None:
+        return False
+    return str(frame.f_back.f_globals.get("__name__")).startswith("django.")
+
+
+def call_before_each_use(database: Any, function: Callable[[], None]) -> None:
+    """Call a function before each cursor, `atomic` and ``on_commit`` of a connection.
+
+    It replaces the function of an earlier call.
+    """
+    _require(type(database), "ensure_connection")
+    database.ensure_connection = partial(_ensure_connection, database, function)
+
+
+def _ensure_connection(database: Any, function: Callable[[], None]) -> None:
+    function()
+    type(database).ensure_connection(database)
+
+
+@contextmanager
+def wrapping_statements(database: Any, wrapper: Wrapper) -> Generator[None]:
+    """Do what ``execute_wrapper`` does, but remove exactly this wrapper.
+
+    Django removes the last one. That may be a wrapper which the program has added meanwhile, in a
+    handler of ``connection_created``.
+    """
+    _require(database, "execute_wrappers")
+    wrappers = database.execute_wrappers
+
+    wrappers.insert(0, wrapper)
+    try:
+        yield
+    finally:
+        wrappers.remove(wrapper)
+
+
+# Migrations.
+
+
+def wrap_migrations(
+    *, handle: Wrapper, migrate: Wrapper, after_migrate: Wrapper, apply: Wrapper, unapply: Wrapper
+) -> None:
+    """Wrap the functions that run migrations: all of them or none. Call this once."""
+    wrapped = [
+        (MigrateCommand, "handle", handle),
+        (MigrationExecutor, "migrate", migrate),
+        (post_migrate, "send", after_migrate),
+        (MigrationExecutor, "apply_migration", apply),
+        (MigrationExecutor, "unapply_migration", unapply),
+    ]
+    for owner, name, _ in wrapped:
+        _require(owner, name)
+
+    for owner, name, wrapper in wrapped:
+        _wrap(owner, name, wrapper)
+
+
+def _wrap(owner: object, name: str, wrapper: Wrapper) -> None:
+    original = getattr(owner, name)
+
+    @wraps(original)
+    def wrapped(*args: Any, **kwargs: Any) -> Any:
+        return wrapper(original, *args, **kwargs)
+
+    setattr(owner, name, wrapped)
+
+
+def reload_records(loader: Any) -> None:
+    """Read the records of migrations again, and keep the operations that ``pre_migrate`` added."""
+    _require(loader, "graph", "build_graph")
+    _require(loader.graph, "nodes")
+
+    before = loader.graph.nodes
+    loader.build_graph()
+
+    nodes = loader.graph.nodes
+    for key in nodes.keys() & before.keys():
+        nodes[key] = before[key]
+
+
+@contextmanager
+def wrapping_progress(executor: Any, wrapper: Wrapper) -> Generator[None]:
+    """Wrap the function to which a ``MigrationExecutor`` reports its progress, if it has one."""
+    _require(executor, "progress_callback")
+    report = executor.progress_callback
+
+    if report is not None:
+        executor.progress_callback = partial(wrapper, report)
+    try:
+        yield
+    finally:
+        executor.progress_callback = report
+
+
+# Requests.
+
+
+def body_stream(request: Any) -> Any:
+    """Return the stream from which a request reads its body; None for a bare ``HttpRequest``."""
+    _check_requests()
+    return vars(request).get("_stream")
+
+
+def set_body_stream(request: Any, stream: Any) -> None:
+    """Let a request read its body from this stream."""
+    _check_requests()
+    request._stream = stream
+
+
+def parsed_files(request: Any) -> Any:
+    """Return ``request.FILES`` if the form is parsed already, and otherwise None."""
+    _check_requests()
+    return vars(request).get("_files")
+
+
+@cache
+def _check_requests() -> None:
+    """Try the attributes on a request of our own. One of the program may lack them by right."""
+    request: Any = WSGIRequest({"REQUEST_METHOD": "GET", "wsgi.input": io.BytesIO()})
+
+    request._stream = io.BytesIO(b"replaced")
+    if request.read() != b"replaced":
+        part = "HttpRequest._stream"
+        raise _unsupported(part)
+
+    if request.FILES is not vars(request).get("_files"):
+        part = "HttpRequest._files"
+        raise _unsupported(part)
+
+
+# Tasks.
+
+
+def check_task_results(result_class: type) -> None:
+    """Raise unless `set_return_value` works. Inside a worker, the error would fail each task."""
+    _require(result_class, "_return_value")
+
+
+def set_return_value(result: Any, value: Any) -> None:
+    """Give a ``TaskResult`` the value that its task has returned."""
+    object.__setattr__(result, "_return_value", value)  # the class is frozen
+
+
+def _require(owner: object, *names: str) -> None:
+    for name in names:
+        if not hasattr(owner, name):
+            owner_name = getattr(owner, "__name__", type(owner).__name__)
+            part = f"{owner_name}.{name}"
+            raise _unsupported(part)
+
+
+def _unsupported(part: str) -> ImproperlyConfigured:
+    return ImproperlyConfigured(
+        f"dqlite needs {part}, which Django {django.__version__} has changed or removed. Upgrade "
+        "dqlite, or install a version of Django that it supports"
+    )
