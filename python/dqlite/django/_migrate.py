@@ -8,7 +8,7 @@ other module does. For other backends, the wrappers only call the original.
 | function | its wrapper |
 |---|---|
 | ``handle`` of ``migrate`` | holds the lease from before the plan until after the last signal |
-| ``MigrationExecutor.migrate`` | takes the lease if the caller has none, and then plans anew |
+| ``MigrationExecutor.migrate`` | takes the lease if the caller has none, and then plans again |
 | ``post_migrate.send`` | takes the lease if the caller has none |
 | ``apply_migration``, ``unapply_migration`` | commits the migration together with its record |
 
@@ -42,10 +42,8 @@ def install() -> None:
 
 
 def _handle(original: Any, command: Any, *args: Any, **options: Any) -> Any:
-    only_reads = (options.get("plan") or options.get("check_unapplied")) and not options.get(
-        "prune"
-    )
-    if only_reads:
+    only_reports = options.get("plan") or options.get("check_unapplied")
+    if only_reports and not options.get("prune"):
         return original(command, *args, **options)
 
     with _lease(connections[options.get("database", DEFAULT_DB_ALIAS)], command.stderr.write):
@@ -62,7 +60,7 @@ def _migrate(
     **kwargs: Any,
 ) -> Any:
     with _lease(executor.connection) as is_new:
-        # A plan of the caller's own cannot be made anew. Its migrations are checked one by one.
+        # A plan of the caller's own cannot be made again. Its migrations are checked one by one.
         if is_new and _is_outdated(executor) and plan in (None, executor.migration_plan(targets)):
             _private.reload_records(executor.loader)
             plan, state = executor.migration_plan(targets), None
@@ -135,6 +133,7 @@ def _refuse_if_done(executor: Any, migration: Any, *, is_backwards: bool) -> Non
         recorder.has_table() and recorder.migration_qs.filter(app=app, name=name).exists()
         for app, name in migration.replaces or [key]
     ]
+
     is_done = not any(are_recorded) if is_backwards else all(are_recorded)
     if is_done:
         text = (

@@ -202,7 +202,7 @@ def parsed_files(request: Any) -> Any:
 
 @cache
 def _check_requests() -> None:
-    """Try the attributes on a request of our own. One of the program may lack them by right."""
+    """Test the attributes on our own request. A valid request of the program may lack them."""
     request: Any = WSGIRequest({"REQUEST_METHOD": "GET", "wsgi.input": io.BytesIO()})
 
     request._stream = io.BytesIO(b"replaced")

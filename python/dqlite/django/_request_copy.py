@@ -30,7 +30,7 @@ class SavedRequest:
             self._position = stream.tell()
             _private.set_body_stream(request, _KeptOpen(stream))
 
-        # Django's stream has taken the methods of the input already, so it does not come this way.
+        # Django's stream has taken the methods of the input already, so it bypasses this proxy.
         if "wsgi.input" in request.META:
             request.META["wsgi.input"] = _UnrecordedInput(request.META["wsgi.input"])
 
@@ -58,7 +58,7 @@ class SavedRequest:
         self._request.META.clear()
         self._request.META.update(self._meta)
 
-        # `_body` is read anew, because a middleware may have replaced it with the decoded body.
+        # `_body` is read again, because a middleware may have replaced it with the decoded body.
         stream = _private.body_stream(self._request)
         if stream is not None:
             stream.seek(self._position)

@@ -101,7 +101,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     ops_class = DatabaseOperations
     SchemaEditorClass = DatabaseSchemaEditor
     read_level: ReadLevel | None = None
-    """Who answers reads outside transactions: see `dqlite.django.reads`. None for the leader."""
+    """The level of reads outside transactions; see `dqlite.django.reads`. None for the leader."""
     _migration_lease: MigrationLease | None = None
     """Guards each write while this connection runs migrations."""
     _process: int | None = None
@@ -179,7 +179,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def _holding_migration_lease(self, say: Say) -> Generator[bool]:
         """Wait for other runs of migrations, and keep them out until the block ends.
 
-        Provide whether this block has taken the lease. It takes none inside a transaction, whose
+        Yield whether this block has taken the lease. It takes none inside a transaction, whose
         write lock the holder would need, or if the client may not write.
         """
         # `get_autocommit` connects, unless a test has replaced `ensure_connection` by a mock.
@@ -220,7 +220,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def report_to_attempt(self) -> None:
         """Let `RetryMiddleware` see the statements of the present request."""
-        # The driver's loggers also see what passes Django's cursors by, such as a task's job.
+        # The driver's loggers also see statements that bypass Django's cursors, as for a task.
         if self.connection is not None and current_attempt.get() is not None:
             self._driver.add_query_logger(self._report)
 
@@ -274,6 +274,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if settings["USER"] or settings["PASSWORD"]:
             text = f"settings.DATABASES[{self.alias!r}]: dqlite has no USER and no PASSWORD"
             raise ImproperlyConfigured(text)
+
         params = {k: v for k, v in settings["OPTIONS"].items() if k not in _IGNORED_OPTIONS}
         if unknown := sorted(params.keys() - _KNOWN_OPTIONS):
             text = (
@@ -281,17 +282,21 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
                 f"{', '.join(unknown)}; known are {', '.join(sorted(_KNOWN_OPTIONS))}"
             )
             raise ImproperlyConfigured(text)
+
         self.transaction_mode = self._checked_mode(params.pop("transaction_mode", None))
         self.init_commands = str(params.pop("init_command", "")).split(";")
         self.enforces_foreign_keys = bool(params.pop("foreign_keys", True))
+
         level = {name: params.pop(name) for name in ReadLevel._fields if name in params}
         if level and self.read_level is None:
             defaults = {"consistency": "leader", "max_staleness": None, "leader_fallback": False}
             self.read_level = ReadLevel(**{**defaults, **level})
+
         if params.keys() & {"secret", "secret_file"}:
             params["tls"] = security_in(params)
             params.pop("secret", None)
             params.pop("secret_file", None)
+
         params["database"] = str(settings["NAME"])
         params["target"] = self._target(settings["HOST"], settings["PORT"])
         return params
@@ -344,11 +349,13 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             foreign_keys=self.enforces_foreign_keys,
             **params,
         )
+
         control = WriteTransactionControl(LEGACY_TRANSACTION_CONTROL, None)
         connection = dbapi.Connection(checked, control)
         connection._core.is_managed = True  # noqa: SLF001 - of this package
         connection._core.set_migrating(migrating=self._is_migrating)  # noqa: SLF001 - as above
         self._set_up_sessions(connection)
+
         if not self._reads_locally():  # else the first write searches the leader
             connection.open()
         self._process = os.getpid()
@@ -369,7 +376,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def create_cursor(self, name: str | None = None) -> CursorWrapper:
         """Return a cursor that accepts Django's placeholders."""
-        # With AUTOCOMMIT off, the mode would else stay that of the request that has connected.
+        # With AUTOCOMMIT off, the mode would otherwise stay that of the request that has connected.
         if self._driver.isolation_level is not None and self._may_conflict():
             self._driver.isolation_level = self._implicit_mode()
 
@@ -398,6 +405,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """Stop enforcing foreign keys; return False inside `atomic`, where this is impossible."""
         if self._is_before_first_write():
             self.take_write_lock()  # else the setting would change, and nothing would restore it
+
         is_disabled = super().disable_constraint_checking()
         if is_disabled:
             # A migration drops the table that it has copied. A new session that enforced foreign
@@ -441,6 +449,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """Begin the transaction of `atomic`."""
         self._early_savepoints = {}
         self._requested_rollback = None
+
         if self._must_not_conflict():
             self._begin_with_lock()
         elif self.transaction_mode == _FIRST_WRITE:
@@ -551,6 +560,7 @@ class CursorWrapper(dbapi.Cursor):
         """Run one statement; without parameters the text is sent unchanged."""
         refuse_if_abandoned()
         self._choose_connection(query)
+
         with self._confirming(), self._guarding(query):
             if params is None:
                 return super().execute(query)
@@ -582,6 +592,7 @@ class CursorWrapper(dbapi.Cursor):
         refuse_if_abandoned()
         note_writer(self.backend)
         self._choose_connection(query)
+
         peeked, sets = tee(iter(param_list))
         first = next(peeked, None)
         with self._confirming(), self._guarding(query):

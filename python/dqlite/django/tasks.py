@@ -71,7 +71,7 @@ _STATUSES: Final = {
 _MAX_TRACEBACK_CHARS: Final = 8000
 _UNKNOWN_PAUSE_S: Final = 5.0
 _UNKNOWN_TIMEOUT: Final = timedelta(days=1)
-"""A task that no worker can import waits so long for a deployment, and then fails."""
+"""A task that no worker can import waits this long for a deployment, and then fails."""
 
 _log: Final = logging.getLogger("django.tasks")
 
@@ -103,11 +103,13 @@ class TaskBackend(BaseTaskBackend):
         run_after = None if task.run_after is None else task.run_after.timestamp()
         payload = _payload(task, args, kwargs, run_after)
         delay = 0.0 if run_after is None else run_after - time.time()
+
         database = connections[self.database]
         database.validate_no_broken_transaction()
         with database.wrap_database_errors:
             queue = self.queue(task.queue_name, database)
             job_id = queue.put(payload, delay=delay, priority=int(task.priority))
+
         result = TaskResult(
             task=task,
             id=f"{job_id}:{task.queue_name}",
@@ -132,12 +134,13 @@ class TaskBackend(BaseTaskBackend):
         if number.isdecimal() and int(number).bit_length() < 64 and queue_name:  # noqa: PLR2004
             with database.wrap_database_errors:
                 record = self.queue(queue_name, database).find(int(number))
+
         if record is None:
             raise TaskResultDoesNotExist(result_id)
         return self._result_of(record, queue_name)
 
     def queue(self, name: str, database: Any) -> Queue:
-        """Return the job queue behind a queue of tasks, on a connection of Django."""
+        """Return the job queue that stores a queue of tasks, on a connection of Django."""
         options = {key: value for key, value in self.options.items() if key in _QUEUE_OPTIONS}
         return self._driver(database).queue(f"django:{self.alias}:{name}", **options)
 
@@ -173,6 +176,7 @@ class TaskBackend(BaseTaskBackend):
         except (Exception, SystemExit) as error:
             if os.getpid() != worker:  # a child that the task has forked is exiting
                 exit_child(error)
+
             is_unknown = result is None and isinstance(error, (ImportError, _NoTaskError))
             if is_unknown and self._waited(job) < _UNKNOWN_TIMEOUT:
                 _log.warning(
@@ -180,11 +184,13 @@ class TaskBackend(BaseTaskBackend):
                 )
                 job.release(_UNKNOWN_PAUSE_S)
                 return
+
             failure = _error_text(error)
             retries = self.options.get("retry_on_error", False) or _is_of_cluster(error)
             (job.fail if retries else job.reject)(failure)
             if result is None:
                 raise
+
             errors = [_error_of(failure)]
             self._finished(result, TaskResultStatus.FAILED, errors=errors)
         else:
@@ -201,6 +207,7 @@ class TaskBackend(BaseTaskBackend):
         context = [TaskContext(task_result=result)] if task.takes_context else []
         block: Any = _atomic_after_wait(self.database) if is_atomic else nullcontext()
         database: Any = connections[self.database]
+
         with block:
             if is_atomic:  # the node ends the transaction if this worker freezes
                 core = self._driver(database)._core  # noqa: SLF001 - our own
@@ -234,6 +241,7 @@ class TaskBackend(BaseTaskBackend):
         run_after = (
             payload["run_after"] and datetime.fromtimestamp(payload["run_after"]).astimezone()
         )
+
         result = TaskResult(
             task=task.using(
                 priority=record.priority,
@@ -279,10 +287,12 @@ def _schedule_of(given: dict[str, Any]) -> tuple[str, dict[str, Any]]:
     if "task" not in given or given.keys() - _SCHEDULE_KEYS:
         text = f"it needs the key task, and can have {', '.join(sorted(_SCHEDULE_KEYS - {'task'}))}"
         raise ValueError(text)
+
     task, cron = _task_at(given["task"]), given.get("cron")
     times = {"every": given.get("every"), "offset": given.get("offset", 0.0), "cron": cron}
     times["zone"] = given.get("zone", cron and settings.TIME_ZONE)
     schedule_times(**times)
+
     payload = _payload(task, given.get("args", []), given.get("kwargs", {}), None)
     return task.queue_name, {"payload": payload, "priority": int(task.priority), **times}
 

@@ -1,4 +1,4 @@
-"""The synchronous connection of an engine, and the way to our connections from a session."""
+"""The synchronous connection of an engine, and access to our connections from a session."""
 
 from __future__ import annotations
 

@@ -235,15 +235,18 @@ async def _open(
         if not is_lazy:
             await executor.open()
         return Connection(executor, control)
+
     config = checked.config
     bridge = await DialBridge.open(dial_func, config.connect_timeout, config.hosts)
     checked = session_options(bridge, redirect_policy=reject_all, reconnect=True, **opts)
+
     executor = _executor(checked)
     try:
         await executor.open()
     except BaseException:
         bridge.close()
         raise
+
     connection = _BridgedConnection(executor, control)
     connection.bridge = bridge
     return connection

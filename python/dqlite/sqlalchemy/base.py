@@ -413,9 +413,11 @@ def _open(
         if not is_lazy:
             connection.open()
         return connection
+
     config = checked.config
     bridge = DialBridgeThread(dial_func, config.connect_timeout, config.hosts)
     checked = session_options(bridge, redirect_policy=reject_all, reconnect=True, **opts)
+
     bridged = EngineConnection(checked, control)
     bridged.bridge = bridge
     try:
@@ -442,6 +444,7 @@ def session_options(
     opts = arguments(opts)
     address = opts.pop("address", None)
     timeout = opts.pop("statement_timeout", opts.pop("timeout", ...))
+
     checked = options(
         target if address is None or isinstance(target, HasHosts) else [address],
         database=opts.pop("database", None),
@@ -454,6 +457,7 @@ def session_options(
         redirect_policy=redirect_policy,
         **opts,
     )
+
     if timeout is ... and default_timeout is not None:
         return checked._replace(timeout=default_timeout, has_default_timeout=True)
     return checked

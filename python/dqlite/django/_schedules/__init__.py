@@ -28,8 +28,8 @@ RENEWAL_INTERVAL_S: Final = 5.0
 _GRACE_S: Final = 20
 """A listing expires in two steps of this time, like the claim of a job. So it survives an outage
 and a jump of the leader's clock, after which all listings are overdue at once."""
-_LOOKS: Final = 4
-"""A starting worker looks so often at an overdue listing, twice in each interval of renewals."""
+_MAX_READS: Final = 4
+"""How often a starting worker reads an overdue listing, twice in each renewal interval."""
 
 _NOW: Final = "CAST(strftime('%s', 'now') AS INTEGER)"
 _TABLE: Final = "_dqlite_schedule_listings"
@@ -93,13 +93,13 @@ def store(conn: Connection, queue: Queue, wanted: Wanted) -> None:
     # to renew it. So the owner gets several turns of the write lock, and not only some time.
     silent: set[str] | None = None
     removed: list[str] = []
-    for looks_left in reversed(range(_LOOKS)):
+    for reads_left in reversed(range(_MAX_READS)):
         with conn.transaction():
             conn.execute(_CREATE)
             overdue = _overdue_workers(conn, queue, wanted)
             silent = overdue if silent is None else silent & overdue
 
-            if not silent or looks_left == 0:
+            if not silent or reads_left == 0:
                 # A listing goes only together with its schedules, or nobody would remove them.
                 conn.execute(_FORGET_STOPPED, [queue.name])
                 for worker in silent:
@@ -112,13 +112,14 @@ def store(conn: Connection, queue: Queue, wanted: Wanted) -> None:
 
 
 def renew(conn: Connection, queue: Queue, wanted: Wanted) -> None:
-    """Renew the listing of a running worker, and mend the schedules. `conn` is in autocommit mode.
+    """Renew the listing of a running worker, and repair the schedules.
 
-    A transaction begins only if there is a change. A task may keep the GIL for seconds, and this
-    thread would hold the write lock meanwhile.
+    `conn` is in autocommit mode, and a transaction begins only if there is a change. A task may
+    keep the GIL for seconds, and this thread would hold the write lock meanwhile.
     """
     _renew_listing(conn, queue, wanted)
     tombstones.install(conn)
+
     changes = _changes(conn, queue, wanted, is_start=False)
     if not any(changes) and not tombstones.are_due(conn, queue.name, wanted):
         return
