@@ -193,7 +193,7 @@ def _can_replace_members() -> bool:
     lacked_member = not hasattr(subclass, "__len__")  # this also fills Python's cache
 
     # `len` needs both steps: a cleared cache, and a filled slot of the subclass.
-    _update_class(base, {"__len__": lambda _self: 1})
+    _update_class(base, {"__len__": staticmethod(lambda: 1)})
     return lacked_member and hasattr(subclass, "__len__") and len(subclass()) == 1
 
 

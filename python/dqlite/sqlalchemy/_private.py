@@ -5,7 +5,7 @@ Any release may change these parts. Often nothing would fail: an assignment to a
 succeeds, and the override of a renamed method is never called. So each function checks its parts
 first, and raises NotSupportedError with the version of the library.
 
-Overrides of private methods stay in their classes. `OVERRIDDEN` lists them for `check_overrides`.
+Our subclasses stay in their modules. `OVERRIDDEN` lists the private methods that they override.
 Alembic is optional, so only its functions import it.
 """
 
@@ -14,78 +14,33 @@ from __future__ import annotations
 import asyncio
 import importlib
 from collections import deque
-from collections.abc import Callable, Mapping
-from functools import wraps
+from collections.abc import Callable
+from functools import cache, wraps
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from sqlalchemy import util
+from sqlalchemy.connectors import asyncio as connectors
+from sqlalchemy.dialects.sqlite.aiosqlite import AsyncAdapt_aiosqlite_connection
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
+from sqlalchemy.event import registry
+from sqlalchemy.util import concurrency
 
 from dqlite import exceptions
 
-
-def _unsupported(library: str, part: str) -> exceptions.NotSupportedError:
-    version = importlib.import_module(library.lower()).__version__
-    text = (
-        f"dqlite needs {part}, which {library} {version} has changed or removed. Upgrade dqlite, "
-        f"or install a version of {library} that it supports"
+OVERRIDDEN: Final[dict[type, tuple[str, ...]]] = {
+    SQLiteDialect_pysqlite: ("_get_server_version_info", "_set_connection_characteristics"),
+    connectors.AsyncAdapt_dbapi_cursor: ("_executemany_async",),
+}
+if hasattr(connectors, "AsyncAdapt_terminate"):  # from 2.0.44 on
+    OVERRIDDEN[connectors.AsyncAdapt_terminate] = (
+        "_terminate_force_close",
+        "_terminate_graceful_close",
     )
-    return exceptions.NotSupportedError(text, outcome="not_sent")
 
 
-def _require(owner: object, *names: str, library: str = "SQLAlchemy") -> None:
-    for name in names:
-        if not hasattr(owner, name):
-            owner_name = getattr(owner, "__name__", type(owner).__name__)
-            raise _unsupported(library, f"{owner_name}.{name}")
-
-
-try:
-    from sqlalchemy.connectors import asyncio as connectors
-    from sqlalchemy.connectors.asyncio import AsyncAdapt_dbapi_cursor, AsyncAdapt_dbapi_ss_cursor
-    from sqlalchemy.dialects.sqlite.aiosqlite import AsyncAdapt_aiosqlite_connection
-    from sqlalchemy.event import registry
-
-    if TYPE_CHECKING or not hasattr(util, "await_only"):
-        from sqlalchemy.util.concurrency import await_ as _await
-    else:
-        _await = util.await_only  # its name before SQLAlchemy 2.1
-except ImportError as error:
-    raise _unsupported("SQLAlchemy", f"an import ({error})") from error  # noqa: EM101 - no message
-
-await_: Any = _await
-"""Waits for a coroutine inside SQLAlchemy's greenlet."""
-
-CursorAdapter = AsyncAdapt_dbapi_cursor
-StreamAdapter = AsyncAdapt_dbapi_ss_cursor
-
-if not TYPE_CHECKING and not hasattr(connectors, "AsyncAdapt_terminate"):
-
-    class TerminateAdapter:
-        """SQLAlchemy has this class from 2.0.44 on."""
-
-        __slots__ = ()
-
-        def terminate(self) -> None:
-            """Close the socket without waiting."""
-            self._terminate_force_close()
-
-        async def _terminate_graceful_close(self) -> None:
-            raise NotImplementedError
-
-        def _terminate_force_close(self) -> None:
-            raise NotImplementedError
-
-else:
-    TerminateAdapter = connectors.AsyncAdapt_terminate
-
-
-class ConnectionAdapter(AsyncAdapt_aiosqlite_connection):
-    """The adapter of aiosqlite, with the lock that `CursorAdapter` needs.
-
-    Programs look for aiosqlite's class before they set `isolation_level`.
-    """
+class AdapterWithMutex(AsyncAdapt_aiosqlite_connection):
+    """The adapter of aiosqlite, with the lock that SQLAlchemy's general cursors take."""
 
     __slots__ = ("_execute_mutex",)
 
@@ -95,21 +50,28 @@ class ConnectionAdapter(AsyncAdapt_aiosqlite_connection):
         self._execute_mutex = asyncio.Lock()  # the base class of SQLAlchemy 2.0 has none
 
 
-OVERRIDDEN: Final[Mapping[type, tuple[str, ...]]] = {
-    SQLiteDialect_pysqlite: ("_get_server_version_info", "_set_connection_characteristics"),
-    CursorAdapter: ("_executemany_async",),
-    TerminateAdapter: ("_terminate_force_close", "_terminate_graceful_close"),
-}
-
-
 def check_overrides() -> None:
     """Raise unless SQLAlchemy has each private method that our classes override."""
     for base, names in OVERRIDDEN.items():
         _require(base, *names)
 
 
+def await_(awaitable: Any) -> Any:
+    """Wait for a coroutine inside SQLAlchemy's greenlet."""
+    return _waiting_function()(awaitable)
+
+
+@cache
+def _waiting_function() -> Any:
+    if hasattr(util, "await_only"):  # its name before SQLAlchemy 2.1
+        return util.await_only
+
+    _require(concurrency, "await_")
+    return concurrency.await_
+
+
 async def buffer_rows(adapter: Any) -> None:
-    """Fetch the rows of the last statement, if it has any, into a `CursorAdapter`."""
+    """Fetch the rows of the last statement, if it has any, into the adapter of a cursor."""
     _require(adapter, "_cursor", "_rows")
     if adapter._cursor.description:
         adapter._rows = deque(await adapter._cursor.fetchall())
@@ -237,3 +199,19 @@ def is_table_of_batch(name: str) -> bool:
     _require(ApplyBatchImpl, "_calc_temp_name", library="Alembic")
     prefix = ApplyBatchImpl._calc_temp_name("")  # pyright: ignore[reportPrivateUsage]
     return name.startswith(prefix)
+
+
+def _unsupported(library: str, part: str) -> exceptions.NotSupportedError:
+    version = importlib.import_module(library.lower()).__version__
+    text = (
+        f"dqlite needs {part}, which {library} {version} has changed or removed. Upgrade dqlite, "
+        f"or install a version of {library} that it supports"
+    )
+    return exceptions.NotSupportedError(text, outcome="not_sent")
+
+
+def _require(owner: object, *names: str, library: str = "SQLAlchemy") -> None:
+    for name in names:
+        if not hasattr(owner, name):
+            owner_name = getattr(owner, "__name__", type(owner).__name__)
+            raise _unsupported(library, f"{owner_name}.{name}")

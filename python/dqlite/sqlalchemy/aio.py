@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import pool
+from sqlalchemy.connectors import asyncio as connectors
+from sqlalchemy.connectors.asyncio import AsyncAdapt_dbapi_cursor, AsyncAdapt_dbapi_ss_cursor
 from sqlalchemy.engine import URL
 
 from dqlite import dbapi
@@ -22,8 +24,22 @@ from dqlite.sqlalchemy._private import await_ as _await
 from dqlite.sqlalchemy._transactions import ChosenLevel, EngineControl
 from dqlite.sqlalchemy.base import BaseDialect, DqliteDialect, session_options
 
+if not TYPE_CHECKING and not hasattr(connectors, "AsyncAdapt_terminate"):
 
-class AdaptedCursor(_private.CursorAdapter):
+    class AsyncAdapt_terminate:  # noqa: N801 - SQLAlchemy's name
+        """SQLAlchemy has this class from 2.0.44 on."""
+
+        __slots__ = ()
+
+        def terminate(self) -> None:
+            """Close the socket without waiting."""
+            self._terminate_force_close()
+
+else:
+    from sqlalchemy.connectors.asyncio import AsyncAdapt_terminate
+
+
+class AdaptedCursor(AsyncAdapt_dbapi_cursor):
     """Adapts the asyncio cursor to SQLAlchemy's synchronous interface."""
 
     __slots__ = ()
@@ -34,18 +50,20 @@ class AdaptedCursor(_private.CursorAdapter):
         return done
 
 
-class AdaptedStream(_private.StreamAdapter):
+class AdaptedStream(AsyncAdapt_dbapi_ss_cursor):
     """The same for streamed results."""
 
     __slots__ = ()
 
 
-class AdaptedConnection(_private.ConnectionAdapter, _private.TerminateAdapter):
-    """Adapts the asyncio connection to SQLAlchemy's synchronous interface."""
+class _AiosqliteAdapter(_private.AdapterWithMutex):
+    """The adapter of aiosqlite with our cursors.
 
-    __slots__ = ("chosen_level", "enforcement_resumes")
+    Programs look for its class before they set `isolation_level`.
+    """
+
+    __slots__ = ("chosen_level",)
     chosen_level: ChosenLevel | None
-    enforcement_resumes: str | None
 
     def cursor(self, server_side: bool = False) -> Any:
         """Return a new cursor."""
@@ -57,6 +75,13 @@ class AdaptedConnection(_private.ConnectionAdapter, _private.TerminateAdapter):
         cursor = self.cursor()
         cursor.execute(operation, parameters)
         return cursor
+
+
+class AdaptedConnection(_AiosqliteAdapter, AsyncAdapt_terminate):
+    """Adapts the asyncio connection to SQLAlchemy's synchronous interface."""
+
+    __slots__ = ("enforcement_resumes",)
+    enforcement_resumes: str | None
 
     def commit(self) -> None:
         """Commit the open transaction, also that of an explicit BEGIN at the level AUTOCOMMIT."""

@@ -104,7 +104,7 @@ def our_classes():
             yield from (one for one in classes if one.__module__ == name)
 
 def is_of_library(base):
-    return base in OVERRIDDEN or base.__module__.startswith(("{part}", "alembic"))
+    return base.__module__.startswith(("{part}", "alembic"))
 
 overridden = set()
 for ours in our_classes():
