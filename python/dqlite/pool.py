@@ -360,8 +360,8 @@ class ConnectionPool(SharedPool[Lender]):
         """Refuse further use, wait for borrowed connections, close everything; idempotent.
 
         After `timeout` seconds, connections that are still borrowed are closed as well. Without a
-        timeout, the call does not wait for the caller's own connections. They stay usable, and are
-        closed at their return.
+        timeout, a `ConnectionPool` does not wait for those that the calling thread has borrowed or
+        used last. They stay usable, and are closed at their return.
         """
         for other in list(self._others.values()):
             other.close(timeout)

@@ -7,7 +7,6 @@ threads, under a lock, and `dqlite.aio._executor_pool` for tasks.
 
 from __future__ import annotations
 
-import weakref
 from collections import deque
 from collections.abc import Callable, Sequence
 from time import monotonic
@@ -70,7 +69,7 @@ C = TypeVar("C", bound=Executor)
 class Member(Generic[C]):
     """A connection of the pool, idle or borrowed."""
 
-    __slots__ = ("connection", "expires", "initialised", "task")
+    __slots__ = ("connection", "expires", "initialised")
 
     def __init__(self, connection: C, on_leader_lost: Callable[[str], None]) -> None:
         """Start without a session."""
@@ -79,11 +78,6 @@ class Member(Generic[C]):
         self.expires = 0.0
         self.initialised = 0
         """The session number for which `init` was called."""
-        self.task: weakref.ref[object] | None = None
-        """The task that has borrowed it. For threads, see `ConnectionLock.last_user`.
-
-        The reference is weak: a finished task can refer to a connection that it has forgotten.
-        """
 
     def is_expired(self) -> bool:
         """Return whether the session is due for renewal."""

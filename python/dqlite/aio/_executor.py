@@ -213,6 +213,14 @@ class Executor(executor.Executor):
         self.lane.shut(True)
         self.terminate()
 
+    def break_transaction(self) -> None:
+        """Let the commit of an open transaction fail, before somebody else ends its session.
+
+        That commit would otherwise find no transaction, and return as if it had succeeded.
+        """
+        if self.in_transaction:
+            self.mark(broken=True)
+
     def needs_reset(self) -> bool:
         """Return whether a transaction or an unread result is left."""
         if self.lane.is_clean():
@@ -229,10 +237,16 @@ class Executor(executor.Executor):
         self.closed = True
         loop = self._loop
         if loop is None or loop.is_closed() or (self.session is not None and self.session.foreign):
+            self.break_transaction()
             self.terminate()
             return
+
+        calls: list[Callable[[], None]] = [self.break_transaction, self.terminate]
+        if on_lost is not None:
+            calls.append(partial(on_lost, self))
+
         inside = _event_loop.is_inside(loop)
-        for call in (self.terminate, *(() if on_lost is None else (partial(on_lost, self),))):
+        for call in calls:
             if inside:
                 call()
             else:

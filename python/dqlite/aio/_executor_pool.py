@@ -11,7 +11,6 @@ from typing import Any, NoReturn, TypeAlias
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, deadline_after, seconds_left
 from dqlite._core import after_fork
-from dqlite._core.enclosing import current_caller
 from dqlite._core.executor import DELAYED_COMMITS
 from dqlite._core.pool_state import Member, PoolLimits, PoolState
 from dqlite.aio import _event_loop
@@ -74,11 +73,8 @@ class ExecutorPool(PoolState[Executor, Waiter]):
                 text = f"the pool is not open after {timeout} s: {error}"
                 raise exceptions.PoolTimeoutError(text) from error
 
-    async def acquire(self, timeout: float | None, task: object = None) -> Executor:
-        """Borrow an idle connection or a new one; wait if all are in use.
-
-        The connection belongs to `task`, by default to the running one.
-        """
+    async def acquire(self, timeout: float | None) -> Executor:
+        """Borrow an idle connection or a new one; wait if all are in use."""
         loop = self._bind()
         deadline = deadline_after(timeout)
 
@@ -86,8 +82,6 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         if isinstance(turn, int):
             turn = await self._wait(self._enqueue(turn, loop, timeout, None), timeout)
         member = turn or self.borrow(await self._open(deadline))
-        task = task or current_caller()[1]
-        member.task = None if task is None else weakref.ref(task)
 
         if self.closed or not self._is_ready(member):
             try:
@@ -137,11 +131,8 @@ class ExecutorPool(PoolState[Executor, Waiter]):
             text = "this connection is not one of this pool"
             raise exceptions.InterfaceError(text)
 
-        member.task = None
         executor.close_block()
         executor.options = self.options  # the borrower may have changed some
-        if self.closed and not self._closing:
-            executor.close()  # `close` has ended, so nobody would wait for a task that resets it
 
         has_reset = self.hooks is not None and self.hooks.reset is not None
         if (executor.needs_reset() or has_reset) and not executor.closed:
@@ -163,28 +154,23 @@ class ExecutorPool(PoolState[Executor, Waiter]):
             member.expires = 0.0
 
     async def close(self, timeout: float | None = None) -> None:
-        """Refuse further use, and wait until other tasks have returned their connections.
+        """Refuse further use, wait for borrowed connections, and close everything.
 
-        With a timeout, everything is closed afterwards. Without one, the caller's own connections
-        stay usable, and are closed at their return.
+        It also waits for the connections that the calling task has borrowed. After
+        ``create_task(job(await pool.acquire()))``, nothing shows that another task has one. If the
+        program ended then, ``asyncio.run`` would cancel that job and lose its transaction.
         """
         self.refuse()
 
         deadline = deadline_after(timeout)
-        skipped_task = current_caller()[1] if timeout is None else None
-        while not all(_belongs_to(member, skipped_task) for member in self.borrowed.values()):
+        while self.borrowed:
             returned: _event_loop.Pending = _event_loop.running().create_future()
             self._closing.append(returned)
             if not await _event_loop.is_over(returned, seconds_left(deadline)):
                 break
 
         tasks = list(self._tasks)
-        if timeout is None and self.borrowed:
-            self._cancel_tasks()
-            self.remove_idle(list(self.idle))
-        else:
-            self.terminate()
-
+        self.terminate()
         for task in tasks:
             await _event_loop.is_over(task, None)
 
@@ -194,8 +180,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         self._cancel_tasks()
 
         for member in self.take_all():
-            if member.connection.in_transaction:
-                member.connection.mark(broken=True)  # the borrower's commit must fail
+            member.connection.break_transaction()
             member.connection.close()
         self._wake_closing()
 
@@ -379,14 +364,6 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         task = _event_loop.start(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-
-
-def _belongs_to(member: _Member, task: object) -> bool:
-    """Return whether a task has borrowed a connection.
-
-    Its later use does not count, because `asyncio.gather` runs each call in a task of its own.
-    """
-    return task is not None and member.task is not None and member.task() is task
 
 
 async def _maintain(reference: weakref.ref[ExecutorPool]) -> None:

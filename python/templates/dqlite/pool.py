@@ -70,10 +70,9 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
         Waiting tasks are served in the order of their calls. After a leader change, idle sessions
         with the old leader are closed, and replaced when they are needed.
 
-        A borrowed connection belongs to the task that has called ``acquire()``. ``close()`` does
-        not wait for the connections of the calling task, even if other tasks use them. It waits for
-        all others without a limit. So give it a timeout if the caller must return a connection that
-        another task has borrowed.
+        ``close()`` waits for all borrowed connections, because a task may have passed its
+        connection on. So return yours first, best with ``async with pool.acquire()``, or give
+        ``close`` a timeout.
         """
     else:
         """Up to `max_size` connections; each is used by one thread at a time::
@@ -507,8 +506,8 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
         """Refuse further use, wait for borrowed connections, close everything; idempotent.
 
         After `timeout` seconds, connections that are still borrowed are closed as well. Without a
-        timeout, the call does not wait for the caller's own connections. They stay usable, and are
-        closed at their return.
+        timeout, a `ConnectionPool` does not wait for those that the calling thread has borrowed or
+        used last. They stay usable, and are closed at their return.
         """
         for other in list(self._others.values()):
             await other.close(timeout)
@@ -603,7 +602,7 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
 class Acquisition:
     """The result of `Pool.acquire`: ``await`` it, or enter it with ``async with``."""
 
-    __slots__ = ("_connection", "_lender", "_row_factory", "_task", "_timeout")
+    __slots__ = ("_connection", "_lender", "_row_factory", "_timeout")
 
     def __init__(
         self, lender: ExecutorPool, timeout: float | None, row_factory: RowFactory | None
@@ -614,11 +613,8 @@ class Acquisition:
         self._timeout = timeout
         self._connection: Connection | None = None
 
-        # Before Python 3.12, ``wait_for(pool.acquire(), 5)`` awaits this in another task.
-        self._task = enclosing.current_caller()[1]
-
     async def _acquire(self) -> Connection:
-        core = await self._lender.acquire(self._timeout, self._task)
+        core = await self._lender.acquire(self._timeout)
         return Connection(core, row_factory=self._row_factory, on_lost=self._lender.forget)
 
     def __await__(self) -> Generator[Any, Any, Connection]:

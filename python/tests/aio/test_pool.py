@@ -262,43 +262,32 @@ async def test_connection_that_a_thread_closes_serves_a_waiting_task(url, eventu
         assert await waiting == 1
 
 
-@pytest.mark.parametrize("library", ["asyncio", "trio"])
-def test_exception_before_release_leaves_the_pool(url, library):
-    async def main():
-        with pytest.raises(KeyError):
-            async with dqlite.create_pool(url, min_size=2) as pool:
-                conn = await pool.acquire()
-                raise KeyError
-
-        assert pool.get_size() == 1
-        await conn.begin()
-        assert await conn.fetchval("select 1") == 1
+async def test_close_waits_for_a_task_that_has_not_begun(url):
+    async def job(conn):
+        async with conn.transaction():
+            await conn.execute("create table t(a)")
         await pool.release(conn)
-        assert pool.get_size() == 0
 
-    if library == "trio":
-        trio.run(main)
-    else:
-        asyncio.run(main())
+    async with dqlite.create_pool(url) as pool:
+        task = asyncio.create_task(job(await pool.acquire()))
+    assert task.result() is None
 
 
-async def test_close_waits_for_other_tasks_only(url, eventually):
-    pool = await dqlite.create_pool(url)
-    own = await asyncio.wait_for(pool.acquire(), 3600)
+def test_commit_fails_after_the_pool_has_moved_to_another_loop(url):
+    async def begin():
+        pool = await dqlite.create_pool(url)
+        conn = await pool.acquire()
+        await conn.execute("begin")
+        await conn.execute("create table t(a)")
+        return pool, conn
 
-    async def work():
-        async with pool.acquire() as conn:
-            await eventually(pool.is_closed)
-            return await conn.fetchval("select 1")
+    async def commit(pool, conn):
+        async with pool:
+            await pool.execute("select 1")
+            with pytest.raises(dqlite.ClosedError):
+                await conn.commit()
 
-    other = asyncio.create_task(work())
-    await eventually(lambda: pool.get_stats()["in_use"] == 2)
-    await pool.close()
-    assert other.result() == 1
-
-    assert pool.get_size() == 1
-    await pool.release(own)
-    assert pool.get_size() == 0
+    asyncio.run(commit(*asyncio.run(begin())))
 
 
 async def test_close_with_a_timeout_waits_for_a_connection_that_was_passed_on(url, eventually):
@@ -313,18 +302,6 @@ async def test_close_with_a_timeout_waits_for_a_connection_that_was_passed_on(ur
     other = asyncio.create_task(work())
     await pool.close(3600)
     await other
-
-
-async def test_close_right_after_a_return_frees_the_write_lock(url):
-    pool = await dqlite.create_pool(url)
-    own = await pool.acquire()
-    async with pool.acquire() as conn:
-        await conn.execute("begin immediate")
-    await pool.close()
-
-    assert pool.get_size() == 1
-    await own.execute("create table t(a)")
-    await pool.release(own)
 
 
 async def test_max_lifetime(url):

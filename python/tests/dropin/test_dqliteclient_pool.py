@@ -78,13 +78,6 @@ async def test_close_rejects_waiters_and_keeps_used_connections(trio) -> None:
     await closing
 
 
-async def test_close_does_not_wait_for_its_own_task(trio) -> None:
-    pool = await create_pool(trio.addresses)
-    async with pool.acquire() as conn:
-        await pool.close()
-        assert await conn.fetchval("SELECT 1") == 1
-
-
 async def test_failed_initialize_opens_nothing(addresses) -> None:
     nobody = addresses(1)
     with pytest.raises(dqliteclient.ClusterError, match="Could not find leader") as info:
