@@ -355,6 +355,25 @@ def test_insert_whose_trigger_calls_changes_takes_a_reserved_id(ordinary, mine, 
     assert rows == [(1, 150), (2, 150), (3, 150)]
 
 
+def test_trigger_that_calls_changes_takes_no_id_of_its_own_transaction(ordinary, mine):
+    ordinary.execute("""
+        CREATE TRIGGER one AFTER DELETE ON numbers WHEN old.rowid = 1
+        BEGIN INSERT INTO serial (previous) VALUES (changes()); END
+    """)
+    ordinary.commit()
+    mine.execute("BEGIN CONCURRENT")
+    mine.execute("UPDATE many SET n = n")
+    mine.execute("DELETE FROM numbers")
+    mine.execute("DELETE FROM serial WHERE previous = 150")
+    assert insert(mine, "serial") == 2
+
+    # In a second run, the trigger's row would follow this one, and get the reserved id.
+    assert insert(ordinary, "serial") == 1
+    ordinary.commit()
+    with pytest.raises(dqlite.BusyError):
+        mine.commit()
+
+
 def test_failed_insert_leaves_a_gap_where_it_has_skipped(ordinary, mine):
     mine.execute("BEGIN CONCURRENT")
     assert insert(mine, "serial") == 1

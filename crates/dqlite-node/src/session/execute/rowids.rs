@@ -116,6 +116,16 @@ impl<'a> Executor<'a> {
         let mut plan = self.plan(call.sql)?;
 
         if plan.needs_real_changes {
+            // This write skips no ids, so its trigger could take one that a later insert of the
+            // transaction has reserved. If that row is deleted in between, AUTOINCREMENT would give
+            // one id to two rows.
+            for numbering in plan.numbered_by_sqlite(call.params) {
+                let has_own_ids = own.iter().any(|it| it.table() == &*numbering.table);
+                if numbering.has_autoincrement && has_own_ids {
+                    return Ok(None);
+                }
+            }
+
             let step = || self.step_with_reserved(rowids, &mut plan, reserved, call);
             return rowids.pause_reservations(step);
         }
