@@ -34,9 +34,8 @@ dist: crates docs ## a release for Linux in dist/release: wheels, crates, execut
 	$(STAGE) --show "files of the release" tools/pack-release $(WHEEL_PROFILE) $(DIST_TARGETS)
 
 .PHONY: image
-# Only cargo knows whether an earlier build obeys DQLITE_PINNED_ONLY, so make must not skip it.
 image: ## the container image for this machine: dist/dqlite-image.tar
-	$(MAKE) --assume-new=Cargo.lock build PROFILE=release
+	$(MAKE) build PROFILE=release
 	mkdir -p dist
 	strip -o target/release/dqlite-stripped target/release/dqlite
 	tools/build-image target/release/dqlite-stripped dist/dqlite-image.tar

@@ -62,7 +62,9 @@ SHARED_CRATES = $(if $(shell test -e $(HAS_TESTS) || echo no),--features dqlite-
 EXECUTABLE_CRATES = $(if $(SHARED_CRATES),--locked -p dqlite-cli -p dqlite-python $(SHARED_CRATES),$(TESTED) --example quickstart)
 
 # The stamp gets the time at which the build began: what changes meanwhile is built next time.
-$(INSTALLED): $(SOURCES) $(BIN)/.tools
+# Only cargo knows whether an earlier build obeys DQLITE_PINNED_ONLY, so make must not skip it.
+.PHONY: ask-cargo
+$(INSTALLED): $(SOURCES) $(BIN)/.tools $(if $(DQLITE_PINNED_ONLY),ask-cargo)
 	began=$$(date +@%s.%N); \
 	$(STAGE) "build of the executable" cargo build $(EXECUTABLE_CRATES) --profile $(PROFILE) --bin dqlite; \
 	grep '^warning: dqlite-.* pinned ' target/logs/build-of-the-executable.log || true; \

@@ -183,7 +183,7 @@ def test_newer_package_is_taken_with_one_warning(checkout, pinned, newer):
     assert output_of(checkout.executable) == ["1.18.10-1", "3.53.4-2", NOTICE]
 
     (warning,) = [line for line in built.stdout.splitlines() if WARNING in line]
-    for word in [pinned.file_name, "1.18.10-1", newer.checksum]:
+    for word in [pinned.file_name, "1.18.10-1", newer.checksum, "no snapshot", "404"]:
         assert word in warning
 
 

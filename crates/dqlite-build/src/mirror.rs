@@ -8,6 +8,9 @@ use crate::{Result, program, read};
 
 /// Knows the machine's proxy and credentials for mirrors, which curl does not.
 const APT_HELPER: &str = "/usr/lib/apt/apt-helper";
+/// For a server that sends nothing, or behind a firewall that drops the packets.
+const SILENCE_TIMEOUT_SECONDS: u8 = 20;
+pub(crate) const RETRIES: u8 = 3;
 /// The package that describes Debian's suites. Ubuntu has it too.
 const TEMPLATES_PACKAGE: &str = "python-apt-common";
 /// The path of that description below the root directory, in each version of the package.
@@ -24,17 +27,31 @@ dpkg-deb --extract ./*.deb .
 
 /// Returns the content of `url`, not yet checked. It also stays in `file`.
 pub(crate) fn download(url: &str, file: &Path) -> Result<Vec<u8>> {
+    download_with_retries(url, file, RETRIES)
+}
+
+/// As [`download`], with a number of further attempts.
+pub(crate) fn download_with_retries(url: &str, file: &Path, retries: u8) -> Result<Vec<u8>> {
     // apt would continue the file of an earlier attempt.
     let _ = fs::remove_file(file);
 
     let name = &*file.to_string_lossy();
+    let (retries, seconds) = (&retries.to_string(), &SILENCE_TIMEOUT_SECONDS.to_string());
     if Path::new(APT_HELPER).exists() {
-        let options = ["-oAcquire::Retries=3", "-oAPT::Sandbox::User=root"];
-        let arguments = [&options[..], &["download-file", url, name]].concat();
+        let arguments = [
+            &format!("-oAcquire::Retries={retries}"),
+            &format!("-oAcquire::http::Timeout={seconds}"),
+            "-oAPT::Sandbox::User=root",
+            "download-file",
+            url,
+            name,
+        ];
         program::output(APT_HELPER, &arguments)?;
     } else {
-        let arguments = ["-fsSL", "--retry", "3", "--output", name, "--url", url];
-        program::output("curl", &arguments).map_err(|error| format!("{url}: {error}"))?;
+        let limits = ["--connect-timeout", seconds, "--speed-time", seconds];
+        let request = ["-fsSL", "--retry", retries, "--output", name, "--url", url];
+        program::output("curl", &[&limits[..], &request].concat())
+            .map_err(|error| format!("{url}: {error}"))?;
     }
     read(file)
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::Result;
 use crate::index::Index;
-use crate::lock::Lock;
+use crate::lock::{Lock, Package};
 use crate::search::Search;
 
 /// The lock file that the mirror's signed indexes give.
@@ -46,6 +46,8 @@ impl PinMove {
             packages.push(current);
         }
 
+        check_processors_agree(&packages)?;
+
         // A mirror that changes during this run could give files that no snapshot has together.
         let dates: Vec<String> = indexes.values().map(Index::date).collect::<Result<_>>()?;
         let index = indexes.values().next().ok_or("packages.lock is empty")?;
@@ -75,5 +77,39 @@ impl PinMove {
             search.content(package)?;
         }
         Ok(self.lock.to_string())
+    }
+}
+
+/// Fails if Debian has built a new version for one processor, and not yet for the other.
+fn check_processors_agree(packages: &[Package]) -> Result<()> {
+    // A rebuild for one processor alone appends `+b1` to the version, and has the same source.
+    let source = |package: &Package| package.version.split("+b").next().map(str::to_owned);
+
+    for package in packages {
+        let differs =
+            |it: &&Package| it.library == package.library && source(it) != source(package);
+        if let Some(other) = packages.iter().find(differs) {
+            let (one, other) = (package.file_name(), other.file_name());
+            return Err(format!("sid has {one}, but {other}; try again tomorrow").into());
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn processors_may_differ_only_by_a_rebuild() {
+        let mut packages = Package::all_locked().unwrap();
+        check_processors_agree(&packages).unwrap();
+
+        packages[0].version.push_str("+b7");
+        check_processors_agree(&packages).unwrap();
+
+        packages[0].version = "1.18.99-1".to_owned();
+        let error = check_processors_agree(&packages).unwrap_err();
+        assert!(error.to_string().contains("1.18.99-1"), "{error}");
     }
 }

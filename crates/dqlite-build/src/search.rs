@@ -90,11 +90,6 @@ impl Search {
         let is_pinned = package == *locked;
         let mut notice = None;
         if !is_pinned {
-            let (old, new, sha256) = (locked.file_name(), &package.version, &package.sha256);
-            instruct(&format!(
-                "warning=no mirror or snapshot gave the pinned {old}; using the untested version \
-                 {new}, which Debian has signed (SHA-256 {sha256})"
-            ));
             notice = unpinned_notice(locked, &package.version, "a mirror");
         }
 
@@ -140,7 +135,10 @@ impl Search {
             reasons.push(PINNED_ONLY.to_owned());
         } else {
             match self.newer(locked, &index) {
-                Ok(found) => return Ok(found),
+                Ok((package, content)) => {
+                    warn_of_newer(locked, &package, reasons.last());
+                    return Ok((package, content));
+                }
                 Err(error) => reasons.push(format!("no newer version: {error}")),
             }
         }
@@ -159,9 +157,10 @@ impl Search {
         };
 
         // The user has not chosen the archive, and a proxy may answer for it with a page of its
-        // own. So a wrong checksum does not end the search.
+        // own. So a wrong checksum does not end the search. And a firewall may allow only the
+        // mirror, so there is one attempt.
         let snapshot = self.snapshot(index).map_err(|error| error.to_string());
-        match snapshot.map(|snapshot| self.download(&snapshot, package)) {
+        match snapshot.map(|snapshot| self.download(&snapshot, package, 0)) {
             Ok(Ok(content)) => return Ok(content),
             Ok(Err(failure)) => reasons.push(format!("no snapshot: {}", failure.reason())),
             Err(reason) => reasons.push(format!("no snapshot: {reason}")),
@@ -219,7 +218,7 @@ impl Search {
 
         let mut reasons = Vec::new();
         for mirror in self.mirrors() {
-            match mirror.map(|mirror| self.download(&mirror, package)) {
+            match mirror.map(|mirror| self.download(&mirror, package, mirror::RETRIES)) {
                 Ok(Err(Failure::NotFound(more))) => reasons.extend(more),
                 Ok(settled) => return settled,
                 Err(error) => reasons.push(error.to_string()),
@@ -229,10 +228,10 @@ impl Search {
     }
 
     /// Fetches `package`, checks it, and keeps it in the cache.
-    fn download(&self, mirror: &str, package: &Package) -> Found {
+    fn download(&self, mirror: &str, package: &Package, retries: u8) -> Found {
         let name = package.file_name();
         let url = format!("{mirror}/{}/{name}", package.directory);
-        let content = mirror::download(&url, &self.scratch.join(&name))
+        let content = mirror::download_with_retries(&url, &self.scratch.join(&name), retries)
             .map_err(|error| Failure::NotFound(vec![error.to_string()]))?;
         let content = verified(package, content, &format!("{name} from {mirror}"))?;
 
@@ -301,6 +300,16 @@ fn refused(package: &Package, reason: &str) -> crate::Error {
          and nothing is installed. Or set DQLITE_LIB_DIR to a directory with that file."
     );
     format!("{reason}\n{advice}").into()
+}
+
+/// Prints the build's one warning. The last reason tells an outage from a missing file.
+fn warn_of_newer(locked: &Package, newer: &Package, last_reason: Option<&String>) {
+    let (old, new, sha256) = (locked.file_name(), &newer.version, &newer.sha256);
+    let reason = last_reason.map_or(String::new(), |reason| reason.replace('\n', " "));
+    instruct(&format!(
+        "warning=no mirror or snapshot gave the pinned {old}; using the untested version {new}, \
+         which Debian has signed (SHA-256 {sha256}). The last reason was: {reason}"
+    ));
 }
 
 /// Says that `version` from `origin` stands in for `locked`, if an operator should know.

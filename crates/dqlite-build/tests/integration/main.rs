@@ -182,15 +182,3 @@ fn own_sqlite_has_a_notice_only_if_it_is_older() {
         assert_eq!(found.notice.is_some(), has_notice, "{version}");
     }
 }
-
-#[test]
-fn both_processors_get_the_same_versions() {
-    for library in Library::OF_A_NODE {
-        // Debian can rebuild a package for one processor alone, and then appends `+b1`.
-        let version = |architecture| {
-            let version = Package::locked(library, architecture).unwrap().version;
-            version.split("+b").next().unwrap().to_owned()
-        };
-        assert_eq!(version("amd64"), version("arm64"));
-    }
-}

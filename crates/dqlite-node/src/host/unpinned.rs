@@ -8,8 +8,8 @@ pub(super) fn warning(notice: &str) -> Option<String> {
     }
 
     Some(format!(
-        "{notice}; only that package is tested. For production, install a release, or build again \
-         with DQLITE_PINNED_ONLY=1 and the pinned packages in DQLITE_LIB_DIR"
+        "{notice}; only that package is tested. For production, build again with \
+         DQLITE_PINNED_ONLY=1 (and pip's --no-cache-dir). That build says how to get the package"
     ))
 }
 
