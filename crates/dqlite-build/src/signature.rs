@@ -1,4 +1,4 @@
-//! Asks the system's OpenPGP program which keys have signed a file.
+//! Asks a program of the system which keys have signed a file.
 //!
 //! Most distributions have gpgv. Debian 13 has sqv in its place.
 
