@@ -24,7 +24,7 @@ edition = "2024"
 rust-version = "1.95"
 keywords = []
 categories = []
-readme = false
+readme = "README.md"
 
 [workspace.dependencies]
 tempfile = "3"

@@ -5,12 +5,12 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from functools import wraps
-from typing import TypeVar
+from typing import Any, TypeVar, cast
 
-T = TypeVar("T")
+Finalizer = TypeVar("Finalizer", bound=Callable[[Any], None])
 
 
-def skipped_at_exit(finalizer: Callable[[T], None]) -> Callable[[T], None]:
+def skipped_at_exit(finalizer: Finalizer) -> Finalizer:
     """Let a ``__del__`` do nothing once the interpreter is shutting down.
 
     Python then sets the globals of modules to None, so the finalizer could fail and print a
@@ -19,8 +19,8 @@ def skipped_at_exit(finalizer: Callable[[T], None]) -> Callable[[T], None]:
     is_finalizing = sys.is_finalizing  # the global `sys` becomes None, too
 
     @wraps(finalizer)
-    def run(self: T) -> None:
+    def run(self: object) -> None:
         if not is_finalizing():
             finalizer(self)
 
-    return run
+    return cast("Finalizer", run)
