@@ -87,7 +87,6 @@ pub mod pool;
 mod statement;
 mod support;
 pub mod transaction;
-mod transaction_state;
 mod transport;
 mod types;
 

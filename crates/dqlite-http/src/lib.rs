@@ -44,9 +44,7 @@
 
 #![forbid(unsafe_code)]
 
-mod access;
 mod baton;
-mod connections;
 mod error;
 mod fuzzing;
 mod gateway;
@@ -54,15 +52,14 @@ mod host;
 mod json;
 mod limits;
 mod link;
-mod listener;
 mod metrics;
 mod output;
 mod parked;
 mod pool;
+mod port;
 mod relay;
 mod reply;
 mod request;
-mod routes;
 mod run;
 mod service;
 mod session;
@@ -70,9 +67,7 @@ mod statement;
 mod stream;
 mod summary;
 mod tokens;
-mod upload;
 
-pub use access::{Access, is_own_host};
 #[doc(hidden)]
 pub use fuzzing::check_body;
 pub use host::{
@@ -80,7 +75,8 @@ pub use host::{
 };
 pub use limits::{LOCK_TIMEOUT, MAX_PIPELINE_BYTES};
 pub use link::mark_changed_session;
-pub use listener::Listener;
 pub use metrics::Metrics;
+pub use port::access::{Access, is_own_host};
+pub use port::listener::Listener;
 pub use relay::refuse_link;
 pub use service::{Follower, Service};

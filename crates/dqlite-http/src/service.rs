@@ -9,13 +9,13 @@ use dqlite_proto::{AnyRequest, Response, ValueRef};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
-use crate::access::Access;
 use crate::error::Refusal;
 use crate::gateway::Gateway;
 use crate::host::{Host, Leader};
 use crate::limits::MAX_BODY_BYTES;
-use crate::listener::Listener;
 use crate::metrics::Metrics;
+use crate::port::access::Access;
+use crate::port::listener::Listener;
 use crate::relay::{DROPS_KEEP_ROWS, INVALID_PIPELINE, encode_part, encode_refusal};
 use crate::reply::{Part, Reply};
 use crate::request::{Body, Endpoint};

@@ -10,7 +10,7 @@ use crate::connection::shared::Stream;
 use crate::connection::tokio::{Connection, connect};
 use crate::error::Result;
 use crate::statement::params::Params;
-use crate::transaction_state::Behavior;
+use crate::statement::transaction_state::Behavior;
 use crate::types::row::Row;
 
 pub use super::may_pass;

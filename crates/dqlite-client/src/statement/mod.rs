@@ -6,3 +6,4 @@ pub(crate) mod methods;
 pub mod params;
 pub(crate) mod parse;
 pub(crate) mod prepared_cache;
+pub(crate) mod transaction_state;

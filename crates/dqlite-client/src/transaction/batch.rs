@@ -7,7 +7,7 @@ use crate::error::{Error, Result};
 use crate::statement::execution::{Plan, is_upsert};
 use crate::statement::params::{EncodedParams, Params};
 use crate::statement::parse::{Statement, only_statement};
-use crate::transaction_state::{Behavior, TransactionState};
+use crate::statement::transaction_state::{Behavior, TransactionState};
 use crate::types::row::{Pages, Row};
 
 /// The statements of a transaction that are known in advance; see

@@ -4,4 +4,4 @@ pub(crate) mod batch;
 pub mod idempotency_token;
 pub mod retry_policy;
 
-pub use crate::transaction_state::Behavior;
+pub use crate::statement::transaction_state::Behavior;

@@ -24,7 +24,7 @@ use dqlite_proto::{Outcome, Retry};
 use crate::backoff::Backoff;
 use crate::clock;
 use crate::error::{Error, ErrorKind};
-use crate::transaction_state::Behavior;
+use crate::statement::transaction_state::Behavior;
 
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_secs(1);

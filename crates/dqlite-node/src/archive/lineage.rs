@@ -9,7 +9,7 @@ use dqlite_store::{Connection, Error, Store, rusqlite};
 
 use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
-use crate::replica::internal_database;
+use crate::replica::records::internal_database;
 
 /// The log keeps the marks of so many leaderships.
 const MAX_MARKS: u32 = 1000;

@@ -16,8 +16,9 @@ use tokio::runtime::Handle;
 
 use super::lineage;
 use crate::peer::cluster_id::INTERNAL_DATABASE;
-use crate::replica::archive_times::ArchiveName;
-use crate::replica::{Replica, revocation_table};
+use crate::replica::Replica;
+use crate::replica::records::archive_times::ArchiveName;
+use crate::replica::records::revocation_table;
 
 /// A silent archiver does not keep old pages in memory for longer than twice this time.
 const PIN_TIMEOUT: Duration = Duration::from_secs(30);

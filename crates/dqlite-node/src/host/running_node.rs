@@ -26,7 +26,7 @@ use crate::membership::{
     revocation_sync,
 };
 use crate::node_context::NodeContext;
-use crate::replica::page_maintenance::Maintenance;
+use crate::replica::upkeep::page_maintenance::Maintenance;
 use crate::resources::memory_limit;
 use crate::server::status_document;
 use crate::server::{Backend, Server};

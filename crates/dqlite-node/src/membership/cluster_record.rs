@@ -16,8 +16,8 @@ use tokio::time::sleep;
 use crate::membership::discovery::random_id;
 use crate::node_context::NodeContext;
 use crate::peer::cluster_id::{ClusterId, INTERNAL_DATABASE};
-use crate::replica::cluster_id_file;
-use crate::replica::internal_database;
+use crate::replica::records::cluster_id_file;
+use crate::replica::records::internal_database;
 
 /// The pauses between two looks at the database double from the first to the second.
 const MIN_INTERVAL: Duration = Duration::from_millis(2);

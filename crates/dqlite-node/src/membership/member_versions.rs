@@ -1,5 +1,5 @@
 //! Asks the members now and then whether they know references, so that the
-//! [answer](crate::replica::known_members) is there when one of them is down.
+//! [answer](crate::replica::records::known_members) is there when one of them is down.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use crate::node_context::NodeContext;
-use crate::replica::known_members::{ANSWER_TIMEOUT, knows_references};
+use crate::replica::records::known_members::{ANSWER_TIMEOUT, knows_references};
 use crate::time::until_next;
 
 const INTERVAL: Duration = Duration::from_secs(1);

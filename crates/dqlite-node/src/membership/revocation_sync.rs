@@ -20,7 +20,7 @@ use super::member_certificates;
 use crate::node_context::NodeContext;
 use crate::peer::client::PeerClient;
 use crate::peer::cluster_id::ClusterId;
-use crate::replica::revocation_table;
+use crate::replica::records::revocation_table;
 use crate::revocation_list::RevocationList;
 use crate::storage::revocation_file;
 use crate::time::until_next;

@@ -20,7 +20,7 @@ use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 
 use super::clock::RaftTimes;
-use super::known_members::{Ask, knows_references};
+use super::records::known_members::{Ask, knows_references};
 use crate::config::{NodeConfig, address};
 use crate::peer::affiliation::{Affiliation, Standing};
 use crate::peer::introduction::Introduction;

@@ -13,8 +13,9 @@ use dqlite_raft::{
 use super::Signals;
 use super::dialer::Dialer;
 use super::machine::Machine;
-use super::snapshot_transfer::Fetched;
-use super::{page_transfer, snapshot_transfer};
+use super::transfer::page_transfer;
+use super::transfer::snapshot_transfer;
+use super::transfer::snapshot_transfer::Fetched;
 use crate::resources::disk_health::DiskHealth;
 use crate::resources::memory_budget::Need;
 

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use super::disk_space::{DiskSpace, Disks};
 use super::draft_pace::DraftPace;
-use super::known_members::KnownMembers;
+use super::records::known_members::KnownMembers;
 use super::repairs::DamagedDatabases;
 use super::sizes::{Data, Sizes};
 use crate::config::NodeConfig;

@@ -4,29 +4,20 @@
 //! sessions ─► store ◄── machine ──► raft ◄── environment: clock, streams, snapshots of the leader
 //! ```
 
-pub(crate) mod archive_times;
 pub(crate) mod clock;
-pub(crate) mod cluster_id_file;
 mod dialer;
 pub(crate) mod disk_space;
-mod download_progress;
 mod draft_pace;
 mod environment;
 pub(crate) mod freshness;
-pub(crate) mod internal_database;
-pub(crate) mod known_members;
-mod last_backups;
 pub(crate) mod machine;
-mod page_check;
-pub(crate) mod page_maintenance;
-pub(crate) mod page_transfer;
+pub(crate) mod records;
 pub(crate) mod repairs;
-pub(crate) mod revocation_table;
 pub(crate) mod sizes;
-pub(crate) mod snapshot_transfer;
-mod sweep_schedule;
 pub(crate) mod thread_activity;
 pub(crate) mod traffic;
+pub(crate) mod transfer;
+pub(crate) mod upkeep;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -47,6 +38,9 @@ use self::clock::{Clock, RaftTimes};
 use self::environment::Environment;
 use self::freshness::Freshness;
 use self::machine::{Machine, StoreHost};
+use self::records::archive_times::ArchiveTimes;
+use self::records::cluster_id_file;
+use self::records::last_backups::LastBackups;
 use self::sizes::Sizes;
 use self::traffic::RaftTraffic;
 use crate::config::{ExtraConfig, NodeConfig};
@@ -112,11 +106,11 @@ pub(crate) struct Replica {
     pub(crate) first_stream: FirstStream,
     /// The last member that this node has removed, if that member was running.
     pub(crate) retired: Mutex<Option<u64>>,
-    pub(crate) backups: last_backups::LastBackups,
+    pub(crate) backups: LastBackups,
     /// For each database, the damaged page at which its last dump has ended. A reply that has begun
     /// cannot name a reason, so the next dump reads this page first.
     pub(crate) failed_dumps: Mutex<BTreeMap<String, u32>>,
-    pub(crate) archives: archive_times::ArchiveTimes,
+    pub(crate) archives: ArchiveTimes,
     /// The option `voters`.
     pub(crate) wanted_voters: u32,
 }
@@ -186,8 +180,8 @@ impl Replica {
             first_stream: FirstStream::new(false),
             failed_dumps: Mutex::default(),
             retired: Mutex::default(),
-            backups: last_backups::LastBackups::read(&raft_config.directory),
-            archives: archive_times::ArchiveTimes::default(),
+            backups: LastBackups::read(&raft_config.directory),
+            archives: ArchiveTimes::default(),
             wanted_voters: config.voters,
         };
         let environment = Environment {

@@ -14,7 +14,9 @@ use crate::channel::{Request, Socket, Wait};
 use crate::peer::affiliation::Standing;
 use crate::peer::introduction;
 use crate::peer::link_protocol::{self, Activity, answer, question};
-use crate::replica::{Replica, page_transfer, snapshot_transfer};
+use crate::replica::Replica;
+use crate::replica::transfer::page_transfer;
+use crate::replica::transfer::snapshot_transfer;
 use crate::status::counters::RefusalReason;
 
 const BUFFER_BYTES: usize = 64 << 10;

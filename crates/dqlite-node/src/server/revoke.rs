@@ -7,7 +7,8 @@ use dqlite_proto::{Code, Failure};
 use super::Shared;
 use crate::config::address;
 use crate::peer::certificates;
-use crate::replica::{Replica, revocation_table};
+use crate::replica::Replica;
+use crate::replica::records::revocation_table;
 use crate::session::failures::{check_disks, not_leader, of_store, refused};
 
 /// Commits the change, and closes this node's connections that it concerns. `caller` is the

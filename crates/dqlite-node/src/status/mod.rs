@@ -10,6 +10,5 @@ pub(crate) mod process;
 mod recent_events;
 pub(crate) mod revocations;
 pub(crate) mod sessions;
-pub(crate) mod statement_conflicts;
 pub(crate) mod statement_times;
 pub(crate) mod statement_totals;

@@ -17,8 +17,8 @@ use crate::statement::execution::{Plan, StatementResult};
 use crate::statement::many::{BatchResult, Grouping};
 use crate::statement::methods::statement_methods;
 use crate::statement::params::Params;
+use crate::statement::transaction_state::Behavior;
 use crate::transaction::batch::{Batch, QueryResult};
-use crate::transaction_state::Behavior;
 use crate::types::row::Row;
 
 pub use changes::ChangeFeed;

@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::statement::many::{BatchResult, ExecuteMany, Executions, Grouping};
 use crate::statement::params::Params;
 use crate::statement::parse::{Statement, only_statement};
-use crate::transaction_state::Behavior;
+use crate::statement::transaction_state::Behavior;
 
 impl<D: Driver> ConnectionCore<D> {
     /// Runs all executions or none: in a transaction of its own, or in a savepoint.

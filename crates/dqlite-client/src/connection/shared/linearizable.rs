@@ -16,8 +16,8 @@ use crate::consistency::Consistency;
 use crate::error::{Error, ErrorKind, Result};
 use crate::statement::execution::Plan;
 use crate::statement::params::Params;
+use crate::statement::transaction_state::TransactionState;
 use crate::transaction::retry_policy::{AttemptError, Policy, RetryState};
-use crate::transaction_state::TransactionState;
 use crate::types::row::Row;
 
 impl<D: Driver> ConnectionCore<D> {

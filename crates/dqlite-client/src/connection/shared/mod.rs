@@ -32,7 +32,7 @@ use crate::statement::execution::{
 };
 use crate::statement::params::Params;
 use crate::statement::prepared_cache::{Cache, MAX_PREPARED, finalize};
-use crate::transaction_state::TransactionState;
+use crate::statement::transaction_state::TransactionState;
 use crate::transport::exchange::SLOW_READER_HINT;
 use connect_hook::SessionSetup;
 use driver::Driver;

@@ -11,8 +11,8 @@ use dqlite_proto::{ProtocolError, ResponseKind};
 use super::ConnectionCore;
 use crate::connection::shared::driver::Driver;
 use crate::error::{Error, Loss, Result};
+use crate::statement::transaction_state::TransactionState;
 use crate::transaction::batch::{Batch, BatchStatement, QueryResult};
-use crate::transaction_state::TransactionState;
 
 impl<D: Driver> ConnectionCore<D> {
     /// Runs all statements or none: in a transaction of their own, or in a savepoint.

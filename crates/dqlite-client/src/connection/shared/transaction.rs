@@ -11,7 +11,7 @@ use crate::connection::shared::driver::Driver;
 use crate::error::{Error, Result};
 use crate::statement::execution::{Plan, StatementResult};
 use crate::statement::params::Params;
-use crate::transaction_state::{
+use crate::statement::transaction_state::{
     self as state, Behavior, TransactionState, commit_backoff, must_retry_commit,
 };
 

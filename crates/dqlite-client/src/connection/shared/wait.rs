@@ -12,7 +12,7 @@ use crate::clock;
 use crate::config::Config;
 use crate::connection::shared::driver::Driver;
 use crate::error::{Error, ErrorKind, Result};
-use crate::transaction_state::TransactionState;
+use crate::statement::transaction_state::TransactionState;
 use crate::transport::exchange::{Exchange, unexpected};
 
 const CALL: RequestContext = RequestContext {

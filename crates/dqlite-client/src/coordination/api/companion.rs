@@ -16,7 +16,7 @@ use crate::coordination::holder::Holder;
 use crate::coordination::process_name;
 use crate::error::Result;
 use crate::statement::execution::StatementResult;
-use crate::transaction_state::Behavior;
+use crate::statement::transaction_state::Behavior;
 use crate::types::row::Row;
 
 /// A connection to the leader that is opened at its first use, and again after an error.

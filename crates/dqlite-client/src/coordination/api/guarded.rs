@@ -12,7 +12,7 @@ use crate::coordination::calls::Trouble;
 use crate::coordination::holder::Holder;
 use crate::coordination::{MAX_REPEAT_PAUSE, REPEAT_TIMEOUT};
 use crate::error::Result;
-use crate::transaction_state::Behavior;
+use crate::statement::transaction_state::Behavior;
 
 /// Begins a transaction with the guard of `holder`; returns `None` if the guard changes no row.
 ///

@@ -25,8 +25,8 @@ use crate::pool::{Options, Status};
 use crate::statement::execution::StatementResult;
 use crate::statement::methods::statement_methods;
 use crate::statement::params::Params;
+use crate::statement::transaction_state::Behavior;
 use crate::transaction::batch::{Batch, QueryResult};
-use crate::transaction_state::Behavior;
 use crate::types::row::Row;
 
 pub use guard::Guard;

@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::statement::params::Params;
 use crate::statement::parse::{Form, Statement, only_statement};
 use crate::statement::prepared_cache::{Advice, Cache};
-use crate::transaction_state::TransactionState;
+use crate::statement::transaction_state::TransactionState;
 
 /// A statement that is ready to be sent.
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@ use dqlite_proto::{Limits, Request, RequestKind, ServerClass, Session};
 use super::plan::Route;
 use super::*;
 use crate::params;
-use crate::transaction_state::TransactionState;
+use crate::statement::transaction_state::TransactionState;
 
 /// The type of the first request.
 fn route(sql: &str, class: ServerClass, state: TransactionState) -> Result<RequestKind> {

@@ -122,7 +122,7 @@ mod tests {
     use dqlite_log::names::SegmentName;
 
     use super::*;
-    use crate::replica::internal_database;
+    use crate::replica::records::internal_database;
 
     #[test]
     fn copy_that_loses_data_after_its_first_start_is_refused() {

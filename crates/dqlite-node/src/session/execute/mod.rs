@@ -16,10 +16,7 @@
 
 mod concurrent;
 mod counters;
-mod learning;
 mod prepare;
-mod rowids;
-mod skipping;
 mod step;
 mod upgrade;
 
@@ -33,9 +30,9 @@ use dqlite_proto::{Code, Failure, ParamsRef, Response, TransactionStatus};
 use dqlite_store::rusqlite::{self, Statement, TransactionState};
 use dqlite_store::{Access, Connection, Error, Inputs};
 
+use self::concurrent::learning::ending_without_conflict;
+pub(super) use self::concurrent::learning::{LearnedLocks, Learning};
 use self::counters::Counters;
-use self::learning::ending_without_conflict;
-pub(super) use self::learning::{LearnedLocks, Learning};
 use self::step::Call;
 use super::failures;
 use super::feed::Feed;

@@ -15,13 +15,13 @@ use dqlite_proto::{Code, Failure};
 use dqlite_store::rusqlite::Statement;
 use dqlite_store::{Error, ReservedRowids, Restart};
 
+use super::concurrent::statement_conflicts::Ending;
 use super::step::Call;
 use super::{Executor, Output};
 use crate::session::failures;
 use crate::session::history::{Basis, History, Observed, Reads, Reply, Step};
 use crate::session::transaction::{Concurrent, Phase, Transaction};
 use crate::session::verbs::{Write, is_about_token};
-use crate::status::statement_conflicts::Ending;
 
 impl Executor<'_> {
     /// Prepares the second attempt of a statement that has not seen the newest state.

@@ -1,6 +1,6 @@
 //! Tells the node how the concurrent transactions of one session begin and end.
 //!
-//! [`statement_conflicts`](crate::status::statement_conflicts) decides from that which
+//! [`statement_conflicts`](super::statement_conflicts) decides from that which
 //! transactions take the write lock at their start. A group is the first statement after the token,
 //! without its values, and needs at least eight conflicts. Each node learns for itself and for each
 //! database.
@@ -17,8 +17,8 @@ use std::time::Instant;
 use dqlite_store::LockOutcome;
 use parking_lot::Mutex;
 
+use super::statement_conflicts::{Ending, Record, Start};
 use crate::status::normalized_sql::normalized;
-use crate::status::statement_conflicts::{Ending, Record, Start};
 
 /// A full table forgets the group that was used least recently.
 const MAX_GROUPS: usize = 1000;
@@ -124,7 +124,7 @@ impl<'a> Learning<'a> {
 
     /// Call this when the transaction has ended, or has got the lock for good. Only the first call
     /// counts.
-    pub(super) fn end_transaction(&self, ending: Ending) {
+    pub(in crate::session::execute) fn end_transaction(&self, ending: Ending) {
         if let Stage::Started(group, start) = self.stage.take() {
             self.table.end(group, start, ending, Instant::now());
         }
@@ -132,7 +132,9 @@ impl<'a> Learning<'a> {
 }
 
 /// The ending of a transaction without a conflict, by the outcome of its learned lock.
-pub(super) const fn ending_without_conflict(outcome: Option<LockOutcome>) -> Ending {
+pub(in crate::session::execute) const fn ending_without_conflict(
+    outcome: Option<LockOutcome>,
+) -> Ending {
     match outcome {
         None | Some(LockOutcome::Used) => Ending::NoConflict,
         Some(LockOutcome::Unused) => Ending::UnusedLock,

@@ -18,8 +18,8 @@ use dqlite_proto::{Failure, ParamsRef};
 use dqlite_store::rusqlite::Statement;
 use dqlite_store::{Counts, Error, ReservedRowids, RowidClaim, RowidSupply, Use};
 
-use super::Executor;
-use super::step::Call;
+use crate::session::execute::Executor;
+use crate::session::execute::step::Call;
 use crate::session::failures;
 use crate::session::history::Observed;
 use crate::session::plans::{Choice, Insert, MAX_SQL_BYTES, Numbering, Plan};
@@ -28,7 +28,7 @@ type Stepped = Result<Observed, Failure>;
 
 impl<'a> Executor<'a> {
     /// Steps a statement whose writes hold the lock.
-    pub(super) fn step_under_lock(
+    pub(in crate::session::execute) fn step_under_lock(
         &self,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,

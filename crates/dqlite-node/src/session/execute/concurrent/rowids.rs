@@ -16,8 +16,8 @@ use dqlite_proto::{Code, Failure};
 use dqlite_store::rusqlite::Statement;
 use dqlite_store::{NewRows, ReservedRowids, RowidSupply};
 
-use super::step::Call;
-use super::{Attempt, Executor};
+use crate::session::execute::step::Call;
+use crate::session::execute::{Attempt, Executor};
 use crate::session::failures::{self, failure};
 use crate::session::history::Observed;
 use crate::session::plans::{Choice, Insert, Plan};
@@ -104,7 +104,7 @@ impl<'a> Executor<'a> {
 
     /// Steps the second run of a write, with the ids that its first run has `reserved`. `None` if
     /// one is taken. `own` has the reservations of the whole transaction.
-    pub(super) fn repeat_write(
+    pub(in crate::session::execute) fn repeat_write(
         &self,
         reserved: Option<&ReservedRowids>,
         own: &[&ReservedRowids],
@@ -162,7 +162,10 @@ impl<'a> Executor<'a> {
 
     /// The plan of a query or a change of rows. Call this inside `Feed::run` before a
     /// write: the store then refuses a schema that is newer than the plan.
-    pub(super) fn plan(&self, sql: &str) -> Result<RefMut<'_, Plan<'a>>, Failure> {
+    pub(in crate::session::execute) fn plan(
+        &self,
+        sql: &str,
+    ) -> Result<RefMut<'_, Plan<'a>>, Failure> {
         let mut plans = self.plans.borrow_mut();
         plans.follow_schema(self.feed.schema_changes());
         if plans.get(sql).is_none() {

@@ -45,7 +45,7 @@ struct Knowledge {
 }
 
 impl KnownMembers {
-    pub(super) fn new(raft: Raft) -> Self {
+    pub(in crate::replica) fn new(raft: Raft) -> Self {
         Self {
             raft,
             asker: OnceLock::new(),
@@ -55,7 +55,7 @@ impl KnownMembers {
     }
 
     /// Names the store that has the record.
-    pub(super) fn read_from(&self, store: &Arc<Store>) {
+    pub(in crate::replica) fn read_from(&self, store: &Arc<Store>) {
         self.store.get_or_init(|| Arc::downgrade(store));
     }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_store::{CheckPosition, Store};
 
-use super::repairs::DamagedDatabases;
+use crate::replica::repairs::DamagedDatabases;
 use crate::storage::data_dir::write_unsynced;
 
 /// Each step reads so many pages, which is 5 MiB/s.
@@ -87,7 +87,7 @@ impl PageCheck {
     }
 
     /// Reads the next pages, if that is due. Each read notes its damage for the repair.
-    pub(super) fn step(&mut self, store: &Store, damaged: &DamagedDatabases) {
+    pub(in crate::replica) fn step(&mut self, store: &Store, damaged: &DamagedDatabases) {
         self.take_requested_step(store, damaged);
 
         if let Some(place) = self.former_places.pop() {

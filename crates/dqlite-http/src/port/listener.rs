@@ -21,12 +21,12 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::{Instant, interval, sleep};
 
-use crate::access::Access;
-use crate::connections::{Busy, Connections, Place};
+use super::access::Access;
+use super::connections::{Busy, Connections, Place};
+use super::routes::{Origin, Routes};
 use crate::gateway::Gateway;
 use crate::host::Transport;
 use crate::reply::{Parts, Reply};
-use crate::routes::{Origin, Routes};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit for the header of a request, and for what is read at a time.

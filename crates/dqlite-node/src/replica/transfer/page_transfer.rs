@@ -31,13 +31,14 @@ use dqlite_store::{BlockRequest, BlockSource, MAX_REQUESTED_BLOCKS, PAGE_BYTES};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::{sleep, timeout};
 
-use super::dialer::Dialer;
 use super::download_progress::Progress;
-use super::machine::{Machine, store_offer};
 use super::snapshot_transfer::{STEP_TIMEOUT, check_leader, connect, read_piece, write_piece};
-use super::{Replica, internal_database};
 use crate::channel::{Socket, Wait};
 use crate::peer::client::Stream;
+use crate::replica::Replica;
+use crate::replica::dialer::Dialer;
+use crate::replica::machine::{Machine, store_offer};
+use crate::replica::records::internal_database;
 
 pub(crate) const SCHEMA: u8 = 3;
 /// Enough for a million databases.
@@ -177,7 +178,7 @@ fn rewrite(replica: &Replica, member: u64, request: &BlockRequest) -> io::Result
 }
 
 /// Fetches the pages of a ticket that this node lacks. Raft repeats the ticket after a failure.
-pub(super) fn fetch(
+pub(in crate::replica) fn fetch(
     dialer: &Dialer,
     raft: &Raft,
     machine: &Machine,
@@ -253,7 +254,7 @@ impl BlockSource for Download<'_> {
 
 /// Returns the answers of those peers that have the pages. A silent peer leaves the list, so that
 /// it delays the caller only once.
-pub(super) fn ask_all(
+pub(in crate::replica) fn ask_all(
     replica: &Replica,
     peers: &mut Vec<Peer>,
     request: &BlockRequest,
@@ -278,7 +279,7 @@ fn ask(replica: &Replica, peer: &Peer, request: &BlockRequest) -> io::Result<Vec
 }
 
 /// Lets the leader rewrite pages that this node has lost. Returns the result of [`rewrite`].
-pub(super) fn request_rewrite(
+pub(in crate::replica) fn request_rewrite(
     replica: &Replica,
     request: &BlockRequest,
 ) -> io::Result<Option<u64>> {

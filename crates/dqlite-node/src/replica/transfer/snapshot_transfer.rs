@@ -23,12 +23,12 @@ use dqlite_store::CheckPosition;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-use super::Replica;
-use super::dialer::Dialer;
 use super::download_progress::Progress;
-use super::machine::offered_states;
 use crate::channel::{Socket, Wait};
 use crate::peer::client::{PeerClient, Stream};
+use crate::replica::Replica;
+use crate::replica::dialer::Dialer;
+use crate::replica::machine::offered_states;
 
 pub(crate) const SCHEMA: u8 = 2;
 const PIECE_BYTES: usize = 256 << 10;
@@ -41,7 +41,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const DAMAGE_MARK: u32 = u32::MAX;
 
 /// How a transfer has ended, unless it is worth repeating.
-pub(super) enum Fetched {
+pub(in crate::replica) enum Fetched {
     Whole(Arc<dyn Snapshot>),
     /// The leader cannot read a page, and its peers have not mended that page.
     LeaderIsDamaged,
@@ -96,7 +96,7 @@ pub(crate) fn send(replica: &Replica, member: u64, socket: &mut Socket) -> io::R
 }
 
 /// Fetches and checks a snapshot. Gives up when another node leads, or raft stops.
-pub(super) fn fetch(
+pub(in crate::replica) fn fetch(
     dialer: &Dialer,
     raft: &Raft,
     machine: &dyn StateMachine,
@@ -169,7 +169,7 @@ async fn read_piece_of(
 }
 
 /// Opens a stream of this schema, and sends its first words.
-pub(super) async fn connect(
+pub(in crate::replica) async fn connect(
     dialer: &Dialer,
     peer: &Peer,
     schema: u8,

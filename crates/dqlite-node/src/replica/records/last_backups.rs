@@ -22,7 +22,7 @@ pub(crate) struct LastBackups {
 
 impl LastBackups {
     /// A missing or damaged file has no times.
-    pub(super) fn read(directory: &Path) -> Self {
+    pub(in crate::replica) fn read(directory: &Path) -> Self {
         let file = directory.join("last-backups");
         let text = fs::read(&file).unwrap_or_default();
         Self {

@@ -34,6 +34,11 @@
 //! | a reply differs, or the second run takes too long | `SQLITE_BUSY_SNAPSHOT` | rolled back |
 //! | the second run fails, as on a full disk | that error | rolled back |
 
+pub(super) mod learning;
+mod rowids;
+mod skipping;
+pub(super) mod statement_conflicts;
+
 use std::time::Duration;
 
 use dqlite_proto::sql::StatementKind;

@@ -20,7 +20,7 @@ pub(super) struct SweepSchedule {
 }
 
 impl SweepSchedule {
-    pub(super) const fn new(now: Instant) -> Self {
+    pub(in crate::replica) const fn new(now: Instant) -> Self {
         Self {
             next: now,
             retry: None,
@@ -31,7 +31,12 @@ impl SweepSchedule {
 
     /// Records the size of the data, and returns true if a sweep should run. `needs_space` is true
     /// if much was written since the last sweep, or if the disk is almost full.
-    pub(super) fn is_due(&mut self, now: Instant, data_bytes: u64, needs_space: bool) -> bool {
+    pub(in crate::replica) fn is_due(
+        &mut self,
+        now: Instant,
+        data_bytes: u64,
+        needs_space: bool,
+    ) -> bool {
         self.peak_bytes = self.peak_bytes.max(data_bytes);
         let deleted_bytes = self.peak_bytes - data_bytes;
         let is_urgent = needs_space || deleted_bytes > data_bytes / DELETED_PARTS;
@@ -51,12 +56,12 @@ impl SweepSchedule {
     }
 
     /// Records a sweep that has met damage. Such a sweep still frees the space of other databases.
-    pub(super) fn failed(&mut self, now: Instant, took: Duration) {
+    pub(in crate::replica) fn failed(&mut self, now: Instant, took: Duration) {
         self.retry = Some(now + (took * FAILED_TIME_PARTS).max(MIN_PAUSE));
         self.pause(now, took);
     }
 
-    pub(super) const fn has_failed(&self) -> bool {
+    pub(in crate::replica) const fn has_failed(&self) -> bool {
         self.retry.is_some()
     }
 

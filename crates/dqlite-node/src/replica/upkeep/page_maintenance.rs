@@ -9,9 +9,10 @@ use dqlite_raft::Peer;
 use dqlite_store::BlockRequest;
 
 use super::page_check::PageCheck;
-use super::repairs::Members;
 use super::sweep_schedule::SweepSchedule;
-use super::{Replica, page_transfer};
+use crate::replica::Replica;
+use crate::replica::repairs::Members;
+use crate::replica::transfer::page_transfer;
 use crate::status::node_state::NodeState;
 use crate::storage::data_dir::DataDir;
 use crate::time::until_next;

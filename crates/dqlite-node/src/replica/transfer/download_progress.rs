@@ -23,7 +23,12 @@ pub(super) struct Progress<'a> {
 }
 
 impl<'a> Progress<'a> {
-    pub(super) fn new(state: &'a NodeState, rate: u64, source: &'a str, total: u64) -> Self {
+    pub(in crate::replica) fn new(
+        state: &'a NodeState,
+        rate: u64,
+        source: &'a str,
+        total: u64,
+    ) -> Self {
         tracing::info!("fetches a snapshot of {} MiB from {source}", total >> 20);
         let now = Instant::now();
         Self {
@@ -38,7 +43,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    pub(super) const fn received(&self) -> u64 {
+    pub(in crate::replica) const fn received(&self) -> u64 {
         self.received
     }
 

@@ -6,9 +6,10 @@ use hyper::body::Incoming;
 use hyper::header::AUTHORIZATION;
 use hyper::{HeaderMap, Method, Request, StatusCode};
 
-use crate::access::Access;
+use super::access::Access;
+use super::connections::{Busy, Place};
+use super::upload::{self, Refused};
 use crate::baton::Baton;
-use crate::connections::{Busy, Place};
 use crate::error::Refusal;
 use crate::gateway::{self, Gateway, Routed, refuse_body};
 use crate::limits::MAX_ALL_BODIES_BYTES;
@@ -16,7 +17,6 @@ use crate::reply::{Budget, Reply};
 use crate::request::Endpoint;
 use crate::run::Call;
 use crate::tokens::{Client, Verified};
-use crate::upload::{self, Refused};
 
 pub(crate) struct Routes {
     pub(crate) access: Access,
