@@ -15,7 +15,7 @@ from pathlib import Path
 
 from clusters import directory
 from measure import ROOT, markdown
-from scale import BATCH_MEBIBYTES, INSERT, ROWS_PER_MEBIBYTE, TABLE, LimitedNodes, fill, timed
+from parts.scale import BATCH_MEBIBYTES, INSERT, ROWS_PER_MEBIBYTE, TABLE, LimitedNodes, fill, timed
 
 import dqlite
 

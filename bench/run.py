@@ -17,17 +17,9 @@ import time
 from itertools import dropwhile
 from pathlib import Path
 
-import applications
-import chart
-import distant
-import large
-import over_http
 import postgres
-import reads
-import scale
-import shop
-import writes
 from measure import OURS, ROOT, Bench, markdown
+from parts import applications, chart, distant, large, over_http, reads, scale, shop, writes
 
 PARTS = {
     "shop": shop.shop,

@@ -28,18 +28,18 @@ from dqlite._connect_options import (
 from dqlite._core import batch, changes, watch
 from dqlite._core import transaction_retry as _transaction_retry
 from dqlite._core.batch import LAST_ROWID
-from dqlite._core.companions import Companions
 from dqlite._core.connection import SharedConnection
 from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.coordination.companions import Companions
+from dqlite._core.coordination.lease import LeaseCore
+from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.cursor import BatchResult
 from dqlite._core.executor import RUN
 from dqlite._core.finalizer import skipped_at_exit
-from dqlite._core.lease import LeaseCore
-from dqlite._core.queue import QueueCore
 from dqlite._core.script import run_script
+from dqlite._core.session.waiting import Allowed
 from dqlite._core.transaction import Mode, begin
 from dqlite._core.transaction_control import SessionMode, TransactionControl
-from dqlite._core.waiting import Allowed
 from dqlite._sql.parameters import Params
 from dqlite._sql.text import CHANGING
 from dqlite._statement_batch import Statement, StatementResult

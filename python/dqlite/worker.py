@@ -9,7 +9,7 @@ from functools import partial
 
 from dqlite import exceptions
 from dqlite._blocking.worker import Source, run_threads
-from dqlite._core.worker import check_arguments
+from dqlite._core.coordination.worker import check_arguments
 from dqlite.queues import Job, Queue
 
 __all__ = ["run_worker"]

@@ -12,7 +12,7 @@ from typing import Any, Final, NoReturn
 from dqlite import _native
 from dqlite._connect_options import Options, Target, options
 from dqlite._core.executor import Executor
-from dqlite._core.statement_retry import BUSY_PAUSES_S
+from dqlite._core.session.statement_retry import BUSY_PAUSES_S
 from dqlite._discovery.dial_bridge import reject_all
 from dqlite._sql.text import CHANGING
 from dqlite.exceptions import (

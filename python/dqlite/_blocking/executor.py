@@ -15,9 +15,9 @@ from dqlite._blocking.connection_lock import ConnectionLock, refuse_nested_call
 from dqlite._connect_options import Options, Timeout, seconds_left
 from dqlite._core.executor import DELAYED_COMMITS, Executor
 from dqlite._core.functions import Callee
+from dqlite._core.session.waiting import Allowed
 from dqlite._core.transaction import all_or_nothing
 from dqlite._core.transaction_control import TransactionControl
-from dqlite._core.waiting import Allowed
 from dqlite._exception_bridge import reclassify
 
 T = TypeVar("T")

@@ -17,7 +17,7 @@ from dqlite._connect_options import Options, Timeout, deadline_after
 from dqlite._core.cursor import ALL_ROWS
 from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.pool_state import PoolLimits
-from dqlite._core.session_state import refuse_released
+from dqlite._core.session.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._core.unread_rows import UnreadRows
 from dqlite.connection import Connection

@@ -12,7 +12,7 @@ from contextlib import closing
 from typing import Any, Final
 
 from dqlite import exceptions
-from dqlite._core import worker
+from dqlite._core.coordination import worker
 
 _GET_TIMEOUT_S: Final = worker.STOP_TIMEOUT_S / 2
 

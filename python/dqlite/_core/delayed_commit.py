@@ -19,8 +19,8 @@ from typing import Final, Literal
 
 from dqlite import _native
 from dqlite._core import enclosing
+from dqlite._core.coordination.migration_lease import Wait
 from dqlite._core.executor import DELAYED_COMMITS, RUN, Executor
-from dqlite._core.migration_lease import Wait
 from dqlite._sql.text import CHANGING, pragma
 
 _SAVEPOINT: Final = "dqlite_after_ddl"

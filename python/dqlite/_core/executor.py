@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, Timeout, deadline_after
-from dqlite._core.attempts import Attempts
+from dqlite._core.session.attempts import Attempts
+from dqlite._core.session.waiting import RUN, UNSENT
 from dqlite._core.transaction_control import TransactionControl, check_readonly
-from dqlite._core.waiting import RUN, UNSENT
 from dqlite._core.write_lock import LockState, state_after
 from dqlite._query_log import Logger, QueryTimer, shown_text
 

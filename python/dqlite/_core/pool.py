@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Generic, TypeVar
 
-from dqlite._core.companions import Companions
+from dqlite._core.coordination.companions import Companions
 from dqlite._core.executor import Executor
 from dqlite._core.pool_state import PoolState
 

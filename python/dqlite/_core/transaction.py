@@ -12,7 +12,7 @@ from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout
 from dqlite._core import enclosing
 from dqlite._core.executor import DELAYED_COMMITS, RUN, Executor
-from dqlite._core.session_state import refuse_released
+from dqlite._core.session.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl, begin_statement, check_readonly
 
 if TYPE_CHECKING:

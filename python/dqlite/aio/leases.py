@@ -10,8 +10,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dqlite import _native, exceptions
+from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.executor import Executor
-from dqlite._core.lease import LeaseCore
 from dqlite._job_record import LeaseHolder, holder_of
 from dqlite.aio.watch import Watch
 

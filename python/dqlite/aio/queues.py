@@ -11,9 +11,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 from dqlite import exceptions
-from dqlite._core.job import JobCore
-from dqlite._core.queue import QueueCore, schedule_times
-from dqlite._core.tables import Caller
+from dqlite._core.coordination.job import JobCore
+from dqlite._core.coordination.queue import QueueCore, schedule_times
+from dqlite._core.coordination.tables import Caller
 from dqlite._job_record import JobRecord, time_of
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from dqlite import exceptions
-from dqlite._core import worker
+from dqlite._core.coordination import worker
 from dqlite.aio.queues import Job, Queue
 
 __all__ = ["run_worker"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from dqlite._connect_options import Options
-from dqlite._core.session_state import applying_settings
+from dqlite._core.session.session_state import applying_settings
 from dqlite._core.transaction_control import TransactionControl
 from dqlite.dbapi._session_settings import SessionSettings
 from dqlite.dbapi.connection import Connection

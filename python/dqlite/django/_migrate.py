@@ -25,7 +25,7 @@ from typing import Any
 
 from django.db import DEFAULT_DB_ALIAS, OperationalError, connections
 
-from dqlite._core.migration_lease import Say, say_on_stderr
+from dqlite._core.coordination.migration_lease import Say, say_on_stderr
 from dqlite.django import _private
 from dqlite.django.schema import migration_transaction
 

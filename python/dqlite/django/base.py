@@ -22,8 +22,8 @@ from dqlite import codes, dbapi
 from dqlite._blocking.executor import finish
 from dqlite._connect_options import options
 from dqlite._core.consistency import ReadLevel, connection_for
-from dqlite._core.migration_lease import ON_LEADER, MigrationLease, Say
-from dqlite._core.session_state import confirming
+from dqlite._core.coordination.migration_lease import ON_LEADER, MigrationLease, Say
+from dqlite._core.session.session_state import confirming
 from dqlite._core.transaction_control import (
     LEGACY_TRANSACTION_CONTROL,
     TAKE_WRITE_LOCK,

@@ -51,8 +51,8 @@ from django.utils.module_loading import import_string
 
 from dqlite import _native, exceptions
 from dqlite._blocking.executor import finish
-from dqlite._core.queue import schedule_times
-from dqlite._core.worker import exit_child
+from dqlite._core.coordination.queue import schedule_times
+from dqlite._core.coordination.worker import exit_child
 from dqlite._job_record import JobRecord
 from dqlite.django import _private, _schedules
 from dqlite.django.base import DatabaseWrapper

@@ -13,7 +13,7 @@ from sqlalchemy import event, exc
 from sqlalchemy.orm import Session
 
 from dqlite import exceptions
-from dqlite._core.session_state import is_repeated_by_commit
+from dqlite._core.session.session_state import is_repeated_by_commit
 from dqlite.sqlalchemy import _private
 from dqlite.sqlalchemy._connection import session_state
 

@@ -8,8 +8,8 @@ from typing import Any
 from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
 
 from dqlite._core.consistency import ReadLevel, connection_for
-from dqlite._core.migration_lease import ON_LEADER
-from dqlite._core.session_state import confirming
+from dqlite._core.coordination.migration_lease import ON_LEADER
+from dqlite._core.session.session_state import confirming
 from dqlite._core.transaction_control import TAKE_WRITE_LOCK, check_read_only_mode
 from dqlite.sqlalchemy import _errors, _foreign_keys, _migrations, _options, _transactions
 from dqlite.sqlalchemy._connection import session_state

@@ -13,9 +13,14 @@ from sqlalchemy.schema import DropTable
 
 from dqlite import exceptions
 from dqlite._blocking.executor import finish
+from dqlite._core.coordination.migration_lease import (
+    MigrationLease,
+    Wait,
+    say_on_stderr,
+    wait_for_write_lock,
+)
 from dqlite._core.delayed_commit import DelayedCommit, cannot_notice
 from dqlite._core.executor import Executor
-from dqlite._core.migration_lease import MigrationLease, Wait, say_on_stderr, wait_for_write_lock
 from dqlite._core.transaction_control import TransactionControl, is_transactional_write
 from dqlite.sqlalchemy import _private
 from dqlite.sqlalchemy._connection import session_state

@@ -12,7 +12,7 @@ from sqlalchemy.engine import URL
 
 from dqlite import dbapi
 from dqlite._connect_options import Options
-from dqlite._core.session_state import applying_settings
+from dqlite._core.session.session_state import applying_settings
 from dqlite._discovery.dial_bridge import DialBridge, reject_all
 from dqlite._discovery.leader_request import DialFunc
 from dqlite.aio._executor import Executor

@@ -22,13 +22,13 @@ from dqlite._blocking.executor import BlockingExecutor
 from dqlite._blocking.pooled_connection import Lender, LendingSettings, PooledConnection
 from dqlite._connect_options import TLS, Options, Secret, Target, Timeout, Types, options_among
 from dqlite._core import enclosing
-from dqlite._core.companions import Companions
 from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.coordination.companions import Companions
+from dqlite._core.coordination.lease import LeaseCore
+from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.finalizer import skipped_at_exit
-from dqlite._core.lease import LeaseCore
 from dqlite._core.pool import SharedPool
 from dqlite._core.pool_state import MIN_TIMEOUT_S, PoolLimits, shorter
-from dqlite._core.queue import QueueCore
 from dqlite._core.transaction import Mode
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._core.transaction_retry import UNSET

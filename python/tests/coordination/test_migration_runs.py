@@ -25,7 +25,7 @@ LEASE = "dqlite-migrations"
 
 GATES = """
 import os, pathlib, time
-from dqlite._core import migration_lease
+from dqlite._core.coordination import migration_lease
 
 migration_lease.TTL_S = float(os.environ.get("TTL", 3600))
 migration_lease.WAIT_TIMEOUT_S = float(os.environ.get("WAIT_TIMEOUT", 3600))

@@ -18,7 +18,7 @@ import time
 from typing import Any, Final, NamedTuple
 from uuid import uuid4
 
-from dqlite._core.queue import schedule_times
+from dqlite._core.coordination.queue import schedule_times
 from dqlite._job_record import encoded
 from dqlite.connection import Connection
 from dqlite.django._schedules import compat as tombstones

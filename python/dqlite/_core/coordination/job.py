@@ -7,9 +7,14 @@ from typing import Any, Final, Literal
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import deadline_after
-from dqlite._core.companions import TRANSIENT, Companions, passes_guard, refuse_transaction
+from dqlite._core.coordination.companions import (
+    TRANSIENT,
+    Companions,
+    passes_guard,
+    refuse_transaction,
+)
+from dqlite._core.coordination.tables import RESULT
 from dqlite._core.executor import Executor
-from dqlite._core.tables import RESULT
 from dqlite._core.transaction import is_in_own_transaction
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._job_record import decoded, encoded

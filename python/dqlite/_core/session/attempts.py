@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options
 from dqlite._core import consistency
-from dqlite._core.recovery import Recovery
-from dqlite._core.waiting import RUN, UNSENT
+from dqlite._core.session.recovery import Recovery
+from dqlite._core.session.waiting import RUN, UNSENT
 
 if TYPE_CHECKING:
     from dqlite._core.functions import Callee
-    from dqlite._core.statement_retry import StatementAttempts
+    from dqlite._core.session.statement_retry import StatementAttempts
 
 
 class Attempts(Recovery):

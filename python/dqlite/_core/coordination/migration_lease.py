@@ -17,11 +17,11 @@ from time import monotonic
 from typing import Any, Final
 
 from dqlite import _native, exceptions
-from dqlite._core import tables
-from dqlite._core.companions import TRANSIENT, Companions
 from dqlite._core.consistency import ReadLevel
+from dqlite._core.coordination import tables
+from dqlite._core.coordination.companions import TRANSIENT, Companions
+from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.executor import RUN, Executor, Fate
-from dqlite._core.lease import LeaseCore
 from dqlite._core.transaction_control import is_transactional_write
 from dqlite._sql.text import words
 

@@ -15,8 +15,9 @@ from clusters import directory
 from kernel import disk_bytes, limited_link, received_bytes, watched_checkpoints
 from measure import OURS, Bench, Figures, Side, Sides, Taken, digits, duration, middle
 from postgres import POSTGRES
-from shop_clusters import OurShop, PostgresShop
-from shop_sql import ORDER, UPDATE
+
+from parts.shop_clusters import OurShop, PostgresShop
+from parts.shop_sql import ORDER, UPDATE
 
 LOOPBACK, SLOW_LINK = "loopback", "100 Mbit/s"
 LINKS_MEGABITS = {LOOPBACK: None, "1 Gbit/s": 1000, SLOW_LINK: 100}

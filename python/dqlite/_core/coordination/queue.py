@@ -8,11 +8,11 @@ from __future__ import annotations
 from typing import Any
 
 from dqlite import _native, exceptions
-from dqlite._core import tables
-from dqlite._core.companions import Companions, new_id, refuse_transaction
+from dqlite._core.coordination import tables
+from dqlite._core.coordination.companions import Companions, new_id, refuse_transaction
+from dqlite._core.coordination.job import JobCore
+from dqlite._core.coordination.tables import Caller
 from dqlite._core.executor import Executor
-from dqlite._core.job import JobCore
-from dqlite._core.tables import Caller
 from dqlite._job_record import JobRecord, encoded, record_of
 
 

@@ -12,9 +12,9 @@ from clusters import Nodes, child, directory, wait_for
 from kernel import CheckpointThreads
 from measure import Bench, Figures
 from postgres import LOAD_TIMEOUT_S, Postgres
-from shop_sql import CUSTOMERS, ORDER, POSTGRES_DIALECT, SQLITE_DIALECT, UPDATE
 
 import dqlite
+from parts.shop_sql import CUSTOMERS, ORDER, POSTGRES_DIALECT, SQLITE_DIALECT, UPDATE
 
 
 class OurShop:

@@ -7,8 +7,14 @@ from typing import Any
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import deadline_after, seconds_left
-from dqlite._core import tables
-from dqlite._core.companions import TRANSIENT, Companions, new_id, passes_guard, refuse_transaction
+from dqlite._core.coordination import tables
+from dqlite._core.coordination.companions import (
+    TRANSIENT,
+    Companions,
+    new_id,
+    passes_guard,
+    refuse_transaction,
+)
 from dqlite._core.executor import Executor
 from dqlite._core.transaction import is_in_own_transaction
 from dqlite._job_record import LeaseHolder, encoded, holder_of

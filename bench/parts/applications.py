@@ -9,7 +9,8 @@ from clusters import Nodes, our_nodes
 from measure import OURS, Bench, Figures, Sides, digits, duration, rate
 from orm import ARTICLES
 from postgres import Postgres, postgres_nodes
-from writes import ORDERS
+
+from parts.writes import ORDERS
 
 SESSIONS = {"Django `atomic()`": "django", "SQLAlchemy session": "sqlalchemy"}
 BLOG = [

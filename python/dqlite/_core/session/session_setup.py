@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, seconds_left
-from dqlite._core.session_state import applying_settings
-from dqlite._core.waiting import RUN, Waiting
+from dqlite._core.session.session_state import applying_settings
+from dqlite._core.session.waiting import RUN, Waiting
 
 if TYPE_CHECKING:
     from dqlite._core.functions import Callee

@@ -11,13 +11,13 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-import scale
 from clusters import DATABASE, FLOOR, Nodes, directory, our_nodes
 from measure import OURS, Bench, Figures, Sides, duration, latency
-from writes import ROWS
 
 import dqlite
 from dqlite.testing import free_addresses
+from parts import scale
+from parts.writes import ROWS
 
 TIMEOUT_S = 120
 LARGE_COMMIT = (

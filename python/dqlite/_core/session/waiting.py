@@ -9,7 +9,7 @@ from typing import Any, Final, Literal, TypeAlias
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout
-from dqlite._core.session_state import SessionState
+from dqlite._core.session.session_state import SessionState
 
 RUN: Final = _native.Projection("result")
 """The result shape for statements whose rows are not used."""

@@ -13,7 +13,7 @@ from dqlite._connect_options import Options, Types
 from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.cursor import Shape
 from dqlite._core.functions import Callee, FunctionKind
-from dqlite._core.statement_retry import StatementAttempts
+from dqlite._core.session.statement_retry import StatementAttempts
 from dqlite._exception_bridge import reclassify
 
 

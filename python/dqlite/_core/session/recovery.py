@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, Timeout, deadline_after
-from dqlite._core.session_setup import SessionSetup
-from dqlite._core.waiting import RUN, UNSENT
+from dqlite._core.session.session_setup import SessionSetup
+from dqlite._core.session.waiting import RUN, UNSENT
 
 if TYPE_CHECKING:
     from dqlite._core.functions import Callee

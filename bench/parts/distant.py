@@ -8,7 +8,8 @@ from functools import partial
 from clusters import Nodes
 from measure import OURS, Bench, Sides, digits
 from postgres import POSTGRES, postgres_nodes
-from writes import CONCURRENT, ORDERS
+
+from parts.writes import CONCURRENT, ORDERS
 
 ROUND_TRIPS_US = {"0.2 ms": 200, "1 ms": 1000}
 HEADLINE = "64 clients, 1 ms"

@@ -7,7 +7,8 @@ from functools import partial
 
 from clusters import DATABASE, Nodes
 from measure import Bench, Figures, Side, Sides, digits
-from writes import ORDERS, ROWS
+
+from parts.writes import ORDERS, ROWS
 
 CLIENTS = 16
 POINTS = [

@@ -1,0 +1,1 @@
+"""Leases, queues and workers."""
