@@ -12,7 +12,7 @@
 use std::fmt::Display;
 use std::path::Path;
 
-use dqlite_client::tls::SecretSource;
+use dqlite_tls::SecretSource;
 use lz4_flex::block::{compress_into, get_maximum_output_size};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, Salt};

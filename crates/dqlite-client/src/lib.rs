@@ -155,6 +155,9 @@ pub use dqlite_derive::ToParam;
 pub use dqlite_proto as proto;
 pub use dqlite_proto::wait::Position;
 pub use dqlite_proto::{Code, Failure, FailureKind, NodeInfo, Outcome, Retry, Role};
+#[cfg(feature = "tls")]
+#[doc(inline)]
+pub use dqlite_tls as tls;
 pub use error::{Attempt, AttemptKind, Error, ErrorKind, Result, ok};
 #[cfg(feature = "deadpool")]
 pub use integrations::deadpool;
@@ -176,8 +179,6 @@ pub use transaction::idempotency_token::{self as token, Token};
 pub use transaction::retry_policy::Policy;
 #[cfg(feature = "tokio")]
 pub use transport::dialer;
-#[cfg(feature = "tls")]
-pub use transport::tls;
 #[cfg(feature = "json")]
 pub use types::convert::Json;
 pub use types::convert::{self, ColumnType, FromRow, FromValue, ToParam};
@@ -189,11 +190,13 @@ pub use types::row::{self, Row};
 pub use discovery::info_yaml;
 #[doc(hidden)]
 pub use discovery::search;
+#[doc(hidden)]
+pub use dqlite_proto::internal::name_patterns;
 #[cfg(feature = "tokio")]
 #[doc(hidden)]
 pub use integrations::driver;
 #[doc(hidden)]
-pub use support::{backoff, circuit_breaker, name_patterns, secrets};
+pub use support::{backoff, circuit_breaker, secrets};
 #[doc(hidden)]
 pub use transport::security::answered_in_tls;
 

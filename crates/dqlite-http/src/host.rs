@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::io;
 use std::sync::Arc;
 
-use dqlite_client::tls::{Peer, Revocations, Tls};
+use dqlite_tls::{Peer, Revocations, Tls};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 

@@ -12,11 +12,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_client::tls::stream;
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::{
     AnyRequest, Columns, Params, RequestKind, Response, ResponseKind, RowsFrame, ValueRef,
 };
+use dqlite_tls::stream;
 use hyper::StatusCode;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;

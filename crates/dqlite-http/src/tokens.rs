@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use dqlite_client::tls::{Holder, Identity, Peer, Rights};
 use dqlite_proto::database_name::check_database;
+use dqlite_tls::{Holder, Identity, Peer, Rights};
 use hyper::StatusCode;
 use parking_lot::Mutex;
 

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use dqlite_client::tls::{Facts, Holder, Revocations};
+use dqlite_tls::{Facts, Holder, Revocations};
 use serde::{Deserialize, Serialize};
 
 /// The number of changes of each name.

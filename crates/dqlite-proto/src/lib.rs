@@ -103,6 +103,8 @@ mod extensions;
 pub mod fence;
 pub mod framing;
 pub mod in_flight_record;
+#[doc(hidden)]
+pub mod internal;
 pub mod membership;
 pub mod message;
 pub mod outcome;

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dqlite_client::tls::Secret;
+use dqlite_tls::Secret;
 use parking_lot::Mutex;
 
 use crate::envelope::Keys;

@@ -23,6 +23,8 @@ use std::time::Duration;
 
 use dqlite_proto::session::Positions;
 use dqlite_proto::{Limits, database_name};
+#[cfg(feature = "tls")]
+use dqlite_tls::Tls;
 
 use crate::address::Address;
 use crate::consistency::ReadLevel;
@@ -31,8 +33,6 @@ use crate::discovery::node_store::{self, NodeStore};
 use crate::discovery::search::RedirectPolicy;
 use crate::error::{Error, Result};
 use crate::transport::security::Security;
-#[cfg(feature = "tls")]
-use crate::transport::tls::Tls;
 
 /// Addresses of a cluster, one of its databases, and timeouts.
 ///

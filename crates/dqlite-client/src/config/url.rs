@@ -3,6 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+#[cfg(feature = "tls")]
+use dqlite_tls::internal::{Options, SecretOptions};
+
 use super::Config;
 use crate::address::Address;
 use crate::consistency::Consistency;
@@ -14,8 +17,6 @@ use crate::environment::variable;
 use crate::error::{Error, Result};
 use crate::secrets::redacted;
 use crate::support::duration::{BareNumber, parse_positive};
-#[cfg(feature = "tls")]
-use crate::transport::tls::{Options, SecretOptions};
 
 impl Config {
     /// Parses a URL, a node-store file or a list of hosts; see the [module page](super).

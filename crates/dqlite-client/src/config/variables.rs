@@ -1,14 +1,14 @@
 //! Reads a configuration from environment variables.
 
+#[cfg(feature = "tls")]
+use dqlite_tls::internal::{Options, SecretOptions};
+
 use super::Config;
 use super::url::duration;
 use crate::environment::variable;
 use crate::error::{Error, Result};
 #[cfg(feature = "tls")]
-use crate::transport::{
-    security::Security,
-    tls::{Options, SecretOptions},
-};
+use crate::transport::security::Security;
 
 impl Config {
     /// Reads the environment: `DQLITE_URL`, else `DQLITE_HOSTS`, else `localhost:9001`.

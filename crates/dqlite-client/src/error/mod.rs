@@ -9,6 +9,8 @@ use dqlite_proto::outcome::{self, Effect, FailureVerdict, RequestContext};
 use dqlite_proto::session::Progress;
 use dqlite_proto::{Code, Failure, FailureKind, Outcome, ProtocolError, Retry, Violation};
 
+pub(crate) use dqlite_proto::internal::io_error::reason;
+
 pub use kind::{Attempt, AttemptKind, ErrorKind};
 
 /// The error of a failed call: its kind, whether the statement may have taken effect, and what can
@@ -392,22 +394,12 @@ const fn unknown_outcome_hint(call: RequestContext) -> &'static str {
     }
 }
 
-/// The description of an I/O error, without its number.
-pub(crate) fn reason(error: &std::io::Error) -> String {
-    use std::io::ErrorKind as Io;
-    let known = match error.kind() {
-        Io::ConnectionRefused => "connection refused",
-        Io::ConnectionReset => "connection reset",
-        Io::ConnectionAborted => "connection aborted",
-        Io::BrokenPipe => "broken pipe",
-        Io::HostUnreachable => "no route to host",
-        Io::NetworkUnreachable => "network unreachable",
-        Io::TimedOut => "no answer in time",
-        Io::NotFound => "no such file",
-        Io::PermissionDenied => "permission denied",
-        _ => return error.to_string(),
-    };
-    known.to_owned()
+#[cfg(feature = "tls")]
+impl From<dqlite_tls::TlsError> for Error {
+    /// Unusable files are a configuration error.
+    fn from(error: dqlite_tls::TlsError) -> Self {
+        Self::config(error.to_string())
+    }
 }
 
 impl From<Violation> for Error {

@@ -39,11 +39,6 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
     sync_file(path)
 }
 
-/// A number that changes when another file takes the name.
-pub fn file_id(file: &Metadata) -> u64 {
-    file.ino()
-}
-
 /// Returns the reason why this process cannot execute a file, with advice.
 pub fn why_not_executable(path: &Path, file: &Metadata) -> Option<String> {
     let error = access(path, Access::EXEC_OK).err()?;

@@ -56,11 +56,6 @@ pub fn sync_directory(path: &Path) -> io::Result<()> {
     fs::metadata(path).map(drop)
 }
 
-/// A number that usually changes when another file takes the name.
-pub fn file_id(file: &Metadata) -> u64 {
-    file.creation_time()
-}
-
 /// Returns `None`: only the attempt to start a file tells that.
 pub const fn why_not_executable(_: &Path, _: &Metadata) -> Option<String> {
     None

@@ -5,5 +5,4 @@ pub mod circuit_breaker;
 pub(crate) mod clock;
 pub mod duration;
 pub(crate) mod environment;
-pub mod name_patterns;
 pub mod secrets;

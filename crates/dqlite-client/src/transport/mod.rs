@@ -7,7 +7,5 @@ pub(crate) mod nonblocking;
 pub(crate) mod security;
 pub(crate) mod silence;
 pub(crate) mod socket;
-#[cfg(feature = "tls")]
-pub mod tls;
 #[cfg(feature = "tokio")]
 pub(crate) mod tokio;

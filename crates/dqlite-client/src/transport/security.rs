@@ -3,6 +3,8 @@
 use std::io::{self, Read as _};
 
 use bytes::BytesMut;
+#[cfg(feature = "tls")]
+use dqlite_tls::{Tls, TlsError};
 use socket2::Socket;
 
 #[cfg(feature = "tls")]
@@ -13,8 +15,6 @@ use crate::platform::SEND_FLAGS;
 use crate::transport::dialer;
 #[cfg(all(feature = "tls", feature = "tokio"))]
 use crate::transport::socket;
-#[cfg(feature = "tls")]
-use crate::transport::tls::{Tls, TlsError};
 #[cfg(feature = "tokio")]
 use crate::transport::tokio::Stream;
 #[cfg(all(feature = "tls", feature = "tokio"))]
@@ -40,7 +40,7 @@ pub(crate) enum Channel {
     Plain,
     /// TLS.
     #[cfg(feature = "tls")]
-    Tls(Box<crate::transport::tls::Channel>),
+    Tls(Box<dqlite_tls::internal::Channel>),
 }
 
 /// A failed attempt to connect: its kind and a description.
@@ -56,7 +56,7 @@ impl Security {
     pub(crate) fn channel(&self, address: &Address) -> Result<Channel, ConnectFailure> {
         match (self, address.host()) {
             (Self::Tls(tls), Some(host)) => {
-                crate::transport::tls::Channel::client(&tls.identity(), host)
+                dqlite_tls::internal::Channel::client(&tls.identity(), host)
                     .map(|channel| Channel::Tls(Box::new(channel)))
                     .map_err(|error| tls_failure(&error))
             }
@@ -86,8 +86,7 @@ impl Security {
     ) -> Result<Box<dyn Stream>, ConnectFailure> {
         match (self, address.host()) {
             (Self::Tls(tls), Some(host)) => {
-                let secured =
-                    crate::transport::tls::stream::connect(&tls.identity(), host, stream).await;
+                let secured = dqlite_tls::stream::connect(&tls.identity(), host, stream).await;
                 let secured = secured.map_err(|error| tls_failure(&error))?;
                 Ok(Box::new(secured))
             }
@@ -121,8 +120,7 @@ impl Security {
     ) -> Result<Box<dyn dialer::Socket>, ConnectFailure> {
         match (self, address.host()) {
             (Self::Tls(tls), Some(host)) => {
-                let secured =
-                    crate::transport::tls::stream::connect(&tls.identity(), host, socket).await;
+                let secured = dqlite_tls::stream::connect(&tls.identity(), host, socket).await;
                 Ok(Box::new(secured.map_err(|error| tls_failure(&error))?))
             }
             _ => Ok(socket),
@@ -144,7 +142,7 @@ impl Security {
 }
 
 #[cfg(all(feature = "tls", feature = "tokio"))]
-impl Stream for crate::transport::tls::stream::Stream {
+impl Stream for dqlite_tls::stream::Stream {
     fn enter_runtime(&mut self) -> io::Result<()> {
         self.socket_mut().enter_runtime()
     }

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use dqlite_client::tls::Tls;
+use dqlite_tls::Tls;
 use hyper::HeaderMap;
 use hyper::header::{HOST, ORIGIN};
 

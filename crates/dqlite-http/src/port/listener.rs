@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use dqlite_client::tls::stream::{accept_anybody, is_handshake};
 use dqlite_proto::Bytes;
+use dqlite_tls::stream::{accept_anybody, is_handshake};
 use hyper::body::{Body, Frame, SizeHint};
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
 use hyper::server::conn::http1;

@@ -6,8 +6,8 @@
 //! | other, node with TLS | HTTPS | the token if there is one, else a certificate of `tls_admin` |
 //! | other, node without TLS | HTTP | the token |
 
-use dqlite_client::tls::{Peer, Tls};
 use dqlite_http::is_own_host;
+use dqlite_tls::{Peer, Tls};
 
 use super::token::Token;
 use crate::config::{Complaint, ExtraConfig, NodeConfig, address};

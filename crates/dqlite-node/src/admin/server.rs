@@ -7,8 +7,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_client::tls::stream::{accept_anybody, is_handshake};
-use dqlite_client::tls::{Peer, Revocations as _};
+use dqlite_tls::stream::{accept_anybody, is_handshake};
+use dqlite_tls::{Peer, Revocations as _};
 use hyper::body::Incoming;
 use hyper::header::{ALLOW, AUTHORIZATION, HOST, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use hyper::server::conn::http1;

@@ -1,7 +1,7 @@
 //! The names of the certificates that may administer the cluster.
 
 use dqlite_client::name_patterns::name_matches;
-use dqlite_client::tls::Peer;
+use dqlite_tls::Peer;
 
 /// The option `tls_admin`.
 #[derive(Clone, Debug, Default)]

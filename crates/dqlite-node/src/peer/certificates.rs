@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use dqlite_client::tls::Facts;
+use dqlite_tls::Facts;
 use tokio::task::JoinSet;
 
 use super::client::certificate_at;

@@ -4,11 +4,11 @@ use std::io;
 use std::time::Duration;
 
 use dqlite_client::answered_in_tls;
-use dqlite_client::tls::{Facts, Tls, TlsError};
 use dqlite_proto::{
     AnyRequest, Code, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, ProtocolError,
     Request, RequestKind, Response, Session, Violation, status_reply,
 };
+use dqlite_tls::{Facts, Tls, TlsError};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -52,7 +52,7 @@ async fn open_stream(security: &Security, address: &str) -> Result<Box<dyn Strea
         return Ok(Box::new(stream));
     };
     let host = address::host(address);
-    let stream = dqlite_client::tls::stream::connect(&tls.identity(), &host, stream).await?;
+    let stream = dqlite_tls::stream::connect(&tls.identity(), &host, stream).await?;
     Ok(Box::new(stream))
 }
 
@@ -63,7 +63,7 @@ pub(crate) async fn certificate_at(tls: &Tls, address: &str, limit: Duration) ->
     let connect = async {
         let stream = TcpStream::connect(address).await.ok()?;
         let (identity, host) = (tls.identity(), address::host(address));
-        let shaken = dqlite_client::tls::stream::connect(&identity, &host, stream).await;
+        let shaken = dqlite_tls::stream::connect(&identity, &host, stream).await;
         shaken.ok()
     };
     let stream = timeout(limit, connect).await.ok()??;

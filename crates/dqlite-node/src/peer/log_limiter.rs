@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use dqlite_client::tls::TlsError;
+use dqlite_tls::TlsError;
 use parking_lot::Mutex;
 
 const INTERVAL: Duration = Duration::from_mins(1);

@@ -9,10 +9,10 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dqlite_client::tls::stream::{self, Stream};
 use dqlite_proto::RequestKind;
 use dqlite_proto::framing::HANDSHAKE;
 use dqlite_raft::{Done, Peer};
+use dqlite_tls::stream::{self, Stream};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dqlite_client::tls::Holder;
 use dqlite_proto::activity::SessionInfo;
 use dqlite_proto::framing::{HANDSHAKE_LEGACY, Limits};
 use dqlite_proto::message::RequestError;
@@ -14,6 +13,7 @@ use dqlite_proto::{
     activity,
 };
 use dqlite_store::Connection;
+use dqlite_tls::Holder;
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerCredentials;
 

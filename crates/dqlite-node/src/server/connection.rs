@@ -7,8 +7,6 @@ use std::io;
 use std::sync::Arc;
 use std::thread;
 
-use dqlite_client::tls::stream::is_handshake;
-use dqlite_client::tls::{Peer, Revocations as _, TlsError};
 use dqlite_proto::activity::{SessionInfo, application_in};
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::framing::{HANDSHAKE, HANDSHAKE_LEGACY};
@@ -17,6 +15,8 @@ use dqlite_proto::{
     TransactionStatus, outcome,
 };
 use dqlite_store::Access;
+use dqlite_tls::stream::is_handshake;
+use dqlite_tls::{Peer, Revocations as _, TlsError};
 
 use super::cluster_requests::{Client, no_cluster, peer_of};
 use super::permission::{Level, Permission, is_public_or_of_peer};

@@ -5,11 +5,11 @@ use std::net::TcpListener;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use dqlite_client::tls::{Files, Peer, Revocations, Tls};
 use dqlite_control::State;
 use dqlite_http::{Access, ClientAddress, Follower, Host, Leader, Listener, Service, Transport};
 use dqlite_proto::database_name::check_database;
 use dqlite_proto::{AnyRequest, Response};
+use dqlite_tls::{Files, Peer, Revocations, Tls};
 use parking_lot::Mutex;
 
 use super::Shared;

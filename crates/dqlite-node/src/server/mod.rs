@@ -27,10 +27,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dqlite_client::tls::Peer;
 use dqlite_control::FromNode;
 use dqlite_http::ClientAddress;
 use dqlite_proto::NodeInfo;
+use dqlite_tls::Peer;
 use nix::sys::resource::{Resource, getrlimit};
 use parking_lot::Mutex;
 use tokio::net::UnixStream;

@@ -3,9 +3,9 @@
 use std::io::{self, Write as _};
 use std::os::unix::net::UnixStream;
 
-use dqlite_client::tls::Peer as Certificate;
 use dqlite_proto::RequestKind;
 use dqlite_raft::Peer;
+use dqlite_tls::Peer as Certificate;
 use tokio::time::timeout;
 
 use super::Shared;

@@ -1,7 +1,7 @@
 //! Decides which requests a client may send. PURE.
 
-use dqlite_client::tls::Rights;
 use dqlite_proto::{AnyRequest, Code, Failure, RequestKind};
+use dqlite_tls::Rights;
 
 use crate::session::failures::failure;
 

@@ -1,8 +1,8 @@
 //! Answers REVOKE.
 
 use dqlite_client::name_patterns::{canonical_name, name_matches};
-use dqlite_client::tls::{Facts, Tls};
 use dqlite_proto::{Code, Failure};
+use dqlite_tls::{Facts, Tls};
 
 use super::Shared;
 use crate::config::address;

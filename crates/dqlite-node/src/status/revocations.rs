@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_client::name_patterns::canonical_name;
-use dqlite_client::tls::Facts;
+use dqlite_tls::Facts;
 use parking_lot::{Condvar, Mutex};
 use serde_json::{Value, json};
 use tokio::sync::Notify;

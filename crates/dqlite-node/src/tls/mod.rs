@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use dqlite_client::tls::{Files, MinVersion, Peer, Secret, SecretSource, Tls, TlsError};
+use dqlite_tls::{Files, MinVersion, Peer, Secret, SecretSource, Tls, TlsError};
 use serde_json::{Value, json};
 
 pub(crate) use self::reload::{CertificateReloader, reload};

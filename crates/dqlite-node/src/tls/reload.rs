@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use dqlite_client::tls::{Facts, Tls};
+use dqlite_tls::{Facts, Tls};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 

@@ -74,7 +74,7 @@ impl Graph {
     }
 }
 
-const OURS: [&str; 17] = [
+const OURS: [&str; 18] = [
     "dqlite",
     "dqlite-archive",
     "dqlite-health",
@@ -90,6 +90,7 @@ const OURS: [&str; 17] = [
     "dqlite-raft-sys",
     "dqlite-store",
     "dqlite-testkit",
+    "dqlite-tls",
     "libdqlite-sys",
     "sqlx-dqlite",
 ];
@@ -112,15 +113,22 @@ fn crates_depend_on_allowed_crates_only() {
         ("dqlite-log", &[]),
         ("dqlite-raft", &["dqlite-log", "dqlite-raft-sys"]),
         ("dqlite-store", &["dqlite-log"]),
-        ("dqlite-client", &["dqlite-proto"]),
+        ("dqlite-tls", &["dqlite-proto"]),
+        ("dqlite-client", &["dqlite-proto", "dqlite-tls"]),
         ("dqlite-control", &["dqlite-client"]),
         ("sqlx-dqlite", &["dqlite-client"]),
         (
             "dqlite-health",
             &["dqlite-client", "dqlite-control", "dqlite-proto"],
         ),
-        ("dqlite-archive", &["dqlite-client", "dqlite-proto"]),
-        ("dqlite-http", &["dqlite-client", "dqlite-proto"]),
+        (
+            "dqlite-archive",
+            &["dqlite-client", "dqlite-proto", "dqlite-tls"],
+        ),
+        (
+            "dqlite-http",
+            &["dqlite-client", "dqlite-proto", "dqlite-tls"],
+        ),
         (
             "dqlite-node",
             &[
@@ -133,6 +141,7 @@ fn crates_depend_on_allowed_crates_only() {
                 "dqlite-proto",
                 "dqlite-raft",
                 "dqlite-store",
+                "dqlite-tls",
             ],
         ),
         ("dqlite", &["dqlite-client", "dqlite-control"]),

@@ -5,7 +5,7 @@
 use std::iter;
 
 /// X.520 attributes by the last number of their object identifier, 2.5.4.x.
-pub(crate) const ATTRIBUTES: [(u8, &str); 6] = [
+pub const ATTRIBUTES: [(u8, &str); 6] = [
     (3, "CN"),
     (6, "C"),
     (7, "L"),
@@ -41,7 +41,7 @@ pub fn canonical_name(pattern: &str) -> Result<String, &'static str> {
 }
 
 /// Removes `CN=` from a subject that has no other attribute.
-pub(crate) fn without_label(pattern: &str) -> &str {
+pub fn without_label(pattern: &str) -> &str {
     let is_single = || attributes(pattern).nth(1).is_none();
     match pattern.split_at_checked("CN=".len()) {
         Some((label, name)) if label.eq_ignore_ascii_case("CN=") && is_single() => name,
@@ -50,7 +50,7 @@ pub(crate) fn without_label(pattern: &str) -> &str {
 }
 
 /// Splits a subject in front of each label. A value may have a comma too, as in `CN=Doe, Jane`.
-pub(crate) fn attributes(subject: &str) -> impl Iterator<Item = &str> {
+pub fn attributes(subject: &str) -> impl Iterator<Item = &str> {
     let mut rest = Some(subject);
     iter::from_fn(move || {
         let text = rest.take()?;

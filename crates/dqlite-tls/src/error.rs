@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::Path;
 
+use dqlite_proto::internal::io_error;
 use rustls::{AlertDescription, CertificateError, Error as Tls, PeerIncompatible};
 
 /// An unusable certificate file, or a failed handshake.
@@ -24,7 +25,7 @@ impl TlsError {
     }
 
     /// The peer closed the connection without a reason.
-    pub(super) fn closed() -> Self {
+    pub(crate) fn closed() -> Self {
         let text = "peer closed the connection during the TLS handshake; it may speak none";
         Self {
             text: text.to_owned(),
@@ -34,9 +35,9 @@ impl TlsError {
 
     /// The connection failed.
     #[cfg(feature = "tokio")]
-    pub(super) fn network(error: &io::Error) -> Self {
+    pub(crate) fn network(error: &io::Error) -> Self {
         Self {
-            text: crate::error::reason(error),
+            text: io_error::reason(error),
             passing: true,
         }
     }
@@ -46,17 +47,13 @@ impl TlsError {
         self.passing
     }
 
-    pub(super) fn file(path: &Path, error: &io::Error) -> Self {
-        Self::new(format!(
-            "{}: {}",
-            path.display(),
-            crate::error::reason(error)
-        ))
+    pub(crate) fn file(path: &Path, error: &io::Error) -> Self {
+        Self::new(format!("{}: {}", path.display(), io_error::reason(error)))
     }
 
     /// Converts an error of the TLS library. `seen` is the problem that the verifier found in the
     /// peer's certificate.
-    pub(super) fn of(error: &Tls, seen: Option<&String>) -> Self {
+    pub(crate) fn of(error: &Tls, seen: Option<&String>) -> Self {
         let text = match error {
             Tls::InvalidCertificate(reason) => seen.cloned().unwrap_or_else(|| certificate(reason)),
             Tls::AlertReceived(alert) => by_peer(*alert),
@@ -73,7 +70,8 @@ impl TlsError {
     }
 
     /// Extracts a TLS error from an I/O error.
-    pub(crate) fn within(error: &io::Error) -> Option<Self> {
+    #[doc(hidden)]
+    pub fn within(error: &io::Error) -> Option<Self> {
         let inner = error.get_ref()?;
         if let Some(own) = inner.downcast_ref::<Self>() {
             return Some(own.clone());
@@ -84,7 +82,7 @@ impl TlsError {
 }
 
 /// Describes a rejected certificate.
-pub(super) fn certificate(reason: &CertificateError) -> String {
+pub(crate) fn certificate(reason: &CertificateError) -> String {
     match reason {
         CertificateError::UnknownIssuer => "certificate is signed by an unknown CA".to_owned(),
         CertificateError::BadSignature => "certificate carries a wrong signature".to_owned(),
@@ -141,10 +139,3 @@ impl fmt::Display for TlsError {
 }
 
 impl std::error::Error for TlsError {}
-
-impl From<TlsError> for crate::error::Error {
-    /// Unusable files are a configuration error.
-    fn from(error: TlsError) -> Self {
-        Self::config(error.text)
-    }
-}

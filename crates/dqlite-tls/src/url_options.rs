@@ -1,10 +1,10 @@
 //! TLS options in URLs and environment variables.
 
-use super::{Files, Secret, SecretSource, Source, Tls, TlsError};
+use crate::{Files, Secret, SecretSource, Source, Tls, TlsError};
 
 /// The TLS options of a URL.
 #[derive(Debug, Default)]
-pub(crate) struct Options {
+pub struct Options {
     ca: Option<String>,
     cert: Option<String>,
     key: Option<String>,
@@ -13,19 +13,19 @@ pub(crate) struct Options {
 
 /// The options of a URL for a cluster that uses a secret.
 #[derive(Debug, Default)]
-pub(crate) struct SecretOptions {
+pub struct SecretOptions {
     text: Option<String>,
     file: Option<String>,
 }
 
 impl SecretOptions {
     /// Returns true if the URL has none of these options.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.text.is_none() && self.file.is_none()
     }
 
     /// Stores a URL option. Returns false if it is not about a secret.
-    pub(crate) fn take(&mut self, option: &str, value: &str) -> bool {
+    pub fn take(&mut self, option: &str, value: &str) -> bool {
         let place = match option {
             "secret" => &mut self.text,
             "secret_file" => &mut self.file,
@@ -36,7 +36,7 @@ impl SecretOptions {
     }
 
     /// Reads `DQLITE_SECRET` or `DQLITE_SECRET_FILE` if the URL names neither.
-    pub(crate) fn or_environment(self, variable: impl Fn(&str) -> Option<String>) -> Self {
+    pub fn or_environment(self, variable: impl Fn(&str) -> Option<String>) -> Self {
         if !self.is_empty() {
             return self;
         }
@@ -47,7 +47,7 @@ impl SecretOptions {
     }
 
     /// Creates the certificates; `None` without a secret. An empty text means that there is none.
-    pub(crate) fn load(self) -> Result<Option<Tls>, TlsError> {
+    pub fn load(self) -> Result<Option<Tls>, TlsError> {
         let source = match (self.text.as_deref(), self.file.as_deref()) {
             (Some("") | None, Some("") | None) => return Ok(None),
             (Some(text), _) if !text.is_empty() => SecretSource::Given(Secret::parse(text)?),
@@ -59,14 +59,14 @@ impl SecretOptions {
 
 impl Options {
     /// Returns true if the URL has none of these options.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         [&self.ca, &self.cert, &self.key, &self.name]
             .iter()
             .all(|option| option.is_none())
     }
 
     /// Stores a URL option. Returns false if it is not a TLS option.
-    pub(crate) fn take(&mut self, option: &str, value: &str) -> bool {
+    pub fn take(&mut self, option: &str, value: &str) -> bool {
         let place = match option.strip_prefix("tls_").unwrap_or(option) {
             "ca" => &mut self.ca,
             "cert" => &mut self.cert,
@@ -79,7 +79,7 @@ impl Options {
     }
 
     /// Reads missing options from `DQLITE_TLS_CA`, `_CERT`, `_KEY` and `_NAME`.
-    pub(crate) fn or_environment(self, variable: impl Fn(&str) -> Option<String>) -> Self {
+    pub fn or_environment(self, variable: impl Fn(&str) -> Option<String>) -> Self {
         // A certificate and its key must come from the same source.
         let own = self.cert.is_none() && self.key.is_none();
         let own = |name| own.then(|| variable(name)).flatten();
@@ -92,7 +92,7 @@ impl Options {
     }
 
     /// Loads the files. Without a CA the system's CA certificates are trusted.
-    pub(crate) fn load(self) -> Result<Tls, TlsError> {
+    pub fn load(self) -> Result<Tls, TlsError> {
         let files = match self.ca {
             Some(ca) => Files::new(ca),
             None => Files::system()?,

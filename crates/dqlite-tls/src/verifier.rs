@@ -13,25 +13,25 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
-use super::{error, secret};
-use crate::transport::tls::certificate::Facts;
-use crate::transport::tls::peer_certificate::covers;
+use crate::certificate::Facts;
+use crate::peer_certificate::covers;
+use crate::{error, secret};
 
 /// The problem found in the peer's certificate.
-pub(super) type RecordedReason = Arc<OnceLock<String>>;
+pub(crate) type RecordedReason = Arc<OnceLock<String>>;
 
 /// Verifies the peer's certificate and records the reason of a rejection.
 #[derive(Debug)]
-pub(super) struct RecordingVerifier<V> {
-    pub(super) verifier: V,
-    pub(super) ca: TrustSource,
-    pub(super) trusted: Arc<TrustedCertificates>,
-    pub(super) seen: RecordedReason,
+pub(crate) struct RecordingVerifier<V> {
+    pub(crate) verifier: V,
+    pub(crate) ca: TrustSource,
+    pub(crate) trusted: Arc<TrustedCertificates>,
+    pub(crate) seen: RecordedReason,
 }
 
 /// Where the trusted CA certificates come from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum TrustSource {
+pub(crate) enum TrustSource {
     Secret,
     File(Arc<str>),
 }
@@ -41,16 +41,16 @@ pub(super) enum TrustSource {
 /// go-dqlite documents a set-up with one self-signed certificate for all nodes. It is a CA
 /// certificate, which the TLS library does not accept from a peer.
 #[derive(Debug)]
-pub(super) struct TrustedCertificates {
+pub(crate) struct TrustedCertificates {
     /// The content of the CA file.
-    pub(super) trusted: Vec<CertificateDer<'static>>,
-    pub(super) own: Option<CertificateDer<'static>>,
+    pub(crate) trusted: Vec<CertificateDer<'static>>,
+    pub(crate) own: Option<CertificateDer<'static>>,
 }
 
 impl TrustedCertificates {
     /// Returns true if the peer's certificate is itself in the CA file, within its dates, and valid
     /// for `name`. The name does not matter for the own certificate, because all nodes share it.
-    pub(super) fn accept(&self, peer: &CertificateDer<'_>, name: Option<&ServerName<'_>>) -> bool {
+    pub(crate) fn accept(&self, peer: &CertificateDer<'_>, name: Option<&ServerName<'_>>) -> bool {
         self.trusted.iter().any(|trusted| trusted == peer)
             && Facts::read(peer).dates_text(SystemTime::now()).is_none()
             && (self.own.as_ref().is_some_and(|own| own == peer)
@@ -59,7 +59,7 @@ impl TrustedCertificates {
 }
 
 impl<V> RecordingVerifier<V> {
-    pub(super) fn record(&self, der: &[u8], error: &Error, dialled: Option<&ServerName<'_>>) {
+    pub(crate) fn record(&self, der: &[u8], error: &Error, dialled: Option<&ServerName<'_>>) {
         let Error::InvalidCertificate(reason) = error else {
             return;
         };
@@ -73,7 +73,7 @@ impl<V> RecordingVerifier<V> {
 }
 
 /// Describes the problem of a certificate.
-pub(super) fn describe(der: &[u8], reason: &CertificateError, ca: &TrustSource) -> String {
+pub(crate) fn describe(der: &[u8], reason: &CertificateError, ca: &TrustSource) -> String {
     let facts = Facts::read(der);
     match reason {
         CertificateError::Expired

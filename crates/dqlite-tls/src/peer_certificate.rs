@@ -6,18 +6,18 @@ use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 
-use crate::transport::tls::certificate::Facts;
-use crate::transport::tls::credential::Rights;
-use crate::transport::tls::names::Holder;
+use crate::certificate::Facts;
+use crate::credential::Rights;
+use crate::names::Holder;
 
 /// The verified certificate of the peer.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Peer {
-    pub(super) chain: Vec<CertificateDer<'static>>,
+    pub(crate) chain: Vec<CertificateDer<'static>>,
 }
 
 impl Peer {
-    pub(super) const fn new(chain: Vec<CertificateDer<'static>>) -> Self {
+    pub(crate) const fn new(chain: Vec<CertificateDer<'static>>) -> Self {
         Self { chain }
     }
 
@@ -60,7 +60,7 @@ impl fmt::Debug for Peer {
 }
 
 /// Returns true if the certificate contains `name`.
-pub(super) fn covers(der: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
+pub(crate) fn covers(der: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
     ParsedCertificate::try_from(der)
         .and_then(|parsed| verify_server_name(&parsed, name))
         .is_ok()

@@ -17,7 +17,7 @@ use rcgen::{
 };
 use x509_parser::prelude::{GeneralName, parse_x509_certificate};
 
-use super::{Facts, Files, Source, TlsError};
+use crate::{Facts, Files, Source, TlsError};
 
 const PREFIX: &str = "dqlite-credential-1.";
 /// The object identifier of the key usage, in the arc for identifiers that are made from a UUID.
@@ -25,7 +25,7 @@ const USAGE: [u64; 14] = [
     1, 2, 840, 113_556, 1, 8000, 2554, 12978, 41786, 13042, 16856, 45463, 13_776_140, 5_390_872,
 ];
 /// The same in DER.
-pub(super) const USAGE_DER: &[u8] = &[
+pub(crate) const USAGE_DER: &[u8] = &[
     42, 134, 72, 134, 247, 20, 1, 190, 64, 147, 122, 229, 50, 130, 198, 58, 229, 114, 129, 131, 88,
     130, 227, 23, 134, 200, 234, 12, 130, 201, 132, 24,
 ];
@@ -57,7 +57,7 @@ pub struct NewCredential {
 }
 
 /// The parts of a credential. Certificates and key are in DER.
-pub(super) struct Credential {
+pub(crate) struct Credential {
     authority: Vec<u8>,
     certificate: Vec<u8>,
     key: Vec<u8>,
@@ -73,7 +73,7 @@ impl Rights {
 
     /// Returns `None` for an ordinary certificate. A credential with a right that this version
     /// does not know has no rights.
-    pub(super) fn of(der: &[u8]) -> Option<Self> {
+    pub(crate) fn of(der: &[u8]) -> Option<Self> {
         let (_, certificate) = parse_x509_certificate(der).ok()?;
         let usages = certificate.extended_key_usage().ok()??;
         let mut usages = usages.value.other.iter();
@@ -152,7 +152,7 @@ impl NewCredential {
 
 impl Credential {
     /// Returns `None` if the text is a secret.
-    pub(super) fn parse(text: &str) -> Result<Option<Self>, TlsError> {
+    pub(crate) fn parse(text: &str) -> Result<Option<Self>, TlsError> {
         let Some(parts) = text.strip_prefix(PREFIX) else {
             return Ok(None);
         };
@@ -173,22 +173,22 @@ impl Credential {
         })
     }
 
-    pub(super) fn described(self) -> (Facts, Rights) {
+    pub(crate) fn described(self) -> (Facts, Rights) {
         (Facts::read(&self.certificate), self.rights)
     }
 
     /// The certificate, the key and the rights. Nothing is checked yet.
     #[cfg(feature = "tokio")]
-    pub(super) fn into_parts(self) -> (Vec<u8>, Vec<u8>, Rights) {
+    pub(crate) fn into_parts(self) -> (Vec<u8>, Vec<u8>, Rights) {
         (self.certificate, self.key, self.rights)
     }
 
     /// The certificate of the issuer, in PEM.
-    pub(super) fn authority(&self) -> String {
+    pub(crate) fn authority(&self) -> String {
         pem("CERTIFICATE", &self.authority)
     }
 
-    pub(super) fn files(self, trusted: Source) -> Result<Files, TlsError> {
+    pub(crate) fn files(self, trusted: Source) -> Result<Files, TlsError> {
         let facts = Facts::read(&self.certificate);
         if let Some(dates) = facts.dates_text(SystemTime::now()) {
             let name = facts.common_name().unwrap_or_default();
@@ -232,7 +232,7 @@ fn pem(label: &str, der: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transport::tls::{Identity, Secret};
+    use crate::{Identity, Secret};
 
     fn issue(secret: &Secret, rights: &Rights) -> String {
         let new = NewCredential {

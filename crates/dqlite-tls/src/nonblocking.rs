@@ -6,9 +6,9 @@ use bytes::BytesMut;
 use rustls::ClientConnection;
 use socket2::Socket;
 
-use super::{Identity, TlsError};
 use crate::platform::SEND_FLAGS;
-use crate::transport::tls::verifier::RecordedReason;
+use crate::verifier::RecordedReason;
+use crate::{Identity, TlsError};
 
 /// The maximum number of first bytes in an error message.
 const MAX_SHOWN: usize = 8;
@@ -16,7 +16,7 @@ const MAX_SHOWN: usize = 8;
 const CONTENT_TYPES: std::ops::RangeInclusive<u8> = 20..=24;
 
 /// The TLS state of a connection. No data is sent before the server is verified.
-pub(crate) struct Channel {
+pub struct Channel {
     tls: ClientConnection,
     seen: RecordedReason,
     /// The first received bytes, for the message that the peer does not speak TLS.
@@ -30,7 +30,7 @@ pub(crate) struct Channel {
 
 impl Channel {
     /// Starts a handshake with the server at `host`.
-    pub(crate) fn client(identity: &Identity, host: &str) -> Result<Self, TlsError> {
+    pub fn client(identity: &Identity, host: &str) -> Result<Self, TlsError> {
         let (config, seen) = identity.client()?;
         let tls = ClientConnection::new(config, identity.name(host)?)
             .map_err(|error| TlsError::of(&error, None))?;
@@ -44,13 +44,13 @@ impl Channel {
     }
 
     /// Returns true if the server is verified.
-    pub(crate) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         !self.tls.is_handshaking()
     }
 
     /// Accepts data and sends as much as possible. An error means that the data was not sent
     /// completely.
-    pub(crate) fn send(&mut self, socket: &Socket, bytes: &[u8]) -> io::Result<usize> {
+    pub fn send(&mut self, socket: &Socket, bytes: &[u8]) -> io::Result<usize> {
         if !self.flush(socket)? {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -60,7 +60,7 @@ impl Channel {
     }
 
     /// Sends pending data. Returns false if some is left.
-    pub(crate) fn flush(&mut self, socket: &Socket) -> io::Result<bool> {
+    pub fn flush(&mut self, socket: &Socket) -> io::Result<bool> {
         while self.tls.wants_write() {
             match self.tls.write_tls(&mut Silent(socket)) {
                 Ok(_) => {}
@@ -74,7 +74,7 @@ impl Channel {
 
     /// Reads until data is available and appends it to `input`. Returns its length, 0 at the end.
     /// No readable data is left in the TLS buffers.
-    pub(crate) fn fill(
+    pub fn fill(
         &mut self,
         socket: &Socket,
         scratch: &mut [u8],
@@ -107,7 +107,7 @@ impl Channel {
     }
 
     /// Sends a close message if that is possible without waiting.
-    pub(crate) fn close(&mut self, socket: &Socket) {
+    pub fn close(&mut self, socket: &Socket) {
         if self.process == std::process::id() && self.is_open() {
             self.tls.send_close_notify();
             // Errors do not matter here.
@@ -174,7 +174,7 @@ impl Channel {
 }
 
 /// The error for a peer that does not speak TLS.
-pub(super) fn speaks_no_tls(first: &[u8]) -> TlsError {
+pub(crate) fn speaks_no_tls(first: &[u8]) -> TlsError {
     let shown: Vec<String> = first.iter().map(|byte| format!("{byte:02x}")).collect();
     TlsError::new(format!(
         "peer speaks no TLS (first bytes {})",

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
-use super::certificate::{Facts, Span};
-use crate::support::name_patterns::without_label;
+use dqlite_proto::internal::name_patterns::without_label;
+
+use crate::certificate::{Facts, Span};
 
 /// How long before its expiry a certificate causes a warning.
 const AHEAD: Duration = Duration::from_hours(14 * 24);
@@ -32,7 +33,7 @@ impl Facts {
 }
 
 /// The warning about this process's own certificate, at most once a day.
-pub(super) fn due_warning(own: &Facts) -> Option<String> {
+pub(crate) fn due_warning(own: &Facts) -> Option<String> {
     let warning = own.expiry_warning(SystemTime::now())?;
 
     // A forked process may have inherited the lock from a thread that it does not have.

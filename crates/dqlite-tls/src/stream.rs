@@ -12,9 +12,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use super::identity::ClientCertificate;
-use super::{Identity, Peer, Revocations, TlsError};
-use crate::transport::tls::nonblocking::speaks_no_tls;
+use crate::identity::ClientCertificate;
+use crate::nonblocking::speaks_no_tls;
+use crate::{Identity, Peer, Revocations, TlsError};
 
 /// The read buffer size. The TLS library alone reads 4 KiB at a time.
 const READ_BYTES: usize = 64 << 10;
@@ -145,7 +145,8 @@ impl<S> Stream<S> {
     }
 
     /// The underlying socket, to be replaced by a duplicate.
-    pub(crate) fn socket_mut(&mut self) -> &mut S
+    #[doc(hidden)]
+    pub fn socket_mut(&mut self) -> &mut S
     where
         S: AsyncRead,
     {
@@ -153,7 +154,8 @@ impl<S> Stream<S> {
     }
 
     /// Returns true if data is buffered that was not read yet.
-    pub(crate) fn holds_bytes(&self) -> bool
+    #[doc(hidden)]
+    pub fn holds_bytes(&self) -> bool
     where
         S: AsyncRead,
     {

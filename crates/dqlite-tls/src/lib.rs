@@ -18,6 +18,8 @@
 //! A client's handshake ends before the server has checked its certificate. A rejection therefore
 //! arrives in reply to the first request. It is still reported as a TLS error.
 
+#![forbid(unsafe_code)]
+
 mod certificate;
 #[cfg(feature = "tokio")]
 mod client_verifier;
@@ -29,6 +31,7 @@ mod identity;
 mod names;
 mod nonblocking;
 mod peer_certificate;
+mod platform;
 mod secret;
 #[cfg(feature = "tokio")]
 pub mod stream;
@@ -49,12 +52,18 @@ pub use files::{Files, MinVersion, Source};
 pub use identity::Identity;
 #[doc(hidden)]
 pub use names::Holder;
-pub(crate) use nonblocking::Channel;
 pub use peer_certificate::Peer;
 pub use secret::{Secret, SecretSource};
-pub(crate) use url_options::{Options, SecretOptions};
 
 use files::Stamp;
+use url_options::Options;
+
+/// Internals that the client uses. They can change in any version.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::nonblocking::Channel;
+    pub use crate::url_options::{Options, SecretOptions};
+}
 
 /// The interval in which a client checks its files for changes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -105,9 +114,8 @@ impl Tls {
     /// For a client, from `DQLITE_TLS_CA`, `_CERT`, `_KEY` and `_NAME`. Without a CA the system's
     /// CA certificates are trusted.
     pub fn from_environment() -> Result<Self, TlsError> {
-        Options::default()
-            .or_environment(crate::environment::variable)
-            .load()
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        Options::default().or_environment(variable).load()
     }
 
     /// For a node at `host`. Reads the files now, and again only in [`reload`](Self::reload).
@@ -152,7 +160,8 @@ impl Tls {
     }
 
     /// Takes the warning that the next connection would log. A node has warnings of its own.
-    pub(crate) fn expiry_warning(&self) -> Option<String> {
+    #[doc(hidden)]
+    pub fn expiry_warning(&self) -> Option<String> {
         if self.0.node.is_some() {
             return None;
         }

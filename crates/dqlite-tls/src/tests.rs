@@ -6,7 +6,7 @@ use std::time::Duration;
 use dqlite_testkit::certificates::Authority;
 use tempfile::TempDir;
 
-use super::*;
+use crate::*;
 
 const HOST: &str = "127.0.0.1";
 

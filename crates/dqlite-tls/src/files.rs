@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use super::TlsError;
+use crate::TlsError;
 use crate::platform;
 
 /// The files in which Linux distributions and macOS store public CA certificates.
@@ -38,7 +38,7 @@ pub enum MinVersion {
 /// Certificates, keys and names for TLS.
 ///
 /// ```
-/// use dqlite_client::tls::{Files, MinVersion};
+/// use dqlite_tls::{Files, MinVersion};
 ///
 /// let files = Files::new("/etc/dqlite/ca.pem")
 ///     .with_identity("/etc/dqlite/app.pem", "/etc/dqlite/app.key");
@@ -60,7 +60,7 @@ pub struct Files {
 
 /// Inode, size and modification time of each file, to detect changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Stamp(Vec<Option<(u64, u64, Option<SystemTime>)>>);
+pub(crate) struct Stamp(Vec<Option<(u64, u64, Option<SystemTime>)>>);
 
 impl Files {
     /// Trusts the certificates in `ca`, without an own certificate.
@@ -107,7 +107,7 @@ impl Files {
         self
     }
 
-    pub(super) fn stamp(&self) -> Stamp {
+    pub(crate) fn stamp(&self) -> Stamp {
         let sources = [Some(&self.ca), self.cert.as_ref(), self.key.as_ref()];
         let stamp = |source: &Source| match source {
             Source::Path(path) => fs::metadata(path)
@@ -121,7 +121,7 @@ impl Files {
 
 impl Source {
     /// Reads the data.
-    pub(super) fn read(&self) -> Result<Vec<u8>, TlsError> {
+    pub(crate) fn read(&self) -> Result<Vec<u8>, TlsError> {
         match self {
             Self::Path(path) => fs::read(path).map_err(|error| TlsError::file(path, &error)),
             Self::Pem(text) => Ok(text.clone()),

@@ -17,15 +17,15 @@ use rustls::{
     ClientConfig, Error as Tls, InconsistentKeys, RootCertStore, SupportedProtocolVersion, version,
 };
 
+use crate::certificate::Facts;
 #[cfg(feature = "tokio")]
-use super::client_verifier::{ClientVerifier, NodePort, Revocations};
-use super::credential::Rights;
-use super::{Files, MinVersion, Source, TlsError, secret};
-use crate::transport::tls::certificate::Facts;
-use crate::transport::tls::peer_certificate::covers;
-use crate::transport::tls::verifier::{
+use crate::client_verifier::{ClientVerifier, NodePort, Revocations};
+use crate::credential::Rights;
+use crate::peer_certificate::covers;
+use crate::verifier::{
     RecordedReason, RecordingVerifier, TrustSource, TrustedCertificates, describe,
 };
+use crate::{Files, MinVersion, Source, TlsError, secret};
 
 type Versions<const N: usize> = [&'static SupportedProtocolVersion; N];
 static MODERN: Versions<1> = [&version::TLS13];
@@ -50,7 +50,7 @@ pub struct Identity {
 /// Whether a server accepts clients that show no certificate. One that is shown is always checked.
 #[cfg(feature = "tokio")]
 #[derive(Debug)]
-pub(super) enum ClientCertificate {
+pub(crate) enum ClientCertificate {
     Required,
     Optional,
     /// The port of a node requires a certificate or a limited credential that is not revoked.
@@ -175,19 +175,19 @@ impl Identity {
 
     /// Returns true if the certificates were made from a secret.
     #[cfg(feature = "tokio")]
-    pub(super) fn has_secret(&self) -> bool {
+    pub(crate) fn has_secret(&self) -> bool {
         self.ca == TrustSource::Secret
     }
 
     /// The expected certificate name of a server with this host.
-    pub(super) fn name(&self, host: &str) -> Result<ServerName<'static>, TlsError> {
+    pub(crate) fn name(&self, host: &str) -> Result<ServerName<'static>, TlsError> {
         let name = self.server_name.as_deref().unwrap_or(host);
         ServerName::try_from(name.to_owned())
             .map_err(|_| TlsError::new(format!("{name:?} cannot be the name in a certificate")))
     }
 
     /// The configuration for connecting, and the place where the verifier stores its reason.
-    pub(super) fn client(&self) -> Result<(Arc<ClientConfig>, RecordedReason), TlsError> {
+    pub(crate) fn client(&self) -> Result<(Arc<ClientConfig>, RecordedReason), TlsError> {
         let seen = RecordedReason::default();
         let witness = RecordingVerifier {
             verifier: Arc::clone(&self.server_verifier),
@@ -211,7 +211,7 @@ impl Identity {
 
     /// The configuration for accepting, and the place where the verifier stores its reason.
     #[cfg(feature = "tokio")]
-    pub(super) fn server(
+    pub(crate) fn server(
         &self,
         certificate: ClientCertificate,
     ) -> Result<(Arc<rustls::ServerConfig>, RecordedReason), TlsError> {
@@ -314,7 +314,7 @@ impl Own {
 }
 
 /// An explicit provider. The process default panics if two providers are linked.
-pub(super) fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     Arc::clone(PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())))
 }

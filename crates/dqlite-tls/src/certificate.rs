@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use x509_parser::prelude::{GeneralName, X509Name, parse_x509_certificate};
 
-use crate::support::name_patterns::{ATTRIBUTES, attributes};
+use dqlite_proto::internal::name_patterns::{ATTRIBUTES, attributes};
 
 const MAX_SHOWN_NAMES: usize = 8;
 

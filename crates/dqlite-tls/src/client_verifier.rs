@@ -11,9 +11,9 @@ use rustls::{
     SignatureScheme,
 };
 
-use super::credential::{Rights, USAGE_DER};
-use super::verifier::RecordingVerifier;
-use super::{Facts, Holder};
+use crate::credential::{Rights, USAGE_DER};
+use crate::verifier::RecordingVerifier;
+use crate::{Facts, Holder};
 
 /// The certificates that a node refuses although they are valid.
 #[doc(hidden)]
@@ -22,17 +22,17 @@ pub trait Revocations: fmt::Debug + Send + Sync {
 }
 
 #[derive(Debug)]
-pub(super) struct ClientVerifier {
-    pub(super) ordinary: Arc<dyn ClientCertVerifier>,
-    pub(super) port: Option<NodePort>,
+pub(crate) struct ClientVerifier {
+    pub(crate) ordinary: Arc<dyn ClientCertVerifier>,
+    pub(crate) port: Option<NodePort>,
 }
 
 /// Only the port of a node accepts limited credentials, because only it enforces their rights.
 #[derive(Debug)]
-pub(super) struct NodePort {
-    pub(super) roots: Arc<RootCertStore>,
-    pub(super) algorithms: rustls::crypto::WebPkiSupportedAlgorithms,
-    pub(super) revoked: Arc<dyn Revocations>,
+pub(crate) struct NodePort {
+    pub(crate) roots: Arc<RootCertStore>,
+    pub(crate) algorithms: rustls::crypto::WebPkiSupportedAlgorithms,
+    pub(crate) revoked: Arc<dyn Revocations>,
 }
 
 impl NodePort {

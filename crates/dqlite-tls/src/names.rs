@@ -1,7 +1,8 @@
 //! The names by which operators refer to certificates. PURE.
 
-use super::certificate::Facts;
-use crate::support::name_patterns::{name_matches, without_label};
+use dqlite_proto::internal::name_patterns::{name_matches, without_label};
+
+use crate::certificate::Facts;
 
 /// `dqlite secret issue` appends a dash and so many hexadecimal digits to the given name.
 const SUFFIX_DIGITS: usize = 8;
@@ -62,7 +63,7 @@ impl Facts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::support::name_patterns::canonical_name;
+    use dqlite_proto::internal::name_patterns::canonical_name;
 
     fn certificate(subject: &str, names: &[&str]) -> Holder {
         let facts = Facts {

@@ -20,8 +20,8 @@ use ring::hkdf::{self, HKDF_SHA256};
 use ring::rand::{SecureRandom as _, SystemRandom};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
-use super::credential::{Credential, NewCredential, Rights};
-use super::{Facts, Files, Source, TlsError};
+use crate::credential::{Credential, NewCredential, Rights};
+use crate::{Facts, Files, Source, TlsError};
 
 /// The name in the certificates of all processes. Who knows the secret may be any node, so names
 /// distinguish nothing.
@@ -135,7 +135,7 @@ impl Secret {
     }
 
     /// Creates the authorities and a new certificate for this process.
-    pub(super) fn files(&self) -> Result<Files, TlsError> {
+    pub(crate) fn files(&self) -> Result<Files, TlsError> {
         let trusted = Source::Pem(self.authorities()?.into_bytes());
         if let Some(credential) = Credential::parse(&self.0[0])? {
             return credential.files(trusted);
@@ -182,7 +182,7 @@ impl fmt::Debug for Secret {
 }
 
 /// Returns true if this is the name of an authority that was derived from a secret.
-pub(super) fn is_derived(authority: &str) -> bool {
+pub(crate) fn is_derived(authority: &str) -> bool {
     authority.strip_prefix("CN=") == Some(AUTHORITY_NAME)
 }
 
@@ -269,7 +269,7 @@ fn named(common_name: &str) -> DistinguishedName {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transport::tls::Identity;
+    use crate::Identity;
 
     const SECRET: &str = "7f3c1be09a5d4e2288c46f0b1d9e3a57";
 
