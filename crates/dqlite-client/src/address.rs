@@ -156,12 +156,14 @@ impl Address {
             let why = "has a user or options; write HOST:PORT";
             return Err(Error::config(format!("address {shown:?}: {why}")));
         }
+
         let wrong = |why: String| Error::config(format!("address {text:?}: {why}"));
         let (host, port) = split(text, default_port).map_err(wrong)?;
         let host = check_host(host).map_err(wrong)?;
         let endpoint = Endpoint::Tcp { host, port };
         let given = text.to_owned();
         let address = Self { given, endpoint };
+
         if has_port(text) {
             return Ok(address);
         }
@@ -202,6 +204,7 @@ fn split(text: &str, default_port: Option<u16>) -> Result<(&str, u16), String> {
     if text.starts_with('@') {
         return Err("abstract sockets cannot be dialled from another process".to_owned());
     }
+
     let bare = text
         .strip_prefix('[')
         .and_then(|rest| rest.strip_suffix(']'));
@@ -209,6 +212,7 @@ fn split(text: &str, default_port: Option<u16>) -> Result<(&str, u16), String> {
         let port = default_port.ok_or_else(|| "names no port; write HOST:PORT".to_owned())?;
         return Ok((bare.map_or(text, |_| text), port));
     }
+
     let (host, port) = text.rsplit_once(':').unwrap_or((text, ""));
     if host.contains(':') && !host.starts_with('[') {
         return Err(if text.parse::<Ipv6Addr>().is_ok() {
@@ -217,6 +221,7 @@ fn split(text: &str, default_port: Option<u16>) -> Result<(&str, u16), String> {
             "has more than one colon; write HOST:PORT".to_owned()
         });
     }
+
     if port.is_empty() || !port.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(format!("the port {port:?} is not a number"));
     }
@@ -243,6 +248,7 @@ fn check_host(host: &str) -> Result<String, String> {
         }
         return Ok(ip.to_string());
     }
+
     if host.is_empty() {
         return Err("names no host".to_owned());
     }
@@ -252,6 +258,7 @@ fn check_host(host: &str) -> Result<String, String> {
     if host.len() > MAX_HOST_BYTES {
         return Err(format!("the host has more than {MAX_HOST_BYTES} bytes"));
     }
+
     let odd = |c: &char| !(c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_'));
     if let Some(odd) = host.chars().find(odd) {
         return Err(format!("{odd:?} cannot be part of a host name"));
@@ -262,6 +269,7 @@ fn check_host(host: &str) -> Result<String, String> {
     if numeric && host.parse::<Ipv4Addr>().is_err() {
         return Err(format!("{host} is not an IPv4 address"));
     }
+
     Ok(host.to_ascii_lowercase())
 }
 

@@ -103,6 +103,7 @@ impl Handler {
             if std::mem::replace(&mut seen, request) != request {
                 states.clear();
             }
+
             let mut state = states.remove(&call.state).unwrap_or_else(&mut new);
             let arguments = Arguments(call.arguments());
             let result = match call.method {
@@ -110,6 +111,7 @@ impl Handler {
                 Method::Inverse => inverse(&mut state, arguments).map(|()| Params::new()),
                 Method::Call | Method::Value | Method::Final => encode(&state.value()?),
             };
+
             if call.method != Method::Final {
                 states.insert(call.state, state);
             }

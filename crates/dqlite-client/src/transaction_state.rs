@@ -113,6 +113,7 @@ impl TransactionState {
                 Self::MustRollBack
             };
         };
+
         let call = RequestContext {
             effect: Effect::Write,
             in_transaction: true,

@@ -39,6 +39,7 @@ impl Admin {
     ) -> Result<u64> {
         let mut dump = complete(self.start_dump(database))?;
         let (mut writer, mut total) = (None, 0);
+
         loop {
             let written = match complete(self.next_piece(&mut dump))? {
                 Piece::File { name, size } => {

@@ -96,6 +96,7 @@ impl Dump {
                     if ResponseKind(header.kind) != ResponseKind::FILES {
                         return self.other(session);
                     }
+
                     session.input().advance(word_size());
                     self.left = header.body_bytes();
                     self.state = DumpState::Count;
@@ -121,6 +122,7 @@ impl Dump {
                     if bytes == 0 {
                         return Ok(None);
                     }
+
                     let piece = input.split_to(bytes).freeze();
                     self.consume(bytes as u64)?;
                     let size = size.saturating_sub(bytes as u64);
@@ -157,10 +159,14 @@ impl Dump {
             }
             return Ok(None);
         };
+
         let size = encoding::text_size(end);
+        // The name stays in the input until the size after it has arrived too, because no
+        // state records a name without its size.
         if input.len() < size + word_size() {
             return Ok(None);
         }
+
         let name = input.split_to(size);
         let name = String::from_utf8_lossy(name.get(..end).unwrap_or_default()).into_owned();
         self.consume(size as u64)?;
@@ -168,6 +174,7 @@ impl Dump {
         if size > self.left {
             return Err(self.malformed("a file larger than the reply"));
         }
+
         let later = files.saturating_sub(1);
         self.state = DumpState::Content { size, later };
         Ok(Some(Piece::File { name, size }))

@@ -30,6 +30,7 @@ impl Admin {
     ) -> Result<u64> {
         let mut dump = self.start_dump(database).await?;
         let (mut writer, mut total) = (None, 0);
+
         loop {
             let written = match self.next_piece(&mut dump).await? {
                 Piece::File { name, size } => {

@@ -24,6 +24,7 @@ pub fn put_row<'v, E>(
 ) -> Result<(), E> {
     let tags = out.len();
     out.resize(tags + padded(values.len().div_ceil(2)), 0);
+
     for (index, value) in values.enumerate() {
         let value = value?;
         let mut tag = value.tag();
@@ -89,6 +90,7 @@ pub(super) fn decode(data: &Bytes, set: &mut ChangeSet) -> Option<()> {
             }
             continue;
         }
+
         let (table, mut rows) = (
             Arc::from(table),
             rows_of(&data.slice_ref(body))?.into_iter(),

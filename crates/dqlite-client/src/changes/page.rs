@@ -55,6 +55,7 @@ fn set(rows: &[LogRow]) -> Result<ChangeSet> {
         changes: Vec::new(),
         altered: Vec::new(),
     };
+
     let data = rows
         .iter()
         .map(|row| &row.3[..])

@@ -26,6 +26,7 @@ impl Config {
         let (mut save, mut consistency) = (false, Consistency::default());
         #[cfg(feature = "tls")]
         let (mut tls, mut secret) = (Options::default(), SecretOptions::default());
+
         let mut config = match scheme {
             "dqlite" | "dqlites" => hosts_and_database(rest, target)?,
             "" => {
@@ -39,6 +40,7 @@ impl Config {
             "file" => Self::new([]),
             other => return Err(wrong(format!("unknown scheme {other:?}"))),
         };
+
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
             let value = decode(value).map_err(wrong)?;
@@ -67,6 +69,7 @@ impl Config {
                 _ => return Err(wrong(format!("unknown option {key:?}"))),
             }
         }
+
         #[cfg(not(feature = "tls"))]
         if scheme == "dqlites" {
             return Err(wrong("TLS, built without the feature tls,".to_owned()));
@@ -85,6 +88,7 @@ impl Config {
                 config = config.with_tls(loaded.map_err(|error| wrong(error.to_string()))?);
             }
         }
+
         if scheme == "file" {
             config.store = file(&absolute(rest).map_err(wrong)?, save)?;
         }
@@ -212,6 +216,7 @@ fn decode(text: &str) -> Result<String, String> {
             bytes.push(*byte);
             continue;
         }
+
         let digit = |byte: &u8| {
             char::from(*byte)
                 .to_digit(16)

@@ -23,6 +23,7 @@ impl Config {
         let url = variable("DQLITE_URL");
         let target = url.clone().or_else(|| variable("DQLITE_HOSTS"));
         let mut config = Self::parse(target.as_deref().unwrap_or("localhost:9001"))?;
+
         let options = url.iter().flat_map(|url| url.split(['?', '&']).skip(1));
         let named = |option: &str| options.clone().any(|pair| pair.starts_with(option));
         if let Some(database) = variable("DQLITE_DATABASE")
@@ -30,6 +31,7 @@ impl Config {
         {
             config.database = database;
         }
+
         let time = |name: &str, option: &str| match variable(name) {
             Some(text) if !named(option) => duration(&text)
                 .map(Some)
@@ -43,6 +45,7 @@ impl Config {
         if let Some(timeout) = time("DQLITE_CONNECT_TIMEOUT", "connect_timeout=")? {
             config.connect_timeout = timeout;
         }
+
         if let Some(text) = variable("DQLITE_CONSISTENCY")
             && !named("consistency=")
         {
@@ -50,6 +53,7 @@ impl Config {
             let level = level.map_err(|why| Error::config(format!("{why} in DQLITE_CONSISTENCY")));
             config = config.with_consistency(level?);
         }
+
         #[cfg(feature = "tls")]
         if matches!(config.security, Security::Plain) && variable("DQLITE_TLS_CA").is_some() {
             let loaded = Options::default().or_environment(variable).load();
@@ -57,6 +61,7 @@ impl Config {
                 Error::config(format!("{error} in DQLITE_TLS_CA, _CERT, _KEY and _NAME"))
             })?);
         }
+
         config.check()
     }
 

@@ -250,12 +250,14 @@ impl Observation {
                 };
             }
         }
+
         let ttl = Duration::from_millis(seen.ttl_ms.unsigned_abs()).clamp(MIN_TTL, MAX_TTL);
         let interval = renewal_interval(ttl);
         if let Some(before) = self.read_at.replace(now) {
             // A longer gap means that the server may have been frozen, and the holder with it.
             self.unchanged += now.saturating_duration_since(before).min(interval * 2);
         }
+
         let goal = if self.has_passed_lock {
             ttl
         } else {

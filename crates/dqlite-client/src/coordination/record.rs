@@ -60,6 +60,7 @@ impl FromRow for JobRecord {
             "dead" => JobState::Dead,
             other => return Err(Error::unfit("state", &other)),
         };
+
         Ok(Self {
             id: row.get("id")?,
             state,

@@ -135,9 +135,11 @@ mod yaml {
             let folder = folder.unwrap_or_else(|| Path::new("."));
             let name = self.path.file_name().unwrap_or_default().to_string_lossy();
             let new = folder.join(format!(".{name}.{}.new", std::process::id()));
+
             let mut options = platform::private_file();
             options.write(true).create(true).truncate(true);
             let mut file = options.open(&new)?;
+
             let written = file
                 .write_all(text.as_bytes())
                 .and_then(|()| file.sync_all())
@@ -212,6 +214,7 @@ mod yaml {
         if entries.len() > MAX_MEMBERS {
             return Err(format!("holds more than {MAX_MEMBERS} members"));
         }
+
         let known = entries.iter().any(|entry| entry.id != 0);
         let mut members: Vec<NodeInfo> = Vec::with_capacity(entries.len());
         for (at, Entry { id, address, role }) in entries.into_iter().enumerate() {

@@ -74,6 +74,7 @@ impl Session {
                 rest: (!stream.has_ended()).then(|| Box::new(stream)),
             });
         }
+
         let result = Box::pin(core.run(plan)).await?;
         Ok(Answer {
             rows_affected: result.done.rows_affected,

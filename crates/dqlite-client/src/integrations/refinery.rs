@@ -76,6 +76,7 @@ impl AsyncMigrate for Connection {
     ) -> Result<Report, refinery_core::Error> {
         let _running = RunningMigration::on(self);
         let deadline = clock::after(LOCK_TIMEOUT);
+
         loop {
             let before = history_length(self, table).await;
             let mut attempt = Attempt(self);
@@ -91,6 +92,7 @@ impl AsyncMigrate for Connection {
                 Err(error) if clock::now() < deadline => error,
                 result => return result,
             };
+
             let Kind::Connection(_, cause) = error.kind() else {
                 return Err(error);
             };
@@ -101,6 +103,7 @@ impl AsyncMigrate for Connection {
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
+
             // A migration also fails if another program has just applied it.
             let own = error.report().map_or(0, |it| it.applied_migrations().len());
             if history_length(self, table).await <= before + own {

@@ -134,6 +134,7 @@ impl Handshake {
             // Callers that wait for this search need not wait for the OPEN.
             self.config.leader_cache.found(&self.address);
         }
+
         if self.is_local {
             // All servers that read locally are of this class.
             session.assume(ServerClass::D);
@@ -145,9 +146,11 @@ impl Handshake {
             let id = dqlite_proto::SIZED_TEXT_CLIENT;
             self.welcome = Some(session.queue(&Request::Client { id })?);
         }
+
         if self.goal.learn_members {
             self.members = Some(session.queue(&Request::cluster())?);
         }
+
         if let Some(name) = &self.goal.database {
             let vfs = self
                 .config
@@ -167,6 +170,7 @@ impl Handshake {
         if self.goal.read_only {
             self.prepare = Some(session.queue(&READ_ONLY)?);
         }
+
         Ok(self.ready(session))
     }
 

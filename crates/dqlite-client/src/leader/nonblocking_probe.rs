@@ -86,6 +86,7 @@ impl ProbeAttempt {
         if now >= self.until {
             return Err(self.timed_out());
         }
+
         let (config, address) = (&self.config, &self.address);
         let is_readable = ready.readable && matches!(self.state, State::Handshaking(_));
         self.state = match self.state {
@@ -106,6 +107,7 @@ impl ProbeAttempt {
             }
             unchanged => unchanged,
         };
+
         let State::Handshaking(mut open) = self.state else {
             return Ok(Continue(self));
         };
@@ -115,6 +117,7 @@ impl ProbeAttempt {
             self.state = State::Handshaking(open);
             return Ok(Continue(self));
         }
+
         if self.goal.database.is_some() {
             open.link.report_silence_to(Arc::new(self.config));
         }

@@ -87,6 +87,7 @@ pub(super) async fn search<P: Probes>(
                 }
             }
         }
+
         let ended = match step {
             Step::GiveUp => {
                 config.forget_silent_leader(&search, first.as_ref());
@@ -99,6 +100,7 @@ pub(super) async fn search<P: Probes>(
                 probes.start(config, probe, goal)
             }
         };
+
         for (probe, result) in ended {
             match result {
                 Ok(link) => {

@@ -110,10 +110,12 @@ async fn open(config: &Config, address: &Address) -> ProbeResult<Box<dyn Stream>
         let socket = config.security.socket(address, socket).await?;
         return Ok(Box::new(Dialled::new(socket)));
     }
+
     let targets = match socket::targets(address)? {
         Some(targets) => targets,
         None => resolve(address).await?,
     };
+
     let mut error = ProbeError::unresolved(address, None);
     for target in targets {
         let limit = (clock::now() + socket::CONNECT_TIMEOUT).into();

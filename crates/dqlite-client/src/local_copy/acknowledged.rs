@@ -62,11 +62,13 @@ impl Acknowledged {
                 .then_some(())
                 .ok_or_else(|| lags(node, "upstream servers report no positions"));
         };
+
         ask(
             &mut link,
             &Request::open_locally(&config.database),
             &mut *interrupt,
         )?;
+
         let session = link.session_mut();
         session.share_positions(Arc::default());
         session.positions().include_earlier_writes(log_end);

@@ -45,6 +45,7 @@ fn committed(log: &mut File) -> io::Result<Option<(u64, usize)>> {
     if !page_bytes.is_power_of_two() || !(512..=65536).contains(&page_bytes) {
         return Ok(None);
     }
+
     let mut sum = Checksum {
         is_big_endian: read_u32(&header, 0) & 1 == 1,
         words: [0, 0],
@@ -53,19 +54,23 @@ fn committed(log: &mut File) -> io::Result<Option<(u64, usize)>> {
     if sum.words != [read_u32(&header, 24), read_u32(&header, 28)] {
         return Ok(None);
     }
+
     let mut reader = after_header(log)?;
     let mut frame = vec![0; FRAME_BYTES + page_bytes];
     let (mut frames, mut last_node) = (0, None);
     while read(&mut reader, &mut frame)? == frame.len() {
         sum.add(&frame[..8]);
         sum.add(&frame[FRAME_BYTES..]);
+        // Bytes 8 to 16 are the salts. Frames from before the last restart of the WAL have others.
         let is_whole = sum.words == [read_u32(&frame, 16), read_u32(&frame, 20)]
             && frame[8..16] == header[16..24]
             && read_u32(&frame, 0) > 0;
         if !is_whole {
             break;
         }
+
         frames += 1;
+        // Only the last frame of a transaction has the size of the database.
         if read_u32(&frame, 4) > 0 {
             last_node = Some((frames, page_bytes));
         }

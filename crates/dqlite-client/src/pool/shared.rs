@@ -89,6 +89,7 @@ impl<C: PooledConnection> PoolCore<C> {
             .state()
             .ask(waker, clock::now(), |slot| self.validity_of(slot));
         drop(actions.run());
+
         match ask {
             AcquireStep::Granted(grant) => Ok(AcquireResult::Granted(self.turn(grant))),
             AcquireStep::Wait(waiter_id) => Ok(AcquireResult::Wait(Waiter {

@@ -80,6 +80,7 @@ fn by_position(
             wanted.count()
         )));
     }
+
     for index in wanted.indexes() {
         let Some(value) = values.get(index) else {
             continue;
@@ -136,6 +137,7 @@ impl Params for &[(&str, &dyn ToParam)] {
         if wanted.has_positional || wanted.names.len() as u64 != u64::from(wanted.count) {
             return Err(Error::usage("the statement has parameters without a name"));
         }
+
         let is = |name: &[u8], key: &str| {
             let bare = name.get(1..).unwrap_or_default();
             name == key.as_bytes() || bare == key.as_bytes()
@@ -147,6 +149,7 @@ impl Params for &[(&str, &dyn ToParam)] {
                 )));
             }
         }
+
         for (name, _) in &wanted.names {
             let shown = String::from_utf8_lossy(name);
             let Some((_, value)) = self.iter().find(|(key, _)| is(name, key)) else {

@@ -88,6 +88,7 @@ impl Breaker {
                 self.suspects.remove(&oldest);
             }
         }
+
         let first = Suspect {
             deaths: 1,
             last: now,

@@ -115,16 +115,19 @@ impl Batch {
                 what: "a result of a batch that is malformed",
                 at: 0,
             })?;
+
             let mut rows = Pages::default();
             if let Some(frame) = reply.frame()? {
                 rows.read(&frame)?;
             }
+
             let id = Some(reply.last_insert_id);
             // `ON CONFLICT .. DO UPDATE` leaves the id of the connection as it was.
             let is_new = !is_upsert(&statement.sql) || (last_row_id.is_some() && last_row_id != id);
             last_row_id = id;
             let changed = u64::try_from(reply.rows_affected).unwrap_or_default();
             let (changed, id) = statement.kind.own_numbers(changed, reply.last_insert_id);
+
             results.push(QueryResult {
                 last_insert_id: id.filter(|_| is_new),
                 rows_affected: changed.unwrap_or_default(),

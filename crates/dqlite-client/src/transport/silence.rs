@@ -90,6 +90,7 @@ impl SilenceReporter {
         let Some(observer) = &self.observer else {
             return;
         };
+
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
         let is_observed = |connection: &Arc<SilentConnection>| {
             connection.successor.get().is_some() || connection.until >= deadline
@@ -97,6 +98,7 @@ impl SilenceReporter {
         if reported.as_ref().is_some_and(is_observed) {
             return;
         }
+
         let Some(socket) = socket() else {
             return;
         };

@@ -154,6 +154,7 @@ impl TokioLink {
         if self.session.is_lost() {
             return Err(Error::ended(self.address.as_str(), None));
         }
+
         if !self.session.is_idle() {
             let drained = self.bounded(&mut Drain, deadline).await;
             drained.map_err(|stop| stop.plain(&mut self.session, self.address.as_str()))?;
@@ -167,6 +168,7 @@ impl TokioLink {
             self.session.lose();
             return Err(Error::ended(self.address.as_str(), reason));
         }
+
         if self.session.is_lost() {
             return Err(Error::ended(self.address.as_str(), None));
         }
@@ -204,6 +206,7 @@ impl TokioLink {
             is_over: false,
         };
         let mut result = call.link.bounded(exchange, deadline).await;
+
         if matches!(result, Err(StopReason::Late(after)) if after >= MIN_SILENCE) {
             call.link.report_silence(deadline);
         }
@@ -214,6 +217,7 @@ impl TokioLink {
             let until = clock::now() + exchange::interrupt_timeout(exchange.call(), after);
             result = StopReason::ended(after, call.link.bounded(exchange, until).await);
         }
+
         call.is_over = true;
         drop(call);
         let result =
@@ -292,6 +296,7 @@ impl TokioLink {
             if let Some(output) = exchange.rest(&self.session) {
                 return Ok(output);
             }
+
             if let Some(functions) = &self.functions {
                 functions.serve(&mut self.session);
             }

@@ -57,6 +57,7 @@ impl Pages {
                 Page::new(frame, bytes.len())
             }
         };
+
         let mut cursor = frame.rows();
         // Rows before this position are in earlier pages.
         let mut start = 0;
@@ -73,6 +74,7 @@ impl Pages {
                 page.cells.push(cell);
             }
             self.seen += 1;
+
             let end = cursor.position();
             if end - start >= PAGE_BYTES && end < bytes.len() {
                 page.bytes.extend_from_slice(&bytes[start..end]);
@@ -81,6 +83,7 @@ impl Pages {
                 start = end;
             }
         }
+
         page.bytes.extend_from_slice(&bytes[start..]);
         self.open = Some(page);
         Ok(())

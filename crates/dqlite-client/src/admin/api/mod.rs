@@ -274,6 +274,7 @@ impl Admin {
         let deadline = clock::after(change.timeout());
         let force = std::mem::take(&mut self.force);
         let mut operation = ChangeOperation::new(change, fastrand::u64(..)).forced(force);
+
         loop {
             match operation.next(clock::now(), deadline)? {
                 NextStep::Done => return Ok(()),

@@ -221,6 +221,7 @@ impl ChangeOperation {
         if let Some(pause) = self.pause.take() {
             return Ok(NextStep::Pause(pause.min(deadline - now)));
         }
+
         let Some((members, leader)) = self.seen.take() else {
             return Ok(NextStep::FindLeader);
         };
@@ -228,6 +229,7 @@ impl ChangeOperation {
         let Some(request) = self.change.missing(&members, &leader, first_leader)? else {
             return Ok(NextStep::Done);
         };
+
         match self
             .quorum_check
             .before(&self.change, &request, &members, &leader)?
@@ -274,6 +276,7 @@ impl ChangeOperation {
                 role != Role::Voter
             }
         };
+
         let Err(error) = answer else {
             return Ok(moves);
         };
@@ -282,6 +285,7 @@ impl ChangeOperation {
             self.last = Some(error);
             return Ok(true);
         }
+
         let known = |text: &str| {
             error
                 .failure()
@@ -311,6 +315,7 @@ impl ChangeOperation {
         if !again {
             return Err(error);
         }
+
         self.doubtful |= error.outcome() == Outcome::Unknown;
         let same = matches!(
             error.failure_kind(),

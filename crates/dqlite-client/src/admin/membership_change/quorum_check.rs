@@ -94,6 +94,7 @@ impl QuorumCheck {
         {
             return Ok(Precondition::No);
         }
+
         let others = members.iter().filter(|member| member.id != id);
         let up = match self {
             Self::None => return Ok(Precondition::No),
@@ -105,6 +106,7 @@ impl QuorumCheck {
             }
             Self::Seen(up) | Self::Replacing(up) | Self::Alone(up) => up.clone(),
         };
+
         let answers = |member: &&NodeInfo| member.id == leader.id || up.contains(&member.address);
         if let Self::Seen(_) = self {
             let with = |role| others.clone().filter(answers).find(move |m| m.role == role);
@@ -113,6 +115,7 @@ impl QuorumCheck {
                 return Ok(Precondition::Promote(heir.id));
             }
         }
+
         let voters = others.filter(is_voter);
         let (all, alive) = (voters.clone().count(), voters.filter(answers).count());
         if alive * 2 > all {

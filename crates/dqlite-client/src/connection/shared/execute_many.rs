@@ -48,12 +48,14 @@ impl<D: Driver> ConnectionCore<D> {
                         without RETURNING";
             return Err(Error::usage(text));
         }
+
         let statement = Statement::new(sql, &parsed);
         let width = parsed.parameters.count as usize;
         let fingerprint = statement.fingerprint(width);
         self.check_breaker(fingerprint)?;
         self.driver.ready(deadline).await?;
         self.forget_lost_statements();
+
         let known = self.cache.id(sql);
         let session = self.driver.session_mut();
         let mut many = ExecuteMany {
@@ -68,6 +70,8 @@ impl<D: Driver> ConnectionCore<D> {
             effect: Effect::Write,
             statement: fingerprint,
         };
+
+        // The future may be dropped while it waits. Otherwise `settle` replaces this state.
         self.state = self.state_if_dropped(Effect::Write);
         self.last_row_id = None;
         let result = match many.advance(self.driver.session_mut()) {
@@ -75,12 +79,14 @@ impl<D: Driver> ConnectionCore<D> {
             Ok(None) => self.driver.run(&mut many, deadline).await,
             Err(error) => Err(error),
         };
+
         // The next statement finalizes the statements of groups, because the cache lacks them.
         if known.is_none()
             && let Some(id) = many.executions.prepared().next()
         {
             self.keep(id, sql);
         }
+
         self.settle(call, result.as_ref().err());
         // The last error may only say that an earlier set has rolled the transaction back.
         let result = result.map_err(|error| many.first_error(error));

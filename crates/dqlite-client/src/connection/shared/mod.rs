@@ -116,6 +116,7 @@ impl<D: Driver> ConnectionCore<D> {
     async fn dial(config: &Config, functions: Arc<Functions>, deadline: Instant) -> Result<Self> {
         let mut driver = D::dial(config, deadline).await?;
         driver.use_functions(Arc::clone(&functions));
+
         Ok(Self {
             driver,
             functions,
@@ -147,10 +148,12 @@ impl<D: Driver> ConnectionCore<D> {
             }
             SessionSetup::Hook(hook) => Some(Arc::clone(hook)),
         };
+
         let deadline = clock::after(self.config.connect_timeout);
         let deadline = self.limit.map_or(deadline, |limit| limit.min(deadline));
         let functions = Arc::clone(&self.functions);
         let new = Self::open_with(&self.config, hook, functions, deadline).await?;
+
         let old = mem::replace(self, new);
         // These belong to the call that reconnects.
         (self.within, self.limit) = (old.within, old.limit);
@@ -248,6 +251,7 @@ impl<D: Driver> ConnectionCore<D> {
             Err(error) => Err(error),
         };
         self.settle(call, result.as_ref().err());
+
         let mut result = result?;
         if is_upsert && (self.last_row_id.is_none() || self.last_row_id == result.last_row_id) {
             // The row id of the connection has not changed, so this may have been an update.
@@ -278,6 +282,7 @@ impl<D: Driver> ConnectionCore<D> {
         self.has_begun |= plan.begins();
         self.roll_back_dropped(deadline).await?;
         self.confirm_before(&mut plan, deadline).await?;
+
         let plan = plan.into_owned();
         if plan.effect() != Effect::Read {
             self.last_row_id = None;
@@ -370,6 +375,7 @@ impl<D: Driver> ConnectionCore<D> {
             self.record_success(call);
             return;
         };
+
         // Errors without an address occur before anything is sent.
         let was_cancelled = matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Usage)
             && error.address().is_some();
@@ -380,18 +386,21 @@ impl<D: Driver> ConnectionCore<D> {
             let reported = self.driver.session().status_after_failure();
             call.before.after(error, reported)
         };
+
         if call.before != TransactionState::None {
             self.last_error = Some(self.describe_error(error, call));
         }
         if call.before.is_open() && call.effect != Effect::Commit {
             self.keep_for_commit(error);
         }
+
         let record_crash = error.kind() == ErrorKind::Lost && error.outcome() != Outcome::NotSent;
         if let Some(statement) = call.statement.filter(|_| record_crash) {
             self.config
                 .leader_cache
                 .record_crash(statement, self.opened, clock::now());
         }
+
         if self.is_lost() {
             self.config.forget(self.driver.address());
         } else if was_cancelled || error.failure().is_some() {

@@ -174,6 +174,7 @@ impl<D: Driver> ConnectionCore<D> {
                 }
             },
         };
+
         self.rolls_back_if_dropped = false;
         attempts.policy.is_concurrent = false;
         // The token was new, so no earlier attempt took effect. But an error that allows another
@@ -181,6 +182,7 @@ impl<D: Driver> ConnectionCore<D> {
         attempts
             .in_doubt
             .take_if(|_| !failure.commit && failure.retry == Retry::No);
+
         if let Some(pause) = attempts.retry_state.after(failure, clock::now()) {
             D::sleep(pause).await;
             return None;
@@ -210,6 +212,7 @@ impl<D: Driver> ConnectionCore<D> {
         let Some(token) = token else {
             return Ok(false);
         };
+
         let inserted = self
             .execute(idempotency_token::INSERT, (token.as_bytes(),))
             .await;
@@ -217,6 +220,7 @@ impl<D: Driver> ConnectionCore<D> {
             Ok(()) => return self.prune().await.map(|()| false),
             Err(error) => error.failure().map_or(Finding::Other, Finding::of),
         };
+
         match finding {
             Finding::Applied => Ok(true),
             Finding::NoTable => {

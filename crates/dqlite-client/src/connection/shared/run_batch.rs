@@ -45,6 +45,7 @@ impl<D: Driver> ConnectionCore<D> {
         let Some(plan) = batch.plan() else {
             return Ok(None);
         };
+
         let last_row_id = self.last_row_id;
         self.limit_next_call(deadline);
         let reply = self.run(plan).await?;
@@ -52,6 +53,7 @@ impl<D: Driver> ConnectionCore<D> {
             self.last_row_id = last_row_id;
             return Ok(None);
         }
+
         let results = batch.results(&reply.rows, last_row_id);
         results.map(Some).map_err(|error| {
             let kind = ResponseKind::ROWS;

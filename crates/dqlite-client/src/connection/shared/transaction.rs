@@ -226,6 +226,7 @@ impl<D: Driver> ConnectionCore<D> {
             self.first_error = None;
             return Ok(());
         }
+
         let plan = self.internal_plan(PROBE, ())?;
         let meanwhile = self.state_if_dropped(Effect::Write);
         self.state = match self.send_as(plan, meanwhile, deadline).await {

@@ -62,6 +62,7 @@ impl Stream for RowStream<'_> {
                 })
             }
         };
+
         match waiting.as_mut().poll(cx) {
             Poll::Pending => {
                 self.0 = StreamState::Waiting(waiting);

@@ -93,6 +93,7 @@ impl Companion {
                     }
                 }
             }
+
             holder.resume(has_changed, &values, clock::now());
         }
     }

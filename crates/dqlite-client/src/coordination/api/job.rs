@@ -173,6 +173,7 @@ impl JobTransaction<'_> {
                 job.owner.mark_ended();
                 return Ok(());
             };
+
             let failure = Ending::Failure(error.to_string());
             match job.settle(error, failure).await? {
                 None => Ok(()),

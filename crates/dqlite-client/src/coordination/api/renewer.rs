@@ -67,6 +67,7 @@ impl Renewer {
             (it.kind.renews_with(holder) || !wanted(&it.schedule).is_empty())
                 && !it.background.has_ended()
         });
+
         if let Some(running) = loops.iter().find(|it| it.kind.renews_with(holder)) {
             let mut schedule = lock(&running.schedule);
             if schedule.len() == schedule.capacity() {
@@ -154,6 +155,7 @@ async fn renew_all(companion: &mut Companion, holds: Vec<Arc<Shared>>) -> Result
     for hold in &holds {
         lock(hold).begin(Call::Renew, now);
     }
+
     let (timed_out, running): (Vec<_>, Vec<_>) =
         holds.iter().partition(|it| lock(it).has_timed_out(now));
     let renewed = async {
@@ -169,6 +171,7 @@ async fn renew_all(companion: &mut Companion, holds: Vec<Arc<Shared>>) -> Result
         }
         Ok(())
     };
+
     renewed.await.inspect_err(|error| {
         for hold in &holds {
             lock(hold).recover(trouble(error), clock::now());

@@ -253,6 +253,7 @@ impl Holder {
         self.has_migrated = matches!(self.awaited, Awaited::Schema)
             || (self.has_migrated && !matches!(self.action, Action::Wait(_)));
         let row = numbers(values);
+
         (self.awaited, self.action) = match (self.awaited, &self.subject, &row[..]) {
             (Awaited::LeaseRow, ..) => self.after_read(&row),
             (Awaited::Take { token }, ..) if has_changed => {
@@ -315,6 +316,7 @@ impl Holder {
             self.resume(false, &[], now);
             return true;
         }
+
         self.now = now;
         if trouble == Trouble::OutcomeUnknown {
             self.doubt();
@@ -324,6 +326,7 @@ impl Holder {
             Subject::Lease(observation) => *observation = Observation::new(self.own_id),
             Subject::Job(search) => *search = search.restarted(),
         }
+
         if let State::Held { renew_at, .. } = &mut self.state {
             let interval = renewal_interval(self.options.ttl);
             let is_lasting = trouble.is_lasting();
@@ -334,6 +337,7 @@ impl Holder {
                     interval.min(MAX_REPEAT_PAUSE)
                 };
         }
+
         (self.awaited, self.action) = match trouble {
             // A migration that has not helped is not repeated.
             Trouble::OldSchema if is_acquiring && !self.has_migrated => {
@@ -352,6 +356,7 @@ impl Holder {
     fn repeats_after(&mut self, trouble: Trouble) -> bool {
         let is_first = self.first_error_at.is_none();
         let since = *self.first_error_at.get_or_insert(self.now);
+
         match (trouble, &self.call) {
             _ if trouble.is_lasting() => false,
             // A renewal is scheduled again instead, so that other renewals do not wait for it.

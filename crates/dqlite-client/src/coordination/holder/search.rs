@@ -65,9 +65,11 @@ impl Search {
         else {
             return (Self::START, Task::Wait(MAX_WAIT));
         };
+
         let has_job = job.is_some() && is_paused == Some(0);
         let looked_at = has_job.then(|| self.looked_at().unwrap_or(now).min(now));
         let is_due = |time: &i64| *time <= looked_at.unwrap_or(now);
+
         let task = match (timer.filter(is_due), claim) {
             _ if needs_rewind == Some(1) => Task::Rewind,
             (Some(due_at), Some(claim)) => {

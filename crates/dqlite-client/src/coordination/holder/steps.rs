@@ -129,11 +129,13 @@ impl Holder {
         let Subject::Lease(observation) = &mut self.subject else {
             unreachable!("only the waiter for a lease reads its row");
         };
+
         let seen = Seen::of(row);
         // The timeout of the call also bounds the wait for the write lock.
         let left = self.deadline.saturating_duration_since(self.now);
         let timeout = (self.call != Call::Acquire(None)).then(|| left.max(MIN_WRITE_TIMEOUT));
         let (token, renewals) = (Integer(seen.token), Integer(seen.renewals));
+
         let (awaited, statement) = match observation.step(seen, Silence::of(row), self.now) {
             lease::Step::Renew => (Awaited::Take { token: seen.token }, self.guard()),
             lease::Step::Take => {

@@ -21,6 +21,7 @@ impl Search {
         if !self.asks_leader_only {
             self.ask_everybody();
         }
+
         let Some(candidate) = self.candidates.get_mut(id.0) else {
             return (AttemptKind::NoLeader, String::new());
         };
@@ -32,6 +33,7 @@ impl Search {
         if let Some(role @ (Role::StandBy | Role::Spare)) = candidate.role {
             return (AttemptKind::NotVoter, format!("knows no leader ({role})"));
         }
+
         candidate.election_expected = true;
         let text = "knows no leader (voter, election under way)".to_owned();
         (AttemptKind::NoLeader, text)
@@ -48,6 +50,7 @@ impl Search {
                 );
             }
         };
+
         if !self.permits(&address) {
             if let Some(candidate) = self.candidates.get_mut(id.0) {
                 candidate.redirect_rejected = true;
@@ -55,6 +58,7 @@ impl Search {
             let text = format!("redirect to {to} rejected by the redirect policy");
             return (AttemptKind::Rejected, text);
         }
+
         let text = format!("says {to} leads");
         let hops = hops.saturating_add(1);
         if hops > self.bounds.hops_max {
@@ -63,6 +67,7 @@ impl Search {
                 format!("{text}, too many redirects"),
             );
         }
+
         if let Some(candidate) = self.candidates.get_mut(id.0) {
             // If that leader is dead, its followers will soon hold an election.
             candidate.election_expected = true;
@@ -99,6 +104,7 @@ impl Search {
             candidate.role = role.or(candidate.role);
             return known;
         }
+
         if self.candidates.len() >= MAX_CANDIDATES {
             return None;
         }

@@ -177,6 +177,7 @@ impl Search {
             pause: None,
             backoff,
         };
+
         let sockets = hosts.iter().filter(|host| host.path().is_some());
         let behind = |leader| sockets.clone().find(|socket| socket.is_named(leader));
         let leader = leader.map(|leader| behind(leader).unwrap_or(leader));
@@ -189,6 +190,7 @@ impl Search {
         for host in hosts {
             search.add(host.clone(), None);
         }
+
         for (at, candidate) in search.candidates.iter_mut().enumerate() {
             let waits = at == 0 || !search.asks_leader_only;
             candidate.state = if waits {
@@ -224,6 +226,7 @@ impl Search {
             if self.bounds.deadline.is_some_and(|deadline| deadline <= now) {
                 return Step::GiveUp;
             }
+
             if let Some(pause) = self.pause {
                 if now < pause {
                     let deadline = self.bounds.deadline.unwrap_or(pause);
@@ -231,12 +234,14 @@ impl Search {
                 }
                 self.begin_round();
             }
+
             let running = self.running();
             if running < self.bounds.probes_max
                 && let Some(probe) = self.begin_probe(now)
             {
                 return Step::Probe(probe);
             }
+
             if let Some(wait) = self.wait_for_round(now) {
                 return wait;
             }
@@ -311,6 +316,7 @@ impl Search {
         let ProbeState::Running(since) = candidate.state else {
             return;
         };
+
         candidate.state = ProbeState::Done;
         let elapsed = now.saturating_duration_since(since);
         let (kind, text) = match answer {
@@ -318,6 +324,7 @@ impl Search {
             ProbeAnswer::NoLeader(members) => self.no_leader(id, members),
             ProbeAnswer::Redirect(to) => self.redirect(id, to),
         };
+
         // A probe that the end of the search has cut off says less than the one before it.
         let is_cut_off = kind == AttemptKind::Timeout
             && self.bounds.deadline.is_some_and(|deadline| now >= deadline);

@@ -25,6 +25,7 @@ impl Search {
                 }
                 (None, _) => return None,
             };
+
             let text = match &kind {
                 AttemptKind::Redirected { to } => self.follow_up(to, text),
                 _ => text,
@@ -59,6 +60,7 @@ impl Search {
             "no {wanted} found within {seconds:.1} s ({} round{plural})",
             self.rounds
         );
+
         let is_full = |attempt: &&Attempt| attempt.kind == AttemptKind::TooManyConnections;
         let full = attempts.iter().find(is_full);
         if let Some(Attempt {
@@ -70,6 +72,7 @@ impl Search {
                  connections, use smaller pools, or raise the limit"
             );
         }
+
         for attempt in &attempts {
             // Writing to a string cannot fail.
             let _ = write!(text, "\n  {}  {}", attempt.address, attempt.text);
@@ -83,6 +86,7 @@ impl Search {
         {
             text.push_str(&quorum);
         }
+
         Error::new(ErrorKind::NoLeader, text)
             .with_attempts(attempts)
             .with_outcome(Outcome::NotSent, Retry::Elsewhere)
@@ -115,6 +119,7 @@ impl Search {
                 .filter(|c| is(c.last.as_ref().map(|(kind, ..)| kind)))
                 .count()
         };
+
         let all = count(|_| true);
         let running = count(|it| matches!(it, Some(NoLeader | Redirected { .. } | Rejected | Tls)));
         let leaderless = count(|it| it == Some(&NoLeader));
@@ -123,6 +128,7 @@ impl Search {
         if all == 0 || silent * 2 < all {
             return None;
         }
+
         let advice = if leaderless > 0 && unseen * 2 <= all {
             ": no quorum. Start them again; only if they are permanently lost, run `dqlite recover`"
         } else {

@@ -21,6 +21,7 @@ impl Search {
             .max()?;
         let next = |candidate: &Candidate| waiting(candidate) && candidate.hops == hops;
         let at = self.candidates.iter().position(next)?;
+
         let candidate = self.candidates.get_mut(at)?;
         candidate.state = ProbeState::Running(now);
         let until = now + self.bounds.probe_timeout;

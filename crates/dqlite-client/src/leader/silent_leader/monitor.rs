@@ -50,6 +50,7 @@ fn ask_while_silent(config: &Config) {
         let connections: Vec<_> = connections.iter().filter_map(Weak::upgrade).collect();
         let silent: Vec<_> = connections.iter().map(|one| one.server().clone()).collect();
         let claims = ask_servers(config, &silent);
+
         let mut min_pause = MIN_PAUSE;
         for connection in connections {
             let server = connection.server();
@@ -74,6 +75,7 @@ fn ask_while_silent(config: &Config) {
                 Silence::Unknown => {}
             }
         }
+
         let has_new = monitor.pause(min_pause, pause);
         pause = if has_new {
             MIN_PAUSE
@@ -90,6 +92,7 @@ fn ask_servers(config: &Config, silent: &[Address]) -> Vec<LeaderClaim> {
     if servers.len() < 2 {
         return claims;
     }
+
     let mut config = config.clone();
     // The answers count only together, so a single one must not change the known leader.
     config.leader_cache = Arc::default();
@@ -97,10 +100,12 @@ fn ask_servers(config: &Config, silent: &[Address]) -> Vec<LeaderClaim> {
     goal.any = false;
     let (started, interrupt) = (Instant::now(), &mut never);
     let (mut attempts, mut until) = (Attempts::new(interrupt), started + ANSWER_TIMEOUT);
+
     for server in servers {
         // An attempt that ends at once has not reached its server, and so has no claim.
         attempts.start(&config, Probe::single(server, until), goal.clone());
     }
+
     while !attempts.addresses().is_empty()
         && Instant::now() < until
         && let Ok(ended) = complete(attempts.wait(until))

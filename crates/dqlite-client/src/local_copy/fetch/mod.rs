@@ -80,11 +80,13 @@ impl CopyRequest {
             let text = "local copies cannot be made through a dialer";
             return Err(Error::config(text));
         }
+
         let ask = || Acknowledged::ask(&self.config, &mut *interrupt);
         let needed = self.is_current.then(ask).transpose()?;
         let mut deadline = clock::later(Instant::now(), self.config.connect_timeout);
         let mut order = Order::new(self, needed.as_ref().map(Acknowledged::leader))?;
         let mut misses = Vec::new();
+
         while let Some(address) = order.next() {
             let until = deadline.min(Instant::now() + GREETING_TIMEOUT);
             let copied = match self.greet(&address, until, &mut *interrupt) {
@@ -101,6 +103,7 @@ impl CopyRequest {
                 }
                 Err(error) => Err(error),
             };
+
             match copied {
                 // An error of the caller. Another node would not help.
                 Err(error) if error.kind() == ErrorKind::Usage => return Err(error),
@@ -188,6 +191,7 @@ impl CopyRequest {
                 }
             }
         }
+
         let lag = if lag == Lag::Led { Lag::Unknown } else { lag };
         let mut local = pages::connect_locally(&self.config, node)?;
         self.stamped(node.to_string(), role(node, &view.members), lag, || {
@@ -234,6 +238,7 @@ impl CopyRequest {
             DatabaseFileWriter::begin(&self.directory).map_err(|error| self.unwritten(error))?;
         let mut dump = Dump::start(link.session_mut(), database, &address)?;
         let (mut arrived, mut total, mut start) = (0, 0, DumpStart::default());
+
         loop {
             let piece = match dump.next(link.session_mut()) {
                 Err(error) if existence::is_missing(&error) => {
@@ -251,6 +256,7 @@ impl CopyRequest {
                 nonblocking::more(link, until, &mut *interrupt)?;
                 continue;
             };
+
             match &piece {
                 Piece::File { size, .. } => total += size,
                 Piece::Bytes(bytes) => {
@@ -331,6 +337,7 @@ impl Order {
             order.add(node.clone());
             return Ok(order);
         }
+
         let leader = leader.cloned().or_else(|| request.config.leader());
         let is_leader = |address: &Address| leader.as_ref() == Some(address);
         let members = request.config.store.get()?;

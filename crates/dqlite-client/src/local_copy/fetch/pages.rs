@@ -60,11 +60,13 @@ pub(super) fn receive(
     let address = connection.address().to_owned();
     let size = connection.query_scalar::<i64>(SIZE, ())?;
     let size = u64::try_from(size).unwrap_or(0);
+
     let mut writer =
         DatabaseFileWriter::begin(&request.directory).map_err(|error| request.unwritten(error))?;
     let mut take = |piece| writer.take(piece).map_err(|error| request.unwritten(error));
     let name = request.config.database.clone();
     take(Piece::File { name, size })?;
+
     let mut arrived = 0;
     for (number, row) in connection.query_stream(PAGES, ())?.enumerate() {
         let page: Vec<u8> = row?.get(0)?;
@@ -77,12 +79,14 @@ pub(super) fn receive(
             }
         }
     }
+
     if connection.address() != address {
         return Err(Error::connect(
             &address,
             "another node has answered the query",
         ));
     }
+
     request.report(arrived, arrived);
     let finished = writer.finish().map_err(|error| match error.kind() {
         io::ErrorKind::InvalidData => Error::connect(&address, error),

@@ -200,6 +200,7 @@ impl Pool {
         self.start_maintenance()?;
         let core = &self.0.core;
         let deadline = clock::after(timeout);
+
         // A waiter leaves its waker with its first poll.
         let turn = match core.acquire(Waker::noop())? {
             AcquireResult::Granted(turn) => turn,
@@ -207,6 +208,7 @@ impl Pool {
                 .await
                 .ok_or_else(|| core.timed_out(timeout))??,
         };
+
         let checkout = match turn {
             Turn::Ready(checkout) => fresh(checkout),
             Turn::Check(checkout) => checked(checkout, deadline).await,

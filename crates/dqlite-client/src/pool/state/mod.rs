@@ -418,6 +418,7 @@ impl<C> PoolState<C> {
                 self.close(slot, actions);
                 continue;
             }
+
             self.lent += 1;
             self.totals.lent_total += 1;
             let rested = now.saturating_duration_since(slot.idle_since);
@@ -426,6 +427,7 @@ impl<C> PoolState<C> {
             }
             return Some(Grant::Lend(slot));
         }
+
         (self.size() < self.limits.max).then(|| {
             self.opening += 1;
             Grant::Open

@@ -69,6 +69,7 @@ impl<'s> Plan<'s> {
         } else {
             Route::Text
         };
+
         Self {
             call: RequestContext {
                 // RELEASE of the outermost savepoint commits. Only transactions of this crate are

@@ -28,6 +28,7 @@ impl<'s> Plan<'s> {
             Consistency::Linearizable => session.queue_linearizable(&request),
             _ => session.queue_any(&request),
         }?;
+
         Ok(RunningStatement {
             preparing: matches!(self.route, Route::Prepare { .. }),
             prepared: None,

@@ -293,6 +293,7 @@ impl Executions {
             self.due.push_back((ticket, Due::Probe));
             refused.has_probe = true;
         }
+
         let values = if rows == 1 {
             &self.waiting[0]
         } else {
@@ -302,6 +303,7 @@ impl Executions {
             }
             &self.group_values
         };
+
         let (params, first) = (values.as_ref(), self.sent);
         let ticket = session.queue_in_transaction(&if self.is_query {
             Request::Query { statement, params }
@@ -309,6 +311,7 @@ impl Executions {
             Request::Exec { statement, params }
         })?;
         self.due.push_back((ticket, Due::Execution { first, rows }));
+
         self.sent += rows;
         self.waiting_bytes -= values.values_size();
         self.group.clear();
@@ -346,6 +349,7 @@ impl Executions {
             index,
             failure: failure.clone(),
         };
+
         let (first, rows) = match due {
             // This server accepts fewer values in one statement.
             Due::Prepare { rows: 2.. } if goes_on => {
@@ -357,6 +361,7 @@ impl Executions {
             Due::Probe => return self.refused.take().map(|group| group.refusal),
             Due::Execution { first, rows } => (first, rows),
         };
+
         let blames_a_row = goes_on && verdict.retry == Retry::No;
         if rows == 1 || self.grouping != Grouping::Exact || !blames_a_row {
             return Some(match self.refused.take() {
@@ -366,12 +371,15 @@ impl Executions {
                 _ => refusal(Some(first)),
             });
         }
+
         self.refused = Some(RefusedGroup {
             refusal: refusal(Some(first)),
             end: first + rows,
             has_aborted: status == Some(TransactionStatus::Aborted),
             has_probe: false,
         });
+
+        // The sets of the group are sent again one by one, to find the set that fails.
         (self.insert, self.sent) = (None, first);
         self.waiting_bytes += self.group_values.values_size();
         self.waiting = self.group.drain(..).chain(self.waiting.drain(..)).collect();

@@ -48,6 +48,7 @@ fn row_at(sql: &[u8], width: usize) -> Option<usize> {
     let mut tokens = Tokens::new(sql)
         .filter(|token| token.kind != TokenKind::Comment)
         .peekable();
+
     let verb = tokens.next()?;
     if verb.is("INSERT") {
         if tokens.next_if(|token| token.is("OR")).is_some() {
@@ -56,6 +57,7 @@ fn row_at(sql: &[u8], width: usize) -> Option<usize> {
     } else if !verb.is("REPLACE") {
         return None;
     }
+
     tokens.next_if(|token| token.is("INTO"))?;
     tokens.next_if(is_name)?;
     if tokens.next_if(is(TokenKind::Dot)).is_some() {
@@ -64,11 +66,13 @@ fn row_at(sql: &[u8], width: usize) -> Option<usize> {
     if tokens.next_if(is(TokenKind::Open)).is_some() {
         list(&mut tokens, is_name)?;
     }
+
     tokens.next_if(|token| token.is("VALUES"))?;
     let open = tokens.next_if(is(TokenKind::Open))?;
     if list(&mut tokens, is_parameter)? != width {
         return None;
     }
+
     let _ = tokens.next_if(is(TokenKind::Semicolon));
     tokens.next().is_none().then_some(open.start)
 }

@@ -121,10 +121,12 @@ impl Link {
             self.closer().close();
             return Ok(true);
         }
+
         // With a single unsent request no reply can be in progress.
         if self.session.pending() <= 1 {
             self.mid_reply = false;
         }
+
         let (channel, session) = (&mut self.channel, &mut self.session);
         while channel.is_open() && !session.output().is_empty() {
             match channel.send(&self.socket, session.output()) {
@@ -146,6 +148,7 @@ impl Link {
         if self.mid_reply && self.is_tcp && self.session.pending() > 0 {
             platform::set_quick_ack(&self.socket);
         }
+
         let (socket, session) = (&*self.socket, &mut self.session);
         let channel = &mut self.channel;
         let read =
@@ -323,6 +326,7 @@ fn drive<X: Exchange>(
         if let Some(output) = exchange.rest(link.session()) {
             return Ok(output);
         }
+
         // During a series of calls or a large result there can always be something to read, so no
         // wait times out.
         let functions = link.functions.as_ref();
@@ -333,6 +337,7 @@ fn drive<X: Exchange>(
             let after = deadline.saturating_duration_since(started);
             return Err(StopReason::Late(after));
         }
+
         read(link, started, deadline, interrupt)?;
     }
 }
@@ -369,6 +374,7 @@ fn read(
             return Ok(());
         }
     }
+
     match (link.fill().map_err(StopReason::Broken)?, flushed) {
         (Filled::Eof, _) => return Err(StopReason::Broken(link.closed())),
         (Filled::WouldBlock, Err(error)) => return Err(StopReason::Broken(error)),

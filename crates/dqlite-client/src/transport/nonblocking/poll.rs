@@ -138,6 +138,7 @@ pub(crate) fn poll(
                 return Err(Error::new(ErrorKind::Lost, text));
             }
         }
+
         if interrupt() {
             return Err(Error::interrupted());
         }

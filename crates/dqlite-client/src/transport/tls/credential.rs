@@ -93,6 +93,7 @@ impl Rights {
             GeneralName::URI(WRITE) => true,
             _ => return None,
         };
+
         let database = |name: &GeneralName<'_>| match name {
             GeneralName::URI(uri) => String::from_utf8(decode(uri.strip_prefix(DATABASE)?)?).ok(),
             _ => None,
@@ -101,6 +102,7 @@ impl Rights {
             [GeneralName::URI(ALL_DATABASES)] => None,
             _ => Some(databases.iter().map(database).collect::<Option<_>>()?),
         };
+
         Some(Self {
             databases,
             may_write,
@@ -136,8 +138,10 @@ impl NewCredential {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::Other(USAGE.to_vec())];
         params.not_before = (now - BACKDATING).into();
         params.not_after = (now + self.lifetime).into();
+
         let key = KeyPair::generate_for(&PKCS_ED25519).map_err(failed)?;
         let certificate = params.signed_by(&key, issuer).map_err(failed)?;
+
         let server_name = server_name.unwrap_or_default().as_bytes();
         let parts = [
             authority,

@@ -76,6 +76,7 @@ impl Identity {
                 .map_err(|error| TlsError::new(format!("{ca}: not a CA certificate: {error}")))?;
         }
         let roots = Arc::new(roots);
+
         let wrong = |error: &dyn fmt::Display| TlsError::new(format!("{ca}: {error}"));
         let server_verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider())
@@ -83,6 +84,7 @@ impl Identity {
                 .map_err(|error| wrong(&error))?;
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
         let client_verifier = clients.clone().build().map_err(|error| wrong(&error))?;
+
         let own = own(files)?;
         let is_derived = |own: &Own| secret::is_derived(&own.facts.issuer);
         Ok(Self {
@@ -124,11 +126,13 @@ impl Identity {
             let text = "a node needs the secret of its cluster, not a limited credential";
             return Err(TlsError::new(text));
         }
+
         let now = UnixTime::now();
         let dialled = self.name(host)?;
         if self.trusted.accept(leaf, Some(&dialled)) {
             return Ok(());
         }
+
         let as_client = self
             .client_verifier
             .verify_client_cert(leaf, between, now)
@@ -139,6 +143,7 @@ impl Identity {
                 .verify_server_cert(leaf, between, &dialled, &[], now)
                 .map(drop)
         };
+
         as_client.and_then(|()| as_server()).map_err(|error| {
             let Tls::InvalidCertificate(reason) = &error else {
                 return wrong(error.to_string());
@@ -195,6 +200,7 @@ impl Identity {
             trusted: Arc::clone(&self.trusted),
             seen: Arc::clone(&seen),
         };
+
         let builder = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(self.versions)
             .map_err(|error| TlsError::of(&error, None))?
@@ -286,6 +292,7 @@ impl Identity {
             algorithms: provider().signature_verification_algorithms,
             revoked,
         });
+
         RecordingVerifier {
             verifier: ClientVerifier {
                 ordinary: Arc::clone(ordinary),
@@ -338,6 +345,7 @@ fn own(files: &Files) -> Result<Option<Own>, TlsError> {
         (Some(_), None) => return Err(TlsError::new("a certificate is given without its key")),
         (None, Some(_)) => return Err(TlsError::new("a key is given without its certificate")),
     };
+
     let chain = certificates(cert)?;
     let facts = Facts::read(&chain[0]);
     let certified = CertifiedKey::new(chain, signing_key(key)?);
@@ -353,6 +361,7 @@ fn own(files: &Files) -> Result<Option<Own>, TlsError> {
     if let Some(dates) = facts.dates_text(SystemTime::now()) {
         return Err(TlsError::new(format!("{cert}: certificate {dates}")));
     }
+
     Ok(Some(Own {
         file: cert.to_string(),
         key: Arc::new(certified),

@@ -88,10 +88,12 @@ impl Channel {
             let Some(bytes) = scratch.get(..read).filter(|bytes| !bytes.is_empty()) else {
                 return self.ended();
             };
+
             let before = input.len();
             let open = self.decrypt_from(bytes, input);
             // Sends handshake messages, key updates and alerts.
             let flushed = self.flush(socket);
+
             let brought = input.len() - before;
             match open {
                 Err(failed) if brought > 0 => self.failed = Some(failed),
@@ -119,6 +121,7 @@ impl Channel {
     fn decrypt_from(&mut self, mut bytes: &[u8], input: &mut BytesMut) -> Result<bool, TlsError> {
         let room = MAX_SHOWN.saturating_sub(self.first.len());
         self.first.extend(bytes.iter().take(room));
+
         while !bytes.is_empty() {
             match self.tls.read_tls(&mut bytes) {
                 Ok(0) => return Ok(false),
@@ -132,6 +135,7 @@ impl Channel {
                     return Err(self.explain(&error));
                 }
             };
+
             if state.plaintext_bytes_to_read() > 0 {
                 self.drain(input);
             }

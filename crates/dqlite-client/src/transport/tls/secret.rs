@@ -67,6 +67,7 @@ impl Secret {
             .filter(|secret| !secret.is_empty())
             .map(ToOwned::to_owned)
             .collect();
+
         if secrets.is_empty() {
             return Err(TlsError::new(format!("the secret is empty; {HELP}")));
         }
@@ -75,6 +76,7 @@ impl Secret {
                 format!("there are more than {MAX_SECRETS} secrets; use the new and the old");
             return Err(TlsError::new(text));
         }
+
         for secret in &secrets {
             if let (None, Some(weakness)) = (Credential::parse(secret)?, weakness(secret)) {
                 return Err(TlsError::new(format!("the secret {weakness}; {HELP}")));

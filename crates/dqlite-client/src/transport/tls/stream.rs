@@ -89,6 +89,7 @@ async fn accept_with(
     let (config, seen) = identity.server(certificate)?;
     let mut first = [0; 8];
     let late = |_| TlsError::new("no TLS handshake in time");
+
     let shaken = async {
         let read = stream.peek(&mut first).await.unwrap_or(0);
         let is_plain = read > 0 && !is_handshake(&first);
@@ -105,6 +106,7 @@ async fn accept_with(
             Err(error) => Err(explain(&error, seen.get())),
         }
     };
+
     timeout(limit, shaken).await.map_err(late)?
 }
 
