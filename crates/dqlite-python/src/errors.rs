@@ -259,6 +259,7 @@ pub(crate) fn lost(
             format!("connection to {address} was closed before the answer came")
         }),
     };
+
     let is_broken = matches!(why, Loss::Protocol(_) | Loss::Endless(_) | Loss::Rows(_));
     let retry = if is_broken { Retry::No } else { retry };
     let name = if context.is_ambiguous_commit(outcome) {
@@ -271,6 +272,7 @@ pub(crate) fn lost(
     } else {
         ""
     };
+
     let raise = ExceptionBuilder::new(py, name, format!("{what}{doubt}"))
         .with("address", address)
         .outcome(outcome, retry);
@@ -390,6 +392,7 @@ pub(crate) fn is_not_found(error: &dqlite_client::Error) -> bool {
 pub(crate) fn client_as(py: Python<'_>, name: &'static str, error: &dqlite_client::Error) -> PyErr {
     let mut raise =
         ExceptionBuilder::new(py, name, error.to_string()).outcome(error.outcome(), error.retry());
+
     if let Some(address) = error.address() {
         raise = raise.with("address", address);
     }
@@ -399,6 +402,7 @@ pub(crate) fn client_as(py: Python<'_>, name: &'static str, error: &dqlite_clien
             .with("code", failure.code.0)
             .with("sqlite_errorname", failure.code.name());
     }
+
     if name == "NoLeaderError" {
         let attempts: Vec<_> = error
             .attempts()

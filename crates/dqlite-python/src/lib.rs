@@ -43,6 +43,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     detach::register(module)?;
     retry::register(module)?;
     sql_text::register(module)?;
+
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<future::StatementFuture>()?;
     module.add_class::<arrow::ArrowSchema>()?;
@@ -50,6 +51,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<encode::Encoded>()?;
     module.add_class::<arrow::Loader>()?;
     module.add_function(wrap_pyfunction!(arrow::arrow_stream, module)?)?;
+
     module.add_class::<admin::Admin>()?;
     module.add_class::<changes::ChangeLog>()?;
     module.add_class::<config::Config>()?;
@@ -67,12 +69,14 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<result::Result>()?;
     module.add_class::<record::Record>()?;
     module.add_class::<row_stream::Stream>()?;
+
     module.add_function(wrap_pyfunction!(connect::dial_blocking, module)?)?;
     module.add_function(wrap_pyfunction!(cluster_yaml::parse_cluster_yaml, module)?)?;
     module.add_function(wrap_pyfunction!(config::parse_duration, module)?)?;
     module.add_function(wrap_pyfunction!(errors::code_name, module)?)?;
     module.add_function(wrap_pyfunction!(errors::code_names, module)?)?;
     module.add_function(wrap_pyfunction!(node::stop_nodes, module)?)?;
+
     module.add(
         "HANDSHAKE",
         PyBytes::new(module.py(), &wire::HANDSHAKE_BYTES),

@@ -73,6 +73,7 @@ impl Statement {
                 "the SQL text holds a NUL character",
             ));
         }
+
         let mut statements = sql::statements(sql);
         let Some(first) = statements.next() else {
             return Ok(Self::without_parameters(fd::Statement::of_form(
@@ -85,6 +86,7 @@ impl Statement {
                 "You can only execute one statement at a time.",
             ));
         }
+
         Ok(Self {
             facts: fd::Statement::new(sql.to_owned(), &first),
             names: names(py, &first.parameters)?,

@@ -331,6 +331,7 @@ fn interruptible<T: Send + 'static>(
         .name("dqlite-admin".to_owned())
         .spawn(run)
         .map_err(|error| errors::interface(py, format!("start a thread: {error}")))?;
+
     loop {
         let waited = &mut receiver;
         match detach(py, move || waited.recv_timeout(SIGNAL_CHECK_INTERVAL)) {

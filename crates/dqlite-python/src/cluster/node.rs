@@ -332,6 +332,7 @@ fn raise(py: Python<'_>, address: &str, id: u64, error: NodeError) -> PyErr {
         }
         error => error.to_string(),
     };
+
     let node = |name| {
         let raise = ExceptionBuilder::new(py, name, text.as_str()).with("node_address", address);
         if id == 0 {
@@ -340,6 +341,7 @@ fn raise(py: Python<'_>, address: &str, id: u64, error: NodeError) -> PyErr {
             raise.with("node_id", id)
         }
     };
+
     match error {
         NodeError::Config(_) => node("NodeConfigError"),
         NodeError::Launch { .. } => node("NodeStartError").with("stage", "launch"),

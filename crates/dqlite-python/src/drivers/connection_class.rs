@@ -256,6 +256,7 @@ impl Connection {
         let Some(state) = self.try_state() else {
             return Ok(());
         };
+
         for waiting in &state.waiting {
             visit.call(&waiting.future)?;
             visit.call(waiting.call.rows_list())?;

@@ -165,6 +165,7 @@ impl StatementLock {
             let block = state.block.as_ref().map(|block| block.clone_ref(py));
             (session.clone_ref(py), block, state.timeout)
         };
+
         let inside = match &block {
             Some(block) => lock.within(py, block)?,
             None => false,
@@ -175,11 +176,13 @@ impl StatementLock {
         } else {
             timeout.extract::<Option<f64>>()?
         };
+
         if !lock.take(inside) {
             return Ok(None);
         }
         let held = StatementLockGuard::new(Arc::clone(&lock.queue), inside);
         lock.state().since = Some(Instant::now());
+
         let sent = event_loop::submit(
             session.bind(py),
             *projection,
@@ -192,6 +195,8 @@ impl StatementLock {
             Some(held),
             answer,
         );
+
+        // Dropping the guard does not release the lock.
         if !matches!(sent, Ok(Some(_))) {
             lock.queue.release(py, inside);
         }

@@ -83,6 +83,7 @@ impl Affinity {
             .getattr("BaseEventLoop")?
             .getattr("create_future")?
             .is(event_loop.get_type().getattr("create_future")?);
+
         let make = if plain {
             let keywords = PyDict::new(py);
             keywords.set_item("loop", event_loop)?;
@@ -92,6 +93,7 @@ impl Affinity {
         } else {
             method
         };
+
         // `bind` has refused a second event loop already.
         let _ = self.futures.set(py, make.unbind());
         Ok(())

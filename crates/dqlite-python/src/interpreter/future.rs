@@ -102,6 +102,7 @@ impl StatementFuture {
             None => callback.call1(py, (slf,)),
         };
         IN_CALLBACK.set(true);
+
         match ran {
             Ok(_) => true,
             // A task lets only SystemExit and KeyboardInterrupt out.

@@ -25,6 +25,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
         ("DEAD_LETTERS", sql::DEAD_LETTERS),
     ];
     module.add("JOB_SQL", queries.into_py_dict(module.py())?)?;
+
     let changes = [
         ("UNSCHEDULE", sql::UNSCHEDULE),
         ("RETRY", sql::RETRY),
@@ -34,6 +35,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
         ("RESUME", sql::RESUME),
     ];
     module.add("JOB_CHANGES", changes.into_py_dict(module.py())?)?;
+
     module.add("JOB_SCHEMA", queue::SCHEMA)?;
     module.add("LEASE_SCHEMA", lease::SCHEMA)?;
     module.add("LEASE_HOLDER", lease::HOLDER)?;
@@ -46,6 +48,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("REPEAT_TIMEOUT", coordination::REPEAT_TIMEOUT.as_secs_f64())?;
     let pause = coordination::MAX_REPEAT_PAUSE;
     module.add("MAX_REPEAT_PAUSE", pause.as_secs_f64())?;
+
     module.add_class::<Hold>()?;
     module.add_class::<Holder>()?;
     module.add_class::<Renewer>()?;

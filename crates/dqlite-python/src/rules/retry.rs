@@ -66,6 +66,7 @@ impl Retries {
             let text = format!("a token has 1 to 1024 bytes, not {}", token.len());
             return Err(errors::programming(py, text));
         }
+
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,

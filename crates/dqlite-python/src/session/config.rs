@@ -78,6 +78,7 @@ impl Config {
                 .and_then(ClientConfig::with_environment_secret)
         };
         let mut client = parsed.map_err(|error| errors::client(py, &error))?;
+
         if let Some(tls) = tls.map(security).transpose()?.flatten() {
             client = client.with_tls(tls);
         }
@@ -96,6 +97,7 @@ impl Config {
             })?;
             client = client.with_connect_timeout(timeout);
         }
+
         client = at_level(py, client, consistency, max_staleness, leader_fallback)?;
         if let Some(bytes) = max_frame_bytes {
             let limits = &mut client.limits;
@@ -105,6 +107,7 @@ impl Config {
             client =
                 client.with_redirect_policy(Arc::new(move |address| accepts(&policy, address)));
         }
+
         let limits = ConnectionLimits {
             statements,
             rows: max_rows.unwrap_or(usize::MAX),
@@ -199,6 +202,7 @@ fn at_level(
             .map_err(|text| errors::programming(py, text))?;
         client = client.with_consistency(level);
     }
+
     if let Some(seconds) = max_staleness {
         let age = Duration::try_from_secs_f64(seconds).map_err(|error| {
             errors::programming(
@@ -208,6 +212,7 @@ fn at_level(
         })?;
         client = client.with_max_staleness(age);
     }
+
     if leader_fallback {
         client = client.with_leader_fallback(true);
     }
@@ -252,12 +257,14 @@ fn security(said: &Bound<'_, PyAny>) -> PyResult<Option<Tls>> {
             .then(|| Tls::from_environment().map_err(wrong))
             .transpose();
     }
+
     if let Ok((secret, file)) = said.extract::<(Option<String>, Option<PathBuf>)>() {
         let given = secret.as_deref().map(Secret::parse).transpose();
         let given = given.map_err(wrong)?.map(SecretSource::Given);
         let source = given.or(file.map(SecretSource::File));
         return source.map(Tls::from_secret).transpose().map_err(wrong);
     }
+
     let Ok((Some(ca), cert, key, server_name)) =
         said.extract::<(Part, Part, Part, Option<String>)>()
     else {

@@ -87,6 +87,7 @@ impl Dial {
     fn new(py: Python<'_>, config: &Config, timeout: f64) -> PyResult<Self> {
         warn_of_expiry(py, &config.client)?;
         let deadline = Instant::now() + duration(timeout);
+
         let shared = Arc::new(Shared {
             given_up: AtomicBool::new(false),
             result: Mutex::default(),
@@ -98,6 +99,7 @@ impl Dial {
             *theirs.result.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
         };
         let announced = Wakeup::after("dqlite-dial", work)?;
+
         Ok(Self {
             affinity: Affinity::new("Dial"),
             config: config.clone(),

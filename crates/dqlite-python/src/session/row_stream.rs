@@ -92,6 +92,7 @@ impl Stream {
             rows_max: MAX_WAITING_ROWS,
             max_buffered_bytes,
         };
+
         Py::new(
             py,
             Self {
@@ -302,12 +303,14 @@ impl Stream {
                 None => (fresh, None),
             }
         };
+
         if !rows.bind(py).is_empty() {
             if let Some(failed) = failed {
                 self.state().error.get_or_insert(failed);
             }
             return Ok(rows);
         }
+
         let error = self.state().error.take();
         let is_cut_short = self.state().is_cut_short;
         match failed.or(error) {
@@ -332,6 +335,7 @@ impl Stream {
         let mut state = self.state();
         let names = state.columns.iter().map(|name| name.extract(py));
         let names = names.collect::<PyResult<Vec<String>>>()?;
+
         if state.builder.is_some() {
             drop(state);
             return Err(errors::interface(
@@ -343,6 +347,7 @@ impl Stream {
             return Ok(());
         };
         drop(state);
+
         // Exceptions run Python code, so the lock must be free.
         let builder = BatchBuilder::of(py, names, options, collector.kept(), left + waiting);
         let mut state = self.state();
@@ -381,12 +386,14 @@ impl Stream {
             return Ok(None);
         };
         drop(state);
+
         // Exceptions run Python code, so the lock must be free.
         let next = if lost && !builder.is_ready() {
             Ok(None)
         } else {
             builder.next(py, done && !lost)
         };
+
         let mut state = self.state();
         state.builder = Some(builder);
         let error = match &next {

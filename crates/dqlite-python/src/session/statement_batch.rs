@@ -91,6 +91,7 @@ impl StatementBatch {
             });
             parsed.push(added?);
         }
+
         let facts = parsed.iter().map(|one| &***one);
         let (whole, params) = fd::Statement::batch(facts.zip(&all));
         Ok(Self {
@@ -122,6 +123,7 @@ impl StatementBatch {
     ) -> PyResult<Vec<StatementResult>> {
         let malformed = |_| errors::data(py, "the rows of a batch are malformed");
         let (mut known, mut results) = (None, Vec::new());
+
         for (statement, (last_insert_id, rows_affected, body)) in self.statements.iter().zip(reply)
         {
             let reply = StatementReply {
@@ -138,6 +140,7 @@ impl StatementBatch {
                 }
                 None => PyList::empty(py).unbind().into_any(),
             };
+
             let affected = rows_affected.cast_unsigned();
             let (rowcount, lastrowid) = statement.numbers(affected, last_insert_id);
             results.push((rows, rowcount, lastrowid));

@@ -49,6 +49,8 @@ impl StatementQueue {
                 next
             };
             let Some(future) = next else { return };
+
+            // The future of a cancelled task stays in the queue, and is skipped here.
             let future = future.bind(py);
             let done = future.call_method0(intern!(py, "done"));
             let waits = done.and_then(|done| Ok(!done.is_truthy()?));

@@ -25,6 +25,7 @@ pub(crate) fn to_text<'py>(value: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'
     } else {
         return Ok(None);
     };
+
     let offset = value.call_method0("utcoffset")?;
     if !offset.is_none() && offset.getattr("microseconds")?.extract::<i32>()? != 0 {
         let text = format!(
@@ -56,6 +57,7 @@ pub(crate) fn from_text<'py>(py: Python<'py>, text: &str) -> PyResult<Option<Bou
             .map(|d| Ok(PyDate::new(py, d.year(), d.month().into(), d.day())?.into_any()))
             .transpose();
     }
+
     if date.is_some() && !(scan.eat(b' ') || scan.eat(b'T')) {
         return Ok(None);
     }
@@ -65,6 +67,7 @@ pub(crate) fn from_text<'py>(py: Python<'py>, text: &str) -> PyResult<Option<Bou
     let Some(offset) = scan.offset() else {
         return Ok(None);
     };
+
     let zone = match offset {
         Offset::None => None,
         Offset::Utc => Some(PyTzInfo::utc(py)?.to_owned()),
@@ -73,6 +76,7 @@ pub(crate) fn from_text<'py>(py: Python<'py>, text: &str) -> PyResult<Option<Bou
             Some(PyTzInfo::fixed_offset(py, delta)?)
         }
     };
+
     if let Some(date) = date {
         return date_time(py, date, time, zone.as_ref()).map(Some);
     }
@@ -99,10 +103,12 @@ pub(crate) fn moment(text: &str) -> Option<Moment> {
     if scan.0.is_empty() {
         return Some(Moment::Day(day));
     }
+
     if !(scan.eat(b' ') || scan.eat(b'T')) {
         return None;
     }
     let time = scan.time()?;
+
     let minutes = i64::from(time.hour()) * 60 + i64::from(time.minute());
     let seconds = (day * 1_440 + minutes) * 60 + i64::from(time.second());
     let at =
@@ -203,6 +209,7 @@ impl Scan<'_> {
         let hour = self.pair(24)?;
         let minute = self.eat(b':').then(|| self.pair(60))??;
         let second = if self.eat(b':') { self.pair(60)? } else { 0 };
+
         let mut micros = 0;
         if self.eat(b'.') {
             let digits = self
@@ -217,6 +224,7 @@ impl Scan<'_> {
             micros = self.digits(kept)? * 10_u32.pow(u32::try_from(6 - kept).ok()?);
             self.0 = &self.0[digits - kept..];
         }
+
         Time::from_hms_micro(hour, minute, second, micros).ok()
     }
 
@@ -228,6 +236,7 @@ impl Scan<'_> {
         if self.0 == b"Z" {
             return Some(Offset::Utc);
         }
+
         let sign = if self.eat(b'-') {
             -1
         } else if self.eat(b'+') {
@@ -235,6 +244,7 @@ impl Scan<'_> {
         } else {
             return None;
         };
+
         let hours = self.pair(24)?;
         let minutes = self.eat(b':').then(|| self.pair(60))??;
         let seconds = if self.eat(b':') { self.pair(60)? } else { 0 };

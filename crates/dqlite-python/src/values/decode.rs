@@ -76,12 +76,14 @@ impl Collector {
         if self.failed.is_some() || self.is_satisfied(py) {
             return Ok(());
         }
+
         let before = self.rows.bind(py).len();
         let appended = self.append(py, frame);
         if matches!(self.projection.take, Take::Stream) {
             let rows = self.rows.bind(py).len() - before;
             self.kept.keep(frame, rows);
         }
+
         match appended {
             Ok(()) => Ok(()),
             Err(Broken::Wire(error)) => Err(error),
@@ -102,6 +104,7 @@ impl Collector {
         if let Some(error) = self.failed {
             return Err(error);
         }
+
         let rows = self.rows.bind(py);
         match self.projection.take {
             Take::All => Ok(self.rows.into_any()),
@@ -180,6 +183,7 @@ impl Collector {
         let rows = self.rows.bind(py).clone();
         let width = header.names().len();
         let one = matches!(self.projection.take, Take::First | Take::Value);
+
         let mut cursor = frame.rows();
         let mut values = Vec::with_capacity(width);
         while cursor.next_into(&mut values)? {
@@ -235,10 +239,12 @@ impl Collector {
             })?;
             return object(py, *value, types);
         }
+
         let mut objects = Vec::with_capacity(values.len());
         for value in values {
             objects.push(object(py, *value, types).or_else(|it| self.escaped(py, *value, it))?);
         }
+
         Ok(match self.projection.row {
             RowShape::Record => {
                 Bound::new(py, Record::of(header, PyTuple::new(py, objects)?))?.into_any()

@@ -84,6 +84,7 @@ fn by_position(
     let needed = positional.map_or(statement.names.len(), |values| {
         usize::try_from(values.count()).unwrap_or(usize::MAX)
     });
+
     if given != needed {
         let verb = if given == 1 { "is" } else { "are" };
         let text = format!(
@@ -97,6 +98,7 @@ fn by_position(
         return Err(errors::programming(py, text));
     }
     let positional = positional.map_err(|error| errors::programming(py, error.to_string()))?;
+
     let mut params = Params::new();
     for index in positional.indexes() {
         let value = values.get_borrowed_item(index)?;
@@ -191,6 +193,7 @@ fn numpy_scalar<'py>(value: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'py, Py
     let Some(kind) = dtype.getattr_opt(intern!(py, "kind"))? else {
         return Ok(None);
     };
+
     let is_scalar = value
         .getattr_opt(intern!(py, "ndim"))?
         .is_some_and(|dimensions| dimensions.extract::<usize>().is_ok_and(|n| n == 0));

@@ -157,6 +157,7 @@ impl Record {
                 None => Err(missing_column(py, name)),
             };
         }
+
         if !key.is_instance_of::<PySlice>() && !key.is_instance_of::<PyInt>() {
             let kind = key.get_type().name()?;
             let text = format!("record indices must be integers, slices or names, not {kind}");

@@ -110,6 +110,7 @@ impl ResultShape {
             "client" => Types::Client,
             word => return Err(unknown(word)),
         };
+
         Ok(Self {
             take,
             row,

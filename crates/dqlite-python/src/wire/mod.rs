@@ -56,6 +56,7 @@ pub(crate) fn wire_encode<'py>(
     if let Some(bytes) = requests::encode(message, schema, &mut fields)? {
         return Ok(PyBytes::new(py, &bytes));
     }
+
     let (bytes, only) = if message == "HANDSHAKE" {
         (handshake(&mut fields)?.to_vec(), 0)
     } else if let Some(bytes) = replies::encode(message, &mut fields)? {
@@ -65,6 +66,7 @@ pub(crate) fn wire_encode<'py>(
         let text = format!("there is no message named {message:?}");
         return Err(errors::programming(py, text));
     };
+
     if let Some(schema) = schema.filter(|schema| *schema != only) {
         let text = format!("{message} with these fields has schema {only}, not {schema}");
         return Err(errors::programming(py, text));

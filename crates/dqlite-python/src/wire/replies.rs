@@ -18,6 +18,7 @@ pub(super) fn encode(name: &str, fields: &mut Fields<'_, '_>) -> PyResult<Option
     let Some(kind) = kinds.into_iter().find(|kind| kind.name() == Some(name)) else {
         return Ok(None);
     };
+
     let response = match kind {
         ResponseKind::FAILURE => failure(fields)?,
         ResponseKind::SERVER if fields.has("id")? => Response::Server {
@@ -54,6 +55,7 @@ pub(super) fn encode(name: &str, fields: &mut Fields<'_, '_>) -> PyResult<Option
         ResponseKind::CALL => return call(fields).map(Some),
         _ => return Ok(None),
     };
+
     fields.finish()?;
     let mut bytes = Vec::new();
     response.encode(&mut bytes);
@@ -96,6 +98,7 @@ fn failure(fields: &mut Fields<'_, '_>) -> PyResult<Response> {
             Some(known.ok_or_else(unknown)?.0)
         }
     };
+
     let code = fields.take("code", named)?;
     if named.is_some_and(|named| named != code) {
         let reason = format!("the result code {code} has another name");
@@ -105,6 +108,7 @@ fn failure(fields: &mut Fields<'_, '_>) -> PyResult<Response> {
         let reason = format!("{code} is not between 0 and {}", Code::MAX);
         return Err(fields.path("code").refuse(&reason));
     }
+
     Ok(Response::Failure(Failure {
         code: Code(code),
         message: fields.take("message", None)?,
@@ -132,6 +136,7 @@ fn servers(fields: &mut Fields<'_, '_>) -> PyResult<Response> {
             }
         }
     }
+
     Ok(if addresses.is_empty() {
         Response::Servers(nodes)
     } else {
@@ -144,6 +149,7 @@ fn rows(fields: &mut Fields<'_, '_>) -> PyResult<Response> {
     for (index, name) in fields.list("columns")?.iter().enumerate() {
         columns.push(String::read(name, fields.path("columns").at(index))?);
     }
+
     let mut cells = Vec::new();
     for (index, row) in fields.list("rows")?.iter().enumerate() {
         let path = fields.path("rows").at(index);
@@ -156,11 +162,13 @@ fn rows(fields: &mut Fields<'_, '_>) -> PyResult<Response> {
         let row = row.map(|(column, value)| Cell::read(value, path.at(column)));
         cells.push(row.collect::<PyResult<Vec<_>>>()?);
     }
+
     let done = fields.take("done", Some(true))?;
     if cells.is_empty() && !done {
         let reason = "only the last part of a result can be without rows";
         return Err(fields.path("rows").refuse(reason));
     }
+
     let rows: Vec<_> = cells
         .iter()
         .map(|row| row.iter().map(Cell::value).collect())

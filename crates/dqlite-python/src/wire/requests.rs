@@ -20,6 +20,7 @@ pub(super) fn encode(
     else {
         return Ok(None);
     };
+
     let mut given = Vec::with_capacity(form.fields.len());
     for (field, kind, default) in &form.fields {
         if default.is_none() || fields.has(field)? {
@@ -30,12 +31,14 @@ pub(super) fn encode(
         }
     }
     fields.finish()?;
+
     let values = form.fields.iter().zip(&given);
     let values = values
         .filter_map(|((_, _, default), given)| given.as_ref().map(OwnedValue::borrow).or(*default));
     let Some(request) = form.build(values) else {
         return Ok(None);
     };
+
     let mut bytes = Vec::new();
     schema
         .map_or_else(|| request.schema(ServerClass::B), Ok)

@@ -98,6 +98,7 @@ impl Field for Cell {
         if let Ok(bytes) = value.extract() {
             return Ok(Self::Blob(bytes));
         }
+
         let tagged = Tagged::get(py)?;
         if value.is_instance(tagged.unix_time.bind(py))? {
             let seconds = i64::read(&value.getattr("seconds")?, path)?;

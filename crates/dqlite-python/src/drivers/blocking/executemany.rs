@@ -51,6 +51,7 @@ impl BorrowedSocket<'_> {
                     return self.home.finish_many(py, &mut many);
                 }
             }
+
             match self.next_event(py, until, None) {
                 Ok(Some(event)) => {
                     if let Err(why) = self.home.step_many(py, &mut many, &event) {
@@ -69,6 +70,7 @@ impl BorrowedSocket<'_> {
                 }
             }
         };
+
         self.close(&why);
         self.home.lose_many(py, &mut many, &why)
     }

@@ -53,17 +53,20 @@ pub(crate) fn run(
             "a connection of an event loop must not block",
         ));
     }
+
     let statement = Statement::parse(py, sql)?;
     let (statement, params) = statement_and_params(statement, args, projection.is_strict())?;
     if is_skipped(connection, &statement) {
         return PendingStatement::nothing(py, &statement, projection, 0, 0);
     }
     connection.circuit_breaker.check(py, &statement)?;
+
     let mut borrowed = BorrowedSocket::new(connection, py)?;
     let seconds = timeout.unwrap_or_default();
     let until = timeout.map(|seconds| started + duration(seconds));
     borrowed.drain(py, until, seconds)?;
     borrowed.notice_end(py)?;
+
     let context = connection.state().transaction.context(&statement);
     let mut call = PendingStatement::new(Arc::clone(&statement), projection, context);
     let ticket = borrowed.queue(py, |link| {
@@ -71,6 +74,7 @@ pub(crate) fn run(
         call.queue(link.session_mut(), prepared, &params, barrier)
     })?;
     let answer = borrowed.answer(py, call, ticket, started, until, seconds)?;
+
     borrowed.prepare(py, &statement, until)?;
     Ok(answer)
 }
@@ -173,6 +177,7 @@ impl<'a> BorrowedSocket<'a> {
         let Some(until) = self.drain_until else {
             return Ok(());
         };
+
         let sooner = late.filter(|late| *late < until);
         match self.next_event(py, sooner.or(Some(until)), None) {
             Err(WaitError::TimedOut) if sooner.is_some() => {
@@ -371,6 +376,7 @@ impl<'a> BorrowedSocket<'a> {
                         StreamEvent::ConnectionBroken(why) => return Err(WaitError::Lost(why)),
                         StreamEvent::SessionOver => return Err(WaitError::Lost(Loss::Closed)),
                     }
+
                     if let Some(stream) = wanted
                         && stream.is_ready(py)
                     {
@@ -382,6 +388,7 @@ impl<'a> BorrowedSocket<'a> {
                 Ok(None) => {}
                 Err(error) => return Err(WaitError::Lost(Loss::of(&error))),
             }
+
             if let Some((call, is_first)) = link.session_mut().take_call() {
                 let answer = functions::run(py, self.home, &call, is_first);
                 link.session_mut().answer(&call, answer.result);
@@ -393,6 +400,7 @@ impl<'a> BorrowedSocket<'a> {
                     return Err(WaitError::TimedOut);
                 }
             }
+
             detach(py, || exchange(link, until, interrupt_flag, waker))?;
             self.reads = self.reads.wrapping_add(1);
             if self.reads.is_multiple_of(READS_PER_CHECK) {

@@ -24,6 +24,7 @@ pub(crate) fn wait_more(
     if stream.is_ready(py) {
         return Ok(());
     }
+
     let seconds = timeout.unwrap_or_default();
     let until = timeout.map(|seconds| Instant::now() + duration(seconds));
     let mut borrowed = BorrowedSocket::new(connection, py)?;
@@ -55,6 +56,7 @@ fn end(connection: &Connection, py: Python<'_>, stream: &Stream, why: &Loss) -> 
         drop(state);
         return errors::interrupted(py, Some(&connection.address));
     };
+
     state.abandon_read(left.ticket);
     state.transaction.doubt();
     if let Some(link) = state.link() {
@@ -62,6 +64,7 @@ fn end(connection: &Connection, py: Python<'_>, stream: &Stream, why: &Loss) -> 
         let _ = link.flush();
     }
     drop(state);
+
     let error = left
         .call
         .loss(py, Progress::Streaming, why, &connection.address);

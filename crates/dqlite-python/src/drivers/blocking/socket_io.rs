@@ -46,6 +46,7 @@ pub(super) fn exchange(
             };
         }
     };
+
     let mut raised = None;
     let mut interrupt = || {
         raised = signalled();
@@ -56,6 +57,8 @@ pub(super) fn exchange(
         Some(wake) => fd::wait_or(link, true, !flushed, wake, until, &mut interrupt),
         None => fd::wait(link, true, !flushed, until, &mut interrupt).map(Some),
     };
+
+    // An interrupt also makes the wait fail, and that must not count as a lost connection.
     if let Some(error) = raised {
         return Err(WaitError::Raised(error));
     }
@@ -72,6 +75,7 @@ pub(super) fn exchange(
     if !ready.readable {
         return Ok(());
     }
+
     match link.fill().map_err(broken)? {
         Filled::Eof => Err(WaitError::Lost(Loss::Connection(
             "closed by the server".to_owned(),

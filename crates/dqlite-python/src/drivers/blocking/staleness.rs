@@ -19,11 +19,13 @@ pub(crate) fn staleness(
     timeout: Option<f64>,
 ) -> PyResult<Option<f64>> {
     connection.affinity.check_process(py)?;
+
     let seconds = timeout.unwrap_or_default();
     let until = timeout.map(|seconds| Instant::now() + duration(seconds));
     let mut borrowed = BorrowedSocket::new(connection, py)?;
     borrowed.drain(py, until, seconds)?;
     borrowed.notice_end(py)?;
+
     let known = borrowed.link.as_deref();
     if !known.is_some_and(|link| link.session().capabilities().reads_locally()) {
         let text = format!(
@@ -32,9 +34,11 @@ pub(crate) fn staleness(
         );
         return Err(errors::ExceptionBuilder::new(py, "NotSupportedError", text).error());
     }
+
     let ticket = borrowed.queue(py, |link| {
         link.session_mut().request_position(Some(LONGEST_AGE_MS))
     })?;
+
     let why = match borrowed.next_event(py, until, None) {
         Ok(Some(Event::Reply { .. })) => {
             let link = borrowed.link.as_deref();

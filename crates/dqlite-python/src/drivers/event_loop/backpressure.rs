@@ -55,6 +55,7 @@ pub(crate) fn leave(slf: PyConnection<'_, '_>, stream: &Bound<'_, Stream>) -> Py
     if connection.affinity.is_foreign() {
         return Ok(());
     }
+
     let left = {
         let mut state = connection.state();
         if matches!(state.link, SocketState::Borrowed(_)) {
@@ -79,6 +80,7 @@ pub(crate) fn leave(slf: PyConnection<'_, '_>, stream: &Bound<'_, Stream>) -> Py
     if connection.affinity.event_loop(py).is_none() {
         return Ok(());
     }
+
     flush_or_report(slf);
     resume_reading(slf)?;
     let until = connection.state().drain_until;

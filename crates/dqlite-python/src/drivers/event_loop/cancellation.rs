@@ -42,10 +42,12 @@ pub(crate) fn forget(slf: PyConnection<'_, '_>, future: &Bound<'_, PyAny>) -> Py
         }
         (taken, state.drain_until)
     };
+
     let found = taken.is_some();
     drop(taken);
     let found = found || executemany::forget(slf, future);
     let drain_until = drain_until.or_else(|| connection.state().drain_until);
+
     flush_or_report(slf);
     if let Some(until) = drain_until {
         arm(slf, until)?;
@@ -80,6 +82,7 @@ pub(crate) fn on_timer(slf: PyConnection<'_, '_>) -> PyResult<()> {
         let timer = state.timer.take();
         report_silence(&mut state, now);
         end_overdue(&mut state, now);
+
         let mut overdue = Vec::new();
         while let Some(at) = state
             .waiting
@@ -95,20 +98,24 @@ pub(crate) fn on_timer(slf: PyConnection<'_, '_>) -> PyResult<()> {
             state.cancel(&waiting);
             overdue.push((waiting, progress.unwrap_or(Progress::Sent)));
         }
+
         let drain_over = state.drain_until.is_some_and(|until| until <= now);
         (timer, overdue, drain_over)
     };
     drop(timer);
+
     for (mut waiting, progress) in overdue {
         let why = waiting.ending.take().unwrap_or_else(|| waiting.overdue());
         waiting.lose(py, connection, progress, &why);
     }
     executemany::expire(slf, now);
     flush_or_report(slf);
+
     if drain_over {
         close(slf);
         return Ok(());
     }
+
     let next = {
         let mut state = connection.state();
         // Silence means nothing during a wait for a commit. The next request starts the timer.

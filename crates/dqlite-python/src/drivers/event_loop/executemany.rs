@@ -28,10 +28,12 @@ pub(crate) fn submit<'py>(
     let (py, connection) = (slf.py(), slf.get());
     connection.affinity.check_process(py)?;
     connection.affinity.check_loop(py)?;
+
     let mut many = connection.plan_many(statement, projection, sets)?;
     let future = connection.affinity.future(py)?;
     let sent = Instant::now();
     let deadline = timeout.map(|seconds| sent + duration(seconds));
+
     let started = {
         let mut guard = connection.state();
         let state = &mut *guard;
@@ -50,6 +52,7 @@ pub(crate) fn submit<'py>(
             }));
         })
     };
+
     match started {
         Ok(()) => {}
         Err(Violation::Lost) => {
@@ -58,6 +61,7 @@ pub(crate) fn submit<'py>(
         }
         Err(violation) => return Err(errors::violation(py, &violation)),
     }
+
     flush_or_report(slf);
     resume_reading(slf)?;
     timer::arm(slf, timer::next_check(sent, deadline, sent))?;
@@ -86,10 +90,12 @@ pub(crate) fn advance(slf: PyConnection<'_, '_>) {
     let (py, connection) = (slf.py(), slf.get());
     let taken = connection.state().many.take();
     let Some(mut pending) = taken else { return };
+
     pending.many.fill(py, |executions| {
         let queue = |link: &mut Link| executions.queue(link.session_mut());
         connection.state().link().map_or(Ok(false), queue)
     });
+
     let mut state = connection.state();
     let Some(link) = state.link() else {
         drop(state);
@@ -98,12 +104,14 @@ pub(crate) fn advance(slf: PyConnection<'_, '_>) {
         resolve(py, &pending.future, lost);
         return;
     };
+
     if !pending.many.executions.is_over() {
         state.many = Some(pending);
         drop(state);
         flush_or_report(slf);
         return;
     }
+
     pending.many.finalize(link.session_mut());
     drop(state);
     flush_or_report(slf);

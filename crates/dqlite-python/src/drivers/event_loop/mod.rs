@@ -69,6 +69,7 @@ pub(crate) fn submit<'py>(
     connection.affinity.check_process(py)?;
     let (statement, params) = statement_and_params(statement, args, projection.is_strict())?;
     let event_loop = connection.affinity.check_loop(py)?;
+
     let trio = connection.affinity.is_trio();
     let future = match answer {
         Some(answer) => answer,
@@ -76,6 +77,7 @@ pub(crate) fn submit<'py>(
         None => Bound::new(py, StatementFuture::new(event_loop.clone().unbind(), trio))?,
     }
     .into_any();
+
     if is_skipped(connection, &statement) {
         let nothing = PendingStatement::nothing(py, &statement, projection, 0, 0)?;
         release(py, held);
@@ -83,6 +85,7 @@ pub(crate) fn submit<'py>(
         return Ok(Some(future));
     }
     connection.circuit_breaker.check(py, &statement)?;
+
     let sent = Instant::now();
     let deadline = timeout.map(|seconds| sent + duration(seconds));
     let (queued, armed) = {
@@ -94,6 +97,7 @@ pub(crate) fn submit<'py>(
         if state.drain_until.is_some() {
             return Ok(None);
         }
+
         let context = state.transaction.context(&statement);
         let mut call = PendingStatement::new(statement, projection, context);
         let queued = call.queue(link.session_mut(), &mut state.prepared, &params, barrier);
@@ -114,6 +118,7 @@ pub(crate) fn submit<'py>(
         });
         (queued, state.timer.as_ref().map(|timer| timer.at))
     };
+
     match queued {
         Ok(()) => {}
         Err(Violation::Lost) => {
@@ -122,6 +127,8 @@ pub(crate) fn submit<'py>(
         }
         Err(violation) => return Err(errors::violation(py, &violation)),
     }
+
+    // The statement is queued, so the caller must get its future even if a step below fails.
     flush_or_report(slf);
     if let Err(error) = resume_reading(slf) {
         error.write_unraisable(py, Some(slf.as_any()));
@@ -173,6 +180,7 @@ fn read(slf: PyConnection<'_, '_>, until: Instant) {
             }
             Some(Err(error)) => return close_with(slf, &Loss::of_socket(&error)),
         }
+
         if !pump(slf, until) {
             return;
         }
@@ -190,6 +198,7 @@ fn pump(slf: PyConnection<'_, '_>, until: Instant) -> bool {
             }
             return false;
         }
+
         let event = connection
             .state()
             .link()
@@ -205,6 +214,7 @@ fn pump(slf: PyConnection<'_, '_>, until: Instant) -> bool {
             }
         }
     }
+
     answer_call(slf);
     settle(slf)
 }
@@ -233,10 +243,12 @@ fn act(slf: PyConnection<'_, '_>, event: Event) {
         state.transaction.observe(&event, link.session());
         state.prepared.event(event, link.session_mut())
     };
+
     let event = event.and_then(|event| backpressure::act(slf, event));
     let Some(event) = event.and_then(|event| executemany::event(slf, event)) else {
         return;
     };
+
     let (ticket, mut state) = (event.ticket(), slf.get().state());
     let at = state.waiting.iter().position(|one| one.ticket == ticket);
     if let Some(waiting) = at.and_then(|at| state.waiting.remove(at)) {
@@ -254,6 +266,7 @@ fn statement_event(slf: PyConnection<'_, '_>, mut waiting: PendingReply, event: 
         }
         return waiting.answer_with_rows(py);
     }
+
     match connection.step(py, &mut waiting.call, event, waiting.ending.as_ref()) {
         Step::MoreRows if waiting.call.is_stream() => begin_stream(slf, waiting),
         Step::MoreRows => {
@@ -326,6 +339,7 @@ fn settle(slf: PyConnection<'_, '_>) -> bool {
             (drained, lost)
         }
     };
+
     for future in drained {
         resolve(slf.py(), &future, Ok(slf.py().None()));
     }
@@ -333,6 +347,7 @@ fn settle(slf: PyConnection<'_, '_>) -> bool {
         close(slf);
         return false;
     }
+
     backpressure::pause_reading(slf);
     if connection.state().many.is_some() {
         executemany::advance(slf);

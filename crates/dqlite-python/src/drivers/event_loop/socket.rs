@@ -53,6 +53,7 @@ fn flush(slf: PyConnection<'_, '_>) -> PyResult<()> {
         state.writing = !done;
         (socket, (done == was_writing).then_some(done))
     };
+
     let py = slf.py();
     let Some(selector) = connection.affinity.selector(py) else {
         return Ok(());
@@ -116,6 +117,7 @@ pub(crate) fn close_with(slf: PyConnection<'_, '_>, why: &Loss) {
             std::mem::take(&mut state.streams),
         )
     };
+
     if let Some(selector) = connection.affinity.selector(py) {
         let socket = link.as_raw_fd();
         // A closed event loop refuses this; it has forgotten the socket already.
@@ -125,6 +127,7 @@ pub(crate) fn close_with(slf: PyConnection<'_, '_>, why: &Loss) {
     if let Some(timer) = timer {
         let _ = timer.handle.call_method0(py, intern!(py, "cancel"));
     }
+
     for waiting in waiting {
         let progress = link.session().progress(waiting.ticket);
         waiting.lose(py, connection, progress.unwrap_or(Progress::Sent), why);
@@ -137,6 +140,7 @@ pub(crate) fn close_with(slf: PyConnection<'_, '_>, why: &Loss) {
     for future in drained {
         resolve(py, &future, Ok(py.None()));
     }
+
     if why.must_park() {
         std::mem::forget(link);
     }

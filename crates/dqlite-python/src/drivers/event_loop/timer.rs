@@ -44,6 +44,7 @@ pub(crate) fn arm(slf: PyConnection<'_, '_>, by: Instant) -> PyResult<()> {
     if let Some(old) = old {
         old.handle.call_method0(py, intern!(py, "cancel"))?;
     }
+
     let Some(event_loop) = connection.affinity.event_loop(py) else {
         return Ok(());
     };

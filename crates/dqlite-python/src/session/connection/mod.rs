@@ -190,6 +190,7 @@ impl Connection {
             writing: false,
             resuming: false,
         };
+
         Self {
             affinity: Affinity::new("Connection"),
             address,

@@ -82,6 +82,7 @@ impl Connection {
                 return Step::Failed(call.failure(py, &failure, &self.address), verdict.after);
             }
         };
+
         self.succeeded(&call.statement);
         step
     }
@@ -132,10 +133,12 @@ impl Connection {
                 status = transaction.reported();
             }
         }
+
         if let Some(refusal) = many.executions.event(event, many.call.context, status) {
             let error = many.call.failure(py, &refusal.failure, &self.address);
             many.fail(py, error, refusal.index.unwrap_or_default());
         }
+
         (after != SessionAfter::Lost)
             .then_some(())
             .ok_or(Loss::Closed)

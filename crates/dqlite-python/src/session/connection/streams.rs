@@ -39,6 +39,7 @@ pub(crate) fn stream_event(
     };
     let stream = state.streams[at].stream.clone_ref(py);
     let stream = stream.bind(py).get();
+
     match event {
         Event::Rows { frame, done, .. } => {
             let ended = if done { state.streams.remove(at) } else { None };
@@ -47,6 +48,7 @@ pub(crate) fn stream_event(
                 connection.succeeded(&ended.call.statement);
                 state = connection.state();
             }
+
             let crowded = state
                 .link()
                 .is_some_and(|link| link.session().pending() > 1);
@@ -56,6 +58,7 @@ pub(crate) fn stream_event(
             } else {
                 stream.push(py, &frame)
             };
+
             let mut state = connection.state();
             if let Err(error) = taken {
                 return StreamEvent::ConnectionBroken(Loss::Protocol(error.to_string()));
@@ -63,6 +66,7 @@ pub(crate) fn stream_event(
             if let Err(why) = connection.check_rows(stream.seen()) {
                 return StreamEvent::ConnectionBroken(why);
             }
+
             if crowded && !done && stream.is_overflowing() {
                 state.streams.retain(|one| one.ticket != ticket);
                 state.abandon_read(ticket);
@@ -77,6 +81,7 @@ pub(crate) fn stream_event(
             let Some(OpenStream { call, .. }) = state.streams.remove(at) else {
                 return StreamEvent::Handled;
             };
+
             let verdict = call.verdict(&failure);
             state.transaction.failed(&call.statement, verdict.after);
             // No call is under way that could mark the transaction as broken, and a server that
@@ -85,12 +90,14 @@ pub(crate) fn stream_event(
                 && state.transaction.reported().is_none();
             let callee = state.callee.as_ref().map(|it| it.clone_ref(py));
             drop(state);
+
             let error = call.failure(py, &failure, &connection.address);
             if let Some(callee) = callee {
                 // The error is complete without its cause.
                 let _ = callee.call_method1(py, "add_cause", (error.value(py),));
             }
             stream.fail(py, error);
+
             if verdict.after == SessionAfter::Lost || is_unprotected {
                 StreamEvent::SessionOver
             } else {

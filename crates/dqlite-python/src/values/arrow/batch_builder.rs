@@ -126,6 +126,7 @@ impl BatchBuilder {
                 return Err(errors::programming(py, text));
             }
         }
+
         let want = |name: &String| {
             let found = options.types.iter().find(|(own, _)| own == name);
             found.map(|(_, want)| *want)
@@ -145,6 +146,7 @@ impl BatchBuilder {
             failed: None,
             over: false,
         };
+
         for (frame, _) in &kept.frames {
             // The message was decoded before, so no error is possible.
             let _ = made.take(frame);
@@ -174,6 +176,7 @@ impl BatchBuilder {
             if self.failed.is_some() || self.over {
                 return Ok(());
             }
+
             let cells = self.partial.columns.iter_mut().zip(&self.wants).enumerate();
             for ((at, (cells, want)), value) in cells.zip(row) {
                 if let Err(cell_error) = cells.push(value?, self.types, *want) {
@@ -181,6 +184,7 @@ impl BatchBuilder {
                     break;
                 }
             }
+
             self.partial.rows += 1;
             if self.partial.rows >= self.options.batch_rows || self.partial.is_heavy() {
                 self.finish_batch();
@@ -205,18 +209,21 @@ impl BatchBuilder {
             self.over = true;
             return Err(self.data_error(py, at, &cell_error));
         }
+
         if done && self.partial.rows > 0 {
             self.finish_batch();
         }
         if self.full.is_empty() && !(done && self.decided.is_none()) {
             return Ok(None);
         }
+
         let (schema, kinds) = self.decide();
         let count = if self.options.whole {
             self.full.len()
         } else {
             1
         };
+
         let mut batches = Vec::new();
         for partial in self.full.drain(..count.min(self.full.len())) {
             let made = partial.into_batch(&schema, &kinds);
@@ -242,6 +249,7 @@ impl BatchBuilder {
         if let Some(decided) = &self.decided {
             return decided.clone();
         }
+
         let count = if self.options.whole {
             self.full.len()
         } else {
@@ -266,6 +274,7 @@ impl BatchBuilder {
                 }
             })
             .collect();
+
         let fields = self.names.iter().zip(&kinds);
         let fields: Vec<_> = fields
             .map(|(name, kind)| Field::new(name, kind.data_type(), true))
@@ -322,6 +331,7 @@ impl PartialBatch {
             })?;
             arrays.push(array);
         }
+
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         let made = RecordBatch::try_new_with_options(Arc::clone(schema), arrays, &options);
         made.map_err(|error| {

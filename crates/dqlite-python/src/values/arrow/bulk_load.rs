@@ -69,6 +69,7 @@ impl Loader {
             Some(reader) => arrow_source(source.py(), reader)?,
             None => rows_source(source)?,
         };
+
         let state = LoaderState {
             source_rows,
             strict,
@@ -171,6 +172,7 @@ impl LoaderState {
             self.taken += 1;
             self.chunk.rows += 1;
         }
+
         self.chunk.bytes += params.as_ref().size(1);
         if rows == self.chunk.rows_per_set {
             return Ok(Some(params));
@@ -186,6 +188,7 @@ impl LoaderState {
         if self.ended {
             return Ok(self.rest.is_some());
         }
+
         match &mut self.source_rows {
             RowSource::Rows { rows, first, .. } => {
                 if first.is_none() {
@@ -217,6 +220,7 @@ impl LoaderState {
         if !self.more(py)? {
             return Ok(false);
         }
+
         match &mut self.source_rows {
             RowSource::Rows {
                 first,
@@ -260,6 +264,7 @@ fn arrow_source(py: Python<'_>, reader: RecordBatchStreamReader) -> PyResult<Ope
         .iter()
         .map(|field| field.name().clone())
         .collect();
+
     for field in schema.fields() {
         let empty = arrow_array::new_empty_array(field.data_type());
         if Column::of(&empty).is_none() {
@@ -268,6 +273,7 @@ fn arrow_source(py: Python<'_>, reader: RecordBatchStreamReader) -> PyResult<Ope
             return Err(errors::programming(py, text));
         }
     }
+
     let width = names.len();
     let source_rows = RowSource::Arrow {
         reader: Box::new(reader),
@@ -284,6 +290,7 @@ fn rows_source(source: &Bound<'_, PyAny>) -> PyResult<OpenedSource> {
         let text = "rows come from an iterable or from anything with __arrow_c_stream__";
         errors::programming(py, text)
     })?;
+
     let first = rows.clone().next().transpose()?;
     let names = match first.as_ref().map(|row| row.cast::<PyDict>()) {
         Some(Ok(mapping)) => Some(mapping.keys().extract::<Vec<String>>()?),
@@ -294,6 +301,7 @@ fn rows_source(source: &Bound<'_, PyAny>) -> PyResult<OpenedSource> {
         (None, Some(row)) => sequence(row, 0)?.len(),
         (None, None) => 0,
     };
+
     let source_rows = RowSource::Rows {
         rows: rows.unbind(),
         first: first.map(Bound::unbind),

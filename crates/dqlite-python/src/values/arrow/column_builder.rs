@@ -143,6 +143,7 @@ impl ColumnBuilder {
             },
             _ => return Err(self.mixed(what.word())),
         }
+
         self.valid.append_non_null();
         self.len += 1;
         Ok(())
@@ -194,6 +195,7 @@ impl ColumnBuilder {
             }
             _ => return Err(self.mixed(what.word())),
         }
+
         self.valid.append_non_null();
         self.len += 1;
         Ok(())
@@ -282,6 +284,7 @@ impl ColumnBuilder {
         {
             return self.moments(kind);
         }
+
         let valid = self.valid.finish();
         let first = valid.as_ref().map_or(0, first_valid);
         let wrong = |what: &str| CellError {
@@ -322,6 +325,7 @@ impl ColumnBuilder {
             };
             numbers.push(number);
         }
+
         let valid = self.valid.finish();
         Ok(if kind == ColumnType::Date {
             let days = numbers.iter().map(|day| i32::try_from(*day));

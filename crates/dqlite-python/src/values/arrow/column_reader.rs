@@ -123,6 +123,7 @@ impl Column {
         if self.valid.as_ref().is_some_and(|valid| valid.is_null(at)) {
             return Ok(params.push(ValueRef::Null)?);
         }
+
         scratch.clear();
         let value = match &self.values {
             Values::Null => ValueRef::Null,

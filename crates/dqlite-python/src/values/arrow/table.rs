@@ -150,6 +150,7 @@ impl Iterator for PulledBatches {
             if let Some(batch) = self.batches.next() {
                 return Some(Ok(batch));
             }
+
             let (pull, _) = self.calls.as_ref()?;
             let pulled = Python::attach(|py| match pull.call0(py) {
                 Ok(answer) if answer.is_none(py) => Ok(None),
@@ -161,6 +162,7 @@ impl Iterator for PulledBatches {
                 }
                 Err(error) => Err(external(py, &error)),
             });
+
             match pulled {
                 Ok(Some(batches)) => self.batches = batches.into_iter(),
                 Ok(None) => {
