@@ -27,6 +27,7 @@ impl Config {
         let (mut save, mut consistency) = (false, Consistency::default());
         #[cfg(feature = "tls")]
         let (mut tls, mut secret) = (Options::default(), SecretOptions::default());
+
         let mut config = match scheme {
             "dqlite" | "dqlites" => hosts_and_database(rest, target)?,
             "" => {
@@ -40,6 +41,7 @@ impl Config {
             "file" => Self::new([]),
             other => return Err(wrong(format!("unknown scheme {other:?}"))),
         };
+
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
             let value = decode(value).map_err(wrong)?;
@@ -68,6 +70,7 @@ impl Config {
                 _ => return Err(wrong(format!("unknown option {key:?}"))),
             }
         }
+
         #[cfg(not(feature = "tls"))]
         if scheme == "dqlites" {
             return Err(wrong("TLS, built without the feature tls,".to_owned()));
@@ -86,6 +89,7 @@ impl Config {
                 config = config.with_tls(loaded.map_err(|error| wrong(error.to_string()))?);
             }
         }
+
         if scheme == "file" {
             config.store = file(&absolute(rest).map_err(wrong)?, save)?;
         }
@@ -213,6 +217,7 @@ fn decode(text: &str) -> Result<String, String> {
             bytes.push(*byte);
             continue;
         }
+
         let digit = |byte: &u8| {
             char::from(*byte)
                 .to_digit(16)
