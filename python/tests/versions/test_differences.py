@@ -153,6 +153,17 @@ def test_convert_after_a_kill_removes_mark_and_differences(tmp_path):
         check_rows(again, rows=5, updates=20)
 
 
+def await_both_checkpoints(conn, node, until):
+    """A move into the page file makes two checkpoints, which would shorten the log of a test."""
+
+    # The second checkpoint needs another entry.
+    def has_moved():
+        conn.execute("PRAGMA user_version = 1")
+        return len(snapshot_indexes(node)) == 2
+
+    until(has_moved)
+
+
 @pytest.mark.parametrize("threshold_bytes", [128 << 20, 0], ids=["memory", "page_file"])
 @pytest.mark.parametrize(("rows", "is_long"), [(2, False), (100, True)], ids=["short", "long"])
 def test_clean_stop_leaves_no_mark_and_no_differences(
@@ -163,8 +174,7 @@ def test_clean_stop_leaves_no_mark_and_no_differences(
         with node.connect("app") as conn:
             create_table(conn, rows)
             if threshold_bytes == 0:
-                # A snapshot in the background moves the data. The updates must be behind it.
-                until(lambda: snapshot_indexes(node))
+                await_both_checkpoints(conn, node, until)
             update(conn, 25)
         pages = sum(int.from_bytes(entry[4:8], "little") for entry in differences(node))
         assert pages > 0
