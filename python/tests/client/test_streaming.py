@@ -73,6 +73,13 @@ def test_buffered_rows_count_for_max_rows(url):
         assert conn.fetchval("select 2") == 2
 
 
+def test_last_row_of_a_stream_counts_for_max_rows(url):
+    with dqlite.connect(url, max_rows=19_999) as conn:
+        with pytest.raises(dqlite.DataError, match="max_rows"):
+            conn.execute(NUMBERS).fetchall()
+        assert conn.fetchval("select 2") == 2
+
+
 def test_unusable_temporary_directory_fails_only_the_cursor(conn, monkeypatch, tmp_path):
     monkeypatch.setenv("TMPDIR", str(tmp_path / "missing"))
     cursor = conn.execute(NUMBERS)

@@ -60,10 +60,14 @@ pub(crate) fn stream_event(
             };
 
             let mut state = connection.state();
-            if let Err(error) = taken {
-                return StreamEvent::ConnectionBroken(Loss::Protocol(error.to_string()));
-            }
-            if let Err(why) = connection.check_rows(stream.seen()) {
+            let checked = match taken {
+                Ok(()) => connection.check_rows(stream.seen()),
+                Err(error) => Err(Loss::Protocol(error.to_string())),
+            };
+            if let Err(why) = checked {
+                // Only open streams get the error of the connection, and this one must get it
+                // after its last message, too.
+                state.streams.extend(ended);
                 return StreamEvent::ConnectionBroken(why);
             }
 
