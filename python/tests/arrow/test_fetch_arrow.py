@@ -252,6 +252,13 @@ def test_stream_types_follow_first_batch(conn: dqlite.Connection) -> None:
     assert pa.table(decided)["x"][-1].as_py() == 49_999.5
 
 
+def test_stream_names_a_wrong_value_in_the_last_row_of_a_batch(conn: dqlite.Connection) -> None:
+    rows = f"SELECT i AS a, iif(i = 19, 'text', i) AS b FROM ({counted(30_000)})"
+    stream = conn.execute(rows).fetch_arrow_stream(batch_rows=10)
+    with pytest.raises(Exception, match='DataError: column "b", row 19'):
+        pa.table(stream)
+
+
 def test_cursor_is_an_arrow_stream(conn: dqlite.Connection) -> None:
     assert pa.table(conn.execute("SELECT 1 AS a"))["a"].to_pylist() == [1]
     assert pa.table(conn.execute(counted(20_000))).num_rows == 20_000

@@ -181,7 +181,7 @@ impl BatchBuilder {
             for ((at, (cells, want)), value) in cells.zip(row) {
                 if let Err(cell_error) = cells.push(value?, self.types, *want) {
                     self.failed = Some((at, self.partial.cell_error(cell_error)));
-                    break;
+                    return Ok(());
                 }
             }
 
@@ -210,7 +210,8 @@ impl BatchBuilder {
             return Err(self.data_error(py, at, &cell_error));
         }
 
-        if done && self.partial.rows > 0 {
+        // After an error, the columns of the partial batch differ in length.
+        if done && self.partial.rows > 0 && self.failed.is_none() {
             self.finish_batch();
         }
         if self.full.is_empty() && !(done && self.decided.is_none()) {
