@@ -62,6 +62,7 @@ mod yaml {
     use std::fs::File;
     use std::io::{Read, Write as _};
     use std::path::{Path, PathBuf};
+    use std::sync::atomic::{AtomicU64, Ordering};
     use std::sync::{Mutex, PoisonError};
     use std::time::SystemTime;
 
@@ -74,6 +75,9 @@ mod yaml {
 
     const MAX_FILE_BYTES: u64 = 1 << 20;
     const MAX_MEMBERS: usize = 10_000;
+
+    /// The number of files that this process has begun to write.
+    static WRITES: AtomicU64 = AtomicU64::new(0);
 
     /// A YAML file of members, compatible with go-dqlite.
     ///
@@ -134,7 +138,9 @@ mod yaml {
                 .filter(|path| !path.as_os_str().is_empty());
             let folder = folder.unwrap_or_else(|| Path::new("."));
             let name = self.path.file_name().unwrap_or_default().to_string_lossy();
-            let new = folder.join(format!(".{name}.{}.new", std::process::id()));
+            // The connections of a pool find new members at the same time, each on its thread.
+            let (process, write) = (std::process::id(), WRITES.fetch_add(1, Ordering::Relaxed));
+            let new = folder.join(format!(".{name}.{process}.{write}.new"));
 
             let mut options = platform::private_file();
             options.write(true).create(true).truncate(true);
@@ -354,6 +360,26 @@ mod yaml {
                 "a list without voters is ignored"
             );
             assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
+        }
+
+        #[test]
+        fn threads_save_members_at_the_same_time() {
+            let folder = tempfile::tempdir().unwrap();
+            let store = YamlFile::new(folder.path(), true);
+            let save = |thread: u64| {
+                for round in 0..20 {
+                    let mut members = members();
+                    members[0].id = 1 + thread * 100 + round;
+                    store.set(&members).unwrap();
+                    assert_eq!(store.get().unwrap().len(), 2);
+                }
+            };
+
+            std::thread::scope(|scope| {
+                for thread in 0..4 {
+                    scope.spawn(move || save(thread));
+                }
+            });
         }
 
         #[test]
