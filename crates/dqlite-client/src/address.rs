@@ -205,12 +205,9 @@ fn split(text: &str, default_port: Option<u16>) -> Result<(&str, u16), String> {
         return Err("abstract sockets cannot be dialled from another process".to_owned());
     }
 
-    let bare = text
-        .strip_prefix('[')
-        .and_then(|rest| rest.strip_suffix(']'));
     if !has_port(text) {
         let port = default_port.ok_or_else(|| "names no port; write HOST:PORT".to_owned())?;
-        return Ok((bare.map_or(text, |_| text), port));
+        return Ok((text, port));
     }
 
     let (host, port) = text.rsplit_once(':').unwrap_or((text, ""));
