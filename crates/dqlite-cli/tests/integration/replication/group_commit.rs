@@ -434,8 +434,9 @@ fn queued_statements_of_any_length_get_their_results() {
     ]);
     holder.run("COMMIT").unwrap();
     for (client, rows) in [(&mut first, 1), (&mut second, 1), (&mut third, 500_000)] {
-        let Ok(Response::Result { rows_affected, .. }) = client.reply().unwrap().decode() else {
-            panic!("no result");
+        let reply = client.reply().unwrap();
+        let Ok(Response::Result { rows_affected, .. }) = reply.decode() else {
+            panic!("no result: {:?}", reply.failure());
         };
         assert_eq!(rows_affected, rows);
     }
