@@ -58,7 +58,7 @@ def add_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
         source[0] += f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{entries}```\n"
 
 
-def mend_docstring(_app: Sphinx, *arguments: Any) -> None:
+def repair_docstring(_app: Sphinx, *arguments: Any) -> None:
     """Turn the lines of a docstring into valid reStructuredText."""
     lines: list[str] = arguments[-1]
     # Python strips the indentation of an example if no text follows it.
@@ -79,6 +79,6 @@ def skip_internal(_app: Sphinx, kind: str, name: str, member: object, *_: object
 def setup(app: Sphinx) -> dict[str, Any]:
     """Register the hooks. Sphinx calls this."""
     app.connect("source-read", add_navigation)
-    app.connect("autodoc-process-docstring", mend_docstring)
+    app.connect("autodoc-process-docstring", repair_docstring)
     app.connect("autodoc-skip-member", skip_internal)
     return {"parallel_read_safe": True}

@@ -35,7 +35,7 @@ pub(crate) enum Until {
 pub(crate) struct Replay {
     /// The last readable point.
     pub(crate) point: Option<Point>,
-    /// The index at that point, or the damage that has broken the chain. A full record mends it.
+    /// The index at that point, or the damage that has broken the chain. A full record repairs it.
     pub(crate) index: Result<Index>,
     /// The clocks at that point.
     pub(crate) reading: Reading,

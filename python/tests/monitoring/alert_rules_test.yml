@@ -197,7 +197,7 @@ tests:
               summary: "The disk of a is full, stalls or has failed."
               description: "The node stores no writes. Its log tells the reason."
 
-  - name: damage that no peer mends
+  - name: damage that no peer repairs
     interval: 1m
     input_series:
       - series: 'dqlite_database_damaged{job="db", instance="a", database="app"}'

@@ -212,13 +212,13 @@ def damage_first_file(cluster, until, damage):
 
 
 @pytest.mark.parametrize("damage", [Path.unlink, truncate])
-def test_a_stop_mends_what_was_damaged_under_the_archiver(tmp_path, until, damage):
+def test_a_stop_repairs_what_was_damaged_under_the_archiver(tmp_path, until, damage):
     with Cluster(tmp_path / "one", size=1) as one, archiver(one):
         damage_first_file(one, until, damage)
     assert restored()[1] == [1]
 
 
-def test_stopping_leader_mends_its_archive_or_says_that_it_has_not(tmp_path, until, caplog):
+def test_stopping_leader_repairs_its_archive_or_says_that_it_has_not(tmp_path, until, caplog):
     caplog.set_level("INFO", "dqlite.node")
     with Cluster(tmp_path / "one", size=1, archive="archive") as one:
         damage_first_file(one, until, truncate)

@@ -85,7 +85,7 @@ impl Upkeep<'_> {
     }
 
     /// Waits for at least one file, because the first record of the session may be the one that
-    /// mends the chain.
+    /// repairs the chain.
     fn is_compaction_due(&self) -> bool {
         let is_late = self.compacted.elapsed() >= MAX_COMPACTION_DELAY.min(self.keep);
         let awaited = if is_late { 1 } else { PACK_FILES };

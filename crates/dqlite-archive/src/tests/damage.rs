@@ -58,7 +58,7 @@ fn packs_without_a_recent_file_are_damage() {
 }
 
 #[test]
-fn a_broken_chain_is_mended_by_a_full_record() {
+fn a_broken_chain_is_repaired_by_a_full_record() {
     let (mut model, memory) = mixed();
     let newest = memory
         .names()

@@ -17,7 +17,7 @@ fn intact_archive_is_checked_without_an_upload() {
 }
 
 #[test]
-fn loss_of_any_file_is_mended_before_the_answer() {
+fn loss_of_any_file_is_repaired_before_the_answer() {
     let file_count = mixed().1.names().len();
     for position in 0..file_count {
         for is_deleted in [false, true] {
@@ -48,7 +48,7 @@ fn emptied_place_is_filled_again() {
 }
 
 #[test]
-fn damage_that_cannot_be_mended_is_an_error() {
+fn damage_that_cannot_be_repaired_is_an_error() {
     let (mut model, memory) = mixed();
     memory.files.lock().clear();
     memory.budget.store(0, Ordering::SeqCst);

@@ -36,14 +36,14 @@ fn place_that_is_emptied_under_a_running_archiver_is_filled_again() {
     model.archive(&memory.archive(), 1).unwrap();
     model.compaction_interval = Duration::from_millis(1);
     let (emptied, mut has_been_emptied) = (Arc::clone(&memory), false);
-    let (place, mut is_mended) = (memory.archive(), false);
+    let (place, mut is_repaired) = (memory.archive(), false);
     model.before_capture = Box::new(move |_| {
         if !std::mem::replace(&mut has_been_emptied, true) {
             emptied.files.lock().clear();
-        } else if !is_mended {
-            // The archiver gets time until it has mended the archive.
+        } else if !is_repaired {
+            // The archiver gets time until it has repaired the archive.
             std::thread::sleep(Duration::from_millis(20));
-            is_mended = restore_to(&place, "app", Target::Newest).is_ok();
+            is_repaired = restore_to(&place, "app", Target::Newest).is_ok();
         }
     });
     let warnings = model.archive(&memory.archive(), 1000).unwrap();

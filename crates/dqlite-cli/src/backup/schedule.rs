@@ -78,7 +78,7 @@ impl Schedule<'_> {
                     progress.clear();
                     on_backup(&report)?;
 
-                    // A read error may pass, and a peer may mend a page. Each attempt copies the
+                    // A read error may pass, and a peer may repair a page. Each attempt copies the
                     // other databases again, so the pause grows while the damage lasts.
                     if damaged.is_empty() {
                         damage_pause = MAX_RETRY_PAUSE;

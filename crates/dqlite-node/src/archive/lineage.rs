@@ -21,7 +21,7 @@ pub(crate) fn record_recovery(store: &Store) -> Result<(), Error> {
         return Ok(());
     };
 
-    // No peer is left to mend this database, and no user can drop it. The cluster then stores its
+    // No peer is left to repair this database, and no user can drop it. The cluster then stores its
     // id again, and begins a new timeline as well.
     if let Some(reason) = state.pages().find_map(Result::err) {
         tracing::warn!("{INTERNAL_DATABASE} is created anew, because {reason}");

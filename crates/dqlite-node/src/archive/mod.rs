@@ -20,7 +20,7 @@ use crate::error::HostError;
 use crate::replica::Replica;
 use crate::status::node_state::NodeState;
 
-/// An operator may mend the place while the node runs.
+/// An operator may repair the place while the node runs.
 const WRONG_PLACE_PAUSE: Duration = Duration::from_secs(30);
 
 /// The thread of the archiver. It stops when this is dropped.

@@ -176,9 +176,9 @@ mod tests {
         }
         assert_eq!(times.seconds(LATER), [("/a".to_owned(), NEVER_S)]);
 
-        let mended = ArchiveName::parse("/a#00000000000000ff", false);
-        times.announce(&mended, LATER);
-        times.note(&mended, LATER, LATER);
+        let repaired = ArchiveName::parse("/a#00000000000000ff", false);
+        times.announce(&repaired, LATER);
+        times.note(&repaired, LATER, LATER);
         assert_eq!(times.seconds(2 * LATER), [("/a".to_owned(), LATER / 1000)]);
     }
 

@@ -244,7 +244,7 @@ pub(crate) fn store_offer(
 
     // The member that has just returned may be the only one with a page that is damaged here.
     let states = offer.get();
-    states.mend_differences(ask_peers);
+    states.repair_differences(ask_peers);
     offer.host.damage.check_offer(&states)?;
     drop(states);
 

@@ -1,4 +1,4 @@
-//! Reads all stored pages in the background, so that damage is found while peers can mend it.
+//! Reads all stored pages in the background, so that damage is found while peers can repair it.
 //!
 //! A check of 1 TiB takes 58 hours. So the file `check-position` keeps its place over a restart,
 //! and also where the check has met damage.

@@ -1,6 +1,6 @@
-//! Mends the damage that reads have found, and remembers which databases stay damaged.
+//! Repairs the damage that reads have found, and remembers which databases stay damaged.
 //!
-//! | damage | mended by |
+//! | damage | repaired by |
 //! | --- | --- |
 //! | one of two copies, or a block that is still in memory | this node, in place |
 //! | a page | a peer's page with the right hash, in place |
@@ -64,7 +64,7 @@ enum Knowledge {
 /// What the rounds so far have found in one database.
 #[derive(Clone, Default)]
 struct Record {
-    /// The rounds in a row that have met damage, and have mended none.
+    /// The rounds in a row that have met damage, and have repaired none.
     failed_rounds: u32,
     /// The next round rewrites from this page on, so pages that nobody has hold up no others.
     next_page: u32,
@@ -193,7 +193,7 @@ impl DamagedDatabases {
         records.get(database).is_some_and(Record::has_lasting_loss)
     }
 
-    /// Tries once to mend all known damage. Only one thread may call this.
+    /// Tries once to repair all known damage. Only one thread may call this.
     pub(crate) fn repair(&self, store: &Store, members: &mut dyn Members) -> Round {
         let all_damage = store.take_damage();
         let mut former = self.records.lock().clone();
@@ -464,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn lasting_damage_costs_few_requests_and_is_mended_when_a_peer_returns() {
+    fn lasting_damage_costs_few_requests_and_is_repaired_when_a_peer_returns() {
         let (store, damaged) = (damaged_store(b"a"), DamagedDatabases::default());
         let requests_in = |rounds, members: &mut OldMembers| {
             members.requests = 0;

@@ -8,7 +8,7 @@
 //! The member turns the pieces into pages as they come. After a broken connection it continues at
 //! its offset.
 //!
-//! Format 1 cannot say that a page is lost. So a leader with damage that it cannot mend ends the
+//! Format 1 cannot say that a page is lost. So a leader with damage that it cannot repair ends the
 //! pieces with [`DAMAGE_MARK`], and the member turns to [`page_transfer`](super::page_transfer).
 
 use std::io::{self, BufWriter, Read, Write};
@@ -43,7 +43,7 @@ const DAMAGE_MARK: u32 = u32::MAX;
 /// How a transfer has ended, unless it is worth repeating.
 pub(super) enum Fetched {
     Whole(Arc<dyn Snapshot>),
-    /// The leader cannot read a page, and its peers have not mended that page.
+    /// The leader cannot read a page, and its peers have not repaired that page.
     LeaderIsDamaged,
 }
 

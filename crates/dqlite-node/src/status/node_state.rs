@@ -179,7 +179,8 @@ impl NodeState {
         }
     }
 
-    /// Waiting does not mend a wrong secret or certificate, so it is logged and part of the reason.
+    /// Waiting does not repair a wrong secret or certificate, so it is logged and part of the
+    /// reason.
     fn with_tls_failure(&self, why: &str, missing: &[Missing]) -> String {
         let Some(one) = missing.iter().find(|one| one.reason.starts_with("tls: ")) else {
             return why.to_owned();

@@ -9,7 +9,7 @@
 //! snapshot, so a crash before that only leaves garbage in the page file. The root and the blocks
 //! come from the network: whatever is wrong with them is an error, and never an assertion.
 //!
-//! A leader can have lost blocks that no peer could mend. The member first looks for their
+//! A leader can have lost blocks that no peer could repair. The member first looks for their
 //! [last copy](super::last_copy) in its own data. It takes the other blocks as lost, too. Otherwise
 //! damage in one database would keep it from all, and from the majority.
 

@@ -132,7 +132,7 @@ impl Snapshot {
 
     /// Asks the peers for each page whose difference cannot be applied, until a few were asked for
     /// in vain. Storing the snapshot would give those pages up.
-    pub fn mend_differences(&self, mut ask_peers: impl FnMut(BlockRequest) -> Vec<Vec<u8>>) {
+    pub fn repair_differences(&self, mut ask_peers: impl FnMut(BlockRequest) -> Vec<Vec<u8>>) {
         for (name, state) in self.databases() {
             let mut misses = 0;
             for number in state.unresolvable_pages() {

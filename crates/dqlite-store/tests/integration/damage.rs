@@ -65,7 +65,7 @@ fn with_change_below_lost_node(directory: &SimulatedDirectory) -> (Node, Node, [
 }
 
 /// Lets the node, as the leader, rewrite all pages that its repairs ask for.
-fn mend(node: &Node, peer: Option<&Node>) {
+fn repair_as_leader(node: &Node, peer: Option<&Node>) {
     let mut numbers = Vec::new();
     for damage in node.store.take_damage() {
         match node.store.repair(&damage, |_| iter::empty()) {
@@ -117,13 +117,13 @@ fn lost_first_page_fails_only_its_database_until_a_peer_supplies_it() {
     flip_both(&directory, first_page(&directory, &before));
 
     let (node, _) = restart(&directory);
-    mend(&node, None);
+    repair_as_leader(&node, None);
     assert!(read_error(&node).starts_with("the database \"app\": page 1 is damaged"));
     let other = node.open("other", Access::ReadWrite, TIMEOUT);
     other.script("INSERT INTO u VALUES (2)");
     checkpoint(&node, &directory, 2).unwrap();
 
-    mend(&node, Some(&peer));
+    repair_as_leader(&node, Some(&peer));
     checkpoint(&node, &directory, 3).unwrap();
     assert!(restart(&directory).0.file() == peer.file());
 }
@@ -138,7 +138,7 @@ fn first_page_that_was_unreadable_only_at_the_start_needs_no_peer() {
     flip_both(&directory, copies);
     let (node, _) = restart(&directory);
     flip_both(&directory, copies);
-    mend(&node, None);
+    repair_as_leader(&node, None);
     assert!(node.file() == before.file());
 }
 
@@ -240,11 +240,11 @@ fn references_during_read_errors_need_no_peer_once_the_errors_pass() {
         directory.fail_reads(PAGES, false);
         node.store.sweep().unwrap();
         if repairs_first {
-            mend(&node, None);
+            repair_as_leader(&node, None);
             assert!(node.file() == peer.file());
         }
         checkpoint(&node, &directory, 2).unwrap();
-        mend(&node, None);
+        repair_as_leader(&node, None);
         assert!(node.file() == peer.file());
         assert!(restart(&directory).0.file() == peer.file());
 
@@ -337,7 +337,7 @@ fn reference_outlasts_a_read_error_of_any_length_in_its_first_page() {
     let (node, _) = restart(&directory);
     node.store.apply(&last_reference(&before)).unwrap();
     for _ in 0..20 {
-        mend(&node, None);
+        repair_as_leader(&node, None);
         checkpoint(&node, &directory, 2).unwrap_err();
     }
 
@@ -361,7 +361,7 @@ fn checkpoint_passes_a_lost_inner_node_and_a_peer_supplies_its_pages() {
     let (node, _) = restart(&directory);
     assert!(read_error(&node).contains("the table of pages 129 to 256 is damaged"));
     assert_eq!(damage(&node.store.snapshot()).len(), 2);
-    mend(&node, Some(&peer));
+    repair_as_leader(&node, Some(&peer));
     assert!(node.file() == peer.file());
 
     for index in [4, 5] {
@@ -390,7 +390,7 @@ fn pages_below_an_inner_node_return_with_it_after_any_checkpoints_and_sweeps() {
     assert_eq!(node.store.snapshot().with_indirect_links(), [b"app"]);
 
     // The hashes are right again once the links are direct, so a member can prove its copy.
-    mend(&node, None);
+    repair_as_leader(&node, None);
     let mut offer = node.store.snapshot();
     node.store.store_pages(&mut offer).unwrap();
     assert!(offer.with_indirect_links().is_empty());
@@ -449,7 +449,7 @@ fn member_takes_the_lost_blocks_of_its_leader_as_lost_and_all_else_as_it_is() {
         let lost = state.pages().filter(Result::is_err).count();
         assert_eq!(lost, if has_returned { 0 } else { 127 });
         member.store.lead();
-        mend(&member, Some(&peer));
+        repair_as_leader(&member, Some(&peer));
         assert!(member.file() == peer.file());
     }
 }

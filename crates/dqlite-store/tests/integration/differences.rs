@@ -83,7 +83,7 @@ fn missing_pages(node: &Node) -> Vec<u32> {
     numbers
 }
 
-fn mend(leader: &Node, follower: &Node) {
+fn repair_as_leader(leader: &Node, follower: &Node) {
     assert_eq!(missing_pages(follower), [PAGE]);
     let rewrite = target(leader, NAME).rewrite(&[PAGE], |_| iter::empty());
     rewrite.unwrap().unwrap().wait().unwrap();
@@ -183,7 +183,7 @@ fn long_chain_is_resolved_and_dropped_without_recursion() {
 }
 
 #[test]
-fn page_that_differs_from_the_leaders_is_never_served_and_is_mended() {
+fn page_that_differs_from_the_leaders_is_never_served_and_is_repaired() {
     for is_paged in [false, true] {
         let (leader, directory) = (leader(), SimulatedDirectory::new(0));
         let follower = if is_paged {
@@ -207,12 +207,12 @@ fn page_that_differs_from_the_leaders_is_never_served_and_is_mended() {
         replicate(&leader, &follower);
         let error = follower.reader().run(SUM).unwrap_err().to_string();
         assert!(error.contains("page 7 is damaged: it differs"), "{error}");
-        mend(&leader, &follower);
+        repair_as_leader(&leader, &follower);
     }
 }
 
 #[test]
-fn damaged_old_page_stops_no_checkpoint_and_is_mended_while_it_is_hot() {
+fn damaged_old_page_stops_no_checkpoint_and_is_repaired_while_it_is_hot() {
     let (leader, directory) = (leader(), SimulatedDirectory::new(0));
     let follower = damaged_follower(&leader, &directory);
 
@@ -222,11 +222,11 @@ fn damaged_old_page_stops_no_checkpoint_and_is_mended_while_it_is_hot() {
 
     leader.writer().script(&update(2));
     replicate(&leader, &follower);
-    mend(&leader, &follower);
+    repair_as_leader(&leader, &follower);
 }
 
 #[test]
-fn peer_mends_a_chain_with_the_result_of_any_difference() {
+fn peer_repairs_a_chain_with_the_result_of_any_difference() {
     let (leader, directory) = (leader(), SimulatedDirectory::new(0));
     let follower = damaged_follower(&leader, &directory);
     let old = page(&leader, PAGE).unwrap();
@@ -270,7 +270,7 @@ fn offer_takes_the_old_page_of_a_member() {
     replicate(&leader, &damaged);
 
     let mut offer = damaged.store.snapshot();
-    offer.mend_differences(|_| vec![old.clone()]);
+    offer.repair_differences(|_| vec![old.clone()]);
     damaged.store.store_pages(&mut offer).unwrap();
     assert!(damaged.file() == leader.file());
 }
@@ -320,7 +320,7 @@ fn read_error_of_an_old_page_loses_no_difference_unless_it_lasts() {
         directory.fail_reads(PAGES, false);
         checkpoint(&follower, &directory, 2).unwrap();
         if lasts {
-            mend(&leader, &follower);
+            repair_as_leader(&leader, &follower);
         } else {
             assert!(restart(&directory).0.file() == leader.file());
         }

@@ -164,7 +164,7 @@ fn lost_nodes_that_come_back_do_not_change_the_recovered_one() {
 }
 
 #[test]
-fn changed_addresses_are_mended_in_all_directories() {
+fn changed_addresses_are_repaired_in_all_directories() {
     let cluster = dead_cluster(20);
     let new: Vec<String> = (0..3).map(|_| ports::free_address().unwrap()).collect();
     let directories: Vec<PathBuf> = (0..3).map(|index| directory(&cluster, index)).collect();

@@ -342,7 +342,7 @@ fn await_sound_files(cluster: &Cluster, index: usize) {
 }
 
 #[test]
-fn member_that_has_lost_its_tables_and_its_first_page_is_mended_and_keeps_its_vote() {
+fn member_that_has_lost_its_tables_and_its_first_page_is_repaired_and_keeps_its_vote() {
     let cluster = start(3, 1000, |node| node);
     let leader = cluster.wait_for_leader().unwrap();
     let (follower, away) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -365,7 +365,7 @@ fn member_that_has_lost_its_tables_and_its_first_page_is_mended_and_keeps_its_vo
 }
 
 #[test]
-fn members_with_different_damage_mend_each_other() {
+fn members_with_different_damage_repair_each_other() {
     let cluster = start(3, 1000, |node| node);
     for index in 0..3 {
         cluster.kill(index).unwrap();
