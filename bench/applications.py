@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from functools import partial
 
 from clusters import Nodes, our_nodes
-from measure import OURS, Bench, Figures, Sides, digits, duration, rate
+from measure import OURS, Bench, Results, Sides, digits, duration, rate
 from orm import ARTICLES
 from postgres import Postgres, postgres_nodes
 from writes import ORDERS
@@ -60,10 +60,10 @@ def applications(bench: Bench) -> None:
             bench.faster(sessions, (OURS, column), other, 1)
 
 
-def run(bench: Bench, cluster: Nodes | Postgres, work: str, seconds: float, *more: str) -> Figures:
+def run(bench: Bench, cluster: Nodes | Postgres, work: str, seconds: float, *more: str) -> Results:
     return bench.script("orm.py", work, cluster.unix_url(), "--seconds", seconds, *more)
 
 
-def cells(figures: Figures, who: str) -> list[str]:
-    times = (duration(figures[f"{who}_{name}_ms"]) for name in ("median", "p99"))
-    return [*times, digits(100 * figures[f"{who}_failed"], " %")]
+def cells(results: Results, who: str) -> list[str]:
+    times = (duration(results[f"{who}_{name}_ms"]) for name in ("median", "p99"))
+    return [*times, digits(100 * results[f"{who}_failed"], " %")]

@@ -73,7 +73,7 @@ def delay(conn: dqlite.Connection, place: Path) -> float:
 
 
 def main() -> None:
-    """Print both figures."""
+    """Print both results."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--executable", type=Path, default=ROOT / "target/release/dqlite")
     parser.add_argument("--turns", type=int, default=7)

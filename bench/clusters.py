@@ -14,7 +14,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from measure import CLIENT_TIMEOUT_S, Bench, Figures
+from measure import CLIENT_TIMEOUT_S, Bench, Results
 
 import dqlite
 from dqlite.testing import free_addresses
@@ -105,7 +105,7 @@ class Hiqlite:
         for sql in statements:
             self.ask(self.leader(), {"sql": sql})
 
-    def run(self, work: str, clients: int) -> Figures:
+    def run(self, work: str, clients: int) -> Results:
         told = self.ask(self.leader(), {"work": work, "clients": clients, "seconds": self.seconds})
         if told["errors"]:
             raise RuntimeError(told["error"])

@@ -58,7 +58,7 @@ def main():
         dqlite.connect(f"{address}/app") as remote,
         contextlib.closing(sqlite3.connect(":memory:")) as local,
     ):
-        figures = {
+        results = {
             "a call": calls(remote, count),
             "a call, with asyncio": calls_with_asyncio(f"{address}/app", count),
             "a call in sqlite3": calls(local, count),
@@ -67,8 +67,8 @@ def main():
             ),
         }
     print("| over TCP on loopback | µs |\n|---|---|")
-    for name, figure in figures.items():
-        print(f"| {name} | {figure:.1f} |")
+    for name, result in results.items():
+        print(f"| {name} | {result:.1f} |")
 
 
 if __name__ == "__main__":

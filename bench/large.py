@@ -13,7 +13,7 @@ from pathlib import Path
 
 import scale
 from clusters import DATABASE, FLOOR, Nodes, directory, our_nodes
-from measure import OURS, Bench, Figures, Sides, duration, latency
+from measure import OURS, Bench, Results, Sides, duration, latency
 from writes import ROWS
 
 import dqlite
@@ -46,7 +46,7 @@ def commit(bench: Bench) -> None:
         bench.shorter(taken, (OURS, LONGEST), other, 1)
 
 
-def write_beside_commit(cluster: Nodes) -> Figures:
+def write_beside_commit(cluster: Nodes) -> Results:
     """One client inserts small rows, while another one writes to another database."""
 
     def large_transaction() -> float:
@@ -65,7 +65,7 @@ def write_beside_commit(cluster: Nodes) -> Figures:
     return {"median_ms": longest * 1000, "commit_ms": running.result() * 1000}
 
 
-def write_three_logs(folder: Path) -> Figures:
+def write_three_logs(folder: Path) -> Results:
     """The time until two of three new files have 64 MiB on disk."""
 
     def write(name: str) -> float:
@@ -103,7 +103,7 @@ def start(bench: Bench) -> None:
         bench.shorter(taken, (OURS, column), other, 1)
 
 
-def restart(node: dqlite.Node, mebibytes: int) -> Figures:
+def restart(node: dqlite.Node, mebibytes: int) -> Results:
     """The time until a stopped node has answered a query for its last row."""
     begin = time.perf_counter()
     with started(node) as connection:

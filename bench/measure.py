@@ -21,12 +21,12 @@ OURS = "dqlite"
 CLIENT_TIMEOUT_S = 30
 """A client may take so much longer than it measures."""
 
-Figures = Mapping[str, float]
+Results = Mapping[str, float]
 """The result of one measurement, such as `per_second`, `median_ms` and `p99_ms`."""
 Side = tuple[str, str]
 """The row and the column of a measurement in its table."""
-Sides = dict[Side, Callable[[], Figures]]
-Taken = Mapping[Side, Figures]
+Sides = dict[Side, Callable[[], Results]]
+Taken = Mapping[Side, Results]
 
 
 @dataclass(frozen=True)
@@ -67,7 +67,7 @@ class Bench:
     commits: int
     shop_turns: int
     shop_seconds: float
-    figures: dict[str, list[Figures]] = field(default_factory=dict)
+    results: dict[str, list[Results]] = field(default_factory=dict)
     targets: list[Target] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
     tables: dict[str, str] = field(default_factory=dict)
@@ -86,7 +86,7 @@ class Bench:
 
     @contextmanager
     def attempt(self, what: str) -> Iterator[None]:
-        """Notes an error and goes on, so that it does not cost the other figures."""
+        """Notes an error and goes on, so that it does not cost the other results."""
         try:
             yield
         except Exception as error:  # noqa: BLE001
@@ -96,10 +96,10 @@ class Bench:
     def in_turns(self, sides: Sides, most_turns: int = sys.maxsize, prefix: str = "") -> Taken:
         """Measures each side once in each turn, in rotating order, and returns the medians.
 
-        A side that fails is out of the later turns. A figure that was not measured is NaN.
+        A side that fails is out of the later turns. A result that was not measured is NaN.
         `prefix` keeps the turns apart from those of another part with the same sides.
         """
-        results: dict[Side, list[Figures]] = {side: [] for side in sides}
+        results: dict[Side, list[Results]] = {side: [] for side in sides}
         for turn in range(min(self.turns, most_turns)):
             order = [side for side in sides if len(results[side]) == turn]
             for side in order[turn:] + order[:turn]:
@@ -107,13 +107,13 @@ class Bench:
                     results[side].append(sides[side]())
                     print(".", end="", file=sys.stderr, flush=True)
         print(file=sys.stderr)
-        self.figures |= {prefix + ": ".join(side): turns for side, turns in results.items()}
+        self.results |= {prefix + ": ".join(side): turns for side, turns in results.items()}
         return defaultdict(lambda: middle([]), {side: middle(results[side]) for side in sides})
 
-    def grid(self, name: str, corner: str, taken: Taken, cell: Callable[[Figures], str]) -> None:
+    def grid(self, name: str, corner: str, taken: Taken, cell: Callable[[Results], str]) -> None:
         """A table with one cell for each side."""
         rows, columns = (list(dict.fromkeys(labels)) for labels in zip(*taken, strict=True))
-        cells = {side: cell(figures) for side, figures in taken.items()}
+        cells = {side: cell(results) for side, results in taken.items()}
         body = [[row, *(cells.get((row, column), "-") for column in columns)] for row in rows]
         self.table(name, [corner, *columns], body)
 
@@ -135,12 +135,12 @@ class Bench:
         ratio = taken[side]["median_ms"] / taken[than, side[1]]["median_ms"]
         self.target(f"{side[1]}: time over {than}", ratio, limit, at_most=True)
 
-    def rust(self, work: str, target: str, clients: int = 1, databases: int = 1) -> Figures:
+    def rust(self, work: str, target: str, clients: int = 1, databases: int = 1) -> Results:
         """Clients of the program `workload`."""
         numbers = ["--clients", clients, "--databases", databases, "--seconds", self.seconds]
         return json.loads(self.output([self.workload, "run", work, target, *numbers]))
 
-    def python_clients(self, client: str, work: str, url: str, clients: int = 1) -> Figures:
+    def python_clients(self, client: str, work: str, url: str, clients: int = 1) -> Results:
         """Clients of the program `clients.py`."""
         numbers = ["--clients", clients, "--seconds", self.seconds]
         # This checkout has modules with the same names as dqlite-client and dqlite-dbapi.
@@ -155,7 +155,7 @@ class Bench:
             print("dqlite-client is skipped: it needs CPython 3.13", file=sys.stderr)
         return is_installed
 
-    def script(self, name: str, *arguments: object, uses_checkout: bool = True) -> Figures:
+    def script(self, name: str, *arguments: object, uses_checkout: bool = True) -> Results:
         """Clients of a Python program in this directory."""
         path = str(ROOT / "python") if uses_checkout else ""
         command = [self.python, ROOT / "bench" / name, *arguments]
@@ -177,12 +177,12 @@ class Bench:
         return printed
 
 
-def middle(turns: Sequence[Figures]) -> Figures:
-    """The median of each figure. Errors are averaged, because a median would hide rare ones."""
-    figures: dict[str, float] = defaultdict(lambda: math.nan)
+def middle(turns: Sequence[Results]) -> Results:
+    """The median of each result. Errors are averaged, because a median would hide rare ones."""
+    results: dict[str, float] = defaultdict(lambda: math.nan)
     for name in turns[0] if turns else ():
-        figures[name] = (mean if name.endswith("failed") else median)(one[name] for one in turns)
-    return figures
+        results[name] = (mean if name.endswith("failed") else median)(one[name] for one in turns)
+    return results
 
 
 def markdown(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
@@ -210,9 +210,9 @@ def duration(milliseconds: float) -> str:
     return digits(milliseconds / 1000, " s")
 
 
-def latency(figures: Figures) -> str:
-    return duration(figures["median_ms"])
+def latency(results: Results) -> str:
+    return duration(results["median_ms"])
 
 
-def rate(figures: Figures) -> str:
-    return digits(figures["per_second"], "/s")
+def rate(results: Results) -> str:
+    return digits(results["per_second"], "/s")

@@ -3,7 +3,7 @@
     orm.py django|sqlalchemy|requests URL [--mode MODE] [--seconds S]
 
 `django` and `sqlalchemy` insert two related rows in a transaction. `requests` calls a Django
-application with `ATOMIC_REQUESTS` through WSGI. Prints one line of JSON with the figures.
+application with `ATOMIC_REQUESTS` through WSGI. Prints one line of JSON with the results.
 """
 
 from __future__ import annotations
@@ -188,7 +188,7 @@ def work(seconds: float) -> list[Record]:
         asked = answered
 
 
-def figures(records: list[Record], seconds: float) -> dict[str, float]:
+def results(records: list[Record], seconds: float) -> dict[str, float]:
     """Throughput and latency are those of the calls that succeeded."""
     result = {"per_second": sum(succeeded for _, succeeded, _ in records) / seconds}
     for prefix in ("", "readers_", "writers_"):
@@ -217,7 +217,7 @@ def main() -> None:
     inherited["ready"] = context.Barrier(PROCESSES)
     with ProcessPoolExecutor(PROCESSES, context) as workers:
         each = list(workers.map(work, [given.seconds] * PROCESSES))
-    json.dump(figures([record for one in each for record in one], given.seconds), sys.stdout)
+    json.dump(results([record for one in each for record in one], given.seconds), sys.stdout)
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from functools import partial
 
 from clusters import DATABASE, Nodes
-from measure import Bench, Figures, Side, Sides, digits
+from measure import Bench, Results, Side, Sides, digits
 from writes import ORDERS, ROWS
 
 CLIENTS = 16
@@ -43,10 +43,10 @@ def http(bench: Bench) -> None:
         taken = bench.in_turns(sides)
 
     # The rates of the wire protocol are in other tables, so this one has only the ratios.
-    shares: dict[Side, Figures] = {}
-    for (row, column), figures in taken.items():
+    shares: dict[Side, Results] = {}
+    for (row, column), results in taken.items():
         if row != WIRE:
-            percent = 100 * figures["per_second"] / taken[WIRE, column]["per_second"]
+            percent = 100 * results["per_second"] / taken[WIRE, column]["per_second"]
             shares[row, column] = {"percent": percent}
     bench.grid("http", f"{CLIENTS} clients", shares, lambda it: digits(it["percent"], " %"))
 

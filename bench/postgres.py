@@ -15,7 +15,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from clusters import START_TIMEOUT_S, child, directory, relay, wait_for
-from measure import Bench, Figures
+from measure import Bench, Results
 from memory_group import MemoryGroup, evict
 
 from dqlite.testing import free_addresses
@@ -101,13 +101,13 @@ class Postgres:
             raise RuntimeError(done.stderr)
         return done.stdout.strip()
 
-    def orders(self, clients: int, url: str | None = None) -> Figures:
+    def orders(self, clients: int, url: str | None = None) -> Results:
         """BEGIN, two inserts and COMMIT, as prepared statements over TCP."""
         return self.pgbench(ORDER_SCRIPT, clients, self.bench.seconds, url)
 
     def pgbench(
         self, text: str, clients: int, measured_s: float, url: str | None = None
-    ) -> Figures:
+    ) -> Results:
         url = url or self.url()
         seconds = math.ceil(measured_s + WARM_UP_S)
         with tempfile.TemporaryDirectory(prefix="bench-") as name:

@@ -9,7 +9,7 @@ from functools import partial
 
 from clients import MANY
 from clusters import DATABASE, FLOOR, HIQLITE, directory, echo_server, hiqlite_nodes, our_nodes
-from measure import OURS, Bench, Figures, Sides, latency, rate
+from measure import OURS, Bench, Results, Sides, latency, rate
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 100000)"
 TABLES = [
@@ -87,7 +87,7 @@ def python(bench: Bench) -> None:
     bench.headlines["bulk insert with `executemany`"] = f"{latency(bulk)} per row"
 
 
-def run_client(bench: Bench, client: str, url: str, *, work: str) -> Figures:
+def run_client(bench: Bench, client: str, url: str, *, work: str) -> Results:
     """The latency of one client. That of `executemany` is for one row."""
-    figures = bench.python_clients(client, work, url)
-    return {"median_ms": figures["median_ms"] / (MANY if work == "many" else 1)}
+    results = bench.python_clients(client, work, url)
+    return {"median_ms": results["median_ms"] / (MANY if work == "many" else 1)}

@@ -71,7 +71,7 @@ def main() -> int:
         for page in given.update:
             update(page, bench)
         if given.json:
-            given.json.write_text(json.dumps(bench.figures, indent=1))
+            given.json.write_text(json.dumps(bench.results, indent=1))
     print(markdown(["target", "ratio", "limit", ""], [one.cells() for one in bench.targets]))
     for failure in bench.failures:
         print(f"FAILED: {failure}")
@@ -102,9 +102,9 @@ def options(arguments: list[str]) -> tuple[argparse.Namespace, Bench]:
     add("--postgres", type=Path, default=newest, help="the directory of its programs; Debian's")
     text = "an older version of the executable `dqlite`, to compare with; may be repeated"
     add("--other", action="append", default=[], metavar="NAME=EXECUTABLE", help=text)
-    text = "a Markdown file whose figures are replaced; may be repeated"
+    text = "a Markdown file whose results are replaced; may be repeated"
     add("--update", action="append", default=[], type=Path, metavar="FILE", help=text)
-    add("--json", type=Path, help="a file for the figures of all turns")
+    add("--json", type=Path, help="a file for the results of all turns")
     add("--check", action="store_true", help="status 1 if a target is missed")
     given = parser.parse_args(arguments)
     if unknown := set(given.parts) - set(ALL_PARTS):
@@ -162,9 +162,9 @@ def update(page: Path, bench: Bench) -> None:
         before, marker, after = text.partition(f"<!-- make bench: {name} -->\n")
         rest = dropwhile(lambda line: line.startswith("|"), after.splitlines(keepends=True))
         text = before + marker + (table + "".join(rest) if marker else "")
-    for label, figure in bench.headlines.items():
+    for label, result in bench.headlines.items():
         row = rf"^\| {re.escape(label)} \|[^|]*\|$"
-        text = re.sub(row, f"| {label} | {figure} |", text, flags=re.MULTILINE)
+        text = re.sub(row, f"| {label} | {result} |", text, flags=re.MULTILINE)
     page.write_text(text)
     image = re.search(r"<!-- make bench: chart -->\n!\[.*\]\((.*)\)", text)
     if image and bench.charted:

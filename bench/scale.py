@@ -16,7 +16,7 @@ from pathlib import Path
 from statistics import quantiles
 
 from clusters import DATABASE, Cluster, Nodes, directory
-from measure import OURS, Bench, Figures, Sides, Taken, digits, duration, latency, rate
+from measure import OURS, Bench, Results, Sides, Taken, digits, duration, latency, rate
 from memory_group import MemoryGroup, evict
 from postgres import POSTGRES, Postgres
 
@@ -126,7 +126,7 @@ def write_floor(mebibytes: int) -> float:
 def starts(bench: Bench, small: LimitedNodes, large: LimitedNodes) -> list[list[str]]:
     """The time until a follower that has stopped cleanly answers a query."""
 
-    def restart(node: dqlite.Node) -> Figures:
+    def restart(node: dqlite.Node) -> Results:
         node.stop(TIMEOUT_S)
         begin = time.perf_counter()
         node.start(TIMEOUT_S)
@@ -150,13 +150,13 @@ def replacement(bench: Bench, cluster: LimitedNodes) -> list[list[str]]:
     node = cluster.follower()
     other = next(Path(it.data_dir) for it in cluster.nodes if it is not node)
 
-    def replace() -> Figures:
+    def replace() -> Results:
         node.stop(TIMEOUT_S)
         shutil.rmtree(node.data_dir)
         cluster.evict()
         return {"median_ms": timed(lambda: (node.start(TIMEOUT_S), wait_for_vote(node))) * 1000}
 
-    def copy() -> Figures:
+    def copy() -> Results:
         cluster.evict()
         with ExitStack() as stack:
             target = directory(stack) / "pages"
@@ -180,10 +180,10 @@ def reads(bench: Bench, cluster: LimitedNodes, tool: Path) -> list[list[str]]:
         connection = stack.enter_context(cluster.connect())
         shell = group.wrap(Path(shutil.which("sqlite3") or "sqlite3"))
 
-        def cold(measure: Callable[[], Figures]) -> Callable[[], Figures]:
+        def cold(measure: Callable[[], Results]) -> Callable[[], Results]:
             return lambda: (cluster.evict(), evict(file), measure())[-1]
 
-        def scan(*call: object) -> Callable[[], Figures]:
+        def scan(*call: object) -> Callable[[], Results]:
             return cold(lambda: {"median_ms": timed(*call) * 1000})
 
         point, workload = "cold point query", group.wrap(bench.workload)
@@ -276,13 +276,13 @@ def cached(bench: Bench) -> None:
         bench.faster(taken, (OURS, "1 reader, 1 GiB"), other, 0.9)
 
 
-def compared(taken: Taken, work: str, other: str, cell: Callable[[Figures], str]) -> list[str]:
+def compared(taken: Taken, work: str, other: str, cell: Callable[[Results], str]) -> list[str]:
     """The row for two sides, of which ours is the first."""
     ours, theirs = map(cell, taken.values())
     return [work, ours, other, theirs]
 
 
-def at_random(bench: Bench, workload: Path, work: str, target: object, clients: int = 1) -> Figures:
+def at_random(bench: Bench, workload: Path, work: str, target: object, clients: int = 1) -> Results:
     keys = bench.scale_mebibytes * ROWS_PER_MEBIBYTE
     options = ["--clients", clients, "--seconds", SECONDS, "--random-keys", keys]
     return json.loads(run(workload, "run", work, target, *options))

@@ -13,7 +13,7 @@ from pathlib import Path
 import postgres
 from clusters import directory
 from kernel import disk_bytes, limited_link, received_bytes, watched_checkpoints
-from measure import OURS, Bench, Figures, Side, Sides, Taken, digits, duration, middle
+from measure import OURS, Bench, Results, Side, Sides, Taken, digits, duration, middle
 from postgres import POSTGRES
 from shop_clusters import OurShop, PostgresShop
 from shop_sql import ORDER, UPDATE
@@ -116,7 +116,7 @@ def new_shops(bench: Bench, orders: int, *, with_postgres: bool = True) -> Itera
 
 def measure(bench: Bench, part: str, open_shops: OpenShops, limits: dict[Load, float]) -> Taken:
     """Prints the three tables of a part, and returns its rates."""
-    taken: dict[Side, Figures] = defaultdict(lambda: middle([]))
+    taken: dict[Side, Results] = defaultdict(lambda: middle([]))
     for link in LINKS_MEGABITS:
         with bench.attempt(f"{part}: {link}"), open_shops() as shops:
             taken.update(measure_rates(bench, part, shops, link))
@@ -138,11 +138,11 @@ def measure(bench: Bench, part: str, open_shops: OpenShops, limits: dict[Load, f
 
 
 def measure_rates(bench: Bench, part: str, shops: Shops, link: str) -> Taken:
-    def turn(one: OurShop | PostgresShop, load: Load) -> Figures:
+    def turn(one: OurShop | PostgresShop, load: Load) -> Results:
         with limited_link(LINKS_MEGABITS[link]):
-            figures = one.run(load.work, load.clients)
+            results = one.run(load.work, load.clients)
         one.settle()
-        return figures
+        return results
 
     for name, one in shops.all().items():
         for work in [UPDATE, ORDER] * (POSTGRES_WARM_UP_TURNS if name == POSTGRES else 1):
@@ -171,7 +171,7 @@ def report_rates(bench: Bench, part: str, taken: Taken, limits: dict[Load, float
 
 
 def measure_bytes(bench: Bench, shops: Shops) -> Counted:
-    """Each figure is the mean of one long run, because a median would hide the checkpoints."""
+    """Each result is the mean of one long run, because a median would hide the checkpoints."""
     counted: Counted = {}
     for load in LOADS:
         if shops.postgres:
@@ -247,10 +247,10 @@ def commit(one: OurShop | PostgresShop, load: Load, least_commits: float) -> flo
 
 def report_bytes(bench: Bench, part: str, counted: Counted) -> None:
     rows = []
-    for (name, load), figures in counted.items():
-        bench.figures[f"{part}: {name}: bytes, {load}"] = [figures]
-        sizes = [digits(figures.get(place, math.nan)) for place in ("follower", "disk", "archive")]
-        run = [digits(figures["commits"]), str(figures["checkpoints"])]
+    for (name, load), results in counted.items():
+        bench.results[f"{part}: {name}: bytes, {load}"] = [results]
+        sizes = [digits(results.get(place, math.nan)) for place in ("follower", "disk", "archive")]
+        run = [digits(results["commits"]), str(results["checkpoints"])]
         rows.append([name, str(load), *sizes, *run])
     places = ["to one follower", "to one disk", "to an archive"]
     head = ["bytes for each commit", "work", *places, "commits", "checkpoints"]
@@ -264,7 +264,7 @@ def report_bytes(bench: Bench, part: str, counted: Counted) -> None:
             bench.target(text, ratio, limit, at_most=True)
 
 
-def checkpoint_latencies(bench: Bench, one: OurShop) -> Figures:
+def checkpoint_latencies(bench: Bench, one: OurShop) -> Results:
     """The p99 of orders while any node writes a checkpoint, and while none does."""
     lines: list[str] = []
     with ExitStack() as stack, watched_checkpoints(one.pids()) as checkpoints:
@@ -295,12 +295,12 @@ def p99(values: list[float]) -> float:
     return sorted(values)[(len(values) - 1) * 99 // 100] if values else math.nan
 
 
-def report_latencies(bench: Bench, part: str, latencies: dict[str, Figures]) -> None:
+def report_latencies(bench: Bench, part: str, latencies: dict[str, Results]) -> None:
     rows = []
-    for name, figures in latencies.items():
-        bench.figures[f"{part}: {name}: checkpoints"] = [figures]
-        times = [duration(figures[it]) for it in ("during_p99_ms", "outside_p99_ms", "longest_ms")]
-        share = digits(100 * figures["commits_during"] / figures["commits"], " %")
+    for name, results in latencies.items():
+        bench.results[f"{part}: {name}: checkpoints"] = [results]
+        times = [duration(results[it]) for it in ("during_p99_ms", "outside_p99_ms", "longest_ms")]
+        share = digits(100 * results["commits_during"] / results["commits"], " %")
         rows.append([name, *times, share])
     times = ["p99 during a checkpoint", "p99 outside", "longest commit"]
     bench.table(f"{part}-checkpoints", [str(BUSIEST), *times, "commits during a checkpoint"], rows)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from clusters import Nodes, child, directory, wait_for
 from kernel import CheckpointThreads
-from measure import Bench, Figures
+from measure import Bench, Results
 from postgres import LOAD_TIMEOUT_S, Postgres
 from shop_sql import CUSTOMERS, ORDER, POSTGRES_DIALECT, SQLITE_DIALECT, UPDATE
 
@@ -35,7 +35,7 @@ class OurShop:
             self.loaded_bytes = pages * connection.fetchval("PRAGMA page_size")
         self.settle()
 
-    def run(self, work: str, clients: int, log: Path | None = None) -> Figures:
+    def run(self, work: str, clients: int, log: Path | None = None) -> Results:
         """One turn. `log` gets the start and the latency of each commit."""
         command = [self.bench.workload, "run", "script", self.cluster.url()]
         command += ["--script", self.scripts / work, "--random-keys", CUSTOMERS]
@@ -94,7 +94,7 @@ class PostgresShop:
         self.cluster.execute([*POSTGRES_DIALECT.load(orders), "VACUUM ANALYZE"])
         self.checkpoint_all()
 
-    def run(self, work: str, clients: int) -> Figures:
+    def run(self, work: str, clients: int) -> Results:
         statements = POSTGRES_DIALECT.statements(work)
         if len(statements) > 1:
             statements = ["BEGIN", *statements, "COMMIT"]

@@ -20,12 +20,12 @@ pub(crate) struct Filter<'a> {
 pub(crate) fn queues(db: &mut Connection) -> Result<Vec<Row>> {
     let schedules = query(db, &statistics::SCHEDULES, &[])?;
     let schedules = schedules.iter().map(values).collect::<Result<Vec<_>>>()?;
-    let (figures, params) = statistics::query(&schedules);
+    let (jobs, params) = statistics::query(&schedules);
     let params: Vec<&dyn ToParam> = params.iter().map(|it| -> &dyn ToParam { it }).collect();
 
     let select = |paused: &str| {
         format!(
-            "WITH jobs AS ({figures}), paused AS ({paused}) SELECT queue, \
+            "WITH jobs AS ({jobs}), paused AS ({paused}) SELECT queue, \
              iif(queue IN paused, 'paused', 'active') AS state, coalesce(due, 0) AS due, \
              coalesce(delayed, 0) AS delayed, coalesce(running, 0) AS running, \
              coalesce(retrying, 0) AS retrying, coalesce(dead, 0) AS dead, \

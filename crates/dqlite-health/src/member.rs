@@ -1,4 +1,4 @@
-//! The figures of one member, and what is wrong with it. PURE.
+//! The statistics of one member, and what is wrong with it. PURE.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use super::survey::{Answer, Silence, SilenceKind, Survey};
 /// A problem names no more databases than these. The status of the node has the others.
 const MAX_DAMAGED_NAMES: usize = 5;
 
-/// One member in a survey. A figure is `None` if it is unknown.
+/// One member in a survey. A value is `None` if it is unknown.
 #[derive(Clone, Debug)]
 pub struct MemberHealth<'s> {
     /// Its id, address and role.
@@ -28,7 +28,7 @@ pub struct MemberHealth<'s> {
 pub struct Problem {
     /// A few words that stay the same while the problem lasts.
     pub name: String,
-    /// Reasons, figures and advice; may be empty.
+    /// Reasons, numbers and advice; may be empty.
     pub detail: String,
 }
 
@@ -92,11 +92,11 @@ impl<'s> MemberHealth<'s> {
         self.report()?.node.build.as_deref()
     }
 
-    /// The figures as fields of a member in JSON. What is unknown is null.
-    pub fn figures(&self) -> Map<String, Value> {
+    /// The statistics as fields of a member in JSON. What is unknown is null.
+    pub fn statistics(&self) -> Map<String, Value> {
         let report = self.report();
         let memory = |it: Memory| json!({ "rss": it.rss, "limit": it.memory_limit });
-        let figures = [
+        let statistics = [
             ("state", json!(report.map(|report| &report.node.state))),
             ("version", json!(self.version())),
             ("build", json!(self.build())),
@@ -108,7 +108,7 @@ impl<'s> MemberHealth<'s> {
             ("problem", json!(self.problem().map(|it| it.to_string()))),
         ];
         let named = |(name, value): (&str, Value)| (name.to_owned(), value);
-        figures.into_iter().map(named).collect()
+        statistics.into_iter().map(named).collect()
     }
 
     /// What is wrong with this member, or with the work that it does as the leader.

@@ -284,8 +284,8 @@ async fn what_unmodified_nodes_do_not_tell_is_unknown() {
     let found = cluster.is(Verdict::Healthy, "not checked on h1:1").await;
     assert_eq!(found.can_commit, None);
     let survey = cluster.surveyor(&["h1:1"]).look().await;
-    let figures = MemberHealth::all(&survey)[2].figures();
-    assert!(figures.values().all(Value::is_null), "{figures:?}");
+    let statistics = MemberHealth::all(&survey)[2].statistics();
+    assert!(statistics.values().all(Value::is_null), "{statistics:?}");
 }
 
 #[tokio::test]

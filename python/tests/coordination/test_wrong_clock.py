@@ -450,8 +450,8 @@ def test_operator_sees_a_job_whose_workers_went_under_a_wrong_clock(
         queue.get().fail("once")
 
     clock.set(0.5)
-    figures = listed(url)
-    assert (figures["due"], round(figures["oldest_due_s"] / DAY_S)) == (1, YEAR)
+    statistics = listed(url)
+    assert (statistics["due"], round(statistics["oldest_due_s"] / DAY_S)) == (1, YEAR)
 
 
 def test_pause_from_before_the_migration_starts_again(conn, queue, work, clock):

@@ -177,7 +177,7 @@ def test_each_guarantee_names_tests_that_exist():
         assert tests <= defined, guarantee
 
 
-def test_figures_of_the_readme_are_those_of_the_benchmarks():
+def test_results_of_the_readme_are_those_of_the_benchmarks():
     table = re.search(r"^\| measurement .*\n.*\n((?:\|.*\n)+)", PAGES[0].read_text(), re.MULTILINE)
     measured = re.findall(r"\d+(?:[.,]\d+)?", (ROOT / "docs/performance.md").read_text())
     for row in table[1].splitlines():

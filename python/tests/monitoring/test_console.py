@@ -121,8 +121,10 @@ def test_page_shows_the_cluster(browser: Any, tmp_path: Path) -> None:
         eventually(lambda: text("#verdict strong") == "Healthy", "verdict")
         eventually(lambda: leader_is(leader.address), "mark of the leader")
         assert len(browser.find_elements(By.CSS_SELECTOR, ".member")) == 3
-        figures = r"Position\s+\d+\s+Lag\s+0\s+Disk\s+.* free\s+Memory\s+[\d.]+ MiB of "
-        eventually(lambda: len(re.findall(figures, text(".member"))) == 3, "figures of the members")
+        statistics = r"Position\s+\d+\s+Lag\s+0\s+Disk\s+.* free\s+Memory\s+[\d.]+ MiB of "
+        eventually(
+            lambda: len(re.findall(statistics, text(".member"))) == 3, "statistics of the members"
+        )
         eventually(lambda: HOSTILE in text("#databases"), "database")
         assert not browser.find_elements(By.CSS_SELECTOR, "img")
 

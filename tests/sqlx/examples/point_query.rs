@@ -49,7 +49,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             measure(async |id| select(id).fetch_one(&pool).await.unwrap()).await,
         ]);
     }
-    let of = |figure: &dyn Fn(&[f64; 4]) -> f64| median(turns.iter().map(figure).collect());
+    let of = |measure: &dyn Fn(&[f64; 4]) -> f64| median(turns.iter().map(measure).collect());
     for (name, at) in [("connection", 0), ("pool", 2)] {
         let (ours, sqlx) = (of(&|it| it[at]), of(&|it| it[at + 1]));
         let ratio = of(&|it| it[at + 1] / it[at]);

@@ -46,7 +46,7 @@ struct Contact {
     latency: Option<Duration>,
     /// When the member last answered, or was first asked.
     answered: Instant,
-    figures: Map<String, Value>,
+    statistics: Map<String, Value>,
 }
 
 impl Observations {
@@ -97,7 +97,7 @@ impl Observations {
             let contact = Contact {
                 latency,
                 answered: before.map_or(now, |contact| contact.answered),
-                figures: member.figures(),
+                statistics: member.statistics(),
             };
             (member.info.id, contact)
         };
@@ -117,8 +117,8 @@ impl Contact {
         let silent = self.answered.elapsed().as_secs_f64();
         let known = member["last_contact_s"].as_f64();
         member["last_contact_s"] = known.map_or(silent, |known| known.min(silent)).into();
-        for (name, figure) in &self.figures {
-            member[name] = figure.clone();
+        for (name, value) in &self.statistics {
+            member[name] = value.clone();
         }
     }
 }
@@ -178,7 +178,7 @@ pub(super) async fn run(node: Arc<NodeContext>, observations: Arc<Observations>)
     }
 }
 
-/// Refreshes the figures of the job queues for as long as [`run`] runs.
+/// Refreshes the statistics of the job queues for as long as [`run`] runs.
 pub(super) async fn count_jobs(node: Arc<NodeContext>, observations: Arc<Observations>) {
     while is_current(&node) {
         let (begun, replica) = (Instant::now(), &node.replica);

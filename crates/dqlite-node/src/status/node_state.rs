@@ -259,11 +259,11 @@ impl NodeState {
         self.fields.lock().admin.clone()
     }
 
-    /// Stores how far the copy of the leader's data is, in words and figures, or that it has ended.
+    /// Stores how far the copy of the leader's data is, in words and numbers, or that it has ended.
     /// The node counts as joining meanwhile.
     pub(crate) fn set_copy(&self, progress: Option<(String, Value)>) {
         let mut fields = self.fields.lock();
-        let Some((text, figures)) = progress else {
+        let Some((text, numbers)) = progress else {
             fields.copy = Value::Null;
             if let Some((state, why, missing)) = fields.after_copy.take() {
                 self.change_state(fields, state, &why, missing);
@@ -272,7 +272,7 @@ impl NodeState {
         };
         let before = (fields.state, fields.why.clone(), fields.missing.clone());
         fields.after_copy.get_or_insert(before);
-        fields.copy = figures;
+        fields.copy = numbers;
         self.change_state(fields, State::Joining, &text, Vec::new());
     }
 

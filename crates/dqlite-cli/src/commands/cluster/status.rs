@@ -73,7 +73,7 @@ fn row(member: &MemberHealth<'_>) -> Vec<String> {
         Role::Spare => Some("-".to_owned()),
         _ => number(member.lag()),
     };
-    let figures = [
+    let cells = [
         number(member.position()),
         lag,
         disk(member),
@@ -91,7 +91,7 @@ fn row(member: &MemberHealth<'_>) -> Vec<String> {
         number(metadata.map(|metadata| metadata.failure_domain)).unwrap_or_default(),
         number(metadata.map(|metadata| metadata.weight)).unwrap_or_default(),
     ];
-    row.extend(figures.map(|figure| figure.unwrap_or_else(|| UNKNOWN.to_owned())));
+    row.extend(cells.map(|cell| cell.unwrap_or_else(|| UNKNOWN.to_owned())));
     row.push(match answer {
         Ok(answer) => format!("answers in {:.1} ms", answer.took.as_secs_f64() * 1e3),
         Err(silence) => silence.reason.clone(),
@@ -166,8 +166,8 @@ fn describe(member: &MemberHealth<'_>) -> Value {
         "failure_domain": metadata.map(|metadata| metadata.failure_domain),
         "weight": metadata.map(|metadata| metadata.weight),
     });
-    for (name, figure) in member.figures() {
-        described[name] = figure;
+    for (name, value) in member.statistics() {
+        described[name] = value;
     }
     described
 }

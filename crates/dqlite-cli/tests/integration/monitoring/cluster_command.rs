@@ -202,7 +202,7 @@ fn watch_outlives_its_only_address_and_unmodified_members_are_unknown() {
         advice.contains(&format!("not checked on {address}")),
         "{advice}"
     );
-    for figure in ["position", "lag", "disk", "memory", "version", "build"] {
-        assert_eq!(member(&report, &address).get(figure), Some(&Value::Null));
+    for field in ["position", "lag", "disk", "memory", "version", "build"] {
+        assert_eq!(member(&report, &address).get(field), Some(&Value::Null));
     }
 }

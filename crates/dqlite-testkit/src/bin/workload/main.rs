@@ -104,7 +104,7 @@ struct Tally {
 
 fn main() -> ExitCode {
     let result = match Command::parse() {
-        Command::Run(run) => run.measure().map(|figures| println!("{figures}")),
+        Command::Run(run) => run.measure().map(|results| println!("{results}")),
         Command::Stock => host_upstream_nodes(),
         Command::Echo => host_echo(),
         Command::Relay {
