@@ -8,8 +8,9 @@
 //! 2. Attempt 2 stores the token. The program raises "sold out", and rolls back.
 //! 3. The COMMIT arrives, and would store an order that the program has refused.
 //!
-//! So step 2 revokes the claim of attempt 1, which then has a conflict. Only the holder of the
-//! write lock revokes: two concurrent duplicates would otherwise abort each other in turn.
+//! So attempt 1 *registers* its token, and step 2 *invalidates* the registration. Attempt 1 then
+//! has a conflict. Only the holder of the write lock invalidates: two concurrent duplicates would
+//! otherwise abort each other in turn.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,14 +18,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use dqlite_proto::{ParamsRef, ValueRef};
 use parking_lot::Mutex;
 
-/// The claims of all sessions.
+/// The registrations of all sessions.
 #[derive(Debug, Default)]
 pub(super) struct OpenTokens {
     hasher: RandomState,
     last_session: AtomicU64,
-    /// The session of each valid claim, and the hash of its database and token. Equal hashes of
-    /// two tokens would only cause a conflict.
-    claims: Mutex<Vec<(u64, u64)>>,
+    /// The session of each valid registration, and the hash of its database and token. Equal hashes
+    /// of two tokens would only cause a conflict.
+    registrations: Mutex<Vec<(u64, u64)>>,
 }
 
 /// The tokens of one session's transaction. Nested calls of `run_transaction` have one each.
@@ -32,7 +33,7 @@ pub(super) struct SessionTokens<'a> {
     all: &'a OpenTokens,
     session: u64,
     database: Box<str>,
-    claim_count: usize,
+    registration_count: usize,
 }
 
 impl<'a> SessionTokens<'a> {
@@ -41,45 +42,45 @@ impl<'a> SessionTokens<'a> {
             all,
             session: all.last_session.fetch_add(1, Ordering::Relaxed),
             database: database.into(),
-            claim_count: 0,
+            registration_count: 0,
         }
     }
 
     /// A concurrent transaction has inserted the token with these parameters.
-    pub(super) fn claim(&mut self, params: ParamsRef<'_>) {
+    pub(super) fn register(&mut self, params: ParamsRef<'_>) {
         if let Some(hash) = self.hash(params) {
-            self.all.claims.lock().push((self.session, hash));
-            self.claim_count += 1;
+            self.all.registrations.lock().push((self.session, hash));
+            self.registration_count += 1;
         }
     }
 
     /// The holder of the write lock has inserted the token with these parameters.
-    pub(super) fn revoke_claims(&self, params: ParamsRef<'_>) {
+    pub(super) fn invalidate(&self, params: ParamsRef<'_>) {
         if let Some(hash) = self.hash(params) {
-            let mut claims = self.all.claims.lock();
-            claims.retain(|(_, claimed)| *claimed != hash);
+            let mut registrations = self.all.registrations.lock();
+            registrations.retain(|(_, registered)| *registered != hash);
         }
     }
 
     /// Ask this under the write lock, so that no retry comes between the answer and the commit.
-    pub(super) fn is_revoked(&self) -> bool {
-        if self.claim_count == 0 {
+    pub(super) fn is_invalidated(&self) -> bool {
+        if self.registration_count == 0 {
             return false;
         }
 
-        let claims = self.all.claims.lock();
-        let own = claims
+        let registrations = self.all.registrations.lock();
+        let own = registrations
             .iter()
             .filter(|(session, _)| *session == self.session);
-        own.count() < self.claim_count
+        own.count() < self.registration_count
     }
 
     /// The transaction has ended, or has the write lock, or a new one begins.
     pub(super) fn release(&mut self) {
-        if self.claim_count > 0 {
-            let mut claims = self.all.claims.lock();
-            claims.retain(|(session, _)| *session != self.session);
-            self.claim_count = 0;
+        if self.registration_count > 0 {
+            let mut registrations = self.all.registrations.lock();
+            registrations.retain(|(session, _)| *session != self.session);
+            self.registration_count = 0;
         }
     }
 

@@ -263,9 +263,9 @@ impl<'a> Executor<'a> {
         let mut stepped = self.run_in(transaction, statement, &mut call);
         if stepped.is_ok() && call.write == Write::NewRows && is_about_token(sql) {
             if transaction.is_optimistic() {
-                self.tokens.borrow_mut().claim(params);
+                self.tokens.borrow_mut().register(params);
             } else {
-                self.tokens.borrow().revoke_claims(params);
+                self.tokens.borrow().invalidate(params);
             }
         }
 

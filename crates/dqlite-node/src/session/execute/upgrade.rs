@@ -76,7 +76,7 @@ impl Executor<'_> {
             }
 
             let history = &concurrent.history;
-            if self.tokens.borrow().is_revoked() {
+            if self.tokens.borrow().is_invalidated() {
                 let insert = history.steps().iter().find(|it| is_about_token(&it.sql));
                 if insert.is_some() {
                     return Ok(insert);
