@@ -79,7 +79,7 @@ pub use crate::commit::write_lock::LockProbe;
 pub use crate::concurrent::inputs::Inputs;
 pub use crate::connection::Connection;
 pub use crate::connection::rowid_supply::{
-    ConcurrentRegistration, NewRows, ROWID_FUNCTION, ReservedRowids, RowidClaim, RowidSupply,
+    ConcurrentRegistration, NewRows, ROWID_FUNCTION, ReservedRowids, RowidSupply, WriterReservation,
 };
 pub use crate::connection::upgrade::Restart;
 pub use crate::disk::PageFile;

@@ -7,7 +7,7 @@
 //! | ids | until |
 //! | --- | --- |
 //! | reserved by a concurrent transaction | it commits or rolls back |
-//! | claimed by the running statement of the writer, who holds the write lock | it ends |
+//! | reserved for the running statement of the writer, who holds the write lock | it ends |
 //! | inserted by the writer | it commits or rolls back |
 //! | inserted by a commit that the transaction's state lacks | all states have the commit |
 //!
@@ -31,7 +31,7 @@ type Name = Box<[u8]>;
 #[derive(Default)]
 pub(crate) struct Rowids {
     reserved: BTreeMap<Name, BTreeMap<i64, Reservation>>,
-    claims: Vec<(Name, Range)>,
+    reserved_for_writer: Vec<(Name, Range)>,
     /// The number of writes that have paused the reservations. Some may wait for the write lock.
     pauses: usize,
     uncommitted: BTreeMap<Name, Uncommitted>,
@@ -188,12 +188,12 @@ impl Rowids {
     }
 
     /// Keeps reservations away from ids that the running statement of the writer may get.
-    pub(crate) fn claim(&mut self, table: &[u8], range: Range) {
-        self.claims.push((table.into(), range));
+    pub(crate) fn reserve_for_writer(&mut self, table: &[u8], range: Range) {
+        self.reserved_for_writer.push((table.into(), range));
     }
 
-    pub(crate) fn end_claims(&mut self) {
-        self.claims.clear();
+    pub(crate) fn release_for_writer(&mut self) {
+        self.reserved_for_writer.clear();
     }
 
     pub(crate) const fn begin_pause(&mut self) {
@@ -273,9 +273,9 @@ impl Rowids {
             }
         };
 
-        for (claimed_table, claimed) in &self.claims {
-            if **claimed_table == *table {
-                consider(*claimed);
+        for (writer_table, writer_range) in &self.reserved_for_writer {
+            if **writer_table == *table {
+                consider(*writer_range);
             }
         }
         if let Some(uncommitted) = self.uncommitted.get(table) {
@@ -375,13 +375,13 @@ mod tests {
     }
 
     #[test]
-    fn claim_without_an_end_refuses_reservations_until_its_statement_ends() {
+    fn endless_range_of_the_writer_refuses_reservations_until_its_statement_ends() {
         let mut rowids = Rowids::default();
         let (first, last) = (1, i64::MAX);
-        rowids.claim(TABLE, Range { first, last });
+        rowids.reserve_for_writer(TABLE, Range { first, last });
         assert_eq!(first_reserved(&mut rowids, 0, 0), None);
 
-        rowids.end_claims();
+        rowids.release_for_writer();
         assert_eq!(first_reserved(&mut rowids, 0, 0), Some(1));
     }
 

@@ -56,8 +56,9 @@ pub struct ReservedRowids {
     ids: Vec<i64>,
 }
 
-/// The ids of the writer's running statement. Nobody reserves them until this value is dropped.
-pub struct RowidClaim<'a> {
+/// The ids of the writer's running statement. Nobody else reserves them until this value is
+/// dropped.
+pub struct WriterReservation<'a> {
     supply: &'a RowidSupply,
 }
 
@@ -143,12 +144,13 @@ impl RowidSupply {
         self.supply(Ids::Listed(reserved.ids.clone()), work).0
     }
 
-    /// Begins the claim of a statement, without any ids. The connection holds the write lock.
-    pub const fn claim(&self) -> RowidClaim<'_> {
-        RowidClaim { supply: self }
+    /// Begins the reservation of a statement, without any ids. The connection holds the write lock.
+    pub const fn reserve_for_writer(&self) -> WriterReservation<'_> {
+        WriterReservation { supply: self }
     }
 
-    /// Lets nobody reserve an id during `work`, whose statement may take any id without a claim.
+    /// Lets nobody reserve an id during `work`, whose statement may take any id without reserving
+    /// it.
     pub fn pause_reservations<T>(&self, work: impl FnOnce() -> T) -> T {
         lock(&self.write_lock.rowids).begin_pause();
         let _pause = Pause(&self.write_lock);
@@ -233,9 +235,10 @@ impl ReservedRowids {
     }
 }
 
-impl RowidClaim<'_> {
-    /// Claims consecutive ids that nobody has reserved. Returns the first one, if SQLite's own
-    /// choice may meet a reserved id. If the ids of the table run out, SQLite chooses at random.
+impl WriterReservation<'_> {
+    /// Reserves consecutive ids that nobody else has reserved. Returns the first one, if SQLite's
+    /// own choice may meet a reserved id. If the ids of the table run out, SQLite chooses at
+    /// random.
     pub fn add_rows(&self, rows: &NewRows) -> Option<i64> {
         // A query can return any number of rows.
         let Some(count) = rows.count else {
@@ -246,12 +249,12 @@ impl RowidClaim<'_> {
         let of_sqlite = Range::behind(rows.largest_id, count)?;
         let mut rowids = lock(&self.supply.write_lock.rowids);
         let free = rowids.skip_reserved(table, of_sqlite)?;
-        rowids.claim(table, free);
+        rowids.reserve_for_writer(table, free);
         (free != of_sqlite).then_some(free.first)
     }
 
-    /// Claims all ids of a table. Returns the id behind its reservations, if the rows behind
-    /// `largest_id` may meet one.
+    /// Reserves all ids of a table. Returns the id after the reservations of others, if the rows
+    /// after `largest_id` may meet one.
     ///
     /// A second run names the reservations of its transaction in `own`. The first run has not
     /// skipped them, so a trigger gets the same ids only if the second run does not either. They
@@ -259,7 +262,7 @@ impl RowidClaim<'_> {
     /// ids 1 and 2, its transaction has reserved 3, and another client has then inserted 1.
     pub fn add_table(&self, table: &str, largest_id: i64, own: &[&ReservedRowids]) -> Option<i64> {
         let mut rowids = lock(&self.supply.write_lock.rowids);
-        rowids.claim(table.as_bytes(), Range::ALL);
+        rowids.reserve_for_writer(table.as_bytes(), Range::ALL);
         let reserved = rowids.reserved_behind(table.as_bytes(), largest_id);
         let is_outdated =
             |it: &&ReservedRowids| rowids.has_inserts_after(table.as_bytes(), it.state);
@@ -275,7 +278,7 @@ impl RowidClaim<'_> {
         must_skip.then_some(last + 1)
     }
 
-    /// Gives a claimed id to the first row of the INSERT in `work`.
+    /// Gives an id of this reservation to the first row of the INSERT in `work`.
     ///
     /// SQLite chooses the ids of the other rows, so that they follow its rules. For example, a row
     /// that `OR IGNORE` drops leaves its id to the next row, unless the table has AUTOINCREMENT.
@@ -296,9 +299,9 @@ impl Drop for ReservedRowids {
     }
 }
 
-impl Drop for RowidClaim<'_> {
+impl Drop for WriterReservation<'_> {
     fn drop(&mut self) {
-        lock(&self.supply.write_lock.rowids).end_claims();
+        lock(&self.supply.write_lock.rowids).release_for_writer();
     }
 }
 

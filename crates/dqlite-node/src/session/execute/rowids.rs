@@ -4,8 +4,8 @@
 //! Let the largest id of a table be 7:
 //!
 //! 1. A inserts in a concurrent transaction, and *reserves* 8: `step_reserving`.
-//! 2. B inserts under the write lock. SQLite would choose 8, so B *claims* 9, and skips to it:
-//!    `skipping`. Had B taken 8, A would have a conflict.
+//! 2. B inserts under the write lock. SQLite would choose 8, so B reserves 9 for its statement, and
+//!    skips to it: `skipping`. Had B taken 8, A would have a conflict.
 //! 3. A commits. Its second run checks that 8 is still free, and uses it: `repeat_write`.
 //!
 //! SQLite has no call to choose an id, so `plans` rewrites the text of such an INSERT.
@@ -130,7 +130,7 @@ impl<'a> Executor<'a> {
             return rowids.pause_reservations(step);
         }
 
-        let _claim = self.skip_in_tables(rowids, &mut plan, call.params, own)?;
+        let _reservation = self.skip_in_tables(rowids, &mut plan, call.params, own)?;
         self.step_with_reserved(rowids, &mut plan, reserved, call)
     }
 

@@ -16,7 +16,7 @@
 
 use dqlite_proto::{Failure, ParamsRef};
 use dqlite_store::rusqlite::Statement;
-use dqlite_store::{Counts, Error, ReservedRowids, RowidClaim, RowidSupply, Use};
+use dqlite_store::{Counts, Error, ReservedRowids, RowidSupply, Use, WriterReservation};
 
 use super::Executor;
 use super::step::Call;
@@ -66,18 +66,19 @@ impl<'a> Executor<'a> {
         rowids.pause_reservations(|| self.step(statement, call))
     }
 
-    /// Claims the tables in which SQLite chooses the ids, and raises their sequences above the
-    /// reserved ids. `own` has the reservations of the transaction itself.
+    /// Reserves all ids of the tables in which SQLite chooses them, and raises their sequences
+    /// above the ids that others have reserved. `own` has the reservations of the transaction
+    /// itself.
     pub(super) fn skip_in_tables<'r>(
         &self,
         rowids: &'r RowidSupply,
         plan: &mut Plan<'_>,
         params: ParamsRef<'_>,
         own: &[&ReservedRowids],
-    ) -> Result<RowidClaim<'r>, Failure> {
+    ) -> Result<WriterReservation<'r>, Failure> {
         assert!(!plan.needs_real_changes, "a raise would change `changes()`");
 
-        let claim = rowids.claim();
+        let reservation = rowids.reserve_for_writer();
         for numbering in plan.numbered_by_sqlite(params) {
             // The table may have been dropped since the plan. The store then refuses the write,
             // and the feed repeats it with a new plan.
@@ -85,14 +86,14 @@ impl<'a> Executor<'a> {
                 continue;
             };
 
-            let next_id = claim.add_table(&numbering.table, largest_id, own);
+            let next_id = reservation.add_table(&numbering.table, largest_id, own);
             if let Some(next_id) = next_id
                 && numbering.has_autoincrement
             {
                 self.raise(numbering, next_id)?;
             }
         }
-        Ok(claim)
+        Ok(reservation)
     }
 
     /// Has the store refuse a write under a new schema before SQLite runs it, so that the feed
@@ -155,9 +156,11 @@ impl<'a> Executor<'a> {
             return Ok(None);
         }
 
-        let claim = self.skip_in_tables(rowids, &mut plan, call.params, &[])?;
+        let reservation = self.skip_in_tables(rowids, &mut plan, call.params, &[])?;
         let stepped = match plan.choose(call.params) {
-            Choice::Rewritten(insert) => self.insert_skipping(insert, &claim, statement, call),
+            Choice::Rewritten(insert) => {
+                self.insert_skipping(insert, &reservation, statement, call)
+            }
             Choice::Unchanged | Choice::NeedsLock => Some(self.step(statement, call)),
         };
 
@@ -173,12 +176,12 @@ impl<'a> Executor<'a> {
     fn insert_skipping(
         &self,
         insert: &mut Insert<'a>,
-        claim: &RowidClaim<'_>,
+        reservation: &WriterReservation<'_>,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Option<Stepped> {
         let rows = self.new_rows(insert)?;
-        let Some(first_id) = claim.add_rows(&rows) else {
+        let Some(first_id) = reservation.add_rows(&rows) else {
             return Some(self.step(statement, call));
         };
 
@@ -187,15 +190,15 @@ impl<'a> Executor<'a> {
             return Some(raised.and_then(|()| self.step(statement, call)));
         }
 
-        // The rows get the ids that SQLite chooses, and not the claimed ones. The client's
+        // The rows get the ids that SQLite chooses, and not those just reserved. The client's
         // authorizer must see the client's own statement.
         if insert.fails_differently() || self.functions.has_authorizer() {
-            claim.add_table(&rows.table, rows.largest_id, &[]);
+            reservation.add_table(&rows.table, rows.largest_id, &[]);
             return Some(self.step(statement, call));
         }
 
         let rewritten = self.rewritten(insert)?;
-        let stepped = claim.skip_to(first_id, || self.step(rewritten, call));
+        let stepped = reservation.skip_to(first_id, || self.step(rewritten, call));
         (!self.is_outdated(insert, &stepped)).then_some(stepped)
     }
 

@@ -273,7 +273,7 @@ impl Executor<'_> {
         own: &[&ReservedRowids],
         call: &mut Call<'_, '_>,
     ) -> Result<Option<Observed>, Failure> {
-        // Only the holder of the write lock claims ids.
+        // Only the holder of the write lock reserves ids for its statement.
         if step.write.counts_rows() && self.connection.is_writing() {
             return self.repeat_write(step.rowids.as_ref(), own, call);
         }
