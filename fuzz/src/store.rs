@@ -47,7 +47,7 @@ pub(crate) fn entry(data: &[u8]) {
     assert!(bytes(&once) == bytes(&store.snapshot()));
 }
 
-/// An entry with differences gives each page the checksum that it claims, or makes the page
+/// An entry with differences gives each page the checksum that it declares, or makes the page
 /// unreadable. Its database has the pages that upstream has written for the corpus.
 fn differences(data: &[u8]) {
     let store = new_store();
@@ -66,11 +66,11 @@ fn differences(data: &[u8]) {
         return;
     };
     let whole = whole.expect("it has differences").to_bytes();
-    let claimed = summarize_entry(data).expect("an entry that was applied");
+    let declared = summarize_entry(data).expect("an entry that was applied");
 
     // An entry whose pages all lie behind the end has no effect.
     if let Some(made) = summarize_entry(&whole.expect("an entry is in memory")) {
-        assert!(claimed.pages.starts_with(&made.pages));
+        assert!(declared.pages.starts_with(&made.pages));
     }
 }
 

@@ -126,7 +126,7 @@ def test_request_is_repeated_after_an_error_with_the_status_200(mock, kind):
     assert rows(place) == 3
 
 
-def test_stop_claims_no_upload_that_the_server_has_dropped(mock):
+def test_stop_reports_no_upload_that_the_server_has_dropped(mock):
     class Dropping(dict):
         def __setitem__(self, name, file):
             pass

@@ -141,7 +141,7 @@ impl Answer {
         self.report.as_ref()?.raft
     }
 
-    /// The members in its log. A node that claims to create a cluster has none yet.
+    /// The members in its log. A node that intends to create a cluster has none yet.
     pub(super) fn members(&self) -> &[NodeInfo] {
         match &self.report {
             Some(report) if report.raft.is_none() => &[],

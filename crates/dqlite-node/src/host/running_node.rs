@@ -152,7 +152,7 @@ impl<'a> RunningNode<'a> {
                     return Ok(End::Stopped(Bye { left: true, ..bye }));
                 }
                 members = replica.first_stream.data_lost() => {
-                    self.server.backend.send_replace(Backend::Bootstrap { claim: None });
+                    self.server.backend.send_replace(Backend::Bootstrap { intent: None });
                     self.stop_raft(StopPlan::left().raft).await;
                     return Ok(End::DataLost(members));
                 }

@@ -2,14 +2,14 @@
 //!
 //! All nodes of a new cluster get the same list of addresses. Only the first node of the list may
 //! create the cluster, and only with proof that none of the others has one. Two nodes can both
-//! believe to be the first if their lists differ. So the first node *claims* the cluster after its
-//! proof (its server reports the claim) and then probes all others again. If two nodes claim, at
-//! least one of them sees the other's claim.
+//! believe to be the first if their lists differ. So after its proof, the first node declares its
+//! *intent* to create the cluster (its server reports the intent) and then probes all others again.
+//! If two nodes do so, at least one of them sees the other's intent.
 //!
 //! ```text
-//!  Probing ──all others are fresh──► Claiming ──still fresh──► Bootstrap
+//!  Probing ──all others are fresh──► Declared ──still fresh──► Bootstrap
 //!     ▲  └────a member seen──► Join ◄──a member seen──┘ │
-//!     └───────────────────a node down, or a smaller claim┘
+//!     └──────────────────a node down, or a smaller intent┘
 //! ```
 
 pub use dqlite_control::options::InitialState;
@@ -25,8 +25,8 @@ pub enum ProbeResult {
         /// True if it reports itself as the leader.
         leads: bool,
     },
-    /// A node that claims to create the cluster.
-    Claim,
+    /// A node that intends to create the cluster.
+    Intent,
     /// A node without a cluster.
     Fresh,
     /// No answer.
@@ -40,13 +40,13 @@ pub enum ProbeResult {
 pub enum BootstrapStep {
     /// Probe again after a pause.
     Wait,
-    /// Publish the claim, then probe all nodes again.
-    Claim,
-    /// Withdraw the claim, then probe again after a pause.
+    /// Publish the intent, then probe all nodes again.
+    Declare,
+    /// Withdraw the intent, then probe again after a pause.
     Withdraw,
     /// Create the cluster: start raft with the bootstrap id.
     Bootstrap,
-    /// Start raft with a new id and join the members found. Withdraws a claim.
+    /// Start raft with a new id and join the members found. Withdraws an intent.
     Join,
     /// These two addresses lead clusters without a common member.
     Conflict(String, String),
@@ -58,7 +58,7 @@ pub struct BootstrapDecision {
     own: String,
     may_bootstrap: bool,
     mode: InitialState,
-    claiming: bool,
+    has_declared: bool,
 }
 
 impl BootstrapDecision {
@@ -69,7 +69,7 @@ impl BootstrapDecision {
             own: own.to_owned(),
             may_bootstrap: founds && mode != InitialState::Existing,
             mode,
-            claiming: false,
+            has_declared: false,
         }
     }
 
@@ -78,14 +78,14 @@ impl BootstrapDecision {
         self.may_bootstrap
     }
 
-    /// Returns true if the server must report the claim.
-    pub fn is_claiming(&self) -> bool {
-        self.claiming
+    /// Returns true if the server must report the intent.
+    pub fn has_declared(&self) -> bool {
+        self.has_declared
     }
 
     /// Takes the results of a round, one for each *other* address of the list.
     ///
-    /// After [`BootstrapStep::Claim`] the next round must start after the claim was published.
+    /// After [`BootstrapStep::Declare`] the next round must start after the intent was published.
     pub fn next_step(&mut self, seen: &[(String, ProbeResult)]) -> BootstrapStep {
         if let Some(conflict) = conflict(seen) {
             return conflict;
@@ -94,7 +94,7 @@ impl BootstrapDecision {
             .iter()
             .any(|(_, seen)| matches!(seen, ProbeResult::Member { .. }))
         {
-            self.claiming = false;
+            self.has_declared = false;
             return BootstrapStep::Join;
         }
         if !self.may_bootstrap {
@@ -106,27 +106,27 @@ impl BootstrapDecision {
         let proven = seen.iter().all(|(_, seen)| match seen {
             ProbeResult::Fresh => true,
             ProbeResult::Down(_) | ProbeResult::NotDqlite(_) => self.mode == InitialState::New,
-            ProbeResult::Claim | ProbeResult::Member { .. } => false,
+            ProbeResult::Intent | ProbeResult::Member { .. } => false,
         });
-        match (self.claiming, proven) {
+        match (self.has_declared, proven) {
             (true, true) => BootstrapStep::Bootstrap,
             (false, true) => {
-                self.claiming = true;
-                BootstrapStep::Claim
+                self.has_declared = true;
+                BootstrapStep::Declare
             }
             (true, false) if self.outranks(seen) => BootstrapStep::Wait,
             (true, false) => {
-                self.claiming = false;
+                self.has_declared = false;
                 BootstrapStep::Withdraw
             }
             (false, false) => BootstrapStep::Wait,
         }
     }
 
-    /// Returns true if only claims prevent the start, and all of them must give way to this one.
+    /// Returns true if only intents prevent the start, and all of them must give way to this one.
     fn outranks(&self, seen: &[(String, ProbeResult)]) -> bool {
         seen.iter().all(|(address, seen)| match seen {
-            ProbeResult::Claim => self.own < *address,
+            ProbeResult::Intent => self.own < *address,
             ProbeResult::Fresh => true,
             ProbeResult::Down(_) | ProbeResult::NotDqlite(_) => self.mode == InitialState::New,
             ProbeResult::Member { .. } => false,
@@ -150,7 +150,7 @@ fn conflict(seen: &[(String, ProbeResult)]) -> Option<BootstrapStep> {
 pub fn classify(dialled: &str, leader: &str, members: &[NodeInfo]) -> ProbeResult {
     match members {
         [] => ProbeResult::Fresh,
-        [only] if leader.is_empty() && only.address == dialled => ProbeResult::Claim,
+        [only] if leader.is_empty() && only.address == dialled => ProbeResult::Intent,
         _ => ProbeResult::Member {
             ids: members.iter().map(|member| member.id).collect(),
             leads: leader == dialled,

@@ -101,7 +101,7 @@ pub(crate) async fn identify(
         });
     }
     let mut decision = BootstrapDecision::new(&own, &list, config.initial_state);
-    let claim = NodeInfo {
+    let intent = NodeInfo {
         id: founding.id,
         address: config.address.clone(),
         role: Role::Voter,
@@ -119,10 +119,10 @@ pub(crate) async fn identify(
         report_progress(state, decision.may_bootstrap(), &round);
         let step = decision.next_step(&seen);
         tracing::debug!("round {seen:?}: {step:?}");
-        let show = decision.is_claiming().then(|| claim.clone());
-        backend.send_replace(Backend::Bootstrap { claim: show });
+        let show = decision.has_declared().then(|| intent.clone());
+        backend.send_replace(Backend::Bootstrap { intent: show });
         match step {
-            BootstrapStep::Claim => {}
+            BootstrapStep::Declare => {}
             BootstrapStep::Wait | BootstrapStep::Withdraw => pause.wait().await,
             BootstrapStep::Bootstrap => return Ok(founding),
             BootstrapStep::Join => {
@@ -248,13 +248,13 @@ async fn probe_behind(security: &Security, name: &str, own: &str) -> Vec<(String
     };
     let mut round = probe(security, &addresses).await;
     for (_, probed) in &mut round {
-        // A claim has the address of its node, which is not the one that was dialled.
-        if let ([claim], None) = (probed.members.as_slice(), &probed.leader) {
-            let is_own = address::canonical(&claim.address) == own;
+        // An intent has the address of its node, which is not the one that was dialled.
+        if let ([intent], None) = (probed.members.as_slice(), &probed.leader) {
+            let is_own = address::canonical(&intent.address) == own;
             let seen = if is_own {
                 ProbeResult::Fresh
             } else {
-                ProbeResult::Claim
+                ProbeResult::Intent
             };
             *probed = ProbedNode::without_members(seen);
         }
@@ -290,7 +290,7 @@ async fn probe_one(security: &Security, address: &str) -> ProbedNode {
                 member.address = address::canonical(&member.address);
             }
             let seen = classify(&canonical, leader.as_deref().unwrap_or(""), &comparable);
-            if seen == ProbeResult::Claim {
+            if seen == ProbeResult::Intent {
                 members.clear();
             }
             ProbedNode {

@@ -55,26 +55,26 @@ impl PeerAuthorizer {
         own: &Peer,
         view: &ClusterView,
         first: &FirstStream,
-        claim: &Peer,
+        sender: &Peer,
         has_forgotten: bool,
     ) -> Result<(), String> {
         if !first.is_accepted() {
-            let (mut peer, members) = self.ask_back(own, claim).await?;
+            let (mut peer, members) = self.ask_back(own, sender).await?;
             let leader = peer.leader().await.map_err(|reason| reason.to_string())?;
-            let leads = leader.is_some_and(|(id, _)| id == claim.id);
+            let leads = leader.is_some_and(|(id, _)| id == sender.id);
             let is_admitted = first.admit(own.id, members, leads, has_forgotten);
             let why = "this node has no log, and takes none from it";
             return is_admitted.then_some(()).ok_or_else(|| why.to_owned());
         }
-        if holds(&view.members, claim) {
+        if holds(&view.members, sender) {
             return Ok(());
         }
         match &view.leader {
-            None => self.ask_back(own, claim).await.map(drop),
+            None => self.ask_back(own, sender).await.map(drop),
             Some((id, _)) if *id == own.id => {
                 Err("this node leads, and counts no such member".to_owned())
             }
-            Some((_, leader)) if holds(&self.members_of(leader).await?, claim) => Ok(()),
+            Some((_, leader)) if holds(&self.members_of(leader).await?, sender) => Ok(()),
             Some((_, leader)) => Err(format!("the leader {leader} counts no such member")),
         }
     }
@@ -83,18 +83,18 @@ impl PeerAuthorizer {
     async fn ask_back(
         &self,
         own: &Peer,
-        claim: &Peer,
+        sender: &Peer,
     ) -> Result<(PeerClient, Vec<NodeInfo>), String> {
-        let failed = |reason| format!("nobody leads, and {} says: {reason}", claim.address);
-        let mut peer = PeerClient::connect(&self.security, &claim.address, REQUEST_TIMEOUT)
+        let failed = |reason| format!("nobody leads, and {} says: {reason}", sender.address);
+        let mut peer = PeerClient::connect(&self.security, &sender.address, REQUEST_TIMEOUT)
             .await
             .map_err(failed)?;
         let members = peer.members().await.map_err(failed)?;
-        if !holds(&members, claim) {
-            return Err(format!("{} does not count itself a member", claim.address));
+        if !holds(&members, sender) {
+            return Err(format!("{} does not count itself a member", sender.address));
         }
         if !holds(&members, own) {
-            return Err(format!("{} does not count this node", claim.address));
+            return Err(format!("{} does not count this node", sender.address));
         }
         Ok((peer, members))
     }
@@ -127,8 +127,8 @@ impl PeerAuthorizer {
     }
 }
 
-fn holds(members: &[NodeInfo], claim: &Peer) -> bool {
+fn holds(members: &[NodeInfo], sender: &Peer) -> bool {
     members.iter().any(|member| {
-        member.id == claim.id && canonical(&member.address) == canonical(&claim.address)
+        member.id == sender.id && canonical(&member.address) == canonical(&sender.address)
     })
 }

@@ -268,8 +268,8 @@ impl<'a> Client<'a> {
 
     fn members(&self, format: u64) -> Response {
         let mut members = match &*self.shared.backend.borrow() {
-            Backend::Bootstrap { claim } => {
-                return Response::Servers(claim.iter().cloned().collect());
+            Backend::Bootstrap { intent } => {
+                return Response::Servers(intent.iter().cloned().collect());
             }
             Backend::Running(replica) => replica.members(),
         };

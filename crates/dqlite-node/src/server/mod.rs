@@ -67,10 +67,10 @@ const MIN_RELAYS: u64 = 16;
 /// What answers the requests.
 #[derive(Clone, Debug)]
 pub(crate) enum Backend {
-    /// The node has no cluster yet. It reports no leader, and no members but itself while it claims
-    /// to create the cluster. The other nodes decide by that; see `membership::bootstrap`.
+    /// The node has no cluster yet. It reports no leader, and no members but itself while it
+    /// intends to create the cluster. The other nodes decide by that; see `membership::bootstrap`.
     Bootstrap {
-        claim: Option<NodeInfo>,
+        intent: Option<NodeInfo>,
     },
     Running(Arc<Replica>),
 }
@@ -122,7 +122,7 @@ impl Server {
         sessions: SessionSettings,
     ) -> Result<Self, HostError> {
         let listeners = Some(Listeners::bind(config).await?);
-        let backend = watch::Sender::new(Backend::Bootstrap { claim: None });
+        let backend = watch::Sender::new(Backend::Bootstrap { intent: None });
         let own_channels = ChannelSettings::new(config, Arc::clone(&sessions.live));
         let shared = Arc::new(Shared {
             sessions,

@@ -16,7 +16,7 @@ use dqlite_log::{
 use dqlite_store::{PageFile, Snapshot};
 
 use super::format_mark::{self, Mark};
-use super::inspection::{claim, give_to_owner};
+use super::inspection::{give_to_owner, lock_directory};
 use super::raft_log::{self, CACHE_BYTES, CheckedSnapshot};
 use super::whole_pages;
 use crate::error::HostError;
@@ -26,10 +26,12 @@ pub fn to_format_1(path: &Path) -> Result<Option<u64>, HostError> {
     let fail = |reason: io::Error| HostError::data_dir(path, &reason);
     fs::metadata(path.join("info.yaml"))
         .map_err(|reason| HostError::data_dir(&path.join("info.yaml"), &reason))?;
-    let _locks = claim(path).map_err(fail)?.map_err(|by| HostError::Locked {
-        path: path.to_owned(),
-        by,
-    })?;
+    let _locks = lock_directory(path)
+        .map_err(fail)?
+        .map_err(|by| HostError::Locked {
+            path: path.to_owned(),
+            by,
+        })?;
     let directory: Arc<dyn Directory> = Arc::new(SystemDirectory::at(path).map_err(fail)?);
     let loaded = raft_log::load(&directory).map_err(fail)?;
     if let Some(damage) = loaded.damage.first() {

@@ -356,11 +356,11 @@ fn invalid_entry<T>(loaded: &Loaded<T>) -> Option<Damage> {
 
 /// The process that uses the directory.
 pub(crate) fn holder(path: &Path) -> io::Result<Option<String>> {
-    Ok(claim(path)?.err())
+    Ok(lock_directory(path)?.err())
 }
 
 /// Locks the files of a stopped directory, or returns the process that uses it.
-pub(crate) fn claim(path: &Path) -> io::Result<Result<Vec<Flock<File>>, String>> {
+pub(crate) fn lock_directory(path: &Path) -> io::Result<Result<Vec<Flock<File>>, String>> {
     let mut locks = Vec::new();
     for name in ["node.lock", "dqlite-lock"] {
         let file = match File::open(path.join(name)) {

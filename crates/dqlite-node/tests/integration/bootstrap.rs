@@ -27,7 +27,7 @@ fn list() -> Vec<String> {
 }
 
 #[test]
-fn first_node_claims_before_bootstrap() {
+fn first_node_declares_its_intent_before_bootstrap() {
     let mut decision = BootstrapDecision::new("a:1", &list(), InitialState::Auto);
     let down = ProbeResult::Down("refused".to_owned());
     assert_eq!(
@@ -35,8 +35,8 @@ fn first_node_claims_before_bootstrap() {
         BootstrapStep::Wait
     );
     let fresh = seen(&[("b:1", ProbeResult::Fresh), ("c:1", ProbeResult::Fresh)]);
-    assert_eq!(decision.next_step(&fresh), BootstrapStep::Claim);
-    assert!(decision.is_claiming());
+    assert_eq!(decision.next_step(&fresh), BootstrapStep::Declare);
+    assert!(decision.has_declared());
     assert_eq!(decision.next_step(&fresh), BootstrapStep::Bootstrap);
 }
 
@@ -53,7 +53,7 @@ fn initial_state_new_ignores_unreachable_nodes() {
         ("b:1", ProbeResult::Down(String::new())),
         ("c:1", ProbeResult::Down(String::new())),
     ]);
-    assert_eq!(decision.next_step(&down), BootstrapStep::Claim);
+    assert_eq!(decision.next_step(&down), BootstrapStep::Declare);
     assert_eq!(decision.next_step(&down), BootstrapStep::Bootstrap);
 }
 
@@ -106,7 +106,7 @@ fn classify_probe_replies() {
         role: Role::Voter,
     };
     assert_eq!(classify("a:1", "", &[]), ProbeResult::Fresh);
-    assert_eq!(classify("a:1", "", &[info(1, "a:1")]), ProbeResult::Claim);
+    assert_eq!(classify("a:1", "", &[info(1, "a:1")]), ProbeResult::Intent);
     assert_eq!(
         classify("a:1", "a:1", &[info(1, "a:1")]),
         member(&[1], true)
@@ -153,9 +153,9 @@ impl Search {
     /// in which it decides to bootstrap.
     fn answer(state: &ClusterState, asked: usize) -> ProbeResult {
         let node = &state.nodes[asked];
-        match (node.established, node.decision.is_claiming()) {
+        match (node.established, node.decision.has_declared()) {
             (true, _) => member(&[asked as u64], true),
-            (false, true) => ProbeResult::Claim,
+            (false, true) => ProbeResult::Intent,
             (false, false) => ProbeResult::Fresh,
         }
     }

@@ -274,7 +274,7 @@ proptest! {
         for piece in bytes.chunks(cut) {
             session.input().extend_from_slice(piece);
             exhaust(&mut session);
-            // A length is only a claim: nothing is set aside for it.
+            // A length is not trusted: nothing is set aside for it.
             prop_assert!(session.input().capacity() <= 4096 + 4 * bytes.len());
         }
         session.lose();

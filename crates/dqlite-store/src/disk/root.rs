@@ -56,7 +56,8 @@ impl Root {
         let slots = read_number(input)?;
         let count = read_number(input)?;
 
-        // The list grows with the input, because a damaged count could claim any amount of memory.
+        // The list grows with the input, because a damaged count could ask for any amount of
+        // memory.
         let mut databases = Vec::new();
         for _ in 0..count {
             databases.push(read_entry(input)?);

@@ -87,7 +87,7 @@ pub(super) fn encode(format: u8, name: &[u8], pages: &[ChangedPage<'_>]) -> Vec<
     output
 }
 
-/// The number of pages that an entry with this first word claims to have.
+/// The number of pages that an entry with this first word declares.
 pub(super) const fn page_count(first_word: [u8; WORD_BYTES]) -> u32 {
     let [_, _, _, _, count @ ..] = first_word;
     u32::from_le_bytes(count)

@@ -52,8 +52,8 @@ enum Problem {
     Difference(u32),
     #[error("{1} bytes are not a possible size of its {0}")]
     FileSize(&'static str, u64),
-    #[error("it claims {claimed} pages, but has at most {present}")]
-    MissingPages { claimed: u32, present: u64 },
+    #[error("it claims {declared} pages, but has at most {present}")]
+    MissingPages { declared: u32, present: u64 },
     #[error("bytes follow its last database")]
     TrailingBytes,
 }
@@ -126,10 +126,10 @@ fn check_page_number(number: u64) -> Result<u32, Problem> {
 }
 
 /// Refuses a size that would take memory out of proportion to the input.
-fn check_page_count(claimed: u32, before: u32, written: usize) -> Result<(), Problem> {
+fn check_page_count(declared: u32, before: u32, written: usize) -> Result<(), Problem> {
     let present = u64::from(before) + written as u64;
-    if u64::from(claimed) > present + MAX_MISSING_PAGES {
-        return Err(Problem::MissingPages { claimed, present });
+    if u64::from(declared) > present + MAX_MISSING_PAGES {
+        return Err(Problem::MissingPages { declared, present });
     }
     Ok(())
 }

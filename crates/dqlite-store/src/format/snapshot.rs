@@ -49,7 +49,7 @@ impl Snapshot {
 
     /// Reads an uncompressed snapshot into memory, up to the end of the input.
     ///
-    /// Memory is taken page by page as the bytes arrive, whatever sizes the input claims.
+    /// Memory is taken page by page as the bytes arrive, whatever sizes the input declares.
     pub fn read(input: &mut dyn Read) -> io::Result<Self> {
         Self::read_in_steps(input, u64::MAX, &mut |_| Ok(()))
     }

@@ -34,7 +34,7 @@ const OUR_PAGE_SIZE: [u8; 2] = 4096_u16.to_be_bytes();
 /// The header of a table's leaf without cells.
 const EMPTY_TABLE: [u8; 8] = [0x0d, 0, 0, 0, 0, OUR_PAGE_SIZE[0], OUR_PAGE_SIZE[1], 0];
 
-/// Stands in for a first page that cannot be read. It claims a schema, so that nobody takes its
+/// Stands in for a first page that cannot be read. It declares a schema, so that nobody takes its
 /// database for an empty one. Only its address tells it from a real page.
 static LOST: LazyLock<Page> = LazyLock::new(|| {
     let mut page = blank();
@@ -86,7 +86,7 @@ pub(crate) fn blank() -> Page {
     new_page(&page)
 }
 
-/// A blank first page that claims this size. With 0, it deletes the database.
+/// A blank first page that declares this size. With 0, it deletes the database.
 pub(crate) fn blank_of(page_count: u32) -> Page {
     let mut page = blank();
     let bytes = Arc::make_mut(&mut page).as_mut_slice();
@@ -107,9 +107,10 @@ pub(crate) fn check_file(first: &Bytes, pages: u32) -> Result<(), &'static str> 
     }
 
     // Old versions of SQLite leave the size in the header as it is, or at 0.
-    let claimed_pages = page_count(first);
-    let knows_size = claimed_pages != 0 && change_counter(first) == field(first, VERSION_VALID_FOR);
-    if knows_size && claimed_pages != pages {
+    let declared_pages = page_count(first);
+    let knows_size =
+        declared_pages != 0 && change_counter(first) == field(first, VERSION_VALID_FOR);
+    if knows_size && declared_pages != pages {
         return Err("the file has another size than its header says");
     }
     Ok(())

@@ -23,7 +23,7 @@ use crate::storage::damaged_data::LOST_TABLE;
 use crate::storage::data_dir::{DataDir, is_bootstrap};
 use crate::storage::format_mark::{self, Mark};
 use crate::storage::info_yaml::StoredIdentity;
-use crate::storage::inspection::{Inspection, claim, free, give_to_owner};
+use crate::storage::inspection::{Inspection, free, give_to_owner, lock_directory};
 use crate::storage::{raft_log, whole_pages};
 use crate::time::unix_ms;
 
@@ -112,7 +112,7 @@ fn replace(
     fill: impl FnOnce(&Path) -> Result<(), HostError>,
 ) -> Result<SetAside, HostError> {
     let fail = |reason: io::Error| HostError::data_dir(directory, &reason);
-    let _locks = claim(directory)
+    let _locks = lock_directory(directory)
         .map_err(fail)?
         .map_err(|by| HostError::Locked {
             path: directory.to_owned(),

@@ -135,17 +135,17 @@ impl TemporaryFile {
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.claim(self.bytes().max(offset + bytes.len() as u64))?;
+        self.allocate(self.bytes().max(offset + bytes.len() as u64))?;
         self.content.write(bytes, offset).inspect_err(record_fault)
     }
 
     pub(crate) fn truncate(&mut self, bytes: u64) -> io::Result<()> {
-        self.claim(bytes)?;
+        self.allocate(bytes)?;
         self.content.truncate(bytes).inspect_err(record_fault)
     }
 
     /// Lets the file count with this size, if the quota allows that.
-    fn claim(&mut self, bytes: u64) -> io::Result<()> {
+    fn allocate(&mut self, bytes: u64) -> io::Result<()> {
         let counted_bytes = bytes.next_multiple_of(STEP_BYTES);
         let added = counted_bytes.saturating_sub(self.counted_bytes);
         if added > 0 && !self.has_room(added) {
