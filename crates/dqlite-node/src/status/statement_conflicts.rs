@@ -60,7 +60,7 @@ pub(crate) enum Ending {
     /// It has held the lock, and had nothing to commit.
     UnusedLock,
     /// A waiting writer has taken the lock from it.
-    RevokedLock,
+    PreemptedLock,
 }
 
 impl Default for Record {
@@ -110,7 +110,7 @@ impl Record {
             (Self::Locking { .. }, Ending::Conflict | Ending::NoConflict)
                 if start != Start::Trial => {}
             (Self::Locking { .. }, Ending::Conflict) => *self = locking,
-            (Self::Locking { interval, .. }, Ending::NoConflict | Ending::RevokedLock) => {
+            (Self::Locking { interval, .. }, Ending::NoConflict | Ending::PreemptedLock) => {
                 *interval /= 2;
                 if *interval == 0 {
                     *self = Self::default();
@@ -195,7 +195,7 @@ mod tests {
 
         assert_eq!(locks_until_the_end(Ending::NoConflict), 127);
         assert_eq!(locks_until_the_end(Ending::UnusedLock), 64);
-        assert!(locks_until_the_end(Ending::RevokedLock) <= 7);
+        assert!(locks_until_the_end(Ending::PreemptedLock) <= 7);
     }
 
     #[test]

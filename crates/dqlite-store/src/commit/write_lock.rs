@@ -3,7 +3,7 @@
 //! A writer holds the lock while its [`WriteGuard`] is the first in the queue. Only the holder sees
 //! the tip and moves it. [`view`](crate::sqlite::view) decides when a guard is dropped.
 //!
-//! A [`RevocableGuard`] is a place in the same queue that only keeps others from committing. Its
+//! A [`PreemptibleGuard`] is a place in the same queue that only keeps others from committing. Its
 //! owner reads committed states and writes private pages. So a waiting writer can take the place
 //! away at any time, also while the owner's client is silent.
 //!
@@ -28,9 +28,9 @@ use crate::sync::lock;
 const INTERRUPT_INTERVAL_PER_WAITER: Duration = Duration::from_millis(3);
 const MIN_INTERRUPT_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_INTERRUPT_INTERVAL: Duration = Duration::from_millis(150);
-/// A writer waits so long for revocable guards. And a revocable guard waits so long for one holder:
-/// its client has not asked for the lock, and the node does not know the client's timeout.
-const REVOCABLE_TIMEOUT: Duration = Duration::from_millis(250);
+/// A writer waits so long for preemptible guards. And a preemptible guard waits so long for one
+/// holder: its client has not asked for the lock, and the node does not know the client's timeout.
+const PREEMPTION_TIMEOUT: Duration = Duration::from_millis(250);
 /// Writers that have given up count as blocked for this time, because they will come again.
 const RETRY_TIME: Duration = Duration::from_secs(30);
 
@@ -46,8 +46,8 @@ pub(crate) struct WriteLock {
 struct Queue {
     /// The first one holds the lock. So nobody can overtake a waiter that is about to wake.
     writers: VecDeque<Writer>,
-    /// How many of them are revocable.
-    revocable: usize,
+    /// How many of them are preemptible.
+    preemptible: usize,
     last_number: u64,
     /// From the first to the last time at which a writer has waited for the present holder.
     waits: Option<Range<Instant>>,
@@ -63,7 +63,7 @@ struct Writer {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Firm,
-    Revocable,
+    Preemptible,
 }
 
 /// Tells other threads about the place of one connection in the queue.
@@ -80,7 +80,7 @@ pub(crate) struct WriteGuard {
 }
 
 /// The first place in the queue, until a writer takes it away.
-pub(crate) struct RevocableGuard(WriteGuard);
+pub(crate) struct PreemptibleGuard(WriteGuard);
 
 impl WriteLock {
     /// Waits for the lock. Returns `None` after the timeout, an interrupt, or [`Self::close`].
@@ -94,13 +94,13 @@ impl WriteLock {
 
     /// Like [`Self::acquire`], but also gives up if one holder keeps the lock for long. A queue
     /// that moves is worth the wait: all that leave it would have conflicts.
-    pub(crate) fn acquire_revocable(
+    pub(crate) fn acquire_preemptible(
         self: &Arc<Self>,
         timeout: Duration,
         interrupt: &dyn Interrupt,
-    ) -> Option<RevocableGuard> {
-        let guard = self.acquire_as(Kind::Revocable, timeout, interrupt)?;
-        Some(RevocableGuard(guard))
+    ) -> Option<PreemptibleGuard> {
+        let guard = self.acquire_as(Kind::Preemptible, timeout, interrupt)?;
+        Some(PreemptibleGuard(guard))
     }
 
     fn acquire_as(
@@ -131,7 +131,7 @@ impl WriteLock {
     ) -> Option<WriteGuard> {
         // Most of the timeout must stay for the writers that are queued before this one.
         let limit = timeout.min(interrupt.time_limit().unwrap_or(Duration::MAX));
-        let patience = REVOCABLE_TIMEOUT.min(limit / 4);
+        let patience = PREEMPTION_TIMEOUT.min(limit / 4);
 
         let (mut last_holder, mut holder_seen) = (self.holder(), start);
         while !self.is_closed() {
@@ -145,22 +145,23 @@ impl WriteLock {
 
             let mut left = timeout.saturating_sub(start.elapsed());
             match guard.kind {
-                // A guard can be revoked before its thread has woken.
-                Kind::Revocable if lock(&self.queue).position(guard.number).is_none() => break,
-                // Without the revocation, one silent reader would make each later transaction of
+                // A guard can be preempted before its thread has woken.
+                Kind::Preemptible if lock(&self.queue).position(guard.number).is_none() => break,
+                // Without the preemption, one silent reader would make each later transaction of
                 // its kind wait as long.
-                Kind::Revocable if holder_seen.elapsed() >= REVOCABLE_TIMEOUT => {
+                Kind::Preemptible if holder_seen.elapsed() >= PREEMPTION_TIMEOUT => {
                     self.overtake(guard.number, true);
                     return guard.is_first().then_some(guard);
                 }
-                Kind::Revocable => {
-                    left = left.min(REVOCABLE_TIMEOUT.saturating_sub(holder_seen.elapsed()));
+                Kind::Preemptible => {
+                    left = left.min(PREEMPTION_TIMEOUT.saturating_sub(holder_seen.elapsed()));
                 }
-                // Overtaking costs the others only time, but a revoked holder may have a conflict.
-                // So each holder gets the whole patience, however long the queue has been.
+                // Overtaking costs the others only time, but a preempted holder may have a
+                // conflict. So each holder gets the whole patience, however long the queue has
+                // been.
                 Kind::Firm if start.elapsed() >= patience => {
-                    let must_revoke = holder_seen.elapsed() >= patience || left.is_zero();
-                    if self.overtake(guard.number, must_revoke) {
+                    let must_preempt = holder_seen.elapsed() >= patience || left.is_zero();
+                    if self.overtake(guard.number, must_preempt) {
                         continue;
                     }
                 }
@@ -185,11 +186,11 @@ impl WriteLock {
         None
     }
 
-    /// Moves a waiting writer, and those before it, ahead of the revocable waiters. With
-    /// `must_revoke`, a revocable holder also loses its place. Returns true if one has lost it.
-    fn overtake(&self, number: u64, must_revoke: bool) -> bool {
+    /// Moves a waiting writer, and those before it, ahead of the preemptible waiters. With
+    /// `must_preempt`, a preemptible holder also loses its place. Returns true if one has lost it.
+    fn overtake(&self, number: u64, must_preempt: bool) -> bool {
         let mut queue = lock(&self.queue);
-        if queue.revocable == 0 {
+        if queue.preemptible == 0 {
             return false;
         }
         let Some(position @ 1..) = queue.position(number) else {
@@ -198,20 +199,20 @@ impl WriteLock {
 
         // The sort is stable, so each kind keeps its order.
         let waiters = &mut queue.writers.make_contiguous()[1..=position];
-        waiters.sort_by_key(|writer| writer.kind == Kind::Revocable);
+        waiters.sort_by_key(|writer| writer.kind == Kind::Preemptible);
 
-        let revokes = must_revoke && queue.writers[0].kind == Kind::Revocable;
-        if revokes {
+        let preempts = must_preempt && queue.writers[0].kind == Kind::Preemptible;
+        if preempts {
             self.remove(queue, 0);
         }
-        revokes
+        preempts
     }
 
     /// Takes a guard out of the queue. If it was the first, the lock passes on.
     fn remove(&self, mut queue: MutexGuard<'_, Queue>, position: usize) {
         let removed = queue.writers.remove(position);
-        if removed.is_some_and(|writer| writer.kind == Kind::Revocable) {
-            queue.revocable -= 1;
+        if removed.is_some_and(|writer| writer.kind == Kind::Preemptible) {
+            queue.preemptible -= 1;
         }
 
         // A waiter has given up, and the holder stays the same.
@@ -252,11 +253,11 @@ impl WriteLock {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    /// The number of waiters that could join the entry of the holder. A revocable one cannot,
+    /// The number of waiters that could join the entry of the holder. A preemptible one cannot,
     /// because it begins only after the commit of that entry.
     pub(crate) fn next_writers(&self) -> u32 {
         let queue = lock(&self.queue);
-        let waiters = (queue.writers.len() - queue.revocable).saturating_sub(1);
+        let waiters = (queue.writers.len() - queue.preemptible).saturating_sub(1);
         waiters.try_into().unwrap_or(u32::MAX)
     }
 
@@ -281,7 +282,7 @@ impl WriteLock {
             thread,
             kind,
         });
-        queue.revocable += usize::from(kind == Kind::Revocable);
+        queue.preemptible += usize::from(kind == Kind::Preemptible);
 
         if queue.writers.len() > 1 {
             queue.note_wait();
@@ -362,12 +363,12 @@ impl WriteGuard {
     }
 }
 
-impl RevocableGuard {
-    pub(crate) fn is_revoked(&self) -> bool {
+impl PreemptibleGuard {
+    pub(crate) fn is_preempted(&self) -> bool {
         !self.0.is_first()
     }
 
-    /// Makes the owner an ordinary holder of the lock. `None` if the guard was revoked.
+    /// Makes the owner an ordinary holder of the lock. `None` if the guard was preempted.
     pub(crate) fn into_firm(self) -> Option<WriteGuard> {
         let Self(mut guard) = self;
         let write_lock = Arc::clone(&guard.write_lock);
@@ -375,11 +376,11 @@ impl RevocableGuard {
         let is_held = queue.position(guard.number) == Some(0);
         if is_held {
             queue.writers[0].kind = Kind::Firm;
-            queue.revocable -= 1;
+            queue.preemptible -= 1;
             guard.kind = Kind::Firm;
         }
 
-        // Dropping a revoked guard locks the queue.
+        // Dropping a preempted guard locks the queue.
         drop(queue);
         is_held.then_some(guard)
     }
@@ -391,7 +392,7 @@ impl Drop for WriteGuard {
         match queue.position(self.number) {
             Some(position) => self.write_lock.remove(queue, position),
             None => invariant(
-                self.kind == Kind::Revocable,
+                self.kind == Kind::Preemptible,
                 "a firm guard stays in the queue until it is dropped",
             ),
         }

@@ -398,11 +398,11 @@ impl Connection {
     /// Keeps others from committing until the open concurrent transaction ends, or until a writer
     /// has waited for some time. Returns false if the lock is not free within `timeout` and the
     /// busy timeout, or if one holder keeps it for long.
-    pub fn lock_revocably(&self, timeout: Duration) -> bool {
-        lock(&self.view).lock_revocably(timeout)
+    pub fn lock_preemptibly(&self, timeout: Duration) -> bool {
+        lock(&self.view).lock_preemptibly(timeout)
     }
 
-    /// Tells once what has become of the lock of [`Self::lock_revocably`].
+    /// Tells once what has become of the lock of [`Self::lock_preemptibly`].
     pub fn take_lock_outcome(&self) -> Option<LockOutcome> {
         lock(&self.view).take_lock_outcome()
     }

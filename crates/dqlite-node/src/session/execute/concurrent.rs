@@ -21,7 +21,7 @@
 //!    [`Transaction::Unrepeatable`].
 //!
 //! A *learned* lock changes none of this. If transactions that begin with the same statement often
-//! have conflicts, the transaction holds the lock revocably from that statement on, and goes
+//! have conflicts, the transaction holds a preemptible lock from that statement on, and goes
 //! through the same phases. Only this can make a transaction wait that has nothing but queries.
 //!
 //! Taking the lock can end in these ways:
@@ -150,7 +150,7 @@ impl Executor<'_> {
         self.run_ordinary(transaction, statement, call).map(drop)
     }
 
-    /// Takes the write lock revocably before the first statement, if transactions that begin with
+    /// Takes a preemptible write lock before the first statement, if transactions that begin with
     /// it often have conflicts.
     pub(super) fn take_learned_lock(
         &self,
@@ -168,7 +168,7 @@ impl Executor<'_> {
         };
         // The client has not asked for the lock, and may only read. So the client does not get a
         // timeout, and goes on without the lock.
-        if !self.connection.lock_revocably(timeout) {
+        if !self.connection.lock_preemptibly(timeout) {
             return Ok(());
         }
         self.counters.count_learned_lock();

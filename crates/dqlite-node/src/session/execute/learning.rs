@@ -136,7 +136,7 @@ pub(super) const fn ending_without_conflict(outcome: Option<LockOutcome>) -> End
     match outcome {
         None | Some(LockOutcome::Used) => Ending::NoConflict,
         Some(LockOutcome::Unused) => Ending::UnusedLock,
-        Some(LockOutcome::Revoked) => Ending::RevokedLock,
+        Some(LockOutcome::Preempted) => Ending::PreemptedLock,
     }
 }
 

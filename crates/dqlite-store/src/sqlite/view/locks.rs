@@ -193,7 +193,7 @@ impl View {
             _ => return Err(Refusal::ReadOnly),
         };
         if self.guard.is_none() {
-            self.guard = self.revocable.make_firm();
+            self.guard = self.preemptible.make_firm();
         }
         if self.guard.is_none() {
             self.guard = write_lock.acquire(self.busy_timeout, &*self.interrupt);

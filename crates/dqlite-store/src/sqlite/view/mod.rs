@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use self::cache_tracker::{CacheTracker, Purpose};
 use self::private_pages::PrivatePages;
-use self::revocable_lock::RevocableLock;
+use self::revocable_lock::PreemptibleLock;
 use self::schema_guard::SchemaGuard;
 use self::spilling::Spilling;
 use crate::commit::changes::Staged;
@@ -117,7 +117,7 @@ pub(crate) struct View {
     returns_to: Option<FormerState>,
     /// Present while the view holds the write lock.
     guard: Option<WriteGuard>,
-    revocable: RevocableLock,
+    preemptible: PreemptibleLock,
     /// The number of the tip on which the view has begun to write.
     base: u64,
     /// What SQLite has committed during the present statement.
@@ -165,7 +165,7 @@ impl View {
             purpose: Purpose::Statement,
             returns_to: None,
             guard: None,
-            revocable: RevocableLock::Absent,
+            preemptible: PreemptibleLock::Absent,
             base: 0,
             staged: None,
             seen: None,

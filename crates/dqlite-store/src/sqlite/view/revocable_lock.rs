@@ -7,9 +7,9 @@ use std::mem;
 use std::time::Duration;
 
 use super::View;
-use crate::commit::write_lock::{RevocableGuard, WriteGuard};
+use crate::commit::write_lock::{PreemptibleGuard, WriteGuard};
 
-/// What has become of a revocable lock.
+/// What has become of a preemptible lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockOutcome {
     /// The transaction has needed the write lock, and still had it.
@@ -17,22 +17,22 @@ pub enum LockOutcome {
     /// The transaction has ended without a need for the write lock.
     Unused,
     /// A waiting writer has taken the lock.
-    Revoked,
+    Preempted,
 }
 
-pub(super) enum RevocableLock {
+pub(super) enum PreemptibleLock {
     Absent,
-    Held(RevocableGuard),
+    Held(PreemptibleGuard),
     Ended(LockOutcome),
 }
 
-impl RevocableLock {
+impl PreemptibleLock {
     /// Turns the lock into an ordinary one, if the view still has it.
     pub(super) fn make_firm(&mut self) -> Option<WriteGuard> {
         let firm = self.take_guard()?.into_firm();
         *self = Self::Ended(match firm {
             Some(_) => LockOutcome::Used,
-            None => LockOutcome::Revoked,
+            None => LockOutcome::Preempted,
         });
         firm
     }
@@ -42,14 +42,14 @@ impl RevocableLock {
         let Some(guard) = self.take_guard() else {
             return;
         };
-        *self = Self::Ended(if guard.is_revoked() {
-            LockOutcome::Revoked
+        *self = Self::Ended(if guard.is_preempted() {
+            LockOutcome::Preempted
         } else {
             LockOutcome::Unused
         });
     }
 
-    fn take_guard(&mut self) -> Option<RevocableGuard> {
+    fn take_guard(&mut self) -> Option<PreemptibleGuard> {
         match mem::replace(self, Self::Absent) {
             Self::Held(guard) => Some(guard),
             other => {
@@ -61,14 +61,14 @@ impl RevocableLock {
 }
 
 impl View {
-    /// See [`Connection::lock_revocably`](crate::Connection::lock_revocably).
-    pub(crate) fn lock_revocably(&mut self, timeout: Duration) -> bool {
+    /// See [`Connection::lock_preemptibly`](crate::Connection::lock_preemptibly).
+    pub(crate) fn lock_preemptibly(&mut self, timeout: Duration) -> bool {
         debug_assert!(!self.is_writing(), "the view would wait for itself");
         let Some(write_lock) = &self.write_lock else {
             return false;
         };
         let timeout = timeout.min(self.busy_timeout);
-        let Some(guard) = write_lock.acquire_revocable(timeout, &*self.interrupt) else {
+        let Some(guard) = write_lock.acquire_preemptible(timeout, &*self.interrupt) else {
             return false;
         };
 
@@ -80,16 +80,16 @@ impl View {
             return false;
         }
 
-        self.revocable = RevocableLock::Held(guard);
+        self.preemptible = PreemptibleLock::Held(guard);
         true
     }
 
     /// Returns the outcome once, after the lock has ended.
     pub(crate) fn take_lock_outcome(&mut self) -> Option<LockOutcome> {
-        let RevocableLock::Ended(outcome) = self.revocable else {
+        let PreemptibleLock::Ended(outcome) = self.preemptible else {
             return None;
         };
-        self.revocable = RevocableLock::Absent;
+        self.preemptible = PreemptibleLock::Absent;
         Some(outcome)
     }
 }

@@ -88,7 +88,7 @@ impl View {
             Purpose::Statement
         };
         if !in_transaction {
-            self.revocable.release();
+            self.preemptible.release();
         }
 
         // If SQLite still has its SHARED lock, the next statement continues on the same state.
