@@ -29,7 +29,7 @@
 //! | `state` | immutable states, and how they differ |
 //! | `format` | the bytes of entries and of snapshots |
 //! | `concurrent` | the rowids and inputs that a concurrent transaction keeps |
-//! | `commit` | the write lock, the tip, and the batches on their way to raft |
+//! | `commit` | the write lock, the tip, and the commit groups on their way to raft |
 //! | `store` | all databases, as raft's state machine |
 //! | `checkpoint` | writing, loading, fetching and repairing checkpoints |
 //! | `whole` | drop, copy, restore and large commits, which replace a whole database |

@@ -132,8 +132,8 @@ impl Changes {
         old_pages > 0 && saves_enough && pages <= differences::MAX_PAGES
     }
 
-    /// The pages for the entry, in order. Those by which a later transaction of the batch has
-    /// shrunk the database are left out.
+    /// The pages for the entry, in order. Those by which a later transaction of the commit group
+    /// has shrunk the database are left out.
     pub(crate) fn pages(&self) -> impl Iterator<Item = (u32, &Page)> {
         let numbers = self.numbers.range(..=self.state.page_count());
         numbers.map(|&number| {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! committed ◄── proposed ◄── queued ◄── queued ◄── the writer
-//!  readers      in raft's      batches that wait; the last one is the tip
+//!  readers      in raft's      groups that wait; the last one is the tip
 //!               hands
 //! ```
 //!
@@ -107,7 +107,7 @@ impl Database {
     /// What the writer sees.
     pub(crate) fn tip(&self) -> Version {
         let versions = lock(&self.versions);
-        versions.version(versions.batches().next_back())
+        versions.version(versions.groups().next_back())
     }
 
     /// Watches pages that were read in the state with this number, or else in the present one.
@@ -155,8 +155,8 @@ impl Database {
         let commit = versions.enqueue(changes, number).commit.clone();
 
         let backlog_pages: usize = versions
-            .batches()
-            .map(|batch| batch.changes.numbers.len())
+            .groups()
+            .map(|group| group.changes.numbers.len())
             .sum();
         Ok(Published {
             number,
@@ -176,58 +176,58 @@ impl Database {
     ) -> Result<Commit, Error> {
         let mut versions = lock(&self.versions);
         versions.check_leadership(write_lock)?;
-        invariant(versions.batches().next().is_none(), "the tip is committed");
+        invariant(versions.groups().next().is_none(), "the tip is committed");
 
         let number = versions.next_number();
-        let batch = versions.enqueue(changes, number);
-        batch.source = source;
-        Ok(batch.commit.clone())
+        let group = versions.enqueue(changes, number);
+        group.source = source;
+        Ok(group.commit.clone())
     }
 
     pub(crate) fn is_ready(&self) -> bool {
         lock(&self.versions).is_ready()
     }
 
-    /// Closes the oldest batch, unless an entry is on its way.
+    /// Closes the oldest group, unless an entry is on its way.
     pub(crate) fn propose(&self, form: EntryForm) -> Option<Entry> {
         let mut versions = lock(&self.versions);
         if !versions.is_ready() {
             return None;
         }
 
-        // The batch leaves the queue, so no later transaction can join it.
-        let batch = Arc::new(versions.queued.pop_front()?);
-        versions.proposed = Some(Arc::clone(&batch));
+        // The group leaves the queue, so no later transaction can join it.
+        let group = Arc::new(versions.queued.pop_front()?);
+        versions.proposed = Some(Arc::clone(&group));
         versions.proposed_at = Instant::now();
 
         // An entry can have 100,000 pages, and readers need the lock meanwhile.
         drop(versions);
-        let entry = match &batch.source {
+        let entry = match &group.source {
             Some(source) => Entry::reference(&self.name, source),
-            None => batch.changes.entry(&self.name, form),
+            None => group.changes.entry(&self.name, form),
         };
         Some(entry)
     }
 
-    /// Commits the proposed batch if the entry `has_changes` of that batch, and else returns false.
+    /// Commits the proposed group if the entry `has_changes` of that group, and else returns false.
     /// `before_waking` gets the number of its transactions and the time since its proposal.
     pub(crate) fn apply_own(
         &self,
         has_changes: impl FnOnce(&Changes) -> bool,
         before_waking: impl FnOnce(u32, Duration),
     ) -> bool {
-        let Some(batch) = lock(&self.versions).proposed.clone() else {
+        let Some(group) = lock(&self.versions).proposed.clone() else {
             return false;
         };
 
         // An entry does not say who has proposed it, so its pages must tell. Only this thread makes
         // proposals, so the comparison needs no lock.
-        if !has_changes(&batch.changes) {
+        if !has_changes(&group.changes) {
             return false;
         }
 
-        // The batch has the resulting state already, so the leader copies no page.
-        let state = &batch.changes.state;
+        // The group has the resulting state already, so the leader copies no page.
+        let state = &group.changes.state;
         let is_deletion = header::page_count(state.first_page()) == 0;
         let state = if is_deletion { None } else { Some(state) };
 
@@ -238,18 +238,18 @@ impl Database {
             return false;
         };
         invariant(
-            Arc::ptr_eq(&proposed, &batch),
+            Arc::ptr_eq(&proposed, &group),
             "only raft's thread proposes",
         );
-        let aftermath = self.commit(&mut versions, state.cloned(), batch.number);
+        let aftermath = self.commit(&mut versions, state.cloned(), group.number);
         let round = versions.proposed_at.elapsed();
         drop(versions);
 
         // The state is committed before its writers wake, so each can read its own write. The
         // commit delay hears of the commit first, too: a woken writer may write again at once, and
         // must then count as one that has returned.
-        before_waking(batch.transactions, round);
-        batch.commit.end(Outcome::Committed);
+        before_waking(group.transactions, round);
+        group.commit.end(Outcome::Committed);
 
         // Clients wait for the outcome, so waking the watchers and freeing old pages come last.
         drop(aftermath);
@@ -261,8 +261,8 @@ impl Database {
         let mut versions = lock(&self.versions);
 
         // Any reference but our own replaces the state on which the local writers have built.
-        let own_batch = versions.proposed.take_if(|batch| batch.source.is_some());
-        let abandoned = if own_batch.is_some() {
+        let own_group = versions.proposed.take_if(|group| group.source.is_some());
+        let abandoned = if own_group.is_some() {
             None
         } else {
             Some(versions.abandon())
@@ -280,8 +280,8 @@ impl Database {
         }
         drop(versions);
 
-        if let Some(batch) = own_batch {
-            batch.commit.end(outcome);
+        if let Some(group) = own_group {
+            group.commit.end(outcome);
         }
 
         // Both wake watchers and free pages, which must not delay the lock or the writer.
@@ -300,7 +300,7 @@ impl Database {
 
     /// Commits a state that no writer here has made; `None` deletes the database.
     fn replace(&self, mut versions: MutexGuard<'_, Versions>, state: Option<State>) {
-        // The tip does not follow from the new state. If its batches were still proposed, their
+        // The tip does not follow from the new state. If its groups were still proposed, their
         // pages would overwrite a part of the new state, and corrupt the database.
         let abandoned = versions.abandon();
         let number = versions.next_number();

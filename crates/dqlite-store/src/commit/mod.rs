@@ -3,19 +3,19 @@
 //! 1. A writer waits in the [`write_lock`] of its database, and then sees the tip.
 //! 2. A [`transaction`] collects the pages that SQLite has [`written`], and turns them into
 //!    [`changes`].
-//! 3. The [`database`] publishes the changes: they join a batch in its [`versions`], and become the
-//!    new tip. The write lock usually passes on here, before raft has seen anything.
-//! 4. Raft's thread proposes the oldest batch as one entry, unless [`delay`] expects more writers.
-//! 5. Raft's thread applies the entry. The state of the batch becomes the committed state, and the
-//!    batch gets its [`outcome`].
-//! 6. The outcome wakes each statement that waits for the batch. [`watchers`] are woken if the
+//! 3. The [`database`] publishes the changes: they join a commit group in its [`versions`], and
+//!    become the new tip. The write lock usually passes on here, before raft has seen anything.
+//! 4. Raft's thread proposes the oldest group as one entry, unless [`delay`] expects more writers.
+//! 5. Raft's thread applies the entry. The state of the group becomes the committed state, and the
+//!    group gets its [`outcome`].
+//! 6. The outcome wakes each statement that waits for the group. [`watchers`] are woken if the
 //!    entry has changed a page that they have read.
 //!
 //! A large transaction keeps its pages in a [`spill`]. It leaves this way after step 2, and goes on
 //! in [`large_commit`](crate::whole::large_commit).
 //!
-//! If leadership ends between 3 and 5, the write lock closes and all batches end. The outcome of
-//! the proposed batch is unknown, because another leader may commit its entry. The queued batches
+//! If leadership ends between 3 and 5, the write lock closes and all groups end. The outcome of
+//! the proposed group is unknown, because another leader may commit its entry. The queued groups
 //! never left this node, so they are refused.
 
 pub(crate) mod changes;

@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use crate::error::Error;
 use crate::invariant::invariant;
 
-/// The outcome of one batch, once it is known. Each batch has its own, so that only its waiters
-/// wake.
+/// The outcome of one commit group, once it is known. Each group has its own, so that only its
+/// waiters wake.
 #[derive(Clone, Default)]
 pub(crate) struct Commit(Arc<OnceLock<Outcome>>);
 
@@ -15,7 +15,7 @@ pub(crate) enum Outcome {
     Committed,
     /// The entry was proposed when the leadership ended. Another leader may commit it.
     Unknown,
-    /// The batch was never proposed, so it has no effect.
+    /// The group was never proposed, so it has no effect.
     Refused,
     /// The entry is committed, but the database that it copies was deleted before.
     NoSource,
@@ -39,6 +39,6 @@ impl Commit {
     /// Sets the outcome, and wakes all waiters.
     pub(crate) fn end(&self, outcome: Outcome) {
         let is_first = self.0.set(outcome).is_ok();
-        invariant(is_first, "a batch has one outcome");
+        invariant(is_first, "a group has one outcome");
     }
 }

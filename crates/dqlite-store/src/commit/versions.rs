@@ -1,4 +1,4 @@
-//! The committed state of one database, and the batches that wait for raft.
+//! The committed state of one database, and the commit groups that wait for raft.
 //!
 //! All of this lies under one lock, which raft's thread and each statement take. So old states are
 //! freed, and watchers are woken, only after the unlock: see [`Abandoned`] and [`Wakers`].
@@ -19,7 +19,7 @@ use crate::page::pool::PAGE_BYTES;
 use crate::state::State;
 
 /// Transactions share an entry only up to this size.
-const MAX_BATCH_PAGES: usize = (4 << 20) / PAGE_BYTES;
+const MAX_GROUP_PAGES: usize = (4 << 20) / PAGE_BYTES;
 
 /// Whether a database exists.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,7 +42,7 @@ pub(crate) struct Version {
 }
 
 /// The transactions of one entry.
-pub(super) struct Batch {
+pub(super) struct CommitGroup {
     /// The state after its last transaction, and the pages of all its transactions.
     pub(super) changes: Changes,
     /// If set, the entry has no pages, and names the database whose committed pages it takes.
@@ -62,11 +62,11 @@ pub(super) struct Versions {
     pub(super) committed_number: u64,
     /// The last number that a state has got. The numbers of a lost tip are not used again.
     pub(super) last_number: u64,
-    /// The batch whose entry raft has. It is shared, so that its pages are read without the lock.
-    pub(super) proposed: Option<Arc<Batch>>,
+    /// The group whose entry raft has. It is shared, so that its pages are read without the lock.
+    pub(super) proposed: Option<Arc<CommitGroup>>,
     pub(super) proposed_at: Instant,
-    /// The batches behind it, the oldest first. Only the last one takes more transactions.
-    pub(super) queued: VecDeque<Batch>,
+    /// The groups behind it, the oldest first. Only the last one takes more transactions.
+    pub(super) queued: VecDeque<CommitGroup>,
     /// The write lock of the current term; created by the first writer.
     pub(super) write_lock: Option<Arc<WriteLock>>,
     /// `None` until a connection waits for a commit.
@@ -74,18 +74,18 @@ pub(super) struct Versions {
 }
 
 impl Versions {
-    /// The uncommitted batches, the oldest first.
-    pub(super) fn batches(&self) -> impl DoubleEndedIterator<Item = &Batch> {
+    /// The uncommitted groups, the oldest first.
+    pub(super) fn groups(&self) -> impl DoubleEndedIterator<Item = &CommitGroup> {
         self.proposed.as_deref().into_iter().chain(&self.queued)
     }
 
-    /// Returns true if there is a batch to propose, and no entry is on its way.
+    /// Returns true if there is a group to propose, and no entry is on its way.
     pub(super) fn is_ready(&self) -> bool {
         self.proposed.is_none() && !self.queued.is_empty()
     }
 
     /// Fails if the leadership of a writer has ended. The write lock closes under the lock of the
-    /// versions, so no batch can be added behind those that [`Self::abandon`] has ended.
+    /// versions, so no group can be added behind those that [`Self::abandon`] has ended.
     pub(super) fn check_leadership(&self, write_lock: &WriteLock) -> Result<(), Error> {
         if write_lock.is_closed() {
             return Err(Error::NotLeader);
@@ -99,10 +99,10 @@ impl Versions {
         Ok(())
     }
 
-    /// Adds a transaction to the last batch or to a new one, and returns that.
-    pub(super) fn enqueue(&mut self, changes: Changes, number: u64) -> &mut Batch {
+    /// Adds a transaction to the last group or to a new one, and returns that.
+    pub(super) fn enqueue(&mut self, changes: Changes, number: u64) -> &mut CommitGroup {
         let tip_number = self
-            .batches()
+            .groups()
             .next_back()
             .map_or(self.committed_number, |tip| tip.number);
         invariant(
@@ -112,14 +112,14 @@ impl Versions {
 
         let pages = changes.numbers.len();
         match self.queued.back_mut() {
-            Some(last) if last.changes.numbers.len() + pages <= MAX_BATCH_PAGES => {
+            Some(last) if last.changes.numbers.len() + pages <= MAX_GROUP_PAGES => {
                 // The entry of a reference has no pages, so these changes would be lost.
                 invariant(last.source.is_none(), "a reference is never grouped");
                 last.changes.merge(changes);
                 last.number = number;
                 last.transactions += 1;
             }
-            _ => self.queued.push_back(Batch {
+            _ => self.queued.push_back(CommitGroup {
                 changes,
                 source: None,
                 number,
@@ -146,13 +146,13 @@ impl Versions {
         self.last_number
     }
 
-    /// The state of a batch, or else the committed one.
-    pub(super) fn version(&self, batch: Option<&Batch>) -> Version {
-        match batch {
-            Some(batch) => Version {
-                state: batch.changes.state.clone(),
-                number: batch.number,
-                commit: Some(batch.commit.clone()),
+    /// The state of a group, or else the committed one.
+    pub(super) fn version(&self, group: Option<&CommitGroup>) -> Version {
+        match group {
+            Some(group) => Version {
+                state: group.changes.state.clone(),
+                number: group.number,
+                commit: Some(group.commit.clone()),
             },
             None => Version {
                 state: self.committed.clone(),
@@ -162,7 +162,7 @@ impl Versions {
         }
     }
 
-    /// Ends the writers and their batches. The caller frees the result after the lock.
+    /// Ends the writers and their groups. The caller frees the result after the lock.
     #[must_use]
     pub(super) fn abandon(&mut self) -> Abandoned {
         // The write lock closes before the outcomes wake anybody, so a session that hears of the
@@ -177,13 +177,13 @@ impl Versions {
         }
 
         let proposed = self.proposed.take();
-        if let Some(batch) = &proposed {
-            batch.commit.end(Outcome::Unknown);
+        if let Some(group) = &proposed {
+            group.commit.end(Outcome::Unknown);
         }
 
         let queued = mem::take(&mut self.queued);
-        for batch in &queued {
-            batch.commit.end(Outcome::Refused);
+        for group in &queued {
+            group.commit.end(Outcome::Refused);
         }
 
         Abandoned {
@@ -196,8 +196,8 @@ impl Versions {
 
 /// What [`Versions::abandon`] has taken. Dropping it frees the pages, and wakes the watchers.
 pub(super) struct Abandoned {
-    _proposed: Option<Arc<Batch>>,
-    _queued: VecDeque<Batch>,
+    _proposed: Option<Arc<CommitGroup>>,
+    _queued: VecDeque<CommitGroup>,
     _wakers: Wakers,
 }
 

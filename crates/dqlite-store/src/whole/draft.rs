@@ -101,7 +101,7 @@ impl Draft {
         let commit = self.hidden.append(pages, page_count, grows)?;
         self.pieces.push_back((commit, piece_pages));
 
-        // Batches are committed in order, so only the last of the oldest pieces is awaited.
+        // Commit groups are committed in order, so only the last of the oldest pieces is awaited.
         let mut awaited = None;
         while self.pieces.iter().map(|(_, pages)| pages).sum::<usize>() >= self.window_pages() {
             awaited = self.pieces.pop_front().map(|(commit, _)| commit);

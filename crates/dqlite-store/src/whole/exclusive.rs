@@ -394,7 +394,8 @@ impl Exclusive {
         self.publish(changes, source)?.wait()
     }
 
-    /// The caller keeps the lock until the outcome, so no writer builds on this batch or joins it.
+    /// The caller keeps the lock until the outcome, so no writer builds on this commit group or
+    /// joins it.
     fn publish(&self, changes: Changes, source: Option<Vec<u8>>) -> Result<Commit, Error> {
         invariant(
             self.guard.is_some(),

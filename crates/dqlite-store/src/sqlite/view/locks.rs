@@ -245,8 +245,8 @@ impl View {
         Ok(tip.state)
     }
 
-    /// Remembers the commit of an uncommitted state. Batches are committed in order, so the wait
-    /// for the newest one covers all before it.
+    /// Remembers the commit of an uncommitted state. Commit groups are committed in order, so the
+    /// wait for the newest one covers all before it.
     fn note_seen(&mut self, commit: Option<Commit>) {
         if commit.is_some() {
             self.seen = commit;
