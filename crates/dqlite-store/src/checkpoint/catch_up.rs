@@ -300,7 +300,7 @@ impl CatchUp<'_, '_> {
         block: &Block,
         source: &State,
     ) -> io::Result<()> {
-        self.is_provable &= block.holder().is_none() && !block.link.has_only_checksum();
+        self.is_provable &= block.anchor().is_none() && !block.link.has_only_checksum();
 
         for number in block.position.pages(database.page_count) {
             match source.page(number) {
@@ -410,7 +410,7 @@ impl CatchUp<'_, '_> {
     /// Returns true if `theirs` has only a checksum or an indirect link, and `our` block is the one
     /// that it stands for.
     ///
-    /// The latter is known if a tree of this node has the holder's content. The last checkpoint
+    /// The latter is known if a tree of this node has the anchor's content. The last checkpoint
     /// often does, where the newer `own` tree has a changed page beside the block.
     fn is_lost_original(
         &self,
@@ -419,16 +419,16 @@ impl CatchUp<'_, '_> {
         theirs: &Block,
         our: &Block,
     ) -> bool {
-        let Some(holder) = theirs.holder() else {
+        let Some(anchor) = theirs.anchor() else {
             return our.link.has_page_of(theirs.link);
         };
 
         let checkpoint = self.committed.state(&database.name).and_then(State::base);
         [own, checkpoint].into_iter().flatten().any(|tree| {
-            let has_holder = tree
-                .block(holder.position)
-                .is_ok_and(|it| it.equals_holder(&holder));
-            has_holder
+            let has_anchor = tree
+                .block(anchor.position)
+                .is_ok_and(|it| it.equals_anchor(&anchor));
+            has_anchor
                 && tree
                     .block(our.position)
                     .is_ok_and(|it| it.link.hash == our.link.hash)
@@ -527,7 +527,7 @@ impl CatchUp<'_, '_> {
                     checked.push((block, new_page(bytes)));
                 }
                 Some(bytes) if *bytes == LOST_MARK => self.lost.push(block),
-                Some(bytes) if block.holder().is_some() => {
+                Some(bytes) if block.anchor().is_some() => {
                     self.is_provable = false;
                     checked.push((block, new_page(bytes)));
                 }

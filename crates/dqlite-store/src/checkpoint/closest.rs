@@ -200,7 +200,7 @@ impl Contest<'_, '_> {
         // cost follows the changes, and not the size of the database.
         let mut undecided = Vec::new();
         for (block, is_shared) in theirs.into_iter().zip(is_shared) {
-            let is_intact = block.link.has_slots() && block.holder().is_none();
+            let is_intact = block.link.has_slots() && block.anchor().is_none();
             if !is_shared && is_intact && block.position.first_page() <= own_pages {
                 undecided.push(block);
             }

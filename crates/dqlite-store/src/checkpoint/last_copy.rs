@@ -12,7 +12,7 @@
 //! | --- | --- |
 //! | to a page | that checksum in that page |
 //! | to an inner node | that hash of the pages below |
-//! | indirect | the holder's hash of the pages below the holder |
+//! | indirect | the anchor's hash of the pages below the anchor |
 //! | unknown | nothing can tell |
 //!
 //! Only in the first case does a failed search prove that the member has nothing to lose. If one of
@@ -57,7 +57,7 @@ impl Search {
     pub(super) fn new(lost: Vec<Block>) -> Self {
         let mut wanted: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for block in lost {
-            let proof = block.holder().unwrap_or(block);
+            let proof = block.anchor().unwrap_or(block);
             wanted.entry(proof.position).or_default().push(block);
         }
 
@@ -185,9 +185,9 @@ impl Hashes {
     }
 
     fn has_block(&mut self, block: &Block) -> io::Result<bool> {
-        if let Some(holder) = block.holder() {
-            let hash = self.hash(holder.position)?;
-            return Ok(hash.is_some_and(|hash| holder.is_holder_with(hash)));
+        if let Some(anchor) = block.anchor() {
+            let hash = self.hash(anchor.position)?;
+            return Ok(hash.is_some_and(|hash| anchor.is_anchor_with(hash)));
         }
         if block.position.level > 0 {
             return Ok(self.hash(block.position)? == Some(block.link.hash));
@@ -249,5 +249,5 @@ impl Hashes {
 
 /// Returns true if the link has the checksum of one page.
 fn is_known_page(block: &Block) -> bool {
-    block.position.level == 0 && block.holder().is_none() && block.link != Link::UNKNOWN
+    block.position.level == 0 && block.anchor().is_none() && block.link != Link::UNKNOWN
 }

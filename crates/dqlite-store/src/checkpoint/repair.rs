@@ -332,7 +332,7 @@ impl Store {
                 Err(reason) => lost_or_unreadable(reason),
             };
         };
-        if block.holder().is_some() {
+        if block.anchor().is_some() {
             return match tree.block(block.position) {
                 Ok(_) => self.plan_move(damage),
                 Err(reason) => lost_or_unreadable(reason),
@@ -398,7 +398,7 @@ fn successors(tree: &Tree, noted: &Block) -> Result<Vec<Block>, Obstacle> {
         Ok(block) if block == *noted => Ok(vec![block]),
         Ok(_) if position.level > 0 => {
             let mut children = tree.children(position).map_err(|it| (position, it))?;
-            children.retain(|child| child.holder().is_some());
+            children.retain(|child| child.anchor().is_some());
             Ok(children)
         }
         Ok(_) => Ok(Vec::new()),

@@ -95,12 +95,12 @@ impl Blocks {
 
     /// Follows an indirect link to the real one. Returns any other block as it is.
     pub(super) fn resolve(&self, block: Block) -> io::Result<Block> {
-        let Some(mut found) = block.holder() else {
+        let Some(mut found) = block.anchor() else {
             return Ok(block);
         };
         self.note_damage(&block);
 
-        // The holder can have indirect links itself, to an older one.
+        // The anchor can have indirect links itself, to an older one.
         while found.position.level > block.position.level {
             let below = block.position.ancestor(found.position.level - 1);
             found = self.resolve(self.with(&found, |node| below.find_in(node))?)?;

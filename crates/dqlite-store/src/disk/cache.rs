@@ -77,7 +77,7 @@ impl Cache {
 
 /// Two inner nodes can have the same hash and other slots, so the key includes the checksum.
 ///
-/// The link to a holder has only the lower half of the hash, so the checksum joins the upper one.
+/// The link to an anchor has only the lower half of the hash, so the checksum joins the upper one.
 #[expect(
     clippy::cast_possible_truncation,
     reason = "the two halves of the hash"
@@ -93,7 +93,7 @@ mod tests {
     use crate::page::pool::zero_page;
 
     /// The link through which a page reaches the lost inner node with this checksum.
-    fn holder(checksum: u64) -> Link {
+    fn anchor(checksum: u64) -> Link {
         let node = Block {
             position: TreePosition::top(2),
             link: Link {
@@ -106,15 +106,15 @@ mod tests {
             position: TreePosition::of_page(2),
             link: node.indirect_link(),
         };
-        page.holder().unwrap().link
+        page.anchor().unwrap().link
     }
 
     #[test]
-    fn holder_is_not_taken_for_another_one() {
+    fn anchor_is_not_taken_for_another_one() {
         let cache = Cache::new(0);
-        cache.insert(&holder(1), &zero_page(), true);
+        cache.insert(&anchor(1), &zero_page(), true);
 
-        assert!(cache.with(&holder(1), |_| ()).is_some());
-        assert!(cache.with(&holder(2), |_| ()).is_none());
+        assert!(cache.with(&anchor(1), |_| ()).is_some());
+        assert!(cache.with(&anchor(2), |_| ()).is_none());
     }
 }

@@ -20,11 +20,11 @@
 //! A checkpoint cannot copy the links out of an inner node that it cannot read. It must not fail,
 //! because it serves all databases. And it must not give up the pages below, because the error may
 //! pass. So it writes *indirect* links, which say: "my link is in that former inner node", the
-//! *holder*. A later checkpoint that can read the holder makes them direct again.
+//! *anchor*. A later checkpoint that can read the anchor makes them direct again.
 //!
 //! ```text
-//! indirect link   the holder's slots, its inverted checksum, and in place of the hash:
-//!                 8 bytes of the holder's hash, u8 its level, 7 bytes of a mark
+//! indirect link   the anchor's slots, its inverted checksum, and in place of the hash:
+//!                 8 bytes of the anchor's hash, u8 its level, 7 bytes of a mark
 //! ```
 //!
 //! A link without slots stands for a block that this node has never had. Earlier versions find a
@@ -42,6 +42,7 @@ const FAN_OUT: u32 = 128;
 pub(super) const LINK_BYTES: usize = 32;
 
 /// The upper half of the hash in an indirect link, except for its lowest byte.
+/// The bytes are stored, so they keep a former word for the anchor.
 const INDIRECT_MARK: u64 = u64::from_le_bytes(*b"\0holder!");
 const LOWER_HALF: u128 = u64::MAX as u128;
 /// The level of the top in the largest tree.
@@ -164,7 +165,7 @@ impl Link {
 
 impl Block {
     /// The former inner node that has the real link, if this link is indirect.
-    pub(crate) fn holder(&self) -> Option<Self> {
+    pub(crate) fn anchor(&self) -> Option<Self> {
         let mark = (self.link.hash >> 64) as u64;
         let [level, ..] = mark.to_le_bytes();
         let is_indirect = mark & !0xff == INDIRECT_MARK;
@@ -183,7 +184,7 @@ impl Block {
 
     /// The link for each child of this inner node, if the node cannot be read.
     pub(super) fn indirect_link(&self) -> Link {
-        if self.holder().is_some() {
+        if self.anchor().is_some() {
             return self.link;
         }
 
@@ -195,13 +196,13 @@ impl Block {
         }
     }
 
-    /// Returns true if this inner node has the same pages below it as that holder.
-    pub(crate) fn equals_holder(&self, holder: &Self) -> bool {
-        self.position == holder.position && holder.is_holder_with(self.link.hash)
+    /// Returns true if this inner node has the same pages below it as that anchor.
+    pub(crate) fn equals_anchor(&self, anchor: &Self) -> bool {
+        self.position == anchor.position && anchor.is_anchor_with(self.link.hash)
     }
 
-    /// Returns true if this holder had that hash, of which an indirect link keeps a half.
-    pub(crate) const fn is_holder_with(&self, hash: u128) -> bool {
+    /// Returns true if this anchor had that hash, of which an indirect link keeps a half.
+    pub(crate) const fn is_anchor_with(&self, hash: u128) -> bool {
         (self.link.hash ^ hash) & LOWER_HALF == 0
     }
 }

@@ -269,11 +269,11 @@ impl<'a> Marker<'a> {
             return;
         }
 
-        // The holder stays with all that it has. Its tree may have been smaller, but its unused
+        // The anchor stays with all that it has. Its tree may have been smaller, but its unused
         // links are zeros, which the test above skips.
-        if let Some(holder) = block.holder() {
+        if let Some(anchor) = block.anchor() {
             self.blocks.note_damage(&block);
-            return self.mark(holder, page_count);
+            return self.mark(anchor, page_count);
         }
         if !block.link.has_slots() {
             return self.blocks.note_damage(&block);

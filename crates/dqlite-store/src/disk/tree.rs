@@ -91,7 +91,7 @@ impl Tree {
     /// The children of an inner node, for a new tree. Their links are direct where possible.
     pub(super) fn children_to_keep(&self, parent: Block) -> Vec<Block> {
         // The caller has tried to resolve the parent already.
-        let node = match parent.holder() {
+        let node = match parent.anchor() {
             None => self.with(&parent, Page::clone).ok(),
             Some(_) => None,
         };
@@ -101,7 +101,7 @@ impl Tree {
             return positions.map(|position| Block { position, link }).collect();
         };
 
-        // The links to one holder are equal, and a read of a bad sector can take seconds.
+        // The links to one anchor are equal, and a read of a bad sector can take seconds.
         let mut children = parent.position.parse_inner_node(&node, self.page_count);
         let mut unresolved = None;
         for child in &mut children {
@@ -162,7 +162,7 @@ impl Tree {
         let mut blocks = Vec::new();
         self.collect_blocks(self.top, pages, &mut blocks);
 
-        // Many indirect links lead to one lost holder, which is reported once.
+        // Many indirect links lead to one lost anchor, which is reported once.
         blocks.sort_unstable();
         blocks.dedup();
         self.blocks.check(&blocks)
@@ -178,7 +178,7 @@ impl Tree {
         }
 
         let Ok(block) = self.blocks.resolve(block) else {
-            found.extend(block.holder().filter(|_| begins_here));
+            found.extend(block.anchor().filter(|_| begins_here));
             return;
         };
         if begins_here {
@@ -202,7 +202,7 @@ impl Tree {
 
     /// Returns true if the link to this block, or a readable one below it, is indirect.
     pub(crate) fn has_indirect_links(&self, block: Block) -> bool {
-        if block.holder().is_some() {
+        if block.anchor().is_some() {
             return true;
         }
         if block.position.level == 0 {
