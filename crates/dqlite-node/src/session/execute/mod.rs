@@ -587,7 +587,7 @@ impl<'a> Executor<'a> {
 
     /// Prepares or steps a statement of the client, within its limits. Also returns true if the
     /// statement has called a function of the client.
-    fn guard<T>(
+    fn within_limits<T>(
         &self,
         may_write: bool,
         work: impl FnOnce() -> Result<T, Failure>,
@@ -611,7 +611,9 @@ impl<'a> Executor<'a> {
     /// Prepares or runs what the client has not asked for, within the limits of its statements.
     fn on_own_behalf<T>(&self, work: impl FnOnce() -> rusqlite::Result<T>) -> Result<T, Failure> {
         let work = || work().map_err(failures::of_sqlite);
-        self.functions.without_calls(|| self.guard(false, work)).0
+        self.functions
+            .without_calls(|| self.within_limits(false, work))
+            .0
     }
 
     /// Returns true if SQLite refuses all writes of this session, and so the write lock.

@@ -118,7 +118,7 @@ impl<'a> Executor<'a> {
     }
 
     fn prepare_in_sqlite(&self, sql: &str) -> Preparation<'a> {
-        let (prepared, _) = self.guard(false, || {
+        let (prepared, _) = self.within_limits(false, || {
             let marked = self.functions.mark(for_sqlite(sql))?;
             // With foreign keys, SQLite cannot even prepare the drop of a parent whose child has
             // lost another parent.

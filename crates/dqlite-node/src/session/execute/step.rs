@@ -94,7 +94,7 @@ impl Executor<'_> {
         let started = Instant::now();
         call.send_time = Duration::ZERO;
         let (stepped, has_called) = match bind(statement, call.params, call.is_query()) {
-            Ok(()) => self.guard(may_write, || self.fetch_rows(statement, call)),
+            Ok(()) => self.within_limits(may_write, || self.fetch_rows(statement, call)),
             Err(failure) => (Err(failure), false),
         };
         call.time = started.elapsed();

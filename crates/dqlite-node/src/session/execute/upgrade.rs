@@ -283,7 +283,7 @@ impl Executor<'_> {
             return self.step(&mut plan.statement, call).map(Some);
         }
 
-        let (prepared, _) = self.guard(false, || {
+        let (prepared, _) = self.within_limits(false, || {
             let prepared = self.connection.sqlite().prepare(&step.sql);
             prepared.map_err(failures::of_sqlite)
         });
