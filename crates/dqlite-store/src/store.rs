@@ -334,7 +334,7 @@ impl Store {
             let proposed = changes.pages().map(|(number, page)| (number, &***page));
             proposed.eq(frames.pages())
         };
-        let record = |transactions, round| self.record_commit(&database, transactions, round);
+        let record = |transactions, latency| self.record_commit(&database, transactions, latency);
         if !database.apply_own(has_changes, record) {
             database.apply_foreign(frames.apply_to(&database.committed().state)?);
         }
@@ -354,7 +354,7 @@ impl Store {
             let checksum = |(number, page): (u32, &Page)| (number, page_checksum(number, page));
             changes.pages().map(checksum).eq(differences.checksums())
         };
-        let record = |transactions, round| self.record_commit(&database, transactions, round);
+        let record = |transactions, latency| self.record_commit(&database, transactions, latency);
         if !database.apply_own(has_changes, record) {
             let before = database.committed().state;
             database.apply_foreign(Some(differences.apply_to(&before, &self.mismatch_alarm)?));
@@ -374,7 +374,7 @@ impl Store {
         Ok(expansion)
     }
 
-    fn record_commit(&self, database: &Arc<Database>, transactions: u32, round: Duration) {
+    fn record_commit(&self, database: &Arc<Database>, transactions: u32, latency: Duration) {
         // Transactions that have ended during the round did not announce their database, because
         // it had an entry on its way.
         let is_ready = database.is_ready();
@@ -385,7 +385,7 @@ impl Store {
         }
         outbox
             .delay
-            .record_commit(transactions, round, Instant::now());
+            .record_commit(transactions, latency, Instant::now());
         drop(outbox);
 
         if transactions > 1 {

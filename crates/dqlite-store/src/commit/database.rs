@@ -242,13 +242,13 @@ impl Database {
             "only raft's thread proposes",
         );
         let aftermath = self.commit(&mut versions, state.cloned(), group.number);
-        let round = versions.proposed_at.elapsed();
+        let latency = versions.proposed_at.elapsed();
         drop(versions);
 
         // The state is committed before its writers wake, so each can read its own write. The
         // commit delay hears of the commit first, too: a woken writer may write again at once, and
         // must then count as one that has returned.
-        before_waking(group.transactions, round);
+        before_waking(group.transactions, latency);
         group.commit.end(Outcome::Committed);
 
         // Clients wait for the outcome, so waking the watchers and freeing old pages come last.

@@ -42,14 +42,14 @@ struct Expected {
     /// How many of the answered writers have written again.
     returned: u32,
     /// The time from the proposal to the commit of their entry.
-    round: Duration,
+    latency: Duration,
 }
 
 impl Expected {
     /// The expected writers' share of the time for all writers. That time is a round and a half,
     /// because half of the rounds are saved, and with those rounds CPU time that slows the writers.
     fn deadline(&self) -> Instant {
-        let time_for_all = self.round * 3 / 2;
+        let time_for_all = self.latency * 3 / 2;
         let share = time_for_all * self.answered / (self.answered + self.others);
         self.since + share.min(MAX_DELAY)
     }
@@ -99,8 +99,8 @@ impl CommitDelay {
         self.waiting_since = None;
     }
 
-    /// An entry with so many transactions is committed, `round` after its proposal.
-    pub(crate) fn record_commit(&mut self, transactions: u32, round: Duration, now: Instant) {
+    /// An entry with so many transactions is committed, `latency` after its proposal.
+    pub(crate) fn record_commit(&mut self, transactions: u32, latency: Duration, now: Instant) {
         self.expire(now);
 
         // Entries of several databases can be committed together, and their writers add up.
@@ -109,7 +109,7 @@ impl CommitDelay {
             answered: 0,
             others: self.waiting,
             returned: 0,
-            round,
+            latency,
         });
         expected.answered += transactions;
     }
