@@ -15,7 +15,7 @@ use crate::error::Error;
 use crate::event_loop;
 use crate::interface::{Change, Config, Done, Host, Snapshot, SnapshotTicket, StateMachine};
 use crate::simulation::Simulation;
-use crate::status::{Peer, Status, View};
+use crate::status::{Peer, Status, Topology};
 
 /// One node of raft. The node does nothing before [`start`](Self::start) and after
 /// [`stop`](Self::stop), and requests then fail with [`Error::NotLeader`].
@@ -126,8 +126,8 @@ impl Raft {
     }
 
     /// The leader and the members.
-    pub fn view(&self) -> View {
-        self.shared.view()
+    pub fn topology(&self) -> Topology {
+        self.shared.topology()
     }
 
     /// How the writes to the disk are getting on.

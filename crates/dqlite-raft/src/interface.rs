@@ -15,7 +15,7 @@ pub use dqlite_log::snapshot::Content;
 use crate::compaction::{Compaction, Expansion};
 use crate::disk_room::DiskRoom;
 use crate::disk_writes::DiskFitness;
-use crate::status::{Peer, Role, View};
+use crate::status::{Peer, Role, Topology};
 
 /// Takes the result of an operation. The callback may run on any thread, and must not block.
 pub type Done<T> = Box<dyn FnOnce(T) + Send>;
@@ -214,7 +214,7 @@ pub trait Host: Send + Sync {
         DiskFitness::Sound
     }
     /// The leader or the members have changed.
-    fn view_changed(&self, view: &View);
+    fn topology_changed(&self, topology: &Topology);
     /// A message of this node has arrived.
     fn heard_from(&self, id: u64);
     /// A large message to this node has begun or ended. Heartbeats wait behind it.

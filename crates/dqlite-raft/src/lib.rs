@@ -56,4 +56,4 @@ pub use interface::{
 };
 pub use process::{exit_now, limit_heaps, release_free_memory, release_large_blocks};
 pub use simulation::{Packet, Simulation};
-pub use status::{Congestion, Member, Peer, Role, State, Status, View};
+pub use status::{Congestion, Member, Peer, Role, State, Status, Topology};

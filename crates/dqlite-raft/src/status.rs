@@ -22,9 +22,9 @@ impl From<&Member> for Peer {
     }
 }
 
-/// The cluster as this node sees it. The view may be out of date.
+/// The cluster as this node sees it. The topology may be out of date.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct View {
+pub struct Topology {
     /// The leader, which may be this node.
     pub leader: Option<Peer>,
     /// The members in the newest configuration of the log.

@@ -162,7 +162,7 @@ impl Pages {
             return Some("it lags, and needs the leader's snapshot");
         }
 
-        let follows = replica.raft.view().leader.is_some() && status.is_restored;
+        let follows = replica.raft.topology().leader.is_some() && status.is_restored;
         let members = self.state.members();
         let wanted_voters = replica.wanted_voters as usize;
         replication_lack(self.state.id(), follows, &members, wanted_voters)

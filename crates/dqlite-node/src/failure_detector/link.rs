@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{interval, sleep, timeout};
 
 use crate::node_context::NodeContext;
-use crate::peer::ClusterView;
+use crate::peer::ClusterTopology;
 use crate::peer::client::{PeerClient, PeerError, Stream};
 use crate::peer::link_protocol::{Activity, MESSAGE_BYTES, SCHEMA, answered, question};
 use crate::time::{micros, process_time};
@@ -57,7 +57,7 @@ impl Link {
         node: &Arc<NodeContext>,
         ends: mpsc::Sender<u64>,
         other: NodeInfo,
-        views: watch::Receiver<ClusterView>,
+        topologies: watch::Receiver<ClusterTopology>,
     ) -> Self {
         let (questions, asked) = mpsc::channel(MAX_PENDING);
         let excused = Arc::new(AtomicU64::new(0));
@@ -65,7 +65,7 @@ impl Link {
             node: Arc::clone(node),
             ends,
             other,
-            views,
+            topologies,
             excused: Arc::clone(&excused),
             questions: asked,
         };
@@ -105,7 +105,7 @@ struct Task {
     node: Arc<NodeContext>,
     ends: mpsc::Sender<u64>,
     other: NodeInfo,
-    views: watch::Receiver<ClusterView>,
+    topologies: watch::Receiver<ClusterTopology>,
     excused: Arc<AtomicU64>,
     questions: mpsc::Receiver<bool>,
 }
@@ -132,7 +132,7 @@ impl Task {
             // The other node may be the new leader, whose end must be noticed.
             tokio::select! {
                 () = sleep(delay) => {}
-                Ok(()) = self.views.changed() => {}
+                Ok(()) = self.topologies.changed() => {}
             }
         }
     }
@@ -225,9 +225,9 @@ impl Task {
 
     /// Tells the detector if the other node was the leader and its process has ended.
     async fn check_leader(&self) {
-        let seen = self.views.borrow().leader.as_ref().map(|(id, _)| *id);
-        // The view may be older than the last election.
-        let newest = self.node.replica.raft.view().leader.map(|it| it.id);
+        let seen = self.topologies.borrow().leader.as_ref().map(|(id, _)| *id);
+        // The topology may be older than the last election.
+        let newest = self.node.replica.raft.topology().leader.map(|it| it.id);
         if [seen, newest].contains(&Some(self.other.id)) && has_ended(&self.other.address).await {
             // The detector ends with the node.
             let _ = self.ends.send(self.other.id).await;

@@ -40,27 +40,27 @@ use self::detector::{Decision, Detector};
 use self::evidence::{Observation, VoterEvidence};
 use self::link::Link;
 use crate::node_context::NodeContext;
-use crate::peer::ClusterView;
+use crate::peer::ClusterTopology;
 use crate::replica::Signals;
 use crate::time::process_time;
 
-/// Runs until the view ends.
-pub(crate) async fn run(node: Arc<NodeContext>, mut views: watch::Receiver<ClusterView>) {
+/// Runs until the topology ends.
+pub(crate) async fn run(node: Arc<NodeContext>, mut topologies: watch::Receiver<ClusterTopology>) {
     let mut detector = Detector::default();
     let mut links: HashMap<u64, Link> = HashMap::new();
     let (report_end, mut ends) = mpsc::channel(1);
     let mut ended = None;
     loop {
-        let members = views.borrow_and_update().members.clone();
+        let members = topologies.borrow_and_update().members.clone();
         let others = other_voters(&members, node.id);
         links.retain(|id, link| others.iter().any(|other| link.leads_to(*id, other)));
         for other in others {
-            let link = || Link::open(&node, report_end.clone(), other.clone(), views.clone());
+            let link = || Link::open(&node, report_end.clone(), other.clone(), topologies.clone());
             links.entry(other.id).or_insert_with(link);
         }
         let decision = look(&node, &mut detector, &links, ended.take());
         tokio::select! {
-            changed = views.changed() => if changed.is_err() {
+            changed = topologies.changed() => if changed.is_err() {
                 return;
             },
             id = ends.recv() => ended = id,
@@ -107,7 +107,7 @@ fn look(
         times,
         own: node.id,
         term: replica.raft.status().term,
-        leader: replica.raft.view().leader.map(|leader| leader.id),
+        leader: replica.raft.topology().leader.map(|leader| leader.id),
         busy_since,
         voters: &voters,
     };

@@ -69,7 +69,7 @@ async fn confirm(node: &NodeContext, peers: &mut Peers) -> Option<Duration> {
         (started, status.log_end())
     } else {
         let address = raft
-            .view()
+            .topology()
             .leader
             .filter(|leader| leader.id != node.id)?
             .address;

@@ -64,9 +64,9 @@ impl<'a> RunningNode<'a> {
         known: Vec<NodeInfo>,
         joining: bool,
     ) -> Self {
-        let (views, seen) = watch::channel(node.replica.view());
+        let (topologies, seen) = watch::channel(node.replica.topology());
         let (mut tasks, own) = (JoinSet::new(), Arc::clone(&node));
-        tasks.spawn(leader_watch::run(Arc::clone(&node), views));
+        tasks.spawn(leader_watch::run(Arc::clone(&node), topologies));
         tasks.spawn(failure_detector::run(Arc::clone(&node), seen.clone()));
         tasks.spawn(peer_check::run(Arc::clone(&node), seen.clone()));
         tasks.spawn(cluster_record::run(Arc::clone(&node)));

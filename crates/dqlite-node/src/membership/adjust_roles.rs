@@ -76,8 +76,8 @@ pub(crate) async fn adjust(
         let offline_after = Duration::from_secs_f64(node.config.offline_after);
         let now = Instant::now();
         vacancy.observe(&members, *node.replica.retired.lock(), now);
-        let view = probes.members(&members, offline_after, now);
-        round.findings = vacancy.explain(node.id, &view, now);
+        let probed = probes.members(&members, offline_after, now);
+        round.findings = vacancy.explain(node.id, &probed, now);
         let Some(RuleFinding::Asks(change)) = round.findings.last().cloned() else {
             break;
         };

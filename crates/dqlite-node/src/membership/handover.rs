@@ -112,8 +112,8 @@ async fn plan(node: &NodeContext, members: &[NodeInfo]) -> roles::HandoverPlan {
     for (id, answer) in node.describe(members, PROBE_TIMEOUT).await {
         probes.note(id, answer, Instant::now());
     }
-    let view = probes.members(members, Duration::ZERO, Instant::now());
-    roles::handover(roles::Targets::from(&node.config), node.id, &view)
+    let probed = probes.members(members, Duration::ZERO, Instant::now());
+    roles::handover(roles::Targets::from(&node.config), node.id, &probed)
 }
 
 /// What the other members say of themselves.

@@ -162,12 +162,12 @@ async fn advance(node: &NodeContext, tried: &mut bool, left: Duration) -> Result
     let listed = leader.members().await;
     let listed =
         listed.ok_or_else(|| LeaveError::Temporary("the leader is unreachable".to_owned()))?;
-    let view = look(node, &listed).await;
+    let probed = look(node, &listed).await;
     let next = step(
         Targets::from(&node.config),
         node.id,
         leader.id,
-        &view,
+        &probed,
         *tried,
     );
     match next.map_err(LeaveError::Refused)? {

@@ -40,7 +40,7 @@ use self::vacancy::Vacancy;
 use crate::config::address::canonical;
 use crate::error::HostError;
 use crate::node_context::NodeContext;
-use crate::peer::ClusterView;
+use crate::peer::ClusterTopology;
 use crate::peer::affiliation::Standing;
 use crate::peer::client::PeerError;
 use crate::peer::leader_search::{LeaderClient, REQUEST_TIMEOUT};
@@ -56,7 +56,7 @@ const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Joins the cluster and then maintains the membership.
 pub(crate) struct MembershipLoop {
     node: Arc<NodeContext>,
-    views: watch::Receiver<ClusterView>,
+    topologies: watch::Receiver<ClusterTopology>,
     /// Members known before the start.
     known: Vec<NodeInfo>,
     leader: Option<LeaderClient>,
@@ -70,14 +70,14 @@ pub(crate) struct MembershipLoop {
 impl MembershipLoop {
     pub(crate) fn new(
         node: Arc<NodeContext>,
-        views: watch::Receiver<ClusterView>,
+        topologies: watch::Receiver<ClusterTopology>,
         known: Vec<NodeInfo>,
     ) -> Self {
         let offline_after = Duration::from_secs_f64(node.config.offline_after);
         Self {
             vacancy: Vacancy::new(roles::Targets::from(&node.config), offline_after),
             node,
-            views,
+            topologies,
             known,
             leader: None,
             member_file: Arc::default(),
@@ -176,7 +176,7 @@ impl MembershipLoop {
             }
         };
         tokio::select! {
-            changed = self.views.changed() => if changed.is_err() {
+            changed = self.topologies.changed() => if changed.is_err() {
                 // The watch ends with the node, and so does this loop.
                 std::future::pending::<()>().await;
             },
@@ -201,7 +201,7 @@ impl MembershipLoop {
 
     /// All addresses that may know the leader.
     fn addresses(&self) -> Vec<String> {
-        let seen = self.views.borrow().members.clone();
+        let seen = self.topologies.borrow().members.clone();
         let members = self.node.state.members().into_iter().chain(seen);
         let members = members
             .chain(self.known.iter().cloned())
@@ -241,7 +241,7 @@ impl MembershipLoop {
     /// Reads the current state before each change, so that repeating is safe. Returns the members
     /// once they include this node, and `None` after a change that must be read back.
     async fn try_join(&mut self) -> Result<Option<Vec<NodeInfo>>, (String, Vec<Missing>)> {
-        self.views.mark_unchanged();
+        self.topologies.mark_unchanged();
         let addresses = self.addresses();
         let found = self.node.find_leader(&addresses).await;
         let mut leader = found.map_err(|missing| ("no leader found".to_owned(), missing))?;
@@ -271,7 +271,7 @@ impl MembershipLoop {
     /// Finds the leader if necessary and reads its list of members. Returns false if there is no
     /// leader.
     async fn refresh(&mut self) -> bool {
-        self.views.mark_unchanged();
+        self.topologies.mark_unchanged();
         let members = match self.leader.as_mut() {
             Some(leader) => leader.members().await,
             None => None,
@@ -356,10 +356,12 @@ impl MembershipLoop {
     /// Takes a role that the cluster needs without waiting for the leader.
     async fn assume(&mut self) {
         let members = self.node.state.members();
-        let view = self.look(&members).await;
-        let Some(role) =
-            roles::assume(roles::Targets::from(&self.node.config), self.node.id, &view)
-        else {
+        let probed = self.look(&members).await;
+        let Some(role) = roles::assume(
+            roles::Targets::from(&self.node.config),
+            self.node.id,
+            &probed,
+        ) else {
             return;
         };
         let Some(leader) = self.leader.as_mut() else {
@@ -406,11 +408,11 @@ impl MembershipLoop {
         let subject = self.promotion.as_ref().map(Promotion::subject);
         let offline_after = Duration::from_secs_f64(self.node.config.offline_after);
         let now = Instant::now();
-        let view = self.probes.members(&members, offline_after, now);
+        let probed = self.probes.members(&members, offline_after, now);
         let contacts = self.probes.contacts(offline_after, now);
         self.node.state.set_member_contacts(contacts);
         let targets = roles::Targets::from(&self.node.config);
-        let grounds = explain::document(targets, &view, &round.findings, subject);
+        let grounds = explain::document(targets, &probed, &round.findings, subject);
         self.node.state.set_role_findings(grounds);
         if !round.changes.is_empty() || !round.failed.is_empty() {
             self.node

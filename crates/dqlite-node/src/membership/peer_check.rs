@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::config::address::canonical;
 use crate::node_context::NodeContext;
-use crate::peer::ClusterView;
+use crate::peer::ClusterTopology;
 use crate::peer::affiliation::Standing;
 use crate::peer::client::PeerClient;
 use crate::peer::comparison::{Comparison, Own, compare, leader_ahead};
@@ -25,7 +25,7 @@ const LONG_INTERVAL: Duration = Duration::from_secs(10);
 const FIRST_ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until the node turns out to be an old copy.
-pub(crate) async fn run(node: Arc<NodeContext>, mut views: watch::Receiver<ClusterView>) {
+pub(crate) async fn run(node: Arc<NodeContext>, mut topologies: watch::Receiver<ClusterTopology>) {
     let mut check = PeerCheck {
         node: &node,
         reports: BTreeMap::new(),
@@ -44,9 +44,10 @@ pub(crate) async fn run(node: Arc<NodeContext>, mut views: watch::Receiver<Clust
             due = Instant::now() + LONG_INTERVAL;
         }
         // A new leader asks at once.
-        let leads = |view: &ClusterView| view.leader.as_ref().is_some_and(|it| it.0 == node.id);
-        let was_elected = own.has_majority || leads(&views.borrow());
-        let elected = views.wait_for(|view| !was_elected && leads(view));
+        let leads =
+            |topology: &ClusterTopology| topology.leader.as_ref().is_some_and(|it| it.0 == node.id);
+        let was_elected = own.has_majority || leads(&topologies.borrow());
+        let elected = topologies.wait_for(|topology| !was_elected && leads(topology));
         if timeout(SHORT_INTERVAL, elected)
             .await
             .is_ok_and(|it| it.is_ok())

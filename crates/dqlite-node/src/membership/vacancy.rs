@@ -141,11 +141,11 @@ mod tests {
             },
             silent: Duration::ZERO,
         };
-        let view: Vec<Member> = last.iter().map(online).collect();
+        let probed: Vec<Member> = last.iter().map(online).collect();
         let demotes = |seconds: &u64| {
             let now = begin + Duration::from_secs(*seconds);
             vacancy.observe(&last, retired, now);
-            let finding = vacancy.explain(1, &view, now).pop();
+            let finding = vacancy.explain(1, &probed, now).pop();
             matches!(finding, Some(RuleFinding::Asks(change)) if change.role == Role::StandBy)
         };
         (0..1000).find(demotes).unwrap()

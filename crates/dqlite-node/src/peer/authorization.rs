@@ -20,7 +20,7 @@ use dqlite_proto::NodeInfo;
 use dqlite_raft::Peer;
 use parking_lot::Mutex;
 
-use super::ClusterView;
+use super::ClusterTopology;
 use super::client::PeerClient;
 use super::first_stream::FirstStream;
 use super::log_limiter::LogLimiter;
@@ -53,7 +53,7 @@ impl PeerAuthorizer {
     pub(crate) async fn authorize(
         &self,
         own: &Peer,
-        view: &ClusterView,
+        topology: &ClusterTopology,
         first: &FirstStream,
         sender: &Peer,
         has_forgotten: bool,
@@ -66,10 +66,10 @@ impl PeerAuthorizer {
             let why = "this node has no log, and takes none from it";
             return is_admitted.then_some(()).ok_or_else(|| why.to_owned());
         }
-        if holds(&view.members, sender) {
+        if holds(&topology.members, sender) {
             return Ok(());
         }
-        match &view.leader {
+        match &topology.leader {
             None => self.ask_back(own, sender).await.map(drop),
             Some((id, _)) if *id == own.id => {
                 Err("this node leads, and counts no such member".to_owned())

@@ -18,7 +18,7 @@ use dqlite_proto::NodeInfo;
 
 /// The cluster as this node's raft sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ClusterView {
+pub(crate) struct ClusterTopology {
     /// The leader, which may be this node.
     pub(crate) leader: Option<(u64, String)>,
     /// The members in its log, which may be out of date.

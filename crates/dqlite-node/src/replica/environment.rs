@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_raft::{
-    DiskFitness, Done, Error, Host, Peer, Raft, Snapshot, SnapshotTicket, View, WholeEntries,
+    DiskFitness, Done, Error, Host, Peer, Raft, Snapshot, SnapshotTicket, Topology, WholeEntries,
 };
 
 use super::Signals;
@@ -35,7 +35,7 @@ impl Host for Environment {
         let (raft, signals, id) = (self.raft.clone(), Arc::clone(&self.signals), recipient.id);
         // Raft goes on dialling a removed member, whose id a new node may take at any moment.
         let has_answered = move || {
-            let is_member = raft.view().members.iter().any(|member| member.id == id);
+            let is_member = raft.topology().members.iter().any(|member| member.id == id);
             is_member && signals.traffic.last_message(id).is_some()
         };
         match &self.dialer {
@@ -85,9 +85,9 @@ impl Host for Environment {
         self.disk.fitness()
     }
 
-    fn view_changed(&self, view: &View) {
-        if view.leader.is_some() {
-            self.signals.view_changed.notify_one();
+    fn topology_changed(&self, topology: &Topology) {
+        if topology.leader.is_some() {
+            self.signals.topology_changed.notify_one();
         }
     }
 

@@ -70,7 +70,7 @@ impl KnownMembers {
             return Err("this node has no network".to_owned());
         };
 
-        for member in self.raft.view().members {
+        for member in self.raft.topology().members {
             // A spare gets no entries.
             if member.role != Role::Spare && member.id != *own_id {
                 self.check_member(&member, ask)?;
@@ -90,7 +90,7 @@ impl KnownMembers {
         let recorded = read_record(store)?;
 
         let mut known = BTreeSet::new();
-        for Member { id, .. } in self.raft.view().members {
+        for Member { id, .. } in self.raft.topology().members {
             if self.last_answer(id).unwrap_or(recorded.contains(&id)) {
                 known.insert(id);
             }

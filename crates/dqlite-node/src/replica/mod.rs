@@ -50,7 +50,7 @@ use self::machine::{Machine, StoreHost};
 use self::sizes::Sizes;
 use self::traffic::RaftTraffic;
 use crate::config::{ExtraConfig, NodeConfig};
-use crate::peer::ClusterView;
+use crate::peer::ClusterTopology;
 use crate::peer::affiliation::{Affiliation, Standing};
 use crate::peer::comparison::is_lone_voter;
 use crate::peer::first_stream::FirstStream;
@@ -89,7 +89,7 @@ pub(crate) struct Signals {
     pub(crate) clock: Clock,
     pub(crate) traffic: RaftTraffic,
     /// A leader is known, or the members have changed.
-    pub(crate) view_changed: Notify,
+    pub(crate) topology_changed: Notify,
     /// Why raft has stopped for good.
     pub(crate) failure: std::sync::OnceLock<Error>,
 }
@@ -202,13 +202,13 @@ impl Replica {
 
     /// The members in this node's log.
     pub(crate) fn members(&self) -> Vec<NodeInfo> {
-        self.view().members
+        self.topology().members
     }
 
     /// The other members that get the log. Those that raft has heard last come first, so a request
     /// waits for a silent member only if the others cannot help.
     fn replicating_peers(&self) -> Vec<Peer> {
-        let mut members = self.raft.view().members;
+        let mut members = self.raft.topology().members;
         members.retain(|it| it.role != dqlite_raft::Role::Spare && it.id != self.own.id);
         members.sort_by_cached_key(|it| Reverse(self.signals.traffic.last_message(it.id)));
         members.iter().map(Peer::from).collect()
@@ -216,24 +216,24 @@ impl Replica {
 
     /// The leader and the members. Like an upstream node, only a voter names a leader: the others
     /// do not notice when it is gone.
-    pub(crate) fn view(&self) -> ClusterView {
-        let view = self.raft.view();
-        let members: Vec<NodeInfo> = view.members.into_iter().map(node_info).collect();
+    pub(crate) fn topology(&self) -> ClusterTopology {
+        let topology = self.raft.topology();
+        let members: Vec<NodeInfo> = topology.members.into_iter().map(node_info).collect();
         let votes = members
             .iter()
             .any(|it| it.id == self.own.id && it.role == Role::Voter);
-        let leader = view
+        let leader = topology
             .leader
             .filter(|_| votes)
             .map(|Peer { id, address }| (id, address));
-        ClusterView { leader, members }
+        ClusterTopology { leader, members }
     }
 
     /// The leader that clients are sent to. That is not this node if its lease has ended long ago.
     /// A node that does not agree with its peers names none.
     pub(crate) fn known_leader(&self) -> Option<(u64, String)> {
         let has_expired = |end: Duration| end + self.lease_grace() < boot_time();
-        self.view()
+        self.topology()
             .leader
             .filter(|_| self.affiliation.is_sound())
             .filter(|_| !self.raft.status().lease_end.is_some_and(has_expired))

@@ -282,7 +282,7 @@ pub(super) fn request_rewrite(
     replica: &Replica,
     request: &BlockRequest,
 ) -> io::Result<Option<u64>> {
-    let Some(leader) = replica.raft.view().leader else {
+    let Some(leader) = replica.raft.topology().leader else {
         return Err(io::Error::other("no leader is known"));
     };
     if leader.id == replica.own.id {

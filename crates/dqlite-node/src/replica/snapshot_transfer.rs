@@ -191,7 +191,11 @@ pub(super) fn check_leader(raft: &Raft, leader: &Peer) -> io::Result<()> {
     if raft.status().state == State::Unavailable {
         return Err(io::Error::other("raft has stopped"));
     }
-    if raft.view().leader.is_some_and(|now| now.id != leader.id) {
+    if raft
+        .topology()
+        .leader
+        .is_some_and(|now| now.id != leader.id)
+    {
         return Err(io::Error::other("another node leads now"));
     }
     Ok(())

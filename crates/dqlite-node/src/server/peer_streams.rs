@@ -128,11 +128,11 @@ async fn check(
     if let Standing::OldCopy(why) = affiliation.checked().await {
         return Err(why);
     }
-    let (view, first) = (&replica.view(), &replica.first_stream);
+    let (topology, first) = (&replica.topology(), &replica.first_stream);
     let has_forgotten = said.has_answered && replica.raft.status().term == 0;
     shared
         .authorizer
-        .authorize(own, view, first, &said.sender, has_forgotten)
+        .authorize(own, topology, first, &said.sender, has_forgotten)
         .await
 }
 

@@ -98,7 +98,7 @@ impl History {
             assert_eq!(leader, id, "term {} has two leaders", status.term);
         }
         if let Some(lost) = self.lost_voter {
-            let mut members = process.raft.view().members.into_iter().map(node_info);
+            let mut members = process.raft.topology().members.into_iter().map(node_info);
             let votes = members.any(|it| it.id == lost && it.role == Role::Voter);
             assert!(
                 !votes || id != lost,
@@ -109,7 +109,7 @@ impl History {
         let index = status.applied;
         let is_idle = !process.simulation.is_writing() && index == status.stored;
         if status.state == State::Leader && is_idle && index > self.members_index {
-            let members = process.raft.view().members.into_iter();
+            let members = process.raft.topology().members.into_iter();
             (self.members, self.members_index) = (members.map(node_info).collect(), index);
         }
         if std::mem::replace(&mut process.compared, index) == index {

@@ -240,7 +240,10 @@ impl World {
 fn answer(server: &Server) -> Answer {
     let members = server.members();
     let votes = server.role_among(&members) == Some(Role::Voter);
-    let leader = server.process.as_ref().and_then(|it| it.raft.view().leader);
+    let leader = server
+        .process
+        .as_ref()
+        .and_then(|it| it.raft.topology().leader);
     Answer {
         address: server.address.clone(),
         leader: leader.filter(|_| votes).map(|leader| leader.address),

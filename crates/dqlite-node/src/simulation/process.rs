@@ -9,7 +9,7 @@ use std::{fmt, io};
 
 use dqlite_raft::{
     Config, DiskFitness, Done, Error, Host, Peer, Raft, Role, Simulation, Snapshot, SnapshotTicket,
-    View, WholeEntries,
+    Topology, WholeEntries,
 };
 use fastrand::Rng;
 use parking_lot::{Mutex, MutexGuard};
@@ -70,7 +70,7 @@ pub(super) struct HostState {
     pub(super) clock: RaftClock,
     /// When raft's thread last ran.
     pub(super) read_at: Duration,
-    pub(super) view: View,
+    pub(super) topology: Topology,
     heard: BTreeMap<u64, Duration>,
     pub(super) excused: BTreeMap<u64, Duration>,
     pub(super) fetches: Vec<Fetch>,
@@ -87,7 +87,7 @@ impl HostState {
             now,
             clock: RaftClock::new(),
             read_at: now,
-            view: View::default(),
+            topology: Topology::default(),
             heard: BTreeMap::new(),
             excused: BTreeMap::new(),
             fetches: Vec::new(),
@@ -191,12 +191,16 @@ impl SimulatedHost {
 
 impl HostState {
     pub(super) fn leader(&self) -> Option<u64> {
-        self.view.leader.as_ref().map(|leader| leader.id)
+        self.topology.leader.as_ref().map(|leader| leader.id)
     }
 
     /// The signs of the other voters; none unless this node votes.
     pub(super) fn evidence(&self, own: u64) -> Vec<VoterEvidence> {
-        let voters = self.view.members.iter().filter(|it| it.role == Role::Voter);
+        let voters = self
+            .topology
+            .members
+            .iter()
+            .filter(|it| it.role == Role::Voter);
         let votes = voters.clone().any(|voter| voter.id == own);
         let others = voters.filter(|voter| votes && voter.id != own);
         let evidence = others.map(|voter| VoterEvidence {
@@ -258,8 +262,8 @@ impl Host for SimulatedHost {
         self.state().fitness
     }
 
-    fn view_changed(&self, view: &View) {
-        self.state().view = view.clone();
+    fn topology_changed(&self, topology: &Topology) {
+        self.state().topology = topology.clone();
     }
 
     fn heard_from(&self, id: u64) {

@@ -103,8 +103,11 @@ impl Server {
 
     /// The members in its log.
     pub(super) fn members(&self) -> Vec<NodeInfo> {
-        let views = self.process.iter().map(|it| it.raft.view());
-        views.flat_map(|it| it.members).map(node_info).collect()
+        let topologies = self.process.iter().map(|it| it.raft.topology());
+        topologies
+            .flat_map(|it| it.members)
+            .map(node_info)
+            .collect()
     }
 
     pub(super) fn role_among(&self, members: &[NodeInfo]) -> Option<Role> {

@@ -36,11 +36,11 @@ impl Driver {
     }
 
     fn submit_change(&self, change: Change, done: Done<Result<(), Error>>) {
-        // Whoever gets the result must find the new members in the view. The view cannot be read
-        // within raft's callback, so the result waits, too.
+        // Whoever gets the result must find the new members in the topology. The topology cannot be
+        // read within raft's callback, so the result waits, too.
         let report = |driver: &Self, result| {
             driver.defer(move |driver| {
-                driver.publish_view();
+                driver.publish_topology();
                 done(result);
             });
         };

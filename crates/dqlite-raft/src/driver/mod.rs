@@ -7,7 +7,7 @@
 //! | [`Driver::receive`]: a message | [`Driver::take_messages`]: messages to send |
 //! | [`Driver::tick`]: a heartbeat interval | [`Driver::begin_write`]: a change of the log |
 //! | [`Driver::end_write`]: the disk is done | [`Driver::take_snapshot_job`]: a snapshot to write |
-//! | a [`Call`] of another thread | the status and the view in [`Shared`] |
+//! | a [`Call`] of another thread | the status and the topology in [`Shared`] |
 //!
 //! Raft calls back in the middle of its steps. So all methods take `&self`, and hold no borrow of a
 //! cell while raft runs. A callback must not start another step of raft; it only records what has
@@ -134,7 +134,7 @@ impl Driver {
         self.notice_pause(self.host.boot_time());
 
         // The steps below use the published members, so those must be up to date.
-        self.publish_view();
+        self.publish_topology();
         for call in self.shared.take_calls() {
             self.answer(call);
         }
@@ -154,8 +154,8 @@ impl Driver {
         }
         self.run_deferred();
 
-        // The view comes first, because the lease in the status is counted from its voters.
-        self.publish_view();
+        // The topology comes first, because the lease in the status is counted from its voters.
+        self.publish_topology();
         self.publish_status();
     }
 
@@ -185,7 +185,7 @@ impl Driver {
             Call::Stop => self.close(),
             Call::Resigned => {
                 self.end_leadership();
-                self.published.forget_view();
+                self.published.forget_topology();
             }
             Call::Barrier(done) => self.queue_barrier(done),
             Call::Change(change, done) => self.change(change, done),

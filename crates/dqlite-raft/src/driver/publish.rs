@@ -4,14 +4,15 @@ use std::cell::{Cell, Ref, RefCell};
 
 use super::{Driver, Phase};
 use crate::error::Error;
-use crate::status::{Member, State, Status, View};
+use crate::status::{Member, State, Status, Topology};
 
 /// What the driver remembers in order to publish.
 #[derive(Default)]
 pub(super) struct Published {
-    /// The members of the view. This copy saves converting raft's list in each turn of the loop.
+    /// The members of the topology. This copy saves converting raft's list in each turn of the
+    /// loop.
     members: RefCell<Vec<Member>>,
-    view_version: Cell<Option<ViewVersion>>,
+    topology_version: Cell<Option<TopologyVersion>>,
     /// The last entry that the log had at the start. Clients may have seen the log up to there, so
     /// the node is not restored before it has applied that entry.
     pub(super) restore_until: Cell<u64>,
@@ -19,9 +20,9 @@ pub(super) struct Published {
     pub(super) failure: RefCell<Option<Error>>,
 }
 
-/// Numbers that change whenever the view does.
+/// Numbers that change whenever the topology does.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct ViewVersion {
+struct TopologyVersion {
     leader: u64,
     committed_members_index: u64,
     uncommitted_members_index: u64,
@@ -32,9 +33,9 @@ impl Published {
         self.members.borrow()
     }
 
-    /// Another thread has changed the view, so it must be published again.
-    pub(super) fn forget_view(&self) {
-        self.view_version.set(None);
+    /// Another thread has changed the topology, so it must be published again.
+    pub(super) fn forget_topology(&self) {
+        self.topology_version.set(None);
     }
 }
 
@@ -82,31 +83,31 @@ impl Driver {
     }
 
     /// Publishes the leader and the members, if they have changed.
-    pub(super) fn publish_view(&self) {
+    pub(super) fn publish_topology(&self) {
         if self.is_closing() {
             return;
         }
 
         // Raft does not learn of every failure, and would name its last leader for ever.
         let has_failed = self.phase.get() == Phase::Failed;
-        let version = ViewVersion {
+        let version = TopologyVersion {
             leader: if has_failed { 0 } else { self.raft.leader_id() },
             committed_members_index: self.raft.committed_members_index(),
             uncommitted_members_index: self.raft.uncommitted_members_index(),
         };
-        if self.published.view_version.get() == Some(version) {
+        if self.published.topology_version.get() == Some(version) {
             return;
         }
-        self.published.view_version.set(Some(version));
+        self.published.topology_version.set(Some(version));
 
-        let view = View {
+        let topology = Topology {
             leader: if has_failed { None } else { self.raft.leader() },
             members: self.raft.members(),
         };
-        self.published.members.replace(view.members.clone());
-        // The host may ask for the view while it is told of the change.
-        self.shared.set_view(view.clone());
-        self.host.view_changed(&view);
+        self.published.members.replace(topology.members.clone());
+        // The host may ask for the topology while it is told of the change.
+        self.shared.set_topology(topology.clone());
+        self.host.topology_changed(&topology);
     }
 
     /// Checks raft's numbers before any client or peer learns them.

@@ -16,7 +16,7 @@ use super::offers::Offer;
 use crate::disk_writes::DiskWrites;
 use crate::error::Error;
 use crate::interface::{Change, Done, Snapshot, SnapshotTicket, WholeEntries};
-use crate::status::{Peer, State, Status, View};
+use crate::status::{Peer, State, Status, Topology};
 use crate::waker::Waker;
 
 /// Work for raft's thread.
@@ -60,7 +60,7 @@ pub(crate) struct Shared {
     pub(crate) waker: Waker,
     status: Mutex<Status>,
     status_changed: Condvar,
-    view: Mutex<View>,
+    topology: Mutex<Topology>,
     pub(crate) disk_writes: Mutex<DiskWrites>,
     /// A client has waited for a commit since the last answer to the leader.
     pub(crate) wants_commits: AtomicBool,
@@ -109,8 +109,8 @@ impl Shared {
         *self.status.lock()
     }
 
-    pub(crate) fn view(&self) -> View {
-        self.view.lock().clone()
+    pub(crate) fn topology(&self) -> Topology {
+        self.topology.lock().clone()
     }
 
     pub(crate) fn wait_for(
@@ -135,7 +135,7 @@ impl Shared {
             status.state = State::Follower;
             status.lease_end = None;
         });
-        self.view.lock().leader = None;
+        self.topology.lock().leader = None;
         follow();
 
         self.post(Call::Resigned);
@@ -164,7 +164,7 @@ impl Shared {
         }
 
         self.offers.lock().clear();
-        self.set_view(View::default());
+        self.set_topology(Topology::default());
     }
 
     pub(super) fn take_calls(&self) -> Vec<Call> {
@@ -180,7 +180,7 @@ impl Shared {
         self.status_changed.notify_all();
     }
 
-    pub(super) fn set_view(&self, view: View) {
-        *self.view.lock() = view;
+    pub(super) fn set_topology(&self, topology: Topology) {
+        *self.topology.lock() = topology;
     }
 }

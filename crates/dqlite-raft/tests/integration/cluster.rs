@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_raft::{
     Change, Compaction, Config, Done, Error, Host, Peer, Raft, Role, Snapshot, SnapshotTicket,
-    State, StateMachine as _, View,
+    State, StateMachine as _, Topology,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tempfile::TempDir;
@@ -91,7 +91,7 @@ impl Node {
     }
 
     pub(crate) fn roles(&self) -> Vec<(u64, Role)> {
-        let members = self.raft.view().members.into_iter();
+        let members = self.raft.topology().members.into_iter();
         members.map(|member| (member.id, member.role)).collect()
     }
 }
@@ -136,8 +136,8 @@ impl Host for Node {
         !self.record.lock().is_full
     }
 
-    fn view_changed(&self, view: &View) {
-        assert_eq!(*view, self.raft.view());
+    fn topology_changed(&self, topology: &Topology) {
+        assert_eq!(*topology, self.raft.topology());
     }
 
     fn heard_from(&self, _: u64) {}

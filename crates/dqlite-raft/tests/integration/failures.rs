@@ -12,7 +12,7 @@ use crate::snapshots::{outrun, snapshot_index, with_absent_member};
 
 pub(crate) fn await_failure(node: &Node) -> Error {
     node.await_state(State::Unavailable);
-    assert_eq!(node.raft.view().leader, None);
+    assert_eq!(node.raft.topology().leader, None);
     assert_eq!(node.barrier().wait(), Err(Error::NotLeader));
     node.record.lock().failure.clone().unwrap()
 }

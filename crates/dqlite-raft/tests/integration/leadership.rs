@@ -16,7 +16,7 @@ fn all_nodes_apply_the_proposals_in_order() {
     cluster.node(1).propose(&(100..140_000).collect::<Vec<_>>());
     for id in 1..=3 {
         cluster.node(id).await_numbers(0..140_000);
-        assert_eq!(cluster.node(id).raft.view().leader, Some(peer(1)));
+        assert_eq!(cluster.node(id).raft.topology().leader, Some(peer(1)));
     }
 }
 

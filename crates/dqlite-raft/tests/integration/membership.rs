@@ -140,7 +140,7 @@ fn a_new_leader_commits_an_entry_before_it_changes_the_members() {
     cluster.network.lose(|message| message.kind == ANSWER);
     let elected = cluster.win(&[2, 3]);
     let removal = elected.change(Change::Remove(1));
-    // Calls are answered in order, and the view is published before each result.
+    // Calls are answered in order, and the topology is published before each result.
     elected.change(Change::Transfer(9)).wait().unwrap_err();
     assert_eq!(elected.raft.status().state, State::Elected);
     assert_eq!(elected.roles().len(), 3);

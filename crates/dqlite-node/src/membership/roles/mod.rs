@@ -16,7 +16,7 @@ use dqlite_control::options::NodeConfig;
 pub use dqlite_control::options::TwoNode;
 use dqlite_proto::Role;
 
-use rules::MemberView;
+use rules::MemberSet;
 
 /// The wanted number of members for each role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,15 +131,15 @@ pub(crate) fn voters_for(members: usize, target: usize) -> usize {
 ///
 /// `None` if it should keep its role, or if it is not a member.
 pub fn assume(targets: Targets, me: u64, members: &[Member]) -> Option<Role> {
-    let view = MemberView::new(targets, members);
+    let cluster = MemberSet::new(targets, members);
     let own = members.iter().find(|member| member.id == me)?;
     if members.len() < 3 || own.role != Role::Spare {
         return None;
     }
-    if view.holders(Role::Voter) < view.voters_wanted() {
+    if cluster.holders(Role::Voter) < cluster.voters_wanted() {
         return Some(Role::Voter);
     }
-    (view.holders(Role::StandBy) < targets.standbys).then_some(Role::StandBy)
+    (cluster.holders(Role::StandBy) < targets.standbys).then_some(Role::StandBy)
 }
 
 /// The next change that the leader should make; `None` if there is nothing to change, or no member
@@ -161,20 +161,20 @@ pub fn adjust(targets: Targets, leader: u64, members: &[Member]) -> Option<Propo
 /// assert_eq!(findings[0].to_string(), "A0: nobody to assign a role to");
 /// ```
 pub fn explain(targets: Targets, leader: u64, members: &[Member]) -> Vec<RuleFinding> {
-    MemberView::new(targets, members).findings(leader)
+    MemberSet::new(targets, members).findings(leader)
 }
 
 /// The members that can take over the role and the leadership of `me`.
 pub fn handover(targets: Targets, me: u64, members: &[Member]) -> HandoverPlan {
-    let view = MemberView::new(targets, members);
+    let cluster = MemberSet::new(targets, members);
     let others: Vec<Member> = members
         .iter()
         .filter(|member| member.id != me)
         .cloned()
         .collect();
-    let remaining = MemberView::new(targets, &others);
+    let remaining = MemberSet::new(targets, &others);
     let mut leaders =
-        view.of(|member| member.id != me && member.role == Role::Voter && member.is_online());
+        cluster.of(|member| member.id != me && member.role == Role::Voter && member.is_online());
     leaders.sort_by_key(|member| (member.weight(), member.id));
     let role = members
         .iter()

@@ -12,7 +12,7 @@ pub(super) const PAIR: &str = "A1";
 pub(super) const TOO_MANY_VOTERS: &str = "A4";
 
 /// The members and the targets.
-pub(super) struct MemberView<'a> {
+pub(super) struct MemberSet<'a> {
     targets: Targets,
     members: &'a [Member],
 }
@@ -31,7 +31,7 @@ fn waits(rule: &'static str, why: impl Into<String>) -> RuleFinding {
     RuleFinding::Waits { rule, why }
 }
 
-impl<'a> MemberView<'a> {
+impl<'a> MemberSet<'a> {
     pub(super) fn new(targets: Targets, members: &'a [Member]) -> Self {
         Self { targets, members }
     }
@@ -47,7 +47,7 @@ impl<'a> MemberView<'a> {
     }
 
     fn many(&self, leader: u64) -> Vec<RuleFinding> {
-        type Rule<'a> = fn(&MemberView<'a>, u64) -> RuleFinding;
+        type Rule<'a> = fn(&MemberSet<'a>, u64) -> RuleFinding;
         let rules: [Rule<'a>; 7] = [
             Self::too_few_voters,
             Self::uncovered_domain,

@@ -211,7 +211,7 @@ impl Members for Peers<'_> {
         if own.raft.status().applied < own.upkeep.rewritten_position {
             return Err(io::Error::other("this node lags behind the leader"));
         }
-        let leader = own.raft.view().leader;
+        let leader = own.raft.topology().leader;
         let leader = leader.and_then(|leader| world.reach(self.server, &leader.address));
         let leader = leader.ok_or(io::ErrorKind::NotConnected)?;
 

@@ -21,7 +21,7 @@ use crate::interface::{
     Change, Config, Content, Differences, Done, Host, Snapshot, SnapshotTicket, StateMachine,
     WholeEntries,
 };
-use crate::status::{Member, Peer, Role, State, Status, View};
+use crate::status::{Member, Peer, Role, State, Status, Topology};
 
 pub(crate) const A: u64 = 1;
 pub(crate) const B: u64 = 2;
@@ -426,7 +426,7 @@ impl Host for ScriptedHost {
         *self.fitness.lock()
     }
 
-    fn view_changed(&self, _: &View) {}
+    fn topology_changed(&self, _: &Topology) {}
 
     fn heard_from(&self, _: u64) {}
 
