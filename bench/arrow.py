@@ -23,7 +23,7 @@ import dqlite
 from dqlite.testing import free_addresses
 
 ONE_BY_ONE_SHARE = 100
-"""One in so many rows is inserted one by one, which takes long enough."""
+"""One in this many rows is inserted one by one, which takes long enough."""
 
 
 def main() -> int:

@@ -27,7 +27,7 @@ Span = tuple[float, float]
 
 @contextmanager
 def limited_link(megabits: int | None) -> Iterator[None]:
-    """Limits loopback to so many Mbit/s. All traffic shares them, as on the link of a leader."""
+    """Limits loopback to this many Mbit/s. All traffic shares them, as on the link of a leader."""
     if megabits is None:
         yield
         return

@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parents[1]
 OURS = "dqlite"
 """The name of the nodes under test. Rows and columns about a version begin with its name."""
 CLIENT_TIMEOUT_S = 30
-"""A client may take so much longer than it measures."""
+"""The time that a client may take beyond its measurement."""
 
 Results = Mapping[str, float]
 """The result of one measurement, such as `per_second`, `median_ms` and `p99_ms`."""
@@ -126,12 +126,12 @@ class Bench:
         self.targets.append(Target(text, ratio, limit, at_most))
 
     def faster(self, taken: Taken, side: Side, than: str, limit: float) -> None:
-        """The throughput of a side must be so many times that of another row."""
+        """The least ratio of a side's throughput to that of another row."""
         ratio = taken[side]["per_second"] / taken[than, side[1]]["per_second"]
         self.target(f"{side[1]}: throughput over {than}", ratio, limit)
 
     def shorter(self, taken: Taken, side: Side, than: str, limit: float) -> None:
-        """The time of a side may be so many times that of another row."""
+        """The greatest ratio of a side's time to that of another row."""
         ratio = taken[side]["median_ms"] / taken[than, side[1]]["median_ms"]
         self.target(f"{side[1]}: time over {than}", ratio, limit, at_most=True)
 

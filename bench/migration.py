@@ -136,7 +136,7 @@ def small_writes(cluster: LimitedNodes) -> Iterator[list[float]]:
 
 
 def write_copies(mebibytes: int) -> float:
-    """The seconds that it takes to write and sync so much data once for each node."""
+    """The seconds that it takes to write and sync this much data once for each node."""
     batch = random.randbytes(BATCH_MEBIBYTES << 20)
 
     def write(path: Path) -> None:

@@ -25,7 +25,7 @@ LARGE_FACTOR = 10
 POSTGRES_WARM_UP_TURNS = 3
 """After a checkpoint, PostgreSQL is slower until it has logged each changed page whole."""
 CHECKPOINT_RUN_FACTOR = 3
-"""The run for latencies has so many times the commits of one for bytes, to meet checkpoints."""
+"""The ratio of the commits in a run for latencies to those in one for bytes, to meet checkpoints."""
 
 
 @dataclass(frozen=True)
@@ -238,7 +238,7 @@ def folder_bytes(folder: Path) -> int:
 
 
 def commit(one: OurShop | PostgresShop, load: Load, least_commits: float) -> float:
-    """Runs turns until they have made so many commits, and returns the exact number."""
+    """Runs turns until they have made this many commits, and returns the exact number."""
     commits = 0.0
     while commits < least_commits:
         commits += one.run(load.work, load.clients)["operations"]

@@ -544,7 +544,7 @@ class Stream:
     def frames(self) -> int:
         """How many messages have come."""
     def prefetch(self, rows: int) -> None:
-        """Let so many rows wait before reading stops."""
+        """Let this many rows wait before reading stops."""
     def take(self) -> list[Any]:
         """The rows that wait; raises what ended the result when there are none."""
     def to_arrow(
@@ -617,7 +617,7 @@ class Loader:
     def more(self) -> bool:
         """Whether there are rows that were not taken; looks for the next one."""
     def lot(self, rows_per_set: int, rows_max: int, bytes_max: int) -> Iterator[Encoded]:
-        """Begin a lot of so many rows or bytes: sets of exactly `rows_per_set` rows."""
+        """Begin a lot of this many rows or bytes: sets of exactly `rows_per_set` rows."""
     def rest(self) -> tuple[Encoded, int] | None:
         """What a lot left that fills no set, and of how many rows it is."""
     def __iter__(self) -> Loader: ...
@@ -700,7 +700,7 @@ class Connection:
         the projection makes of the rows of RETURNING. After an error nothing more is sent.
         """
     def limit_replies(self, bytes: int) -> None:
-        """Believe replies of at most so many bytes; a larger one is a ProtocolError."""
+        """Believe replies of at most this many bytes; a larger one is a ProtocolError."""
     def forget(self, future: Answer | _loop.Pending) -> bool:
         """Give a statement up; False if it was answered.
 

@@ -26,7 +26,7 @@ from dqlite import wire
 from dqlite.testing import Cluster, free_addresses
 
 WAIT_TIMEOUT_S = 45
-"""Only a test that fails waits so long."""
+"""Only a test that fails waits this long."""
 
 INSTALL_COMMANDS = {
     "chromedriver": "sudo apt-get install chromium chromium-driver",
@@ -136,7 +136,7 @@ class Busy:
         self._since = self.seconds()
 
     def computes(self, seconds: float = 0.05) -> bool:
-        """Return whether the node has used so much CPU time since `mark`."""
+        """Return whether the node has used this much CPU time since `mark`."""
         return self.seconds() - self._since >= seconds
 
 
@@ -202,7 +202,7 @@ class Relay:
         self.poison_once: bytes | None = None
         """The first client that sends these bytes is disconnected."""
         self.left = 1 << 40
-        """After so many bytes from the node, its client is disconnected."""
+        """The number of bytes from the node after which its client is disconnected."""
         self.swallows = False
         """The next answer is dropped and its client disconnected."""
         self.swallows_after: bytes | None = None

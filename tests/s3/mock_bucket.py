@@ -73,7 +73,7 @@ class Mock(ThreadingHTTPServer):
 
     def identify(self, request):
         self.asked.add(request.path.split("/")[2])
-        # Clients renew a key that expires so soon.
+        # Clients renew a key that expires this soon.
         end = (datetime.now(timezone.utc) + timedelta(minutes=1)).isoformat()
         fields = {"AccessKeyId": self.key, "SecretAccessKey": "secret", "Expiration": end}
         if request.query.get("WebIdentityToken") == "token":

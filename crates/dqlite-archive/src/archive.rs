@@ -21,10 +21,11 @@ use crate::record::Contents;
 const MAX_REQUESTS: usize = 8;
 /// The contents of the files that are read at the same time. A larger file is read alone.
 const MAX_READ_AHEAD_BYTES: u64 = 12 << 20;
-/// A file counts as damaged after so many further reads have failed, each after the pause.
+/// The number of further reads, each after the pause, that must fail before a file counts as
+/// damaged.
 const READ_RETRIES: usize = 3;
 const READ_RETRY_PAUSE: Duration = Duration::from_millis(300);
-/// So many other files of each directory are read to find out whether the place works.
+/// The number of other files in each directory that are read to find out whether the place works.
 const MAX_PROBED_FILES: usize = 2;
 
 /// A folder or a prefix in S3, with its keys. Its calls block. Clones share the connections.

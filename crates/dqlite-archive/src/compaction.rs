@@ -19,7 +19,7 @@ use crate::record::{Contents, Extent, Record};
 use crate::replay::Until;
 use crate::time::Time;
 
-/// So many small packs become one.
+/// The number of small packs that become one.
 const MERGED_PACKS: usize = 30;
 /// A small pack has fewer records and pages.
 const SMALL_PACK_RECORDS: u64 = 2 * MERGED_PACKS as u64 + 15;

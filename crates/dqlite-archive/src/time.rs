@@ -39,7 +39,7 @@ impl Time {
         ms.try_into().ok().map(Self)
     }
 
-    /// The time that is so much earlier.
+    /// The time that is this much earlier.
     #[must_use]
     pub fn minus(self, duration: Duration) -> Self {
         Self(self.0.saturating_sub(milliseconds(duration)))

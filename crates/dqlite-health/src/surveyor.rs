@@ -13,7 +13,7 @@ use super::survey::{Answer, Commit, Silence, Survey};
 use dqlite_control::address::canonical;
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A member is behind if it has not stored an entry so long after its commit.
+/// The time after a commit in which a member must store the entry, or count as behind.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const FIRST_CATCH_UP_PAUSE: Duration = Duration::from_millis(20);
 /// An idle cluster is not made to commit more often than this. Entries lead to snapshots.

@@ -11,7 +11,7 @@ use crate::json::{self, Column, Counts};
 use crate::limits::{IDLE_TRANSACTION_TIMEOUT, MAX_RESPONSE_BYTES, REQUEST_TIMEOUT};
 use crate::reply::{Budget, Part, PartSender, Share};
 
-/// A cursor holds back so much. If its batch is over by then, its baton is exact.
+/// The number of bytes that a cursor holds back. If its batch is over by then, its baton is exact.
 const PART_BYTES: usize = 64 << 10;
 pub(crate) const TOO_LARGE: &str = "the response would exceed 64 MiB; select less, or use a cursor";
 pub(crate) const TOO_LATE: &str = "the request has taken more than 60 s";
@@ -97,7 +97,7 @@ impl Output {
         self.check_room(0)
     }
 
-    /// Fails if the request must not go on with so many more bytes.
+    /// Fails if the request must not go on with this many more bytes.
     pub(crate) fn check_room(&mut self, more: usize) -> Result<(), &'static str> {
         let size = self.bytes.len() + self.pending_bytes + more;
         if Instant::now() >= self.deadline {

@@ -18,7 +18,7 @@ pub(crate) fn checksum<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u32 {
     u32::try_from(digest.finalize()).expect("the checksum has 32 bits")
 }
 
-/// Removes the first `N` words from the input, if it has so many.
+/// Removes the first `N` words from the input, if it has this many.
 pub(crate) fn take_words<const N: usize>(input: &mut &[u8]) -> Option<[u64; N]> {
     let (all_words, _) = input.as_chunks::<WORD>();
     let words = all_words.first_chunk::<N>()?;

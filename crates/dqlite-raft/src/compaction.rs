@@ -10,22 +10,22 @@ const UNWANTED_ENTRY_BYTES: u64 = 1 << 44;
 /// The limits of the log. Raft itself counts only entries, whatever their size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {
-    /// A snapshot is due after so many entries.
+    /// The number of entries after which a snapshot is due.
     pub after_entries: u32,
     /// A snapshot is also due after entries of this size.
     pub after_bytes: u64,
     /// A snapshot is also due with a [backlog](Expansion::bytes) of this size.
     pub after_backlog_bytes: u64,
-    /// A snapshot is also due once a start would have to apply so many differences of pages.
+    /// A snapshot is also due once a start would have to apply this number of page differences.
     pub after_pages: u64,
-    /// At most so many of the entries that a snapshot has stay in the log, for members that lag.
+    /// The maximum number of a snapshot's entries that stay in the log, for members that lag.
     pub keep_entries: u32,
     /// The kept entries have at most this size.
     pub keep_bytes: u64,
     /// The disk keeps the entries since the previous snapshot if they have at most this size.
     pub fallback_bytes: u64,
-    /// A node takes no more entries once so many bytes have followed a snapshot that is still being
-    /// written, or wait for its disk. A leader queues no more for a follower. That bounds the
+    /// A node takes no more entries once this many bytes have followed a snapshot that is still
+    /// being written, or wait for its disk. A leader queues no more for a follower. That bounds the
     /// memory, whatever the writers do.
     pub pause_bytes: u64,
     /// The same for the backlog behind a snapshot that is still being written.
@@ -73,7 +73,7 @@ impl Cost {
         }
     }
 
-    /// Returns true if the entries reach so many halves of a limit for a pause.
+    /// Returns true if the entries reach this many halves of a limit for a pause.
     pub(crate) const fn reaches_pause(self, halves: u64, limits: Compaction) -> bool {
         self.bytes >= (limits.pause_bytes / 2).saturating_mul(halves)
             || self.backlog_bytes >= (limits.pause_backlog_bytes / 2).saturating_mul(halves)
@@ -190,7 +190,7 @@ impl AppliedLog {
         }
     }
 
-    /// Returns true if the entries behind this index have more than so many bytes.
+    /// Returns true if the entries behind this index have more than this many bytes.
     pub(crate) fn exceeds_after(&self, index: u64, limit: u64) -> bool {
         let mut bytes = 0;
         for &(entry, cost) in self.entries.iter().rev() {

@@ -9,9 +9,10 @@ use crate::stamp::{self, LeaseRequest};
 
 /// A lease is shorter than its promise by this part, for clocks of different speed.
 const MARGIN_PARTS: u32 = 10;
-/// A promise lasts at least so many round trips, so that a renewal arrives before the lease ends.
+/// The least number of round trips that a promise lasts, so that a renewal arrives before the lease
+/// ends.
 const ROUND_TRIPS: u32 = 4;
-/// Without reads, a leader sends a request once in so many heartbeat intervals.
+/// The number of heartbeat intervals between two requests of a leader without reads.
 const IDLE_INTERVALS: u32 = 2;
 
 #[derive(Debug, Default)]

@@ -24,7 +24,7 @@ const MIN_ANSWER_TIME: Duration = Duration::from_secs(1);
 const ANSWER_FACTOR: u32 = 4;
 /// A follower whose disk is almost full gets an entry that the others have not committed by then.
 const MAX_WITHHOLD_TIME: Duration = Duration::from_millis(500);
-/// The log is not kept for a follower that gets no further for so long.
+/// The time without progress after which the log is no longer kept for a follower.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Flags in the answers of our followers. Upstream nodes send none, and ignore them. The bits 8 to
@@ -321,7 +321,7 @@ impl Follower {
         now - written < MIN_ANSWER_TIME.max(transmission_time * ANSWER_FACTOR)
     }
 
-    /// Records a message with so many bytes of entries after this index, or of a snapshot.
+    /// Records a message with this many bytes of entries after this index, or of a snapshot.
     pub(crate) fn queue(&mut self, previous_index: u64, bytes: u64, now: Instant) {
         self.queued_messages += 1;
         self.queued_bytes += bytes;

@@ -203,7 +203,7 @@ pub trait Host: Send + Sync {
     ) {
         done(Err(io::ErrorKind::Unsupported.into()));
     }
-    /// Returns true if the process may use so many more bytes for a moment.
+    /// Returns true if the process may use this many more bytes for a moment.
     fn has_room(&self, bytes: u64) -> bool;
     /// Returns true if the process may keep more log than its limits say.
     fn has_spare_memory(&self) -> bool {

@@ -17,7 +17,7 @@ pub fn release_free_memory() {
     }
 }
 
-/// Lets the threads share at most so many heaps. Call this before most threads exist.
+/// Lets the threads share at most this many heaps. Call this before most threads exist.
 ///
 /// glibc makes up to eight heaps for each CPU. Each keeps up to 4 MiB of free memory at its end,
 /// which [`release_free_memory`] does not return. That is up to 64 MiB on 2 CPUs.

@@ -122,7 +122,7 @@ impl Simulation {
 
     /// Ends the process at a random call of its running writes.
     pub fn crash(mut self, disk: &SimulatedDirectory) {
-        // Lets at most so many calls succeed. Two draws make an early end more likely.
+        // Lets at most this many calls succeed. Two draws make an early end more likely.
         let mut cut = |most: u64| {
             let limit = self.random.u64(..=most);
             disk.fail_changes(self.random.u64(..=limit), u64::MAX);

@@ -13,7 +13,7 @@ use dqlite_log::message::AppendResult;
 const LEASE_REQUEST_TERM: u64 = 0;
 /// The bits of an answer's features below the stamp.
 const SHIFT: u32 = 40;
-/// Stamps repeat after so many milliseconds, 4.6 hours. 0 means that there is none.
+/// The number of milliseconds after which stamps repeat: 4.6 hours. 0 means that there is none.
 const PERIOD_MS: u128 = (1 << (u64::BITS - SHIFT)) - 1;
 
 /// A leader's request for a lease.

@@ -18,7 +18,8 @@ use twox_hash::XxHash3_64;
 use crate::host::Host;
 use crate::page::pool::PAGE_BYTES;
 
-/// The checksums of so many blocks are allocated together, so large holes take little memory.
+/// The number of blocks whose checksums are allocated together, so that large holes take little
+/// memory.
 const GROUP_BLOCKS: usize = 256;
 
 /// `None` for a block that was never written.
@@ -73,7 +74,7 @@ impl CheckedFile {
         Ok(())
     }
 
-    /// Keeps only so many blocks.
+    /// Keeps only this many blocks.
     #[cfg(target_os = "linux")]
     pub(crate) fn truncate(&mut self, blocks: usize) -> io::Result<()> {
         let truncated = self.file.truncate(offset(blocks));

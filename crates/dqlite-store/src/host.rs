@@ -45,8 +45,8 @@ pub trait Host: Send + Sync + 'static {
         u64::MAX
     }
 
-    /// Returns true if so many bytes can move to the page file, and the data can still grow there.
-    /// Raft's thread asks too, so the call must not touch the disk.
+    /// Returns true if this many bytes can move to the page file, and the data can still grow
+    /// there. Raft's thread asks too, so the call must not touch the disk.
     fn may_begin_page_file(&self, _bytes: u64) -> bool {
         true
     }
@@ -87,7 +87,8 @@ pub trait Host: Send + Sync + 'static {
     /// A disk has failed to write a temporary file, or to return its bytes.
     fn temporary_file_failed(&self, _reason: &io::Error) {}
 
-    /// Fails if the disk of this node cannot take a draft with so many new pages, beside the spill.
+    /// Fails if the disk of this node cannot take a draft with this many new pages, beside the
+    /// spill.
     fn check_own_room_for_draft(&self, _bytes: u64, _grows: bool) -> Result<(), Error> {
         Ok(())
     }

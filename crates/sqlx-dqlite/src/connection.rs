@@ -16,7 +16,7 @@ use crate::{Dqlite, DqliteConnectOptions};
 /// The pool pings at each acquisition and release. After an answer within this time, a ping sends
 /// nothing: each statement notices a closed socket before it is sent.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(1);
-/// A call is repeated on so many new sessions.
+/// The number of new sessions on which a call is repeated.
 const MAX_RECONNECTS: u32 = 3;
 /// The PRAGMAs that belong to a session. A new session gets their last values.
 const SESSION_PRAGMAS: [&str; 12] = [

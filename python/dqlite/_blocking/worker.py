@@ -17,7 +17,7 @@ from dqlite._core import worker
 _GET_TIMEOUT_S: Final = worker.STOP_TIMEOUT_S / 2
 
 _MAX_HUNG_THREADS: Final = 100
-"""Python cannot end a thread. With so many hung ones the worker ends, for a restart."""
+"""Python cannot end a thread. With this many hung ones the worker ends, for a restart."""
 
 
 class Source(ABC):

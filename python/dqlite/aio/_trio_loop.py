@@ -225,7 +225,7 @@ class Loop:
             self._closed = True
 
     def call_later(self, delay: float, callback: _Callback, *args: Any) -> Timer:
-        """Call `callback` after so many seconds."""
+        """Call `callback` after this many seconds."""
         return Timer(trio.current_time() + delay, callback, args)
 
     def call_at(self, when: float, callback: _Callback, *args: Any) -> Timer:

@@ -117,7 +117,7 @@ class Cluster:
         return self.kill()
 
     def idle(self, within: float = PATIENCE_S) -> bool:
-        """Return whether all nodes stop using the CPU within so many seconds.
+        """Return whether all nodes stop using the CPU within this many seconds.
 
         This shows that a cancelled statement has ended on the server.
         """

@@ -42,7 +42,7 @@ def row_of_two(tags: tuple[int, int]) -> bytes:
 async def server_that_answers(rows: bytes, opens: int = 1):
     """A leader that sends the same response to each query.
 
-    The first answers to OPEN are held back until there are so many requests.
+    The first answers to OPEN are held back until there are this many requests.
     """
 
     served: list[asyncio.Task] = []

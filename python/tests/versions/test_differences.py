@@ -105,7 +105,7 @@ def with_whole_pages(cluster, node):
 
 
 def log_growth(cluster, conn, updates):
-    """Return the bytes that so many updates add to the log of the leader."""
+    """Return the bytes that this many updates add to the log of the leader."""
     leader = cluster.leader()
     before = sum(map(len, read_log(leader)))
     update(conn, updates)

@@ -45,7 +45,7 @@ impl Item {
 }
 
 impl Queue {
-    /// Waits for room for an item of a record with so many pages. Returns false if the queue is
+    /// Waits for room for an item of a record with this many pages. Returns false if the queue is
     /// closed.
     pub(super) fn push(&self, item: Item, record_pages: u64) -> bool {
         let limit = if record_pages > (MAX_QUEUED_BYTES / PAGE_BYTES) as u64 {

@@ -14,7 +14,7 @@ use crate::record::{Point, Record};
 use crate::time::Time;
 use crate::timeline::{Admission, Timeline};
 
-/// The pages that the leader could not read are tried again with one of so many captures.
+/// The number of captures between two attempts at the pages that the leader could not read.
 const CAPTURES_PER_PROBE: u32 = 4;
 
 pub(super) struct Recorder<'a> {

@@ -30,7 +30,7 @@ const FOREVER: Duration = Duration::from_hours(1_000_000);
 struct Memory {
     files: Mutex<BTreeMap<String, Bytes>>,
     budget: AtomicUsize,
-    /// So many of the next uploads fail after they have created their file.
+    /// The number of coming uploads that fail after they have created their file.
     lost_replies: AtomicUsize,
     forbids_deletions: AtomicBool,
 }
@@ -165,7 +165,7 @@ impl Model {
         }
     }
 
-    /// Runs an archiver for so many captures and the one of its stop. Returns its warnings.
+    /// Runs an archiver for this many captures and the one of its stop. Returns its warnings.
     fn archive(&mut self, archive: &Archive, captures: usize) -> Result<Vec<String>> {
         let warnings = Arc::new(Mutex::new(Vec::new()));
         let seen = Arc::clone(&warnings);

@@ -75,7 +75,7 @@ struct List {
     /// Only the jobs in this state.
     #[arg(long, value_parser = ["waiting", "running", "done", "dead"])]
     state: Option<String>,
-    /// At most so many jobs.
+    /// At most this many jobs.
     #[arg(long, default_value_t = 100)]
     limit: u32,
     #[command(flatten)]

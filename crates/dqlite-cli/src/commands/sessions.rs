@@ -15,7 +15,7 @@ use crate::cli::report::{print_json, print_table};
 use crate::cli::target::ClusterArgs;
 use crate::cluster::sessions::{self, ask_all};
 
-/// A table shows so much of a statement; JSON has more.
+/// The number of characters of a statement that a table shows; JSON has more.
 const SHOWN_CHARS: usize = 80;
 
 /// List the client sessions of all nodes, and who holds or waits for a write lock.
@@ -30,7 +30,7 @@ pub(crate) struct Sessions {
 pub(crate) struct Statements {
     #[command(flatten)]
     target: Target,
-    /// Show so many statements, those with the most time first.
+    /// Show this many statements, those with the most time first.
     #[arg(long, default_value_t = 50)]
     limit: usize,
 }

@@ -6,7 +6,7 @@ use super::line::Line;
 use super::{Format, Mode, Record, Style, text};
 use crate::cli::terminal_text::{escaped_line, width};
 
-/// The widths of the columns follow from so many rows. Later rows may have longer cells.
+/// The number of rows that decide the widths of the columns. Later rows may have longer cells.
 const MEASURED_ROWS: usize = 1000;
 /// The number of bytes of a blob that is shown on a terminal.
 const MAX_SHOWN_CHARS: usize = 1000;

@@ -165,7 +165,7 @@ impl NewNode<'_> {
     }
 
     /// Writes the snapshot, which makes the directory that of a node. `write_databases` writes so
-    /// many databases with their heads, and so many bytes in all.
+    /// many databases with their heads, and this many bytes in all.
     fn found(
         &self,
         directory: NewDirectory,
@@ -215,7 +215,7 @@ fn sound_source(input: &Input, progress: &mut Progress) -> Result<Source> {
     Ok(source)
 }
 
-/// Creates a compressed file that will have so many bytes of content.
+/// Creates a compressed file that will have this many bytes of content.
 fn create(path: &Path, bytes: Option<u64>) -> io::Result<Encoder> {
     let frame = FrameInfo::new()
         .block_mode(BlockMode::Linked)

@@ -136,7 +136,7 @@ impl SimulatedDirectory {
         self.disk.lock().bad_write.is_some()
     }
 
-    /// Lets the files take only so many more bytes, as a quota does.
+    /// Lets the files take only this many more bytes, as a quota does.
     pub fn fill(&self, free_bytes: usize) {
         let mut disk = self.disk.lock();
         disk.quota = Some(disk.used_bytes() + free_bytes);

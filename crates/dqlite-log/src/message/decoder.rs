@@ -59,7 +59,7 @@ impl Frame {
 }
 
 impl Decoder {
-    /// `allocate` returns so many zeros for the data of a message. Zeros take no memory until the
+    /// `allocate` returns this many zeros for the data of a message. Zeros take no memory until the
     /// data arrives.
     pub fn new(allocate: fn(usize) -> Vec<u8>) -> Self {
         Self {

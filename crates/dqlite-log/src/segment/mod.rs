@@ -144,7 +144,7 @@ pub(crate) fn close(
     directory.rename(&name.to_string(), &closed.to_string())
 }
 
-/// The bytes before the data, in a batch with so many entries.
+/// The bytes before the data, in a batch with this many entries.
 const fn header_bytes(entries: usize) -> usize {
     BATCH_START_BYTES + entries * entry::HEADER_BYTES
 }

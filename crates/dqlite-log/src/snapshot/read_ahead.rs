@@ -4,7 +4,8 @@ use std::io::{self, Cursor, ErrorKind, Read};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::{mem, thread};
 
-/// So many buffers of this size go round between the threads, and stay in the processor's cache.
+/// The number of buffers of this size that go round between the threads. They stay in the
+/// processor's cache.
 const BUFFERS: usize = 4;
 const BUFFER_BYTES: usize = 256 << 10;
 

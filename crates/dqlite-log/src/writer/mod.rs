@@ -30,8 +30,8 @@ pub const SEGMENT_BYTES: u64 = 8 << 20;
 /// A larger batch goes to the disk in several writes, with one sync.
 const MAX_WRITE_BYTES: u64 = 4 << 20;
 /// A file system marks allocated blocks as unwritten, so the first write to each block must also
-/// sync the file's metadata. A small write into such a block is padded with so many zeros, and the
-/// next writes sync only their data.
+/// sync the file's metadata. A small write into such a block is padded with this many zeros, and
+/// the next writes sync only their data.
 const PADDING_BYTES: u64 = 128 << 10;
 
 /// The writer of a log.
@@ -207,7 +207,7 @@ impl Writer {
         removed.and(closed)
     }
 
-    /// Returns true if a segment is open, and takes so many more bytes.
+    /// Returns true if a segment is open, and takes this many more bytes.
     fn has_room(&self, needed_bytes: u64) -> bool {
         match &self.state {
             // The limit is at most the usual size. So a segment that has grown for one batch takes
@@ -220,7 +220,7 @@ impl Writer {
         }
     }
 
-    /// Closes the open segment, and opens one that takes so many bytes behind its format.
+    /// Closes the open segment, and opens one that takes this many bytes behind its format.
     fn open_next_segment(&mut self, needed_bytes: u64) -> io::Result<()> {
         // The spare comes first, because this is the step that fails on a full disk. The log has
         // not changed yet, so the writer stays usable.

@@ -13,7 +13,7 @@ use crate::encoding::WORD;
 use crate::names::{RESERVE, SPARE_PREFIX};
 use crate::segment;
 
-/// So many segments are kept ready.
+/// The number of segments that are kept ready.
 pub const SPARES: usize = 2;
 /// On a full disk, a segment has only this part of the usual size.
 const SMALL_PARTS: u64 = 32;

@@ -14,7 +14,7 @@ pub(crate) struct Cut<'a> {
     pub(crate) number: u64,
 }
 
-/// Runs a history once for each of its writes, and lets so many calls fail from that write on.
+/// Runs a history once for each of its writes, and lets this many calls fail from that write on.
 pub(crate) fn for_each_cut(seed: u64, failures: u64, mut check: impl FnMut(Cut<'_>)) {
     let (history, first) = (draw(seed, 12), Model::new());
     for number in 0.. {

@@ -38,7 +38,7 @@ pub(crate) struct Model {
     pub(crate) vote: (u64, u64),
 }
 
-/// `DQLITE_SIM_SEEDS` seeds, or so many.
+/// `DQLITE_SIM_SEEDS` seeds, or this many.
 pub(crate) fn seeds(usual: u64) -> Range<u64> {
     0..std::env::var("DQLITE_SIM_SEEDS").map_or(usual, |it| it.parse().unwrap())
 }

@@ -21,7 +21,7 @@ use crate::server::status_document;
 use crate::status::node_state::NodeState;
 use crate::tls::Security;
 
-/// The status document lists so many sessions, the busy ones first.
+/// The number of sessions that the status document lists, the busy ones first.
 const MAX_SESSIONS: usize = 50;
 
 /// The loop of the node sends a sign of life every second. After this time it hangs.

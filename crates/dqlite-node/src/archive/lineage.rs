@@ -11,7 +11,7 @@ use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
 use crate::replica::internal_database;
 
-/// The log keeps the marks of so many leaderships.
+/// The number of leaderships whose marks the log keeps.
 const MAX_MARKS: u32 = 1000;
 
 /// Lets the log begin a new timeline in its archives.

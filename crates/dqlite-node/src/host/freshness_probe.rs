@@ -135,7 +135,7 @@ struct PeerPosition {
 }
 
 /// Asks another node. It answers at once if `max_age` is zero; otherwise when its databases are at
-/// most so old, or after the timeout.
+/// most this old, or after the timeout.
 async fn ask(
     security: &Security,
     cluster: Option<ClusterId>,

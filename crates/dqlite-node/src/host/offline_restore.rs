@@ -21,7 +21,7 @@ use crate::storage::data_dir::{DataDir, DirectoryContents};
 use crate::storage::revocation_file;
 use crate::time::unix_ms;
 
-/// The begin of a snapshot. So many databases follow it.
+/// The begin of a snapshot. It has the number of databases that follow.
 pub fn snapshot_head(databases: u64) -> Vec<u8> {
     [1, databases].map(u64::to_le_bytes).concat()
 }

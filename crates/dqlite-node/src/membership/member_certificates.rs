@@ -15,7 +15,7 @@ use crate::revocation_list::RevocationList;
 use crate::time::until_next;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// While there is a leader, a member whose certificate has no revoked name is asked only so often.
+/// The interval for asking a member whose certificate has no revoked name, while there is a leader.
 const LONG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs for as long as the node. `known` are the members that it has started with.

@@ -27,8 +27,8 @@ use crate::time::until_next;
 use crate::tls::Security;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A node that follows the log asks only so often. It may be ready and yet apply nothing, as with a
-/// disk that stalls.
+/// The interval at which a node that follows the log asks. It may be ready and yet apply nothing,
+/// as with a disk that stalls.
 const LONG_INTERVAL: Duration = Duration::from_secs(10);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -217,7 +217,7 @@ impl PeerClient {
     }
 
     /// The status document of the node; `None` if it is an upstream node or too old to send one.
-    /// Unless `commit_timeout` is zero, a leader first tries so long to commit an empty entry.
+    /// Unless `commit_timeout` is zero, a leader first tries this long to commit an empty entry.
     pub(crate) async fn status(
         &mut self,
         commit_timeout: Duration,

@@ -32,7 +32,7 @@ pub(crate) const BUSY_INTERVALS: u32 = 2;
 /// A loop that computes for longer without reading the clock probably never ends. The largest
 /// transaction takes less than two seconds.
 const MAX_BUSY_CPU: Duration = Duration::from_secs(5);
-/// A loop that waits for the disk for so long, without any computation, probably never continues.
+/// A loop that waits for the disk for this long, without any computation, probably never continues.
 const MAX_BLOCKED: Duration = Duration::from_secs(10);
 /// Raft has stopped if nothing has read the clock for this many intervals.
 const STOPPED_INTERVALS: u32 = 20;
@@ -303,7 +303,7 @@ mod tests {
     #[derive(Clone, Debug)]
     enum Event {
         Read,
-        /// The silence began so long ago and is explained until so long ago.
+        /// The silence began this long ago and is explained until this long ago.
         Excuse(u64, u64),
         Skip(u64),
     }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::time::micros;
 
-/// The questions end when nobody has wanted to know for so long.
+/// The time after the last request at which the questions end.
 const INTEREST: Duration = Duration::from_secs(5);
 
 /// How old the databases of this node may be.
@@ -36,7 +36,7 @@ impl Freshness {
         (confirmed > 0).then(|| now.saturating_sub(Duration::from_micros(confirmed)))
     }
 
-    /// Returns true as soon as the databases are at most so old, or false at the deadline.
+    /// Returns true as soon as the databases are at most this old, or false at the deadline.
     pub(crate) async fn wait(&self, max_age: Duration, deadline: Instant) -> bool {
         loop {
             let answered = self.answered.notified();

@@ -32,7 +32,7 @@ use crate::storage::{last_copy, whole_pages};
 /// A commit copies its pages into an entry and into the buffer for the disk. A follower also keeps
 /// the message, and it has as much memory as its leader.
 const COPIES: u64 = 3;
-/// The leader's snapshot leaves as much room as it adds data, up to so many segments.
+/// The leader's snapshot leaves as much room as it adds data, up to this many segments.
 const CATCH_UP_MARGIN_SEGMENTS: u64 = 4;
 
 pub(crate) struct Machine {

@@ -14,20 +14,20 @@ use dqlite_store::{CheckPosition, Store};
 use super::repairs::DamagedDatabases;
 use crate::storage::data_dir::write_unsynced;
 
-/// Each step reads so many pages, which is 5 MiB/s.
+/// The number of pages that each step reads, which gives 5 MiB/s.
 const CHECKED_PAGES: u32 = 256;
-/// A check begins at each start, and so long after the last one has ended.
+/// The time from the end of a check to the next one. A check also begins at each start.
 const PAUSE: Duration = Duration::from_hours(24);
 /// The pause after a check that has met damage. A read error may have hidden the pages below it.
 const PAUSE_AFTER_DAMAGE: Duration = Duration::from_mins(10);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A check that a transfer has requested takes so many steps, which read 128 MiB behind the
+/// The number of steps of a check that a transfer has requested. They read the 128 MiB after the
 /// unreadable page. A transfer to an upstream or older node requests none.
 const REQUESTED_STEPS: u32 = 128;
 /// A step waits about a minute for the page file. The error may never pass.
 const MAX_REPEATS: u32 = 300;
-/// The file keeps at most so many places with damage.
+/// The maximum number of damaged places that the file keeps.
 const MAX_DAMAGED_PLACES: usize = 64;
 
 /// A database, and the number of its pages before a step.

@@ -23,14 +23,15 @@ use dqlite_store::{
 };
 use parking_lot::Mutex;
 
-/// An error of the system counts as damage when so many rounds in a row have met it.
+/// The number of rounds in a row that must meet an error of the system before it counts as damage.
 const PASSING_ROUNDS: u32 = 3;
-/// After so many rounds without progress, the peers probably cannot help.
+/// The number of rounds without progress after which the peers probably cannot help.
 const LASTING_ROUNDS: u32 = 5;
-/// After so many rounds without progress, which take a minute, only one in a few asks the peers.
+/// The number of rounds without progress after which only one in a few asks the peers. They take a
+/// minute.
 const EAGER_ROUNDS: u32 = 30;
 const ROUNDS_PER_REQUEST: u32 = 8;
-/// A round rewrites at most so many pages of each database.
+/// The maximum number of pages that a round rewrites in each database.
 const MAX_ROUND_PAGES: usize = 4096;
 
 /// The other members, as far as a repair needs them.

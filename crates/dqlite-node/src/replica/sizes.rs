@@ -34,12 +34,12 @@ const LOG_PARTS: u64 = 16;
 const MAX_CHANGED_BYTES: u64 = 128 * MIB;
 /// Less log is not worth the syncs of a snapshot, however small the data is.
 const MIN_LOG_BYTES: u64 = 4 * MIB;
-/// A start applies so many differences in about a second.
+/// The number of differences that a start applies in about a second.
 const MAX_REPLAYED_PAGES: u64 = 200_000;
 /// Raft needs about half as much memory for each entry, besides its data.
 const BYTES_PER_ENTRY: u64 = 512;
 const MAX_PAUSE_BYTES: u64 = 64 * MIB;
-/// The disk keeps so much for the log, in addition to the room for two checkpoints.
+/// The space that the disk keeps for the log, in addition to the room for two checkpoints.
 const LOG_RESERVE_BYTES: u64 = 64 * MIB;
 /// A transaction spills at this part of the memory limit. Its entry would take four times as much.
 const SPILL_PARTS: u64 = 8;
@@ -59,17 +59,18 @@ pub(crate) struct Sizes {
     pub(crate) threshold_bytes: u64,
     pub(crate) cache_bytes: u64,
     pub(crate) segment_bytes: u64,
-    /// Databases in the page file do not grow into the last so many bytes of the disk. Deleting
+    /// The space at the end of the disk into which databases in the page file do not grow. Deleting
     /// needs log and checkpoints, too.
     pub(crate) disk_reserve_bytes: u64,
-    /// A transaction that lacks memory or disk space waits at most so long for a snapshot.
+    /// The longest wait for a snapshot by a transaction that lacks memory or disk space.
     pub(crate) snapshot_timeout: Duration,
     /// See [`dqlite_store::Settings`] for these two.
     pub(crate) spill_bytes: u64,
     pub(crate) draft_window_bytes: u64,
-    /// A checkpoint is due after so much log, and as much stays behind it.
+    /// The size of the log after which a checkpoint is due. As much log is kept before the
+    /// checkpoint.
     log_bytes: u64,
-    /// A checkpoint into the page file is due after so many bytes of pages have changed.
+    /// The size of the changed pages after which a checkpoint into the page file is due.
     changed_bytes: u64,
     /// See [`Compaction`] for these four.
     after_entries: u32,
@@ -140,7 +141,7 @@ impl Sizes {
         self.changed_bytes
     }
 
-    /// A checkpoint is due after so much log.
+    /// The size of the log after which a checkpoint is due.
     pub(super) const fn checkpoint_log_bytes(self) -> u64 {
         self.log_bytes
     }
@@ -158,7 +159,8 @@ impl Sizes {
         self
     }
 
-    /// The sizes of a simulated node that makes a checkpoint after so much log, and keeps as much.
+    /// The sizes of a simulated node that makes a checkpoint after this much log, and keeps as
+    /// much.
     #[cfg(test)]
     pub(crate) const fn with_log_of(mut self, bytes: u64) -> Self {
         self.log_bytes = bytes;

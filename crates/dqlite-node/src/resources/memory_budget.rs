@@ -50,7 +50,7 @@ pub(crate) enum Need {
 }
 
 impl MemoryBudget {
-    /// The budget of a node with this limit, on a machine or in a container with so much memory.
+    /// The budget of a node with this limit, on a machine or in a container with this much memory.
     pub(crate) fn new(limit: Option<u64>, available: Option<u64>) -> Self {
         Self {
             limits: limit.map(|limit| Limits::new(limit, available)),
@@ -84,7 +84,7 @@ impl MemoryBudget {
             || self.page_file.get().is_some_and(|it| it.clear_cache()) && is_enough_after_release()
     }
 
-    /// Returns true if the process may use so many more bytes.
+    /// Returns true if the process may use this many more bytes.
     pub(crate) fn has_room(&self, bytes: u64, need: Need) -> bool {
         let Some(limits) = self.limits else {
             return true;

@@ -24,7 +24,8 @@ const WARN_PERCENT: u64 = 85;
 /// Databases may grow again below this share of the limit.
 const CALM_PERCENT: u64 = 95;
 
-/// The C library gets one heap for so much of the limit, so its free memory takes an eighth.
+/// The part of the limit for which the C library gets one heap, so that its free memory takes an
+/// eighth.
 const BYTES_PER_HEAP: u64 = 32 << 20;
 
 /// How often the memory is compared with the limit. A load can add 15 MB meanwhile.

@@ -203,7 +203,7 @@ const fn if_exists(replace: u64) -> IfExists {
     }
 }
 
-/// The reply that asks for at most so many bytes of pages.
+/// The reply that asks for at most this many bytes of pages.
 const fn wants(bytes: usize) -> Response {
     Response::Result {
         last_insert_id: 0,

@@ -61,7 +61,7 @@ const FDS_EACH_FOR_HTTP: u64 = 2;
 /// The connections beyond `max_connections`, depending on the descriptors.
 const MIN_RESERVE: u64 = 16;
 const MAX_RESERVE: u64 = 128;
-/// So many relays count among [`FDS_KEPT`] if the clients leave no descriptors.
+/// The number of relays that count among [`FDS_KEPT`] if the clients leave no descriptors.
 const MIN_RELAYS: u64 = 16;
 
 /// What answers the requests.

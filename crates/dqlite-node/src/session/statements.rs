@@ -9,7 +9,8 @@ use dqlite_store::rusqlite::Statement;
 use super::execute::{Executor, Prepared};
 
 const MAX_PREPARED: usize = 1024;
-/// Clients that send texts mostly repeat them. So many stay prepared, if they are not long.
+/// Clients that send texts mostly repeat them. This is the number that stay prepared, if they are
+/// not long.
 const MAX_CACHED: usize = 32;
 const MAX_CACHED_BYTES: usize = 2 << 10;
 

@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use crate::revocation_list::RevokedNames;
 
-/// The status lists at most so many. Beyond this number, those without a connection are forgotten.
+/// The maximum number of credentials that the status lists. Beyond this number, those without a
+/// connection are forgotten.
 const MAX_CREDENTIALS: usize = 256;
 /// A credential counts as in use for this time after its last connection. So a job that runs for a
 /// second raises the alert, and the alert ends after the job has got a new credential.

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 const CONFLICT_SCORE: u32 = 25;
 /// Eight conflicts in a row reach this score.
 const LOCKING_SCORE: u32 = 8 * CONFLICT_SCORE;
-/// So many transactions take the lock after a trial that has had a conflict.
+/// The number of transactions that take the lock after a trial that has had a conflict.
 const MAX_INTERVAL: u32 = 64;
 /// A trial is due after this time at the latest, so that rare transactions get trials too.
 const MAX_TRIAL_DELAY: Duration = Duration::from_secs(5);

@@ -25,7 +25,7 @@ use crate::storage::{aside, damaged_data};
 const SEGMENTS_BYTES: u64 = 24 << 20;
 const MAX_FILE_BYTES: u64 = 1 << 20;
 const CHECKED_PAGES: u32 = 4096;
-/// So many damaged blocks are listed for each database.
+/// The number of damaged blocks that are listed for each database.
 const MAX_LISTED_PAGES: usize = 20;
 
 /// A directory and everything that is known of it.

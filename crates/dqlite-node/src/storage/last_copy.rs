@@ -13,7 +13,7 @@ use dqlite_store::{PAGE_BYTES, PageFile, State, summarize_entry};
 use super::replay::{Replay, apply};
 
 const PREFIX: &str = "last-copy-";
-/// A file name shows at most so many bytes of the name of its database.
+/// The maximum number of bytes of a database's name in a file name.
 const MAX_NAME_BYTES: usize = 64;
 const WRITE_BYTES: usize = 1 << 20;
 

@@ -169,7 +169,7 @@ requests! {
         /// Only servers that [announce it](crate::Capabilities::has_status) know it.
         23 STATUS Status -> FILES, Read {
             /// 0: the node answers at once. Otherwise a leader first commits an empty entry, waits
-            /// at most so long for it, and reports the result.
+            /// at most this long for it, and reports the result.
             commit_timeout_ms: u64 = 0,
         }
         /// Reports that a checked backup is on a disk. The node shows the time in its status.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::Driver;
 
-/// A follower asks for so long after its clients last did.
+/// How long a follower goes on asking after its clients last did.
 const WANTED_TIME: Duration = Duration::from_secs(10);
 
 impl Driver {

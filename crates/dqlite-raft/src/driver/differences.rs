@@ -24,7 +24,7 @@ use crate::followers::Follower;
 use crate::interface::{Differences, WholeEntries};
 use crate::status::{Peer, Role};
 
-/// Substitutes are made for an entry that stays uncommitted for so many heartbeat intervals.
+/// The number of heartbeat intervals after which an uncommitted entry gets substitutes.
 const PATIENT_HEARTBEATS: u32 = 3;
 /// The pause after an attempt to make substitutes has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

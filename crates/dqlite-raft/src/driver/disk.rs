@@ -113,7 +113,7 @@ impl Driver {
         blocking
     }
 
-    /// Returns true if the leader and the voters with room for so many bytes are a majority.
+    /// Returns true if the leader and the voters with room for this many bytes are a majority.
     pub(super) fn has_majority_with_room(&self, bytes: u64) -> bool {
         let (members, followers) = (self.published.members(), self.followers.borrow());
         let is_ready = |it: &Follower| it.is_ready_for(self.raft.commit_index(), bytes);

@@ -9,7 +9,7 @@ use crate::disk_writes::DiskFitness;
 use crate::libdqlite::RaftState;
 use crate::status::{Peer, Role};
 
-/// A node with a doubtful disk lets the others try for so many election timeouts.
+/// The number of election timeouts for which a node with a doubtful disk lets the others try.
 const HEAD_START: u32 = 6;
 
 // This node as a voter.

@@ -22,7 +22,7 @@ use crate::status::Peer;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The pause after any attempt on a disk that is almost full.
 const FULL_DISK_DELAY: Duration = Duration::from_secs(2);
-/// A member needs no snapshot any more if none is offered for so long. It may be a spare now, and
+/// A member needs no snapshot any more if none is offered for this long. It may be a spare now, and
 /// would never get a role again while it reports a full disk.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
 

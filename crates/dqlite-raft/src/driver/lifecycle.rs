@@ -25,7 +25,7 @@ use crate::status::{Member, Role};
 
 /// Raft asks for a snapshot again after this time. A member that has its ticket ignores it.
 const SNAPSHOT_REMINDER: Duration = Duration::from_secs(1);
-/// A promotion fails after so many rounds; as in libdqlite.
+/// The number of rounds after which a promotion fails; as in libdqlite.
 const CATCH_UP_ROUNDS: u32 = 100;
 
 impl Driver {

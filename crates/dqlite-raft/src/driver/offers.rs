@@ -30,9 +30,9 @@ use crate::status::Peer;
 /// No snapshot begins like this: its first word is its format.
 const TICKET_MARK: [u8; 8] = *b"dqticket";
 const PAGED_TICKET_MARK: [u8; 8] = *b"dqpages\0";
-/// An offer ends if the member does not work on it for so long.
+/// The time without work by the member after which an offer ends.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
-/// A member that has not begun to fetch after so long gets a newer state.
+/// The time after which a member that has not begun to fetch gets a newer state.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 /// A ticket is sent again after this time, unless the member works on it.
 const TICKET_INTERVAL: Duration = Duration::from_millis(500);

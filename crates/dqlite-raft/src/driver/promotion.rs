@@ -13,11 +13,11 @@ use crate::status::Role;
 
 /// The limit for a member that answers; as in libdqlite.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(50);
-/// A member is gone after so many election timeouts without an answer.
+/// The number of election timeouts without an answer after which a member is gone.
 const SILENT_TIMEOUTS: u32 = 3;
 /// A member gets at least the time to accept a stream.
 const MIN_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// A member cannot answer while a large message is on its way, and then gets so much longer.
+/// A member cannot answer while a large message is on its way, so its time grows by this factor.
 const LARGE_MESSAGE_FACTOR: u32 = 10;
 
 /// A member that catches up to become a voter.

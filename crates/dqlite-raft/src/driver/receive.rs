@@ -12,7 +12,8 @@ use crate::followers::features;
 use crate::stamp::LeaseRequest;
 use crate::status::Peer;
 
-/// A leader repeats a refused message with every heartbeat, so refusals are logged only so often.
+/// A leader repeats a refused message with every heartbeat, so refusals are logged only at this
+/// interval.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What a node keeps while it follows a leader, or waits for one.

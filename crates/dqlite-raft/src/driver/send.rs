@@ -15,7 +15,7 @@ use crate::interface::Differences;
 use crate::libdqlite::LentMessage;
 use crate::status::Peer;
 
-/// Raft collects at most about so many entries with each heartbeat for a silent member.
+/// Raft collects at most about this many entries with each heartbeat for a silent member.
 pub(super) const MAX_REPEATED_ENTRIES: usize = 1024;
 
 impl Driver {

@@ -10,7 +10,8 @@ use crate::libdqlite::LentMessage;
 
 /// Linux takes no more parts in one call.
 const MAX_PARTS: usize = 1024;
-/// So many messages without data outlast a broken stream, because nothing repeats a vote soon.
+/// The number of messages without data that outlast a broken stream, because nothing repeats a vote
+/// soon.
 const KEPT_MESSAGES: usize = 3;
 
 /// An encoded message. Its *parts* are the header, and then each entry or the snapshot.
@@ -148,7 +149,7 @@ impl SendQueue {
         slices
     }
 
-    /// Passes so many written bytes, and releases each message that they complete.
+    /// Passes this many written bytes, and releases each message that they complete.
     fn advance(&mut self, driver: &Driver, bytes: usize) {
         self.offset += bytes;
         while let Some(first) = self.messages.front() {

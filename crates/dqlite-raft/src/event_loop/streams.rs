@@ -17,7 +17,7 @@ use crate::memory_advice;
 use crate::status::Peer;
 
 const CONNECT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// A node that cannot be reached is dialled for so long after the last message for it.
+/// How long a node that cannot be reached is dialled after the last message for it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_BUFFER_BYTES: usize = 256 << 10;
 

@@ -112,7 +112,7 @@ impl Buffer {
         let base = checked(unsafe { sys::raft_malloc(len.max(1)) }.cast::<u8>());
 
         // The block is not zeroed, so the content must fill all of it.
-        // SAFETY: the new block has so many bytes, and nothing else points to it.
+        // SAFETY: the new block has this many bytes, and nothing else points to it.
         let mut unfilled = Unfilled(unsafe { slice::from_raw_parts_mut(base.cast(), len) });
         let written = content.write_to(&mut unfilled);
         assert!(

@@ -115,7 +115,7 @@ pub(crate) struct Settings {
     pub(crate) election_timeout: Duration,
     /// A leader asks again for a member's snapshot after this time.
     pub(crate) snapshot_timeout: Duration,
-    /// A promotion fails after so many rounds of catching up.
+    /// The number of rounds of catching up after which a promotion fails.
     pub(crate) catch_up_rounds: u32,
 }
 
@@ -345,7 +345,7 @@ impl<C> Consensus<C> {
         unsafe { sys::raft_set_snapshot_threshold(self.raft.as_ptr(), threshold) };
     }
 
-    /// Raft keeps so many entries of a snapshot in its log when the snapshot is stored.
+    /// Raft keeps this many entries of a snapshot in its log when the snapshot is stored.
     pub(crate) fn set_trailing_entries(&self, count: u32) {
         // SAFETY: an initialized raft. The call only stores the number.
         unsafe { sys::raft_set_snapshot_trailing(self.raft.as_ptr(), count) };

@@ -188,7 +188,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts so many voters. Node 1 leads.
+    /// Starts this many voters. Node 1 leads.
     pub(crate) fn new(voters: u64, limits: Compaction) -> Self {
         let mut cluster = Self {
             network: Arc::default(),

@@ -35,9 +35,10 @@ use crate::sync::lock;
 
 /// The member stores its pages in steps of this size, and meanwhile lets as many arrive.
 const STORED_BYTES: u64 = STEP_BYTES / 2;
-/// So many full requests ask for [`STORED_BYTES`].
+/// The number of full requests that ask for [`STORED_BYTES`].
 const MAX_OPEN_REQUESTS: usize = 8;
-/// A read error of the member's own disk counts as damage once so many attempts have met it.
+/// The number of attempts that must meet a read error of the member's own disk before it counts as
+/// damage.
 const MAX_FAILED_SEARCHES: u32 = 8;
 
 /// Asks another node for the results of [`Snapshot::read_blocks`].
@@ -459,7 +460,7 @@ impl CatchUp<'_, '_> {
         self.receive_pages(database, MAX_OPEN_REQUESTS)
     }
 
-    /// Adds pages to the state of the database, until at most so many requests are open.
+    /// Adds pages to the state of the database, until at most this many requests are open.
     fn receive_pages(&mut self, database: &RootEntry, max_open: usize) -> io::Result<()> {
         while self.open.len() > max_open
             && let Some(open) = self.open.pop_front()

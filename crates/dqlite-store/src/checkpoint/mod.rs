@@ -62,8 +62,8 @@ use crate::sync::lock;
 
 /// Pages that arrive in bulk go to the page file in steps of this size.
 pub(crate) const STEP_BYTES: u64 = 16 << 20;
-/// Roots may keep so much that the data no longer needs, plus a part of the data. That exceeds
-/// what an ordinary checkpoint replaces.
+/// The space that roots may keep although the data no longer needs it, plus a part of the data.
+/// That exceeds what an ordinary checkpoint replaces.
 const MAX_OUTDATED_BYTES: u64 = 64 << 20;
 const OUTDATED_PARTS: u64 = 8;
 
@@ -73,7 +73,7 @@ impl Store {
         &self.page_file
     }
 
-    /// Returns true if the checkpoint of so much data goes to the page file.
+    /// Returns true if the checkpoint of this much data goes to the page file.
     pub fn is_paged(&self, bytes: u64) -> bool {
         self.shared.is_paged(bytes)
     }

@@ -18,10 +18,10 @@ use crate::page::pool::{PAGE_BYTES, Page, new_page};
 use crate::state::State;
 use crate::store::Store;
 
-/// A check reads the slots of so many pages together.
+/// The number of pages whose slots a check reads together.
 const CHECKED_PAGES: u32 = 1024;
 /// Each single block costs a connection to each peer. So a search asks for no more blocks of a
-/// database after so many in a row were asked for in vain.
+/// database after this many in a row were asked for in vain.
 pub const MAX_MISSES: u32 = 8;
 
 /// An inner node that cannot be reached or read, and the reason.

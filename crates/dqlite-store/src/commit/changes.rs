@@ -12,7 +12,7 @@ use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page};
 use crate::state::State;
 
-/// An entry with at most so many pages is always worth its differences.
+/// The number of pages up to which an entry is always worth its differences.
 const FEW_PAGES: usize = 64;
 /// A larger entry has differences only if at least this part of its pages has an old content. A
 /// bulk insert would pay for checksums and copies, and save next to nothing.
@@ -174,7 +174,7 @@ impl LargeChanges {
         header::page_count(&self.first_page)
     }
 
-    /// At most so many bytes have changed.
+    /// At most this many bytes have changed.
     pub(crate) fn bytes(&self) -> u64 {
         let pages: usize = self.transactions.iter().map(|written| written.len()).sum();
         pages as u64 * PAGE_BYTES as u64

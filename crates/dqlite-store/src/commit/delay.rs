@@ -77,7 +77,7 @@ impl CommitDelay {
         (is_group && self.confidence >= MIN_CONFIDENCE).then(|| expected.deadline())
     }
 
-    /// A transaction has ended, and so many writers wait for its lock.
+    /// A transaction has ended, and `next_writers` wait for its lock.
     pub(crate) fn record_transaction(&mut self, next_writers: u32, now: Instant) {
         self.expire(now);
 
@@ -99,7 +99,7 @@ impl CommitDelay {
         self.waiting_since = None;
     }
 
-    /// An entry with so many transactions is committed, `latency` after its proposal.
+    /// An entry with this many transactions is committed, `latency` after its proposal.
     pub(crate) fn record_commit(&mut self, transactions: u32, latency: Duration, now: Instant) {
         self.expire(now);
 
@@ -163,7 +163,7 @@ mod tests {
         })
     }
 
-    /// Writers that repeat at once, and need the write lock for so many ticks.
+    /// Writers that repeat at once, and need the write lock for this many ticks.
     fn rounds_of_writers(writers: u32, ticks: u32) -> [f64; 2] {
         rounds(move |tick, uncommitted| uncommitted < writers && tick % ticks == 0)
     }

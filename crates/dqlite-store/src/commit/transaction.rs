@@ -22,10 +22,10 @@ const FRAME_BYTES: u64 = PAGE_BYTES as u64 + 24;
 pub(crate) const SMALL_PAGES: usize = 256;
 /// The size up to which [`Transaction::allow_small_growth`] lets a database grow.
 const SMALL_DATABASE_PAGES: u32 = 256;
-/// The host is asked for room each time a transaction has written so many more pages.
+/// The number of pages that a transaction writes between two requests to the host for room.
 const ROOM_INTERVAL_PAGES: usize = 64;
 
-/// Returns true if one entry may have so many pages.
+/// Returns true if one entry may have this many pages.
 pub(crate) const fn fits_entry(pages: u64) -> bool {
     pages * FRAME_BYTES <= MAX_TRANSACTION_BYTES
 }
@@ -60,7 +60,7 @@ pub(crate) struct Transaction {
     change_counter: Option<u32>,
     /// Pages of earlier transactions of the same statement, which go into the same entry.
     earlier_pages: usize,
-    /// With so many pages, the host is asked for room again.
+    /// The number of pages at which the host is asked for room again.
     next_room_check: usize,
     /// The transaction counts as growth if it makes the database larger than this.
     pages_without_growth: u32,

@@ -28,7 +28,7 @@ use crate::sync::lock;
 const INTERRUPT_INTERVAL_PER_WAITER: Duration = Duration::from_millis(3);
 const MIN_INTERRUPT_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_INTERRUPT_INTERVAL: Duration = Duration::from_millis(150);
-/// A writer waits so long for preemptible guards. And a preemptible guard waits so long for one
+/// How long a writer waits for preemptible guards, and how long a preemptible guard waits for one
 /// holder: its client has not asked for the lock, and the node does not know the client's timeout.
 const PREEMPTION_TIMEOUT: Duration = Duration::from_millis(250);
 /// Writers that have given up count as blocked for this time, because they will come again.

@@ -21,9 +21,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::ops::Bound;
 
-/// A table keeps so many ranges of inserted ids. Beyond that, the oldest two become one.
+/// The number of ranges of inserted ids that a table keeps. Beyond that, the oldest two become one.
 const MAX_RANGES: usize = 256;
-/// A reservation skips at most so many ids. Otherwise its transaction takes the write lock.
+/// The maximum number of ids that a reservation skips. Otherwise its transaction takes the write
+/// lock.
 const MAX_SKIPPED: i64 = 100_000;
 
 type Name = Box<[u8]>;

@@ -18,7 +18,7 @@ use crate::sync::lock;
 
 /// A run of pages may skip a few, because the pages of tables and indexes alternate.
 const RUN_GAP_PAGES: u32 = 4;
-/// A check reads at most so many adjacent slots with one call.
+/// The maximum number of adjacent slots that a check reads with one call.
 const MAX_CHECKED_SLOTS: usize = 256;
 const RUN_PAGES_PER_EVICTION: u32 = 16;
 

@@ -18,7 +18,7 @@ use super::space::Slots;
 use crate::page::pool::PAGE_BYTES;
 use crate::sync::lock;
 
-/// Without the list, a sweep reads so many adjacent slots in one call.
+/// The number of adjacent slots that a sweep without the list reads in one call.
 const SLOTS_PER_READ: u32 = 64;
 
 impl PageFile {

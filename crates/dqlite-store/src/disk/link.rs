@@ -215,7 +215,7 @@ impl TreePosition {
         }
     }
 
-    /// The top of a tree with so many pages.
+    /// The top of a tree with this many pages.
     pub(crate) fn top(page_count: u32) -> Self {
         let mut top = Self { level: 0, index: 0 };
         while top.span() < page_count.into() {

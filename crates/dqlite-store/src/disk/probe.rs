@@ -7,7 +7,8 @@ use super::blocks::offset;
 use super::file::PageFile;
 use crate::page::pool::PAGE_BYTES;
 
-/// A probe reads the tops of trees in so many slots, and then about so many samples of the file.
+/// A probe reads the tops of trees in this many slots, and then about this many samples of the
+/// file.
 const TOP_SLOTS: usize = 16;
 const SAMPLED_SLOTS: u32 = 64;
 

@@ -14,7 +14,8 @@ const MAX_NAME_BYTES: u32 = 1024;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Root {
-    /// No link leads beyond so many slots. A file that was cut must not get new blocks there.
+    /// The number of slots beyond which no link leads. A file that was cut must not get new blocks
+    /// there.
     pub(crate) slots: u32,
     pub(crate) databases: Vec<RootEntry>,
 }

@@ -21,12 +21,13 @@ use crate::invariant::invariant;
 /// A sweep is due when this part of the used slots was written, so its cost follows the changes.
 const BUDGET_PARTS: u32 = 8;
 const MIN_BUDGET_SLOTS: u32 = 1024;
-/// A run of so many free slots becomes a hole once the reserve has the budget, or this many slots.
+/// A run of this many free slots becomes a hole once the reserve has the budget, or this many
+/// slots.
 const LONG_RUN_SLOTS: u32 = 256;
 const MAX_RESERVE_SLOTS: u32 = 16 << 10;
 
-/// The two copies of a block lie at least so many slots apart, so that one bad stretch of the disk
-/// spares one of them.
+/// The least distance in slots between the two copies of a block, so that one bad stretch of the
+/// disk spares one of them.
 const COPY_DISTANCE_SLOTS: u32 = 64;
 
 /// A set of slots, with one bit for each.
@@ -46,7 +47,7 @@ pub(super) struct Space {
     end: u32,
 }
 
-/// How many slots may be written between two sweeps of a file with so many used slots.
+/// How many slots may be written between two sweeps of a file with this many used slots.
 pub(super) fn sweep_budget(used: u32) -> u32 {
     MIN_BUDGET_SLOTS.max(used / BUDGET_PARTS)
 }
@@ -145,7 +146,7 @@ impl Slots {
 }
 
 impl Space {
-    /// The space of a file with so many slots. Slot 0 is never used, because it stands for none.
+    /// The space of a file with this many slots. Slot 0 is never used, because it stands for none.
     pub(super) fn new(slots: u32) -> Self {
         Self {
             free: Slots::default(),
@@ -159,7 +160,8 @@ impl Space {
     }
 
     /// The free slots whose use takes no more space from the file system, if the file takes the
-    /// space of so many slots. After a start, the holes of the former process count as free slots.
+    /// space of this many slots. After a start, the holes of the former process count as free
+    /// slots.
     pub(super) fn reusable_slots(&self, slots_with_space: u32) -> u32 {
         let free = self.free.count();
         let allocated = self.end - 1 - free - self.holes.count();

@@ -33,7 +33,7 @@ use super::tree::Tree;
 use crate::page::pool::Page;
 use crate::sync::lock;
 
-/// Checkpoints get a turn after so many holes.
+/// The number of holes after which checkpoints get a turn.
 const HOLES_PER_TURN: usize = 64;
 
 type Snapshots = BTreeSet<SnapshotName>;

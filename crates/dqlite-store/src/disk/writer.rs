@@ -18,11 +18,12 @@ use crate::page::pool::{PAGE_BYTES, Page, new_page};
 
 /// Blocks are collected up to this number, so that adjacent ones share a call.
 const PENDING_BLOCKS: usize = 512;
-/// The disk begins to write a run of so many adjacent slots at once, while the writer hashes the
+/// The disk begins to write a run of this many adjacent slots at once, while the writer hashes the
 /// next blocks. The slots of shorter runs count as scattered.
 const LONG_RUN_BLOCKS: usize = 32;
-/// The file is synced after so many scattered blocks, or after so many blocks in all. That limits
-/// what a commit finds in the disk's queue, where a long run takes far less time for each block.
+/// The file is synced after this many scattered blocks, or after this many blocks in all. That
+/// limits what a commit finds in the disk's queue, where a long run takes far less time for each
+/// block.
 const SYNC_SCATTERED_BLOCKS: usize = PENDING_BLOCKS / 2;
 const SYNC_BLOCKS: usize = 4096;
 

@@ -54,7 +54,7 @@ impl Snapshot {
         Self::read_in_steps(input, u64::MAX, &mut |_| Ok(()))
     }
 
-    /// Reads a snapshot, and calls `spill` each time that so many bytes of pages have arrived.
+    /// Reads a snapshot, and calls `spill` each time that this many bytes of pages have arrived.
     pub(crate) fn read_in_steps(
         input: &mut dyn Read,
         step_bytes: u64,

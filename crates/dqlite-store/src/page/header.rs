@@ -94,7 +94,7 @@ pub(crate) fn blank_of(page_count: u32) -> Page {
     page
 }
 
-/// Checks the first page of a file with so many pages.
+/// Checks the first page of a file with this many pages.
 pub(crate) fn check_file(first: &Bytes, pages: u32) -> Result<(), &'static str> {
     if !first.starts_with(MAGIC) {
         return Err("the file is not a SQLite database");

@@ -13,8 +13,8 @@ use crate::sync::lock;
 pub const PAGE_BYTES: usize = 4096;
 /// The size of a huge page.
 const CHUNK_BYTES: usize = 2 << 20;
-/// Addresses are reserved for so many chunks at a time. A chunk takes no memory before its first
-/// use.
+/// The number of chunks for which addresses are reserved at a time. A chunk takes no memory before
+/// its first use.
 const RESERVED_CHUNKS: usize = 16;
 
 static POOL: Pool = Pool::new();

@@ -22,7 +22,7 @@ use crate::disk::Tree;
 use crate::page::header;
 use crate::page::pool::Page;
 
-/// Reading and dropping a chain of replacements is recursive. Behind so many, the page is lost.
+/// Reading and dropping a chain of replacements is recursive. Beyond this depth, the page is lost.
 const MAX_DEPTH: u32 = 1000;
 
 /// The arguments of [`header::replacing`], for a later call.

@@ -29,7 +29,7 @@ use crate::sync::lock;
 
 /// The memory of an unresolved difference, without its bytes.
 pub(crate) const OVERHEAD_BYTES: u64 = 128;
-/// A read error of an old page is damage once so many rounds of repairs in a row have met it.
+/// The number of rounds of repairs in a row after which a read error of an old page is damage.
 const LASTING_ROUNDS: u64 = 8;
 
 /// What an entry does to one page.

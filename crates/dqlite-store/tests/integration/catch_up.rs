@@ -39,7 +39,7 @@ impl BlockSource for Leader {
     }
 }
 
-/// The file of a database with about so many pages, after a script.
+/// The file of a database with about this many pages, after a script.
 fn file(pages: usize, script: &str) -> Vec<u8> {
     let node = Node::with_script(&format!("CREATE TABLE t (a); {}", insert_pages(pages)));
     if !script.is_empty() {

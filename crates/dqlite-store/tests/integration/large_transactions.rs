@@ -12,7 +12,7 @@ const SPILL_PAGES: u64 = 4;
 const UPDATE: &str = "UPDATE t SET a = replace(a, ' ', 'x')";
 const UPDATED: &str = "SELECT count(*) FROM t WHERE a LIKE 'x%'";
 
-/// A leader with a table of so many pages, whose writer has a small cache.
+/// A leader with a table of this many pages, whose writer has a small cache.
 fn leader(rows: usize) -> (Node, Client) {
     let node = Node::spilling(&SimulatedDirectory::new(0), SPILL_PAGES);
     node.store.lead();
@@ -38,7 +38,8 @@ fn has_draft(node: &Node) -> bool {
     node.store.bytes() != visible
 }
 
-/// Runs a statement on a paused node, and commits so many of its entries. Returns true at its end.
+/// Runs a statement on a paused node, and commits this many of its entries. Returns true at its
+/// end.
 fn commit_entries(node: &Node, pending: &mut PendingCommit, entries: usize) -> bool {
     for _ in 0..entries {
         if pending.poll() {

@@ -15,7 +15,7 @@ use dqlite_store::{
 };
 
 pub(crate) const NAME: &str = "app";
-/// No wait of a test that passes takes so long.
+/// No wait of a test that passes takes this long.
 pub(crate) const TIMEOUT: Duration = Duration::from_mins(2);
 
 pub(crate) const SETTINGS: Settings = Settings {

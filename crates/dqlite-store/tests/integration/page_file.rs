@@ -18,7 +18,7 @@ use crate::whole_databases::target;
 
 pub(crate) const SUM: &str = "SELECT total(length(a)) FROM t";
 
-/// A leader with a page file, whose table has about so many pages.
+/// A leader with a page file, whose table has about this many pages.
 pub(crate) fn with_pages(directory: &SimulatedDirectory, pages: usize) -> Node {
     let node = Node::paged(directory);
     node.store.lead();

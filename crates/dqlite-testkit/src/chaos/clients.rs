@@ -198,7 +198,7 @@ impl Client for BlockingClient {
     }
 }
 
-/// One of so many answers is lost for the client that repeats writes. Each write with an unknown
+/// One of this many answers is lost for the client that repeats writes. Each write with an unknown
 /// effect can hide one repetition, and a busy machine makes few writes.
 const LOST_ANSWERS: u8 = 3;
 

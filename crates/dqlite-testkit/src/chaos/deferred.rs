@@ -20,14 +20,14 @@ use super::workloads::{PAUSE, Shared};
 
 /// The number of clients.
 pub const CLIENTS: usize = 4;
-/// So many keys of each table are in use at a time.
+/// The number of keys of each table that are in use at a time.
 const KEYS: i64 = 24;
 /// After this time the lowest key goes out of use and a new one comes, so lists stay short.
 const KEY_STEP_MILLIS: u128 = 100;
 const MAX_RANGE: i64 = 4;
 /// The longest pause between the reads and the first write.
 const MAX_THOUGHT_MILLIS: u64 = 30;
-/// Among so many transactions that were overtaken, some have read nothing that changed.
+/// Among this many transactions that were overtaken, some have read nothing that changed.
 const MAX_CONFLICTS_ALONE: usize = 200;
 
 /// The padding spreads the keys that are in use over several pages, and makes pages split.

@@ -18,7 +18,7 @@ const COMPLETE_TIMEOUT: Duration = Duration::from_mins(1);
 /// The processes are checked this often meanwhile.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const STATUS_INTERVAL: Duration = Duration::from_millis(50);
-/// The report of a crash ends with so many lines of the node's log.
+/// The number of lines of the node's log that end the report of a crash.
 const LOG_LINES: usize = 8;
 /// One row of a large transaction.
 const ROW_BYTES: usize = 1 << 20;

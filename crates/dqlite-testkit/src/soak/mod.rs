@@ -40,7 +40,7 @@ const DISK_BYTES: u32 = 1 << 30;
 const ARCHIVE_KEEP: Duration = Duration::from_mins(5);
 /// Each step of the rolling upgrade takes this part of the time.
 const UPGRADE_PARTS: u32 = 60;
-/// The pauses are so many times those of `chaos`, so that a migration can end between two faults.
+/// The ratio of the pauses to those of `chaos`, so that a migration can end between two faults.
 const PAUSE_FACTOR: u32 = 8;
 
 /// One run.

@@ -19,7 +19,7 @@ use super::credentials::Authorization;
 use super::http;
 use crate::time::Time;
 
-/// Credentials are renewed so long before they expire.
+/// How long before their expiry credentials are renewed.
 const RENEWAL_MARGIN: Duration = Duration::from_mins(5);
 const MAX_ATTEMPTS: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);

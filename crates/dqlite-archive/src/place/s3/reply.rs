@@ -4,7 +4,8 @@
 //! `object_store` reads any XML document as a listing without objects, and ignores the body of the
 //! reply to an upload.
 
-/// So much of a wrong reply goes into its error. The root element begins within it, too.
+/// The number of bytes of a wrong reply that go into its error. The root element begins within it,
+/// too.
 const START_BYTES: usize = 512;
 
 /// Fails for an error document. No file of an archive looks like one.

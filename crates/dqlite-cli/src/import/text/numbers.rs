@@ -6,7 +6,7 @@ use super::options::Decimal;
 
 /// Characters between thousands in every language.
 const NEUTRAL: [char; 4] = [' ', '\u{a0}', '\u{202f}', '\''];
-/// Each number with so many digits comes back from a float.
+/// The number of digits that always come back from a float.
 const SAFE_DIGITS: usize = 15;
 /// Infinity as programs print it, in lower case.
 const INFINITIES: [&str; 4] = ["inf", "infinity", "1e999", "9.0e+999"];

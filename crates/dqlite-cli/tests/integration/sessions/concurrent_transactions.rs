@@ -30,7 +30,7 @@ fn config(cluster: &Cluster, database: &str) -> Config {
     config.with_database(database)
 }
 
-/// Interleaves the statements of so many clients, and compares the result with SQLite.
+/// Interleaves the statements of this many clients, and compares the result with SQLite.
 fn checked_history(cluster: &Cluster, seed: u64, clients: u64) -> Summary {
     let config = config(cluster, &format!("seed{seed}"));
     concurrent::prepare(&config).unwrap();

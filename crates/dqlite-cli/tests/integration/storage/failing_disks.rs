@@ -230,7 +230,7 @@ fn leader_with_full_disk_hands_over_and_catches_up_later() {
     nodes.wait_for_disk(0, "ok");
 }
 
-/// Gives the database "old" so many rows of 1 MB that cannot be compressed.
+/// Gives the database "old" this many rows of 1 MB that cannot be compressed.
 fn load_old_database(nodes: &OnOwnDisks, rows: usize) {
     let mut old = Connection::open(&nodes.config().with_database("old")).unwrap();
     old.execute("CREATE TABLE t (data)", ()).unwrap();

@@ -20,7 +20,7 @@ use dqlite_testkit::{Cluster, sqlite_reader};
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 const LIMIT: u64 = 200 << 20;
 const INSERT: &str = "INSERT INTO blobs VALUES (randomblob(1000000))";
-/// So many rows of [`fill`] fit into the memory once, but not twice.
+/// The number of rows of [`fill`] that fit into the memory once, but not twice.
 const ROWS: i64 = 270;
 
 /// Starts nodes that keep all data in memory, and have the table `blobs`.

@@ -42,7 +42,7 @@ fn connect(cluster: &Cluster) -> Connection {
     Connection::open(&config(cluster)).unwrap()
 }
 
-/// Starts nodes with so many rows of one page each, and waits until all have them in a root.
+/// Starts nodes with this many rows of one page each, and waits until all have them in a root.
 fn start(nodes: usize, rows: i64, options: impl Fn(NodeBuilder) -> NodeBuilder) -> Cluster {
     let options = |node| options(paged(node));
     let cluster = Cluster::start_with(Path::new(EXECUTABLE), nodes, options).unwrap();

@@ -22,12 +22,12 @@ use crate::node_context::NodeContext;
 
 /// The shortest pause between two refreshes. The console asks as often.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Without a request for so long after a pause, a result is forgotten. The next reader would take
+/// A result is forgotten after a pause and this time without a request. The next reader would take
 /// it for the present.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A list has at most so many rows.
+/// The maximum number of rows in a list.
 const MAX_ROWS: usize = 100;
-/// A statement or an error is cut after so many characters.
+/// The number of characters after which a statement or an error is cut.
 const MAX_TEXT_CHARS: usize = 1000;
 
 /// Whether a caller could read the databases through the node's own port.

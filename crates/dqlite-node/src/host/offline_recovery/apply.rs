@@ -31,9 +31,9 @@ use crate::time::unix_ms;
 const SPARE_BYTES: u64 = 32 << 20;
 /// A read error counts as damage after this time, about as in a running node.
 const PASSING_ERROR_TIME: Duration = Duration::from_secs(5);
-/// A failed block is read again at most so often.
+/// The maximum number of times that a failed block is read again.
 const MAX_RETRIES: u32 = 12;
-/// The disk counts as failed if it delivers none of so many blocks that the copy has.
+/// The number of blocks of the copy that are probed. The disk counts as failed if it delivers none.
 const PROBED_BLOCKS: usize = 64;
 
 /// The blocks that could not be read, and the reasons.

@@ -121,8 +121,8 @@ pub struct HandoverPlan {
     pub resigns: bool,
 }
 
-/// How many of so many members should vote. An even number has one voter less: a fourth voter of
-/// four adds no fault tolerance.
+/// How many members should vote in a cluster of this size. An even number has one voter less: a
+/// fourth voter of four adds no fault tolerance.
 pub(crate) fn voters_for(members: usize, target: usize) -> usize {
     target.min(members - (members + 1) % 2)
 }

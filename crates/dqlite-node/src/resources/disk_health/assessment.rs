@@ -15,15 +15,15 @@ const SEGMENT_BYTES: u64 = 8 << 20;
 const STALL_TIMEOUT: Duration = Duration::from_millis(750);
 /// A large write gets the time that a very slow disk needs.
 const MIN_BYTES_PER_MS: u64 = (2 << 20) / 1000;
-/// A test begins when a write has taken so long, and confirms a stall when it has taken as long.
+/// A test begins when a write has taken this long, and confirms a stall when it has taken as long.
 const TEST_DELAY: Duration = Duration::from_millis(300);
-/// A write that is so much overdue has stalled, whatever the tests say.
+/// A write that is overdue by this time has stalled, whatever the tests say.
 const MAX_OVERDUE: Duration = Duration::from_secs(10);
 /// The pause between the tests of a disk on which a write has failed.
 const RETEST_DELAY: Duration = Duration::from_millis(500);
 /// Writes wait for a disk that stalls for less than this. Then they are refused.
 const MAX_STALL: Duration = Duration::from_secs(5);
-/// A bad temporary file counts for so long. That is enough for a leader to hand over, so that the
+/// How long a bad temporary file counts. That is enough for a leader to hand over, so that the
 /// next attempt of the transaction gets another disk.
 const BAD_TEMPORARY_FILE_TIME: Duration = Duration::from_secs(5);
 
@@ -73,21 +73,21 @@ pub(crate) enum Problem {
     Failed(String),
     /// A temporary file has just failed for this reason. The log may still work.
     BadTemporaryFile(String),
-    /// A write has been waiting for so long.
+    /// A write has been waiting for this long.
     Stalled(Duration),
-    /// So many bytes are free. The log lives on the space that it has reserved.
+    /// The number of free bytes. The log lives on the space that it has reserved.
     AlmostFull(u64),
     /// Snapshots fail, and the log has used its share of the memory. Entries can still be written,
     /// so the node can lead, and a drop can end the problem.
     LogFull { lacks_space: bool },
     /// The leader's snapshot does not fit for this reason, so the node cannot catch up.
     CannotCatchUp(String),
-    /// A snapshot of so many bytes could not be written, and does not fit. The log keeps growing.
+    /// A snapshot of this many bytes could not be written, and does not fit. The log keeps growing.
     NoRoomForSnapshot(u64),
     /// Pages of this database cannot be read. Only the handover counts that as a problem.
     Damaged(String),
-    /// A transaction was refused, and one of its kind has room for so many bytes. Only the handover
-    /// counts that, too.
+    /// A transaction was refused, and one of its kind has room for this many bytes. Only the
+    /// handover counts that, too.
     Refused { grows: bool, room_bytes: u64 },
 }
 

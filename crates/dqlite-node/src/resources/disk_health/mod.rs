@@ -34,7 +34,7 @@ pub(crate) const INTERVAL: Duration = Duration::from_millis(50);
 /// The interval after a second without writes and problems.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
 const IDLE_AFTER: Duration = Duration::from_secs(1);
-/// A disk counts as sound only after so long without a problem. Many stall again and again.
+/// The time without a problem after which a disk counts as sound. Many stall again and again.
 const PROBATION: Duration = Duration::from_secs(3);
 
 /// The health of the disk. Only [`test`](Self::test) and a measurement wait for it.

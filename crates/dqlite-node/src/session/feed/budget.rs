@@ -20,7 +20,7 @@ pub(super) struct Allowance {
 }
 
 impl Budget {
-    /// The allowance of a statement whose transaction has recorded so many bytes.
+    /// The allowance of a statement whose transaction has recorded this many bytes.
     pub(super) fn allowance(self, recorded_bytes: usize) -> Allowance {
         let limit = self.memory_limit.and_then(|it| it.try_into().ok());
         let limit = limit.unwrap_or(usize::MAX);

@@ -9,7 +9,7 @@ use dqlite_store::rusqlite::{Connection, OptionalExtension as _, Params, Result,
 const MAX_ROW_BYTES: usize = 256 << 10;
 /// What a row counts beside its data.
 const ROW_OVERHEAD_BYTES: usize = 32;
-/// Old rows go in so many steps, so that few commits write the oldest pages.
+/// The number of steps in which old rows go, so that few commits write the oldest pages.
 const PRUNING_STEPS: i64 = 64;
 
 pub(super) struct Log<'a> {
@@ -77,7 +77,7 @@ impl<'a> Log<'a> {
         // SQLite holds a copy of the data until then.
         statements.insert.clear_bindings();
 
-        // SQLite has no call that sets the counter, so a last write changes so many rows.
+        // SQLite has no call that sets the counter, so a last write changes this many rows.
         if changes == 0 {
             run(&mut statements.change_nothing, ())?;
         } else if changes != self.sqlite.changes()

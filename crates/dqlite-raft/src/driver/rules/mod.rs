@@ -278,7 +278,7 @@
 //!
 //! 1. A and B are voters. A begins to promote the spare C, which has just died.
 //! 2. Raft waits 50 s for C to catch up, and refuses all other changes of the members meanwhile.
-//! 3. So A cannot promote another node, and the cluster survives no further failure for so long.
+//! 3. So A cannot promote another node, and meanwhile the cluster survives no further failure.
 //!
 //! - Code: `limit_promotion` in `promotion.rs`
 //! - Tests: `promotion_of_a_silent_member_ends_after_three_election_timeouts`

@@ -177,7 +177,7 @@ impl ScriptedNode {
         self.settle();
     }
 
-    /// The leader of this term sends so many entries of its term; a heartbeat if they are 0.
+    /// The leader of this term sends this many entries of its term; a heartbeat if they are 0.
     pub(crate) fn receive_entries(
         &mut self,
         (sender, term): (u64, u64),

@@ -326,7 +326,7 @@ fn elected_node_leads_only_after_it_has_applied_its_log() {
     assert_eq!((a.status().state, a.status().applied), (State::Leader, 3));
 }
 
-/// Lets so many heartbeat intervals pass. B answers in each, and has the log up to entry 2.
+/// Lets this many heartbeat intervals pass. B answers in each, and has the log up to entry 2.
 fn run_with_answers(leader: &mut ScriptedNode, intervals: u32) {
     for _ in 0..intervals {
         leader.tick_after(HEARTBEAT);

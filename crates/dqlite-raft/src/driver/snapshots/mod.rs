@@ -90,7 +90,7 @@ impl Snapshots {
         self.log.borrow().since_snapshot()
     }
 
-    /// Returns true if the entries behind the snapshot that is being written reach so many halves
+    /// Returns true if the entries behind the snapshot that is being written reach this many halves
     /// of a pause.
     fn reaches_pause(&self, halves: u64) -> bool {
         let Some(pending) = &*self.pending.borrow() else {

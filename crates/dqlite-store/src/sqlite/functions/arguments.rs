@@ -14,7 +14,7 @@ use crate::sqlite::limits::memory::Charge;
 /// The largest value or row. A message between nodes is limited to 500 MiB.
 pub(crate) const MAX_LENGTH_BYTES: i32 = 480 << 20;
 
-/// A function checks for an interrupt after so many bytes of its argument.
+/// The number of bytes of its argument after which a function checks for an interrupt.
 pub(super) const PART_BYTES: usize = 256 << 10;
 
 /// The bytes of a text or blob, or the digits of a number.

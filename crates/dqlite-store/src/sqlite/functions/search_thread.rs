@@ -14,7 +14,7 @@ use crate::sync::lock;
 
 const INTERRUPT_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_WAITING_RESULTS: usize = 256;
-/// No search begins while so many abandoned threads still use CPU and memory.
+/// No search begins while this many abandoned threads still use CPU and memory.
 const MAX_ABANDONED: usize = 4;
 
 static ABANDONED: Mutex<Vec<JoinHandle<()>>> = Mutex::new(Vec::new());

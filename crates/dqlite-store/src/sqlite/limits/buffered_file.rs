@@ -123,7 +123,7 @@ impl BufferedFile {
     }
 }
 
-/// The index of the block at an offset, the position in that block, and how many of so many bytes
+/// The index of the block at an offset, the position in that block, and how many of this many bytes
 /// lie in that block.
 fn locate(offset: u64, bytes: usize) -> io::Result<(usize, usize, usize)> {
     let offset = usize::try_from(offset).map_err(io::Error::other)?;

@@ -28,7 +28,7 @@ struct Grant {
 pub(crate) struct Charge(u64);
 
 impl Charge {
-    /// Returns false if the session may not have so many bytes.
+    /// Returns false if the session may not have this many bytes.
     pub(crate) fn resize(&mut self, bytes: usize) -> bool {
         let bytes = bytes as u64;
         let is_admitted = admit(bytes.saturating_sub(self.0));
@@ -72,7 +72,7 @@ pub(crate) fn with_reserve<T>(work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Returns true if this thread may allocate so many more bytes.
+/// Returns true if this thread may allocate this many more bytes.
 pub(crate) fn admit(bytes: u64) -> bool {
     // SQLite allocates all the time, so this is also the place to check the stack and the time.
     let checked = match with_running(Running::check_stack_and_time) {

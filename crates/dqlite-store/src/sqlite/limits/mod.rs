@@ -47,9 +47,9 @@ thread_local! {
 pub enum Violation {
     /// The statement is nested too deeply.
     Stack,
-    /// The session has asked for so many bytes of memory in all.
+    /// The session has asked for this many bytes of memory in all.
     Memory(u64),
-    /// The session has asked for so many bytes of temporary files in all.
+    /// The session has asked for this many bytes of temporary files in all.
     TemporaryFiles(u64),
     /// The disk has failed to write a temporary file, or to return its bytes.
     BadTemporaryFile,

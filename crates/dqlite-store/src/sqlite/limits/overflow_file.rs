@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use super::memory::Charge;
 use super::temporary_file::TemporaryFile;
 
-/// The content tries to move to a file each time that it has grown by so much.
+/// The growth after which the content tries again to move to a file.
 const STEP_BYTES: usize = 2 << 20;
 
 /// On a full disk the content stays in the memory of its session, so that a delete still works.

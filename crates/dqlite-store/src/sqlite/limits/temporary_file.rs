@@ -20,7 +20,7 @@ const DIRECTORIES: [&str; 3] = ["/var/tmp", "/usr/tmp", "/tmp"];
 const LOG_RESERVE_BYTES: u64 = 64 << 20;
 /// With less free space, the data directory is the last choice for temporary files.
 const SPACIOUS_BYTES: u64 = 1 << 30;
-/// What can stay in memory moves to a file only if the quota leaves so much.
+/// What can stay in memory moves to a file only if the quota leaves this much.
 const AMPLE_BYTES: u64 = 64 << 20;
 /// Files count in steps of this size, and the quota is checked at each step.
 const STEP_BYTES: u64 = 1 << 20;
@@ -157,7 +157,7 @@ impl TemporaryFile {
         Ok(())
     }
 
-    /// Returns false if the disk would have too little free space after so many more bytes.
+    /// Returns false if the disk would have too little free space after this many more bytes.
     fn has_room(&self, added: u64) -> bool {
         let session = SESSION_BYTES.get() + added;
         let node = NODE_BYTES.load(Ordering::Relaxed) + added;

@@ -14,7 +14,7 @@ use super::{check, text};
 use crate::host::Host;
 use crate::page::pool::PAGE_BYTES;
 
-/// So many moved pages keep a small delete a small transaction.
+/// The number of moved pages with which a small delete stays a small transaction.
 const MAX_PAGES: c_uint = 1024;
 /// The moved pages take at most this part of the room on the disks. Otherwise a full disk would
 /// refuse the delete of a single row, because of the pages that an earlier delete has freed.

@@ -78,7 +78,7 @@ enum Activity {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Writes {
     Locked,
-    /// The private pages of all connections may have so many bytes.
+    /// The limit for the private pages of all connections, in bytes.
     Private {
         budget_bytes: u64,
     },

@@ -11,7 +11,8 @@ use crate::state::State;
 
 /// The work on private pages is done twice, so a larger transaction takes the write lock.
 const MAX_BYTES: u64 = 16 << 20;
-/// So much of SQLite's cache does not count, so that small writes go on when the budget is used up.
+/// The part of SQLite's cache that does not count, so that small writes go on when the budget is
+/// used up.
 const FREE_CACHE_BYTES: usize = 512 << 10;
 
 /// The private pages of all connections of the process. Each session has some memory without a

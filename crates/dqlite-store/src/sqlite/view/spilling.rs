@@ -18,13 +18,13 @@ use crate::error::Error;
 use crate::page::pool::PAGE_BYTES;
 use crate::store::Shared;
 
-/// A transaction spills only if the disks have room for so many times its size. On a disk that is
+/// A transaction spills only if the disks have room for this many times its size. On a disk that is
 /// almost full, a large delete must not fail for lack of space for its temporary file.
 const ROOM_FACTOR: u64 = 4;
 
 /// What the open transaction has learnt about spilling.
 pub(super) enum Spilling {
-    /// It tries to spill when it has so many bytes.
+    /// The size in bytes at which it tries to spill.
     DueAt(u64),
     /// An attempt has failed. It tries again only instead of being refused.
     Refused,

@@ -16,7 +16,7 @@ use nix::fcntl::OFlag;
 use nix::poll::{PollFd, PollFlags, poll};
 
 const PAGE_BYTES: usize = 4096;
-/// A log starts over after so many pages.
+/// The number of pages after which a log starts over.
 const LOG_PAGES: usize = 1024;
 const ACKNOWLEDGEMENT_TIMEOUT_MILLIS: u16 = 10_000;
 

@@ -69,7 +69,7 @@ struct Run {
     /// The number of clients; each has its own connection and thread.
     #[arg(long, default_value_t = 1)]
     clients: u32,
-    /// The clients are spread over so many databases.
+    /// The number of databases over which the clients are spread.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     databases: u32,
     /// Keys are drawn at random from 1 to this number. By default they go round the first 100,000.

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 const CHUNK_BYTES: usize = 256 * 1024;
-/// The sender waits when so many chunks are on their way.
+/// The number of chunks on their way at which the sender waits.
 const MAX_CHUNKS: usize = 256;
 
 /// Forwards each connection to `to`. Its data arrives `delay` later, in both directions.

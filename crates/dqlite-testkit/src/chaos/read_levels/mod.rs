@@ -14,7 +14,7 @@ use super::workloads::{PAUSE, Shared};
 const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// A live query has the last commit within this time.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(1);
-/// A moving client looks for a node again after so many reads.
+/// The number of reads after which a moving client looks for a node again.
 const READS_PER_NODE: usize = 10;
 
 /// How a client reads the number.

@@ -15,7 +15,7 @@ pub(super) const DAY: i64 = 24 * HOUR;
 pub(super) struct Moment(UtcDateTime);
 
 impl Moment {
-    /// The moment so many microseconds after the start of 1970.
+    /// The moment this many microseconds after the start of 1970.
     pub(super) fn new(microseconds: i64) -> Option<Self> {
         let moment = UtcDateTime::from_total_nanoseconds(i128::from(microseconds) * 1000).ok()?;
         (1..=9999).contains(&moment.year()).then_some(Self(moment))
