@@ -156,7 +156,7 @@ def describe_machine(bench: Bench) -> None:
 
 
 def update(page: Path, bench: Bench) -> None:
-    """Replaces the tables behind their markers, the rows of the headlines, and the chart."""
+    """Replaces the tables after their markers, the rows of the headlines, and the chart."""
     text = page.read_text()
     for name, table in bench.tables.items():
         before, marker, after = text.partition(f"<!-- make bench: {name} -->\n")

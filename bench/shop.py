@@ -25,7 +25,7 @@ LARGE_FACTOR = 10
 POSTGRES_WARM_UP_TURNS = 3
 """After a checkpoint, PostgreSQL is slower until it has logged each changed page whole."""
 CHECKPOINT_RUN_FACTOR = 3
-"""The ratio of the commits in a run for latencies to those in one for bytes, to meet checkpoints."""
+"""The commits of a run for latencies, as a multiple of one for bytes, to meet checkpoints."""
 
 
 @dataclass(frozen=True)

@@ -26,10 +26,10 @@ pub fn decode_request(data: &[u8]) {
     if request.encode(header.schema, &mut bytes).is_err() {
         return;
     }
-    let (again, behind) = bytes.split_first_chunk().expect("a header");
+    let (again, after) = bytes.split_first_chunk().expect("a header");
     let again = Header::decode(*again);
-    assert_eq!(again.body_bytes(), behind.len() as u64);
-    let read = AnyRequest::decode(again, behind).expect("our own bytes");
+    assert_eq!(again.body_bytes(), after.len() as u64);
+    let read = AnyRequest::decode(again, after).expect("our own bytes");
     assert_same_request(&request, &read);
     if let AnyRequest::ExecSql { sql, .. } | AnyRequest::QuerySql { sql, .. } = request {
         lex(sql.as_bytes());
@@ -81,11 +81,11 @@ pub fn decode_response(data: &[u8]) {
         }
         let mut bytes = Vec::new();
         response.encode(&mut bytes);
-        let (again, behind) = bytes.split_first_chunk().expect("a header");
+        let (again, after) = bytes.split_first_chunk().expect("a header");
         let again = Header::decode(*again);
-        assert_eq!(again.body_bytes(), behind.len() as u64);
-        let behind = Bytes::copy_from_slice(behind);
-        let read = Response::decode(again, &behind, &asked).expect("our own bytes");
+        assert_eq!(again.body_bytes(), after.len() as u64);
+        let after = Bytes::copy_from_slice(after);
+        let read = Response::decode(again, &after, &asked).expect("our own bytes");
         assert_eq!(read, response);
     }
 }
@@ -94,9 +94,9 @@ pub fn decode_response(data: &[u8]) {
 pub fn rows(data: &[u8]) {
     let mut first = None;
     let mut rest = data;
-    while let Some((words, behind)) = rest.split_first() {
-        let size = (usize::from(*words) * encoding::WORD).min(behind.len());
-        let (body, next) = behind.split_at(size);
+    while let Some((words, after)) = rest.split_first() {
+        let size = (usize::from(*words) * encoding::WORD).min(after.len());
+        let (body, next) = after.split_at(size);
         rest = next;
         let body = Bytes::copy_from_slice(whole_words(body));
         let Ok(frame) = RowsFrame::decode(&body, first.as_ref(), None) else {
@@ -181,7 +181,7 @@ pub fn params(data: &[u8]) {
     }
 }
 
-/// Operations on a session: one byte each, with operands behind some.
+/// Operations on a session: one byte each, with operands after some.
 pub fn session_ops(data: &[u8]) {
     let limits = Limits {
         requests_in_flight_max: 20,
@@ -354,10 +354,10 @@ impl Play<'_> {
             return false;
         };
         assert_eq!(u64::from_le_bytes(*version), HANDSHAKE);
-        while let Some((header, behind)) = rest.split_first_chunk() {
+        while let Some((header, after)) = rest.split_first_chunk() {
             let header = Header::decode(*header);
             header.check(1 << 20).expect("a valid header");
-            match behind.get(header.words as usize * encoding::WORD..) {
+            match after.get(header.words as usize * encoding::WORD..) {
                 Some(next) => rest = next,
                 None => return false,
             }

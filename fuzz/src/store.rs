@@ -68,7 +68,7 @@ fn differences(data: &[u8]) {
     let whole = whole.expect("it has differences").to_bytes();
     let declared = summarize_entry(data).expect("an entry that was applied");
 
-    // An entry whose pages all lie behind the end has no effect.
+    // An entry whose pages all lie past the end has no effect.
     if let Some(made) = summarize_entry(&whole.expect("an entry is in memory")) {
         assert!(declared.pages.starts_with(&made.pages));
     }

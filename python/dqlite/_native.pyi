@@ -550,7 +550,7 @@ class Stream:
     def to_arrow(
         self, left: int, batch_rows: int, types: list[tuple[str, str]], whole: bool
     ) -> None:
-        """Gather the last `left` rows that `take` gave, and all behind them, as Arrow.
+        """Gather the last `left` rows that `take` gave, and all after them, as Arrow.
 
         In one table if `whole`, else batch by batch; `take` gives nothing from then on.
         """

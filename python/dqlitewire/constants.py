@@ -57,10 +57,10 @@ HEADER_SIZE: Final = 8
 
 ROW_DONE_BYTE: Final = 0xFF
 ROW_DONE_MARKER: Final = 0xFFFF_FFFF_FFFF_FFFF
-"""The word behind the last row of a result."""
+"""The word after the last row of a result."""
 ROW_PART_BYTE: Final = 0xEE
 ROW_PART_MARKER: Final = 0xEEEE_EEEE_EEEE_EEEE
-"""The word behind the rows of a message that another one follows."""
+"""The word after the rows of a message that another one follows."""
 
 DEFAULT_MAX_CONTINUATION_FRAMES: Final = 100_000
 DEFAULT_MAX_TOTAL_ROWS: Final = 10_000_000

@@ -1,7 +1,7 @@
 //! Decides whether a log may add to an archive. PURE.
 //!
 //! Raft's index and term cannot decide that: a copy of a machine reaches the same numbers with
-//! other entries. So the leader commits a [`Mark`] behind the entries that it hands to an archiver.
+//! other entries. So the leader commits a [`Mark`] after the entries that it hands to an archiver.
 //! A log that has the mark of a point also has the commits of that point.
 
 /// Says that a leader has handed out its log up to a position.

@@ -165,8 +165,8 @@ fn own_cpu() -> Result<f64> {
 
 fn process_cpu(pid: u32) -> Result<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let behind_name = stat.rsplit(')').next().unwrap_or_default();
-    let mut fields = behind_name.split_whitespace().skip(11);
+    let after_name = stat.rsplit(')').next().unwrap_or_default();
+    let mut fields = after_name.split_whitespace().skip(11);
     let mut ticks = || Ok::<f64, Box<dyn Error>>(fields.next().ok_or("a short stat")?.parse()?);
     let per_second = sysconf(SysconfVar::CLK_TCK)?.ok_or("no clock")?;
     Ok((ticks()? + ticks()?) / f64::from(i32::try_from(per_second)?))

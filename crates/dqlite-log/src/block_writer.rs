@@ -106,7 +106,7 @@ impl BlockWriter {
             "a write begins within a block"
         );
 
-        // The buffer still has older bytes behind the buffered ones. In a segment, those would
+        // The buffer still has older bytes after the buffered ones. In a segment, those would
         // look like a damaged batch.
         let bytes = self.buffer.bytes();
         let wanted_bytes = to_usize(end - self.offset).min(bytes.len());

@@ -71,7 +71,7 @@ pub struct Metadata {
 /// One file of a dumped database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
-    /// Its name on the server: the database, or the database with `-wal` behind it.
+    /// Its name on the server: the database, or the database with `-wal` after it.
     pub name: String,
     /// Its content.
     pub content: Bytes,

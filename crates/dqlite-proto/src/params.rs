@@ -165,7 +165,7 @@ impl<'a> ParamsRef<'a> {
         self.values().try_for_each(|value| standard.push(value))
     }
 
-    /// Splits the tuple behind its first `count` values; `None` if it has fewer.
+    /// Splits the tuple after its first `count` values; `None` if it has fewer.
     pub fn split_at(&self, count: usize) -> Option<(Self, Self)> {
         let (tags, other_tags) = self.tags.split_at_checked(count)?;
         let mut reader = Reader::new(self.values);

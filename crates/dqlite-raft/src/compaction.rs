@@ -28,7 +28,7 @@ pub struct Compaction {
     /// being written, or wait for its disk. A leader queues no more for a follower. That bounds the
     /// memory, whatever the writers do.
     pub pause_bytes: u64,
-    /// The same for the backlog behind a snapshot that is still being written.
+    /// The same for the backlog after a snapshot that is still being written.
     pub pause_backlog_bytes: u64,
 }
 
@@ -92,7 +92,7 @@ impl Cost {
     }
 }
 
-/// The number of entries that stay behind a snapshot.
+/// The number of a snapshot's entries that stay in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trailing {
     pub(crate) memory: u32,
@@ -190,7 +190,7 @@ impl AppliedLog {
         }
     }
 
-    /// Returns true if the entries behind this index have more than this many bytes.
+    /// Returns true if the entries after this index have more than this many bytes.
     pub(crate) fn exceeds_after(&self, index: u64, limit: u64) -> bool {
         let mut bytes = 0;
         for &(entry, cost) in self.entries.iter().rev() {
@@ -202,7 +202,7 @@ impl AppliedLog {
         bytes > limit
     }
 
-    /// What stays behind a snapshot of the last applied entry, which is `index`.
+    /// What stays in the log at a snapshot of the last applied entry, which is `index`.
     pub(crate) fn trailing(&self, index: u64, limits: Compaction) -> Trailing {
         let at_most = |entries: u64| {
             u32::try_from(entries).map_or(limits.keep_entries, |n| n.min(limits.keep_entries))
@@ -232,7 +232,7 @@ impl AppliedLog {
         }
     }
 
-    /// Records a snapshot up to `index`, behind which `kept` entries stay in memory.
+    /// Records a snapshot up to `index`, of whose entries `kept` stay in memory.
     pub(crate) fn compact(&mut self, index: u64, kept: u32) {
         assert!(
             index >= self.snapshot,

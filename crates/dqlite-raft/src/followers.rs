@@ -111,9 +111,9 @@ pub(crate) struct Follower {
     queued_bytes: u64,
     queued_large_messages: u32,
     last_large: Option<LargeMessage>,
-    /// While it gets the entries behind its snapshot: the last one that it has, and since when.
+    /// While it gets the entries after its snapshot: the last one that it has, and since when.
     catch_up: Option<(u64, Instant)>,
-    /// The index behind which entries were last withheld, and since when.
+    /// The index after which entries were last withheld, and since when.
     withheld: Option<(u64, Instant)>,
     /// The last uncommitted entry with differences that it could not get, and since when.
     refused: Option<(u64, Instant)>,
@@ -258,7 +258,7 @@ impl Follower {
         has_room && self.stored >= committed && !self.is_unwritable() && !self.has_full_log()
     }
 
-    /// Returns true if an uncommitted entry behind this index may wait for the other followers.
+    /// Returns true if an uncommitted entry after this index may wait for the other followers.
     /// They may have frozen since their last answer, so the wait ends.
     pub(crate) fn may_withhold(&mut self, previous_index: u64, now: Instant) -> bool {
         let since = match self.withheld {

@@ -50,7 +50,7 @@ pub enum State {
 /// Why a leader should delay entries that can wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Congestion {
-    /// The entries behind the running snapshot have used half of their room.
+    /// The entries after the running snapshot have used half of their room.
     Snapshot,
     /// A member that takes entries will soon need some that the log no longer has.
     Member,

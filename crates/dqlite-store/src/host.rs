@@ -62,7 +62,7 @@ pub trait Host: Send + Sync + 'static {
     }
 
     /// Shows the states of the snapshot on the disk, and the state of a database after each entry
-    /// behind that snapshot, whether it is committed or not.
+    /// after that snapshot, whether it is committed or not.
     fn replay_log(&self, _visit: &mut dyn FnMut(&[u8], &State)) -> io::Result<()> {
         Ok(())
     }

@@ -153,7 +153,7 @@ class UnreadRows:
         batches: list[list[Any]] = []
         self._newest = 0
         try:
-            # A signal handler can raise right behind `take`; `extend` stores the rows before that.
+            # A signal handler can raise right after `take`; `extend` stores the rows before that.
             batches.extend(map(_native.Stream.take, (stream,)))
         except Exception as error:
             is_from_handler = error.__traceback__ and error.__traceback__.tb_next

@@ -99,7 +99,7 @@ def test_changed_temporary_file_gives_no_wrong_row(conn, monkeypatch, tmp_path):
     assert seen == {"paid"}
 
 
-def test_statement_behind_an_endless_result_reports_its_timeout(conn):
+def test_statement_after_an_endless_result_reports_its_timeout(conn):
     cursor = conn.execute(ROWS.format(-1, "i"))
     with pytest.raises(dqlite.StatementTimeoutError, match=r"within 0\.3 s"):
         conn.execute("select 1", timeout=0.3)
@@ -108,7 +108,7 @@ def test_statement_behind_an_endless_result_reports_its_timeout(conn):
     assert conn.fetchval("select 2") == 2
 
 
-def test_timeout_behind_an_endless_result_commits_no_half(conn):
+def test_timeout_after_an_endless_result_commits_no_half(conn):
     conn.execute("create table t(a)")
     conn.execute("begin")
     conn.execute("insert into t values (1)")

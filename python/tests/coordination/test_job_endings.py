@@ -142,7 +142,7 @@ def test_crashing_job_does_not_take_its_neighbours_along(conn, url, until):
     assert [queue.find(it).state for it in ids] == ["dead", "done", "done"]
 
 
-def test_expired_claim_and_delayed_job_return_behind_a_backlog(conn, url, until):
+def test_expired_claim_and_delayed_job_return_after_a_backlog(conn, url, until):
     queue = conn.queue("q", backoff=0)
     with conn.transaction():
         lost = queue.put("lost", priority=2)

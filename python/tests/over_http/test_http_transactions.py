@@ -112,7 +112,7 @@ def test_transaction_stays_open_after_or_rollback(stream):
     assert stream.column("SELECT x FROM t") == []
 
 
-def test_statements_behind_a_failed_begin_do_not_commit_alone(stream):
+def test_statements_after_a_failed_begin_do_not_commit_alone(stream):
     codes = stream.codes("BEGIN NONSENSE", ONE, "COMMIT", TWO)
     assert codes == ["SQLITE_ERROR", "SQLITE_ABORT", "SQLITE_ABORT", "ok"]
     assert stream.codes("BEGIN NONSENSE") == ["SQLITE_ERROR"]
@@ -120,7 +120,7 @@ def test_statements_behind_a_failed_begin_do_not_commit_alone(stream):
 
 
 @pytest.mark.parametrize("script", [{"sql_id": 9}, {"sql": "CREATE TABLE t (x); BEGIN"}])
-def test_statements_behind_a_script_that_has_not_reached_begin_do_not_commit(stream, script):
+def test_statements_after_a_script_that_has_not_reached_begin_do_not_commit(stream, script):
     codes = stream.codes({"type": "sequence", **script}, ONE, "ROLLBACK")
     assert codes[1:] == ["SQLITE_ABORT", "ok"]
     assert stream.column("SELECT x FROM t") == []

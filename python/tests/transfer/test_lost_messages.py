@@ -28,7 +28,7 @@ class Gap:
         self.after_delivery = None
         """If it is set, the request arrives, and this is called instead of passing the answer."""
         self.last_request = None
-        """If it is set, the cut waits for these bytes behind the mark."""
+        """If it is set, the cut waits for these bytes after the mark."""
         self.lost_answer = None
         """The first answer with these bytes is lost, together with its connection."""
         self.is_late = False

@@ -6,7 +6,7 @@ writing; `facts.json` has the number of acknowledged writes of each client. Sinc
 database `work` has jobs, leases and a change feed, and `facts.json` has a cursor of that feed.
 `format2` is the cluster of 8937a087, killed after its data had moved to the page file. `paged` had
 the page file from its start. `format3` is the cluster `a7e9b047-killed`, continued by ef7e726e and
-killed again: behind its snapshots are entries with differences, in all encodings. The logs of
+killed again: after its snapshots are entries with differences, in all encodings. The logs of
 ae8cb237 have differences too. The jobs are dated years back, so that they are due on any clock.
 """
 

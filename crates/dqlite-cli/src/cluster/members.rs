@@ -34,7 +34,7 @@ pub(crate) fn member_at<'m>(dialled: &str, members: &'m [NodeInfo]) -> Option<&'
     })
 }
 
-/// Parses a decimal id, or a hexadecimal one behind `0x`.
+/// Parses a decimal id, or a hexadecimal one after `0x`.
 pub(crate) fn id(text: &str) -> Option<u64> {
     match text.strip_prefix("0x") {
         Some(digits) => u64::from_str_radix(digits, 16).ok(),

@@ -390,7 +390,7 @@ fn module(sql: &str) -> Option<String> {
     Some(word(&tokens.next()?))
 }
 
-/// An option of a full-text table in lower case. Nothing behind `=` is an empty value.
+/// An option of a full-text table in lower case. Nothing after `=` is an empty value.
 pub(crate) fn option(sql: &str, name: &str) -> Option<String> {
     let tokens: Vec<Token<'_>> = tokens(sql).collect();
     tokens.windows(3).find_map(|option| match option {

@@ -2,7 +2,7 @@
 //!
 //! Programs such as Excel run a cell that begins with `=`, `+`, `-` or `@`, and show one that
 //! begins with an apostrophe as text. The escape can be undone: it adds one apostrophe to every
-//! text that is a formula behind any number of apostrophes.
+//! text that is a formula after any number of apostrophes.
 
 use std::borrow::Cow;
 

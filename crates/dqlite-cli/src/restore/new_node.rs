@@ -164,8 +164,8 @@ impl NewNode<'_> {
         PartialDirectory::beside(&self.directory.join("snapshot"))
     }
 
-    /// Writes the snapshot, which makes the directory that of a node. `write_databases` writes so
-    /// many databases with their heads, and this many bytes in all.
+    /// Writes the snapshot, which makes the directory that of a node. `write_databases` writes the
+    /// given number of databases with their heads, and the given number of bytes in all.
     fn found(
         &self,
         directory: NewDirectory,

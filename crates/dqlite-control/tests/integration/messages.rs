@@ -283,7 +283,7 @@ fn garbage_between_messages_is_reported_and_survived() {
         assert_eq!(why.n, None);
     }
     let Some(Received::Message(ready)) = read::<FromNode>(&mut from).unwrap() else {
-        panic!("the message behind the garbage was lost");
+        panic!("the message after the garbage was lost");
     };
     assert_eq!(ready, FromNode::Ready { ms: 2 });
     assert!(read::<FromNode>(&mut from).unwrap().is_none());

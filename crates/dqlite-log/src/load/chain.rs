@@ -1,4 +1,4 @@
-//! Decides which segments form the log behind a snapshot, and what the others are. PURE.
+//! Decides which segments form the log after a snapshot, and what the others are. PURE.
 //!
 //! The *chain* is the segments that form the log. It grows forwards from the last entry of the
 //! snapshot, and then backwards. Each segment then gets a [`Verdict`]. With a snapshot up to entry
@@ -7,9 +7,9 @@
 //! ```text
 //! 1-4        Leftover      the snapshot has its entries, and 5-7 is gone
 //! 8-9        Used          found backwards
-//! 10-14      Used          has entry 12, the first behind the snapshot
+//! 10-14      Used          has entry 12, the first after the snapshot
 //! 15-19      Cut           the log ends with entry 16
-//! open-020   Unreachable   lies behind the lost entries 17 to 19
+//! open-020   Unreachable   lies after the lost entries 17 to 19
 //! ```
 
 use super::Tolerance;
@@ -22,11 +22,11 @@ use crate::names::SegmentName;
 pub(super) enum Verdict {
     /// The segment is a part of the log.
     Used,
-    /// The readable entries are the end of the log. This damage has destroyed those behind them.
+    /// The readable entries are the end of the log. This damage has destroyed those after them.
     Cut(String),
     /// The segment has nothing that the snapshot or the log lacks, or the snapshot has replaced it.
     Leftover,
-    /// The segment has entries that the log needs, but they are damaged or lie behind a gap.
+    /// The segment has entries that the log needs, but they are damaged or lie after a gap.
     Unreachable(String),
     /// The segment contradicts the log, or its place is unknown.
     Inconsistent(String),
@@ -54,7 +54,7 @@ struct Chain<'a> {
     base: Position,
     /// The segments of the chain, in the order in which they were found.
     links: Vec<&'a PlacedSegment>,
-    /// The index behind the last entry of the chain.
+    /// The index after the last entry of the chain.
     next_index: u64,
 }
 
@@ -79,8 +79,8 @@ pub(super) fn judge(base: Position, segments: Vec<PlacedSegment>) -> Vec<(Placed
 
 /// What a caller must accept to use a log whose last readable entry is `last_index`.
 ///
-/// Damage in `2-4`, with only `open-05` behind it, is a damaged end. With `5-7` and `open-08`
-/// behind it, the same damage lies in the middle of the log, and needs a salvage.
+/// Damage in `2-4`, with only `open-05` after it, is a damaged end. With `5-7` and `open-08`
+/// after it, the same damage lies in the middle of the log, and needs a salvage.
 pub(super) fn needed_tolerance(
     segments: &[(PlacedSegment, Verdict)],
     last_index: u64,
@@ -126,7 +126,7 @@ fn assert_has_no_gap(base: Position, segments: &[(PlacedSegment, Verdict)]) {
 }
 
 impl<'a> Chain<'a> {
-    /// Adds the segments with the entries behind the snapshot.
+    /// Adds the segments with the entries after the snapshot.
     fn extend_forwards(&mut self) {
         let mut last_term = self.base.term;
 
@@ -192,7 +192,7 @@ impl<'a> Chain<'a> {
         })
     }
 
-    /// Returns true if the segment can be a link of a chain behind this snapshot.
+    /// Returns true if the segment can be a link of a chain after this snapshot.
     fn is_usable(&self, placed: &PlacedSegment) -> bool {
         placed.doubt.is_none() && !placed.is_empty() && !self.contradicts_snapshot(placed)
     }
@@ -207,9 +207,9 @@ impl<'a> Chain<'a> {
             return entry.term != self.base.term;
         }
 
-        let is_behind_snapshot = placed.first_index > self.base.index;
+        let is_after_snapshot = placed.first_index > self.base.index;
         match placed.segment.entries.first() {
-            Some(first) if is_behind_snapshot => !first.may_follow(self.base.term),
+            Some(first) if is_after_snapshot => !first.may_follow(self.base.term),
             _ => false,
         }
     }
@@ -253,7 +253,7 @@ impl<'a> Chain<'a> {
 
         let has_lost_entries = match placed.segment.name {
             SegmentName::Closed(_, last) => last >= self.next_index,
-            // The name has no last index. The damaged batch begins behind the readable entries.
+            // The name has no last index. The damaged batch begins after the readable entries.
             SegmentName::Open(_) => placed.next_index() >= self.next_index,
             // The name has no index, so nothing proves that the chain has the damaged entries.
             SegmentName::UpstreamOpen(_) => true,
@@ -275,7 +275,7 @@ impl<'a> Chain<'a> {
             return Verdict::Inconsistent(doubt.clone());
         }
 
-        // A replaced log may differ from the chain, be damaged, or lie behind a gap. So this rule
+        // A replaced log may differ from the chain, be damaged, or lie after a gap. So this rule
         // precedes those three. It needs the index in the name: an open segment of libdqlite that
         // seems to contradict the snapshot may only be misplaced.
         if !placed.lacks_index() && self.is_replaced(placed) {
@@ -316,7 +316,7 @@ impl<'a> Chain<'a> {
         Verdict::Leftover
     }
 
-    /// Finds an entry behind the snapshot that the chain has in another version.
+    /// Finds an entry after the snapshot that the chain has in another version.
     ///
     /// An older copy of the directory has left `5-9`. The node has replaced entry 7 later, and the
     /// newer copy has `5-6` and `7-12`. Nothing says which entry 7 the cluster has committed.

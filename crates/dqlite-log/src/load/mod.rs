@@ -47,7 +47,7 @@ pub struct Loaded<T> {
     pub harmless_damage: Vec<Damage>,
     /// What a caller must accept to use the log.
     pub needs: Tolerance,
-    /// True if the node has stored entries behind the readable ones.
+    /// True if the node has stored entries after the readable ones.
     pub is_cut: bool,
     /// All segments, by the index of their first entry.
     segments: Vec<(PlacedSegment, Verdict)>,
@@ -73,7 +73,7 @@ pub struct LoadedSnapshot<T> {
 pub enum Tolerance {
     /// No damage.
     None,
-    /// Damage in the last closed segment or behind it. The entries from there on are lost.
+    /// Damage in the last closed segment or after it. The entries from there on are lost.
     DamagedEnd,
     /// Any damage.
     Salvage,
@@ -106,7 +106,7 @@ pub fn load<T: Send>(directory: &dyn Directory, decode: Decode<'_, T>) -> io::Re
     loaded.metadata = metadata;
     loaded.damage = damage;
 
-    // The snapshots come first. A damaged snapshot leaves a gap before the segments behind it, and
+    // The snapshots come first. A damaged snapshot leaves a gap before the segments after it, and
     // the report names the cause instead of the gap.
     loaded.report_snapshots(&names, snapshots.unusable);
     if !loaded.damage.is_empty() {
@@ -155,7 +155,7 @@ pub fn load_best<T: Send>(
 }
 
 impl<T> Loaded<T> {
-    /// The index of the first entry, which is at most the one behind the snapshot.
+    /// The index of the first entry, which is at most the one after the snapshot.
     pub fn first_index(&self) -> u64 {
         match self.log().next() {
             Some(oldest) => oldest.first_index,

@@ -34,7 +34,7 @@ pub(super) struct PlacedSegment {
 }
 
 impl PlacedSegment {
-    /// The index behind the last readable entry.
+    /// The index after the last readable entry.
     pub(super) const fn next_index(&self) -> u64 {
         self.first_index + self.segment.entries.len() as u64
     }
@@ -66,7 +66,7 @@ impl PlacedSegment {
 /// Takes the segments in the order of their names, and returns them in that of their entries.
 ///
 /// `base` is the last entry of the intact snapshot. `newest_snapshot` may be a damaged one:
-/// libdqlite has begun its open segments behind that snapshot, whatever became of it later.
+/// libdqlite has begun its open segments after that snapshot, whatever became of it later.
 pub(super) fn place(
     segments: Vec<Segment>,
     base: Position,
@@ -76,7 +76,7 @@ pub(super) fn place(
         segments.is_sorted_by_key(|segment| segment.name),
         "an open segment is placed before the segments that it continues"
     );
-    let behind_snapshot = newest_snapshot.map_or(0, |name| name.last.index) + 1;
+    let after_snapshot = newest_snapshot.map_or(0, |name| name.last.index) + 1;
 
     let mut placed = Vec::new();
     // Where the next open segment of libdqlite begins, if a segment precedes it.
@@ -88,11 +88,11 @@ pub(super) fn place(
                 // The name counts, not the readable entries, so damage moves no later segment.
                 next_index = next_index.max(Some(last + 1));
 
-                let behind_damage = skip_covered_damage(&mut segment, last, base);
-                (behind_damage.unwrap_or(first), None)
+                let after_damage = skip_covered_damage(&mut segment, last, base);
+                (after_damage.unwrap_or(first), None)
             }
             SegmentName::UpstreamOpen(_) => {
-                let first = next_index.unwrap_or(behind_snapshot);
+                let first = next_index.unwrap_or(after_snapshot);
 
                 let doubt = check_upstream_open(&segment, first, &mut placed);
                 if doubt.is_none() {
@@ -115,24 +115,24 @@ pub(super) fn place(
     placed
 }
 
-/// Uses the entries behind the damage if the snapshot has all before them. Returns their index.
+/// Uses the entries after the damage if the snapshot has all before them. Returns their index.
 ///
-/// The batch of entry 6 is damaged in `5-9`, and three entries are readable behind it. Counted back
+/// The batch of entry 6 is damaged in `5-9`, and three entries are readable after it. Counted back
 /// from the name's `last`, they are 7 to 9. With a snapshot up to entry 6 or later, no entry is
 /// lost. With an older snapshot, the segment keeps the entry 5, which lies before the damage.
 fn skip_covered_damage(segment: &mut Segment, last: u64, base: Position) -> Option<u64> {
-    let behind_damage = mem::take(&mut segment.entries_behind_damage);
-    if behind_damage.is_empty() {
+    let after_damage = mem::take(&mut segment.entries_after_damage);
+    if after_damage.is_empty() {
         return None;
     }
 
     // The reader has refused a segment with more entries than its name allows.
-    let first_index = last + 1 - behind_damage.len() as u64;
+    let first_index = last + 1 - after_damage.len() as u64;
     if first_index > base.index + 1 {
         return None;
     }
 
-    segment.entries = behind_damage;
+    segment.entries = after_damage;
     Some(first_index)
 }
 

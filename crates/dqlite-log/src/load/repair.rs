@@ -40,7 +40,7 @@ impl<T> Loaded<T> {
 
         // The segments precede the snapshots. Without a closed segment, libdqlite's `open-1` begins
         // with entry 9 because `snapshot-1-8-MS` exists, even if that is damaged. If the snapshot
-        // went first, the next load would take entry 9 for entry 5, behind `snapshot-1-4-MS`.
+        // went first, the next load would take entry 9 for entry 5, after `snapshot-1-4-MS`.
         self.repair_segments(directory)?;
 
         // The data of a snapshot goes first, and each step is synced. Otherwise a crash could keep
@@ -103,7 +103,7 @@ impl<T> Loaded<T> {
         // 2. The segments of the log, oldest first.
         //
         // `open-1` has the entries 5 and 6, and `open-2` has 7 and 8. If `open-2` became `7-8`
-        // first, the next load would place `open-1` behind it, at entry 9.
+        // first, the next load would place `open-1` after it, at entry 9.
         for (placed, verdict) in &self.segments {
             if verdict.is_in_log() {
                 repair_segment(directory, placed, verdict)?;
@@ -113,10 +113,10 @@ impl<T> Loaded<T> {
         // 3. The closed leftovers.
         //
         // A snapshot up to entry 8 covers a damaged `2-4`, and `open-1` begins with entry 5. If
-        // `2-4` went before pass 2, the next load would place `open-1` behind the snapshot, at 9.
+        // `2-4` went before pass 2, the next load would place `open-1` after the snapshot, at 9.
         //
         // The newest goes first. `10-12` is a leftover because it continues `5-9`, which
-        // contradicts the leader's snapshot. Without `5-9`, it would seem to lie behind a gap.
+        // contradicts the leader's snapshot. Without `5-9`, it would seem to lie after a gap.
         for (placed, verdict) in self.segments.iter().rev() {
             // Pass 2 has renamed an intact `open-05` over a damaged `5-9`. The name of that
             // leftover now belongs to the log.
@@ -174,7 +174,7 @@ fn repair_segment(
         Verdict::Used => {
             segment::create_closed(directory, placed.first_index, &segment.entries)?;
 
-            // If the damage lies behind the last entry, the new file has replaced the old one.
+            // If the damage lies after the last entry, the new file has replaced the old one.
             if placed.closed_name() != segment.name {
                 directory.remove(&name)?;
             }
@@ -193,7 +193,7 @@ fn repair_segment(
     directory.sync()
 }
 
-/// Closes an open segment behind its readable entries.
+/// Closes an open segment after its readable entries.
 fn close(directory: &dyn Directory, placed: &PlacedSegment) -> io::Result<()> {
     let name = placed.segment.name;
     let file = directory.edit(&name.to_string())?;

@@ -10,8 +10,8 @@ use crate::snapshot::Description;
 use crate::{members, segment};
 
 impl<T> Loaded<T> {
-    /// The entries behind the snapshot, with their indexes.
-    pub fn entries_behind_snapshot(&self) -> impl Iterator<Item = (u64, &Entry)> {
+    /// The entries after the snapshot, with their indexes.
+    pub fn entries_after_snapshot(&self) -> impl Iterator<Item = (u64, &Entry)> {
         let base = self.base().index;
         let entries = (self.first_index()..).zip(self.entries());
         entries.skip_while(move |(index, _)| *index <= base)
@@ -22,7 +22,7 @@ impl<T> Loaded<T> {
         let present = self.snapshot.as_ref().map(|it| it.description.clone());
         let mut description = present.unwrap_or_default();
 
-        let entries = self.entries_behind_snapshot();
+        let entries = self.entries_after_snapshot();
         for (index, entry) in entries.take_while(|(index, _)| *index <= last) {
             let term = entry.term;
             description.last = Position { term, index };

@@ -29,8 +29,8 @@ pub(super) enum Defect {
 impl Defect {
     /// Returns `None` if an interrupted write or removal explains the defect, and nothing is lost.
     ///
-    /// `is_needed` is true if the snapshot `name` ends behind the last readable entry.
-    /// `log_is_detached` is true if segments lie behind a gap, and no segment continues the intact
+    /// `is_needed` is true if the snapshot `name` ends after the last readable entry.
+    /// `log_is_detached` is true if segments lie after a gap, and no segment continues the intact
     /// snapshot.
     pub(super) fn into_damage(
         self,
@@ -55,7 +55,7 @@ impl Defect {
             Self::NoData if log_is_detached => (name.data(), "is missing"),
 
             // The segment `1-9` and `snapshot-2-20-MS.meta`: the node has crashed while it wrote
-            // the leader's snapshot. The node has acknowledged no entry behind 9.
+            // the leader's snapshot. The node has acknowledged no entry after 9.
             Self::NoData => return None,
         };
 

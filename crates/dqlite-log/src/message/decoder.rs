@@ -46,7 +46,7 @@ impl Frame {
         decoded.ok_or_else(|| self.error("has impossible numbers"))
     }
 
-    /// The data behind the header.
+    /// The data after the header.
     pub fn into_data(self) -> Vec<u8> {
         self.data
     }
@@ -138,7 +138,7 @@ impl Decoder {
         Ok(Part::Data)
     }
 
-    /// Returns the complete message, and begins the next one behind it.
+    /// Returns the complete message, and begins the next one after it.
     fn take_frame(&mut self) -> Frame {
         let frame = mem::take(&mut self.frame);
 

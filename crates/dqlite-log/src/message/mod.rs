@@ -329,9 +329,9 @@ impl SnapshotHeader {
     }
 }
 
-/// The size of the data behind this header; `None` if the header does not tell.
+/// The size of the data after this header; `None` if the header does not tell.
 ///
-/// This accepts impossible numbers. So the decoder finds the next message behind an invalid one.
+/// This accepts impossible numbers. So the decoder finds the next message after an invalid one.
 fn data_bytes(kind: u16, mut header: &[u8]) -> Option<u64> {
     match kind {
         APPEND_ENTRIES => {
@@ -346,8 +346,8 @@ fn data_bytes(kind: u16, mut header: &[u8]) -> Option<u64> {
         INSTALL_SNAPSHOT => {
             let [.., members_bytes] = take_words::<5>(&mut header)?;
 
-            let mut behind_members = header.get(to_usize(members_bytes)..)?;
-            take_word(&mut behind_members)
+            let mut after_members = header.get(to_usize(members_bytes)..)?;
+            take_word(&mut after_members)
         }
         _ => Some(0),
     }

@@ -1,7 +1,7 @@
 //! Reads one segment, and tells a torn write from damage.
 //!
 //! The node has never acknowledged a torn write, so the loader drops it. Damage lies in entries
-//! that a quorum may count on, so the loader must report it. With a bad batch behind entry 6:
+//! that a quorum may count on, so the loader must report it. With a bad batch after entry 6:
 //!
 //! | file | the bad batch | tail |
 //! |---|---|---|
@@ -34,8 +34,8 @@ pub(crate) struct Segment {
     /// The offset at which those entries end.
     pub(crate) valid_bytes: u64,
     pub(crate) tail: Tail,
-    /// In a damaged closed segment: the entries behind the last bad batch.
-    pub(crate) entries_behind_damage: Vec<Entry>,
+    /// In a damaged closed segment: the entries after the last bad batch.
+    pub(crate) entries_after_damage: Vec<Entry>,
 }
 
 /// What follows the readable entries.
@@ -52,7 +52,7 @@ pub(crate) enum Tail {
 /// The header of a batch, with a correct checksum.
 struct BatchHeader {
     entries: Vec<EntryHeader>,
-    /// Where the data is in the file. It may lie behind the end of the file.
+    /// Where the data is in the file. It may lie past the end of the file.
     data: Range<usize>,
     data_checksum: u32,
     /// The sectors of zeros by the mark. Libdqlite writes no mark.
@@ -80,14 +80,14 @@ impl Segment {
             Some(bad) => (0, Some(bad)),
         };
 
-        let mut entries_behind_damage = Vec::new();
+        let mut entries_after_damage = Vec::new();
         let tail = match first_bad {
             None => Tail::Clean,
             Some(bad) if name.is_open() => reader.judge_open_tail(end, bad)?,
             Some(bad) => {
                 // Only a closed segment has its last index in its name. So only there can the
-                // entries behind the damage get their indexes.
-                entries_behind_damage = reader.read_last_batches(bad.next_offset)?;
+                // entries after the damage get their indexes.
+                entries_after_damage = reader.read_last_batches(bad.next_offset)?;
                 Tail::Damaged(bad.what)
             }
         };
@@ -97,7 +97,7 @@ impl Segment {
             entries,
             valid_bytes: end as u64,
             tail,
-            entries_behind_damage,
+            entries_after_damage,
         };
         segment.compare_with_name();
         Ok(segment)
@@ -111,13 +111,13 @@ impl Segment {
             SegmentName::Closed(first, last) => (last + 1).saturating_sub(first),
             SegmentName::Open(_) | SegmentName::UpstreamOpen(_) => return,
         };
-        let found = (self.entries.len() + self.entries_behind_damage.len()) as u64;
+        let found = (self.entries.len() + self.entries_after_damage.len()) as u64;
 
         // `5-9` has six entries. The name is wrong, so the index of each entry is unknown.
         if found > expected || expected == 0 {
             self.tail = Tail::Damaged(format!("{found} entries do not fit the name"));
             self.entries = Vec::new();
-            self.entries_behind_damage = Vec::new();
+            self.entries_after_damage = Vec::new();
             return;
         }
 
@@ -302,7 +302,7 @@ impl Reader {
     /// to its end. A header at byte 1000 can be torn from byte 1000 on, where the write began, or
     /// from byte 1024 on. Zeros that begin at byte 1008 are damage.
     fn judge_bad_header(&mut self, offset: usize) -> io::Result<BadBatch> {
-        // The number of entries may be any number, or lie behind the end of the file.
+        // The number of entries may be any number, or lie past the end of the file.
         let count = match take_words(&mut self.window.get(offset, BATCH_START_BYTES)?) {
             Some([_checksums, count]) => to_usize(count).min(MAX_BATCH_ENTRIES),
             None => 0,

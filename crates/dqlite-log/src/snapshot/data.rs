@@ -239,7 +239,7 @@ impl FrameReader {
             return Ok(read);
         }
 
-        // The decoder has compared the checksum, which does not cover bytes behind the frame.
+        // The decoder has compared the checksum, which does not cover bytes after the frame.
         if !is_at_end(self.decoder.get_ref()) {
             return Err(io::Error::other("more bytes follow the compressed data"));
         }

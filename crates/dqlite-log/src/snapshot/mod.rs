@@ -168,7 +168,7 @@ pub fn remove_fallback(directory: &dyn Directory) -> io::Result<()> {
     };
 
     // A segment that ends with the snapshot goes too, because one large entry in it could take the
-    // room of the next snapshot. The log then begins behind the snapshot, as after an installation.
+    // room of the next snapshot. The log then begins after the snapshot, as after an installation.
     let mut covered = names::segments(&names);
     covered
         .retain(|name| matches!(name, SegmentName::Closed(_, last) if *last <= newest.last.index));

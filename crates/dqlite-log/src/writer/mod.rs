@@ -8,7 +8,7 @@
 //! ```text
 //! tmp-segment-3   a spare: allocated and synced, with the format and no entry
 //! open-05         takes batches, from entry 5 on; each is one write and one sync
-//! 5-9             closed: cut behind its last batch, and never changed again
+//! 5-9             closed: cut after its last batch, and never changed again
 //! ```
 
 mod spares;
@@ -97,7 +97,7 @@ impl Writer {
 
     /// Appends entries with one sync. `first_index` is the index of the first one.
     pub fn append(&mut self, first_index: u64, entries: &[Entry<&[u8]>]) -> io::Result<()> {
-        // Libdqlite reads the first words of another batch behind the last one, and aborts if the
+        // Libdqlite reads the first words of another batch after the last one, and aborts if the
         // file ends within them.
         let needed_bytes = segment::batch_bytes(entries) + BATCH_START_BYTES as u64;
         if !self.has_room(needed_bytes) {
@@ -178,7 +178,7 @@ impl Writer {
         let spares = Arc::clone(&self.spares);
         self.change_files(|directory| {
             // The entries from `last` on contradict the snapshot, so they were never committed.
-            // They go first, because a loader could take them for the log behind the snapshot. The
+            // They go first, because a loader could take them for the log after the snapshot. The
             // snapshot ends with entry 9 of term 2, and the log has `5-9` of term 1 and `10-12` of
             // term 3. After a crash, `10-12` would continue the snapshot by its indexes and terms.
             spares.yield_space_to(|| remove_entries(directory, last))?;
@@ -220,7 +220,7 @@ impl Writer {
         }
     }
 
-    /// Closes the open segment, and opens one that takes this many bytes behind its format.
+    /// Closes the open segment, and opens one that takes this many bytes after its format.
     fn open_next_segment(&mut self, needed_bytes: u64) -> io::Result<()> {
         // The spare comes first, because this is the step that fails on a full disk. The log has
         // not changed yet, so the writer stays usable.

@@ -36,7 +36,7 @@ struct Pool {
     is_requested: bool,
 }
 
-/// A durable file with the format of a segment and zeros behind it.
+/// A durable file with the format of a segment and zeros after it.
 #[derive(Debug)]
 pub(super) struct Spare {
     pub(super) name: String,

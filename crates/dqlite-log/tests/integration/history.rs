@@ -91,7 +91,7 @@ pub(crate) fn directory_of(files: &Files) -> SimulatedDirectory {
     directory
 }
 
-/// The steps behind a bootstrap, each with the model after it.
+/// The steps after a bootstrap, each with the model after it.
 pub(crate) fn draw(seed: u64, steps: usize) -> Vec<(Step, Model)> {
     let (mut random, mut model, mut history) = (Rng::with_seed(seed), Model::new(), Vec::new());
     while history.len() < steps {
@@ -192,7 +192,7 @@ impl Model {
         }
     }
 
-    /// Returns true if the loaded snapshot and the entries behind it are a beginning of this log.
+    /// Returns true if the loaded snapshot and the entries after it are a beginning of this log.
     pub(crate) fn begins_with(&self, loaded: &Loaded<Vec<u8>>) -> bool {
         let base = loaded.snapshot.as_ref().map(|it| (it.name.last, &it.state));
         let fits = |(last, state): (Position, &Vec<u8>)| {

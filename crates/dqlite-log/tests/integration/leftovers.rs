@@ -101,7 +101,7 @@ fn copy_of_a_running_node_has_a_log_that_the_node_had_or_is_refused() {
     for seed in seeds(1000) {
         let (moments, mut random) = (moments(seed), Rng::with_seed(seed));
         let later = &moments[random.usize(..moments.len())..];
-        // After a truncation during the copy, a name can return behind other entries. The format
+        // After a truncation during the copy, a name can return after other entries. The format
         // does not link segments, so the loader cannot notice a mix of both logs.
         let is_reused = |name: &String| {
             let Some(SegmentName::Open(first) | SegmentName::Closed(first, _)) =

@@ -51,7 +51,7 @@ fn damaged(files: &Files, name: &str) -> Files {
     changed(files, name, |bytes| *bytes.last_mut().unwrap() ^= 1)
 }
 
-/// The end of the snapshot, and the entries behind it.
+/// The end of the snapshot, and the entries after it.
 fn log_of(loaded: &Loaded<Vec<u8>>) -> (u64, Vec<Entry>) {
     let covered = loaded.snapshot.as_ref().map_or(0, |it| it.name.last.index);
 
@@ -102,29 +102,29 @@ fn open_segments_of_upstream_keep_their_indexes() {
 }
 
 #[test]
-fn open_segment_of_upstream_behind_damage_stays_out_of_the_log() {
-    // Behind a bad batch, only another batch proves damage.
+fn open_segment_of_upstream_after_damage_stays_out_of_the_log() {
+    // After a bad batch, only another batch proves damage.
     let older = changed(&segment("open-1", 1, 5..=8), "open-1", |it| it[120] ^= 1);
     let newer = segment("open-2", 1, 9..=10);
     assert_survives_crashes(&[first_entries(), older, newer], 6);
 }
 
 #[test]
-fn open_segment_of_upstream_behind_a_gap_stays_out_of_the_log() {
-    let behind_gap = segment(&closed(10, 12), 1, 10..=12);
+fn open_segment_of_upstream_after_a_gap_stays_out_of_the_log() {
+    let after_gap = segment(&closed(10, 12), 1, 10..=12);
     let open = segment("open-3", 1, 13..=14);
-    assert_survives_crashes(&[first_entries(), behind_gap, open], 4);
+    assert_survives_crashes(&[first_entries(), after_gap, open], 4);
 }
 
 #[test]
-fn open_segment_of_upstream_keeps_its_indexes_behind_a_leftover() {
+fn open_segment_of_upstream_keeps_its_indexes_after_a_leftover() {
     let covered = damaged(&first_entries(), &closed(2, 4));
     let open = segment("open-1", 1, 5..=10);
     assert_survives_crashes(&[covered, snapshot(1, 8), open], 10);
 }
 
 #[test]
-fn open_segment_of_upstream_keeps_its_indexes_behind_a_damaged_snapshot() {
+fn open_segment_of_upstream_keeps_its_indexes_after_a_damaged_snapshot() {
     let newest = damaged(&snapshot(1, 8), "snapshot-1-8-7");
     let open = segment("open-1", 1, 9..=10);
     assert_survives_crashes(&[metadata(), snapshot(1, 4), newest, open], 4);

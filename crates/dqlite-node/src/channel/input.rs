@@ -123,7 +123,7 @@ impl Input {
     }
 
     /// Removes the RETURN to a call from among the requests, if it is complete and nothing is
-    /// cancelled. Returns its body behind the number of the call.
+    /// cancelled. Returns its body after the number of the call.
     pub(super) fn take_return(&mut self, call: u64) -> Option<Vec<u8>> {
         let mut at = 0;
         while !self.find_interrupt() {

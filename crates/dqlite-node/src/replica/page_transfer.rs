@@ -136,7 +136,7 @@ fn answer_requests(
     }
 }
 
-/// Rewrites pages as the leader, for the member that has lost them. Returns a position at or behind
+/// Rewrites pages as the leader, for the member that has lost them. Returns a position at or after
 /// the entry; `None` if no member has any of the pages.
 fn rewrite(replica: &Replica, member: u64, request: &BlockRequest) -> io::Result<Option<u64>> {
     let name = str::from_utf8(&request.database).map_err(io::Error::other)?;

@@ -1,7 +1,7 @@
 //! Divides the node's memory between the data, the cache and the log. PURE.
 //!
 //! Raft holds the log in memory, and the store holds the pages that the log has changed. Each takes
-//! the part that a checkpoint is writing, and up to `pause_bytes` behind that part.
+//! the part that a checkpoint is writing, and up to `pause_bytes` after that part.
 //!
 //! A checkpoint is due when it is worth its price, or when the log must go:
 //!

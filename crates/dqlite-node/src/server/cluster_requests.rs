@@ -56,7 +56,7 @@ impl<'a> Client<'a> {
             Ok(decoded) => decoded,
             Err((reason, why)) => {
                 self.channel.refuse(reason, why);
-                // The bytes behind it belong to raft's protocol.
+                // The bytes after it belong to raft's protocol.
                 let is_last = request.kind() == RequestKind::CONNECT;
                 return if is_last {
                     self.channel.flush().and(Err(Closed))

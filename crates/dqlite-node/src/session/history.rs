@@ -89,7 +89,7 @@ pub(super) enum Reply {
     Rows {
         digest: u64,
         bytes: usize,
-        /// The rowid and the count of a write, if the client gets them behind the rows.
+        /// The rowid and the count of a write, if the client gets them after the rows.
         result: Option<Response>,
     },
     Result(Response),

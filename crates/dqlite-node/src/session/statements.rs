@@ -90,7 +90,7 @@ impl<'a> Statements<'a> {
     }
 }
 
-/// Splits a text behind its first statement, as SQLite does.
+/// Splits a text after its first statement, as SQLite does.
 pub(super) fn first_statement(text: &str) -> (&str, &str) {
     // Most texts have no semicolon, and need no lexer.
     if text.contains(';')
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_split_behind_the_semicolon_of_its_first_statement() {
+    fn a_text_is_split_after_the_semicolon_of_its_first_statement() {
         let trigger = "CREATE TRIGGER t AFTER INSERT ON a BEGIN SELECT ';'; END;";
         assert_eq!(
             first_statement(&format!("{trigger} SELECT 1")),

@@ -104,7 +104,7 @@ fn refuse_draft(loaded: &Loaded<CheckedSnapshot>) -> io::Result<()> {
 /// The last entry of the log that only this format knows.
 fn last_reference<T>(loaded: &Loaded<T>) -> Option<u64> {
     let mut last = None;
-    for (index, entry) in loaded.entries_behind_snapshot() {
+    for (index, entry) in loaded.entries_after_snapshot() {
         if entry.kind == EntryKind::Command && !dqlite_store::is_portable(&entry.data) {
             last = Some(index);
         }

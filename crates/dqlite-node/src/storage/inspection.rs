@@ -217,7 +217,7 @@ impl Inspection {
             }
 
             if is_draft && count > 0 {
-                // An entry behind the snapshot may commit the draft, so its damage can cost data.
+                // An entry after the snapshot may commit the draft, so its damage can cost data.
                 let problem = "pages of a large transaction or restore are damaged".to_owned();
                 let advice = "check the disk, and start the node: it names the database if these \
                               pages were committed";
@@ -346,7 +346,7 @@ impl Inspection {
 
 /// Finds an entry with a correct checksum that the store would refuse to apply.
 fn invalid_entry<T>(loaded: &Loaded<T>) -> Option<Damage> {
-    let entries = loaded.entries_behind_snapshot();
+    let entries = loaded.entries_after_snapshot();
     let mut commands = entries.filter(|(_, it)| it.kind == EntryKind::Command);
     commands.find_map(|(index, entry)| {
         let reason = dqlite_store::check_entry(&entry.data).err()?;

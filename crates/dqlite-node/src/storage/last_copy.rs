@@ -28,7 +28,7 @@ pub(crate) fn replay_log(
         visit(name, state);
     }
 
-    for (_, entry) in loaded.entries_behind_snapshot() {
+    for (_, entry) in loaded.entries_after_snapshot() {
         if entry.kind != EntryKind::Command {
             continue;
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dqlite_log::{Directory, Entry, EntryKind, Loaded};
 use dqlite_store::{Host, PageFile, Settings, Snapshot, Store};
 
-/// A store with the snapshot of a directory, and the log behind it.
+/// A store with the snapshot of a directory, and the log after it.
 pub(super) struct Replay {
     pub(super) store: Store,
     pub(super) page_file: Arc<PageFile>,

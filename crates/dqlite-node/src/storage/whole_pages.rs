@@ -124,9 +124,9 @@ impl Replay {
             Some(snapshot) => (snapshot.name.last.index, snapshot.name.time_ms),
             None => (0, 0),
         };
-        let behind = || loaded.entries_behind_snapshot();
-        let last = choose_snapshot_index(behind(), max_expanded_bytes).unwrap_or(base);
-        for (_, entry) in behind().take_while(|(index, _)| *index <= last) {
+        let after = || loaded.entries_after_snapshot();
+        let last = choose_snapshot_index(after(), max_expanded_bytes).unwrap_or(base);
+        for (_, entry) in after().take_while(|(index, _)| *index <= last) {
             apply(&self.store, entry)?;
         }
         take_pages(&self.store, last_states);
@@ -178,7 +178,7 @@ impl Replay {
     fn check_last_pages(&self, last: u64, last_states: &Snapshot) -> io::Result<()> {
         let store = new_store(Arc::clone(&self.page_file));
         store.restore(&self.store.snapshot());
-        for (index, entry) in self.loaded.entries_behind_snapshot() {
+        for (index, entry) in self.loaded.entries_after_snapshot() {
             if index > last {
                 apply(&store, entry)?;
             }

@@ -230,7 +230,7 @@ impl CaptureReader {
 }
 
 /// Returns the protocol version. A capture that begins with LEADER looks like version 1, but the
-/// zero word behind it cannot be the header of a message.
+/// zero word after it cannot be the header of a message.
 fn handshake(capture: &[u8]) -> Option<u64> {
     let version = u64::from_le_bytes(word(capture)?);
     let next = capture.get(WORD..).and_then(word);

@@ -5,7 +5,7 @@ use crate::encoding::{WORD, padded, zero_bytes};
 use crate::params::PARAMS_MAX;
 use crate::value::tag;
 
-/// Checks one tuple. Pass all bytes behind the SQL text or statement id to [`feed`](Self::feed), in
+/// Checks one tuple. Pass all bytes after the SQL text or statement id to [`feed`](Self::feed), in
 /// any pieces, and then call [`finish`](Self::finish).
 #[derive(Clone, Debug)]
 pub struct TupleCheck {
@@ -102,8 +102,8 @@ impl TupleCheck {
                 };
                 self.count = usize::try_from(count).unwrap_or(usize::MAX);
                 let header = padded(self.count.saturating_add(size));
-                let behind = header.saturating_sub(WORD) as u64;
-                if self.count > PARAMS_MAX || behind > self.left {
+                let after = header.saturating_sub(WORD) as u64;
+                if self.count > PARAMS_MAX || after > self.left {
                     return Err(self.error("more parameters than there is room for"));
                 }
                 self.state = CheckState::Tags;

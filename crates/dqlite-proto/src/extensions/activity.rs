@@ -3,7 +3,7 @@
 //!
 //! Each reply is FILES with a file for each item. The file has the fields of the item in their
 //! order: a number or a time in microseconds is a word, and a text is a blob. Later fields are
-//! ignored. The fields behind `later` in an item are missing in the replies of earlier nodes.
+//! ignored. The fields after `later` in an item are missing in the replies of earlier nodes.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::encoding::{Reader, put_blob, put_u64};
 use crate::membership::File;
 use crate::message::Response;
 
-/// An OPEN has the name of the application in its field `vfs`, behind this text.
+/// An OPEN has the name of the application in its field `vfs`, after this text.
 const APPLICATION_PREFIX: &str = "application=";
 /// A longer name of an application is cut.
 const MAX_APPLICATION_BYTES: usize = 64;

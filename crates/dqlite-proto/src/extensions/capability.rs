@@ -193,7 +193,7 @@ impl Capabilities {
 /// not this node leads. It cannot write.
 pub const LOCAL_SESSION: u64 = mark(8, 0);
 
-/// The flags of an OPEN whose client accepts a description of the holder behind
+/// The flags of an OPEN whose client accepts a description of the holder after
 /// [`LOCKED`](crate::outcome::LOCKED). Programs on other clients may compare the whole message.
 pub const NAME_LOCK_HOLDER: u64 = mark(8, 1);
 

@@ -2,7 +2,7 @@
 //!
 //! A holder that freezes inside its transaction would keep the write lock. So the transaction
 //! begins with a *guard*, and the holder sends *renewals* on another connection. The node ends the
-//! transaction when no renewal arrives for some time. A hint is an SQL comment behind `UPDATE`, so
+//! transaction when no renewal arrives for some time. A hint is an SQL comment after `UPDATE`, so
 //! other servers run the same statements, and ignore it.
 //!
 //! A *takeover* ends the hold of a silent holder. Its hint is a comment at its end. The node
@@ -18,14 +18,14 @@ const TAKEOVER: [&str; 2] = [" /* dqlite takeover ", " */"];
 
 /// Marks a statement that ends the hold of the holder with this id.
 pub fn as_takeover(sql: &str, holder: i64) -> String {
-    let [before, behind] = TAKEOVER;
-    format!("{sql}{before}{holder}{behind}")
+    let [before, after] = TAKEOVER;
+    format!("{sql}{before}{holder}{after}")
 }
 
 /// Returns the id of the former holder if the statement is a takeover.
 pub fn takeover(sql: &str) -> Option<i64> {
-    let [before, behind] = TAKEOVER;
-    let (_, holder) = sql.strip_suffix(behind)?.rsplit_once(before)?;
+    let [before, after] = TAKEOVER;
+    let (_, holder) = sql.strip_suffix(after)?.rsplit_once(before)?;
     holder.parse().ok()
 }
 

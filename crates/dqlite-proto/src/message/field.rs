@@ -119,7 +119,7 @@ impl Part<'_> for u64 {
     }
 }
 
-/// A statement id, behind its half word of database id.
+/// A statement id, after its half word of database id.
 impl Part<'_> for u32 {
     fn put(&self, _: u8, out: &mut Vec<u8>) -> Result<(), Violation> {
         encoding::put_u32(out, *self);

@@ -414,7 +414,7 @@ impl<'a> AnyRequest<'a> {
         result
     }
 
-    /// Decodes the body of a request. Additional words behind fixed fields are ignored, as all
+    /// Decodes the body of a request. Additional words after fixed fields are ignored, as all
     /// servers do; a parameter tuple must end with the body.
     pub fn decode(header: Header, body: &'a [u8]) -> Result<Self, RequestError> {
         let mut reader = Reader::new(body);

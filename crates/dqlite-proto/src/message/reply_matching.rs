@@ -1,4 +1,4 @@
-//! Which replies answer which request, and the failure that comes behind half a reply.
+//! Which replies answer which request, and the failure that comes after half a reply.
 
 use crate::decode_error::DecodeError;
 use crate::encoding::{self, Reader, WORD, zero_bytes};

@@ -103,7 +103,7 @@ impl Response {
 
     /// Decodes a complete reply.
     ///
-    /// Additional words behind fixed fields are ignored, so that newer servers may append some.
+    /// Additional words after fixed fields are ignored, so that newer servers may append some.
     /// Other bodies must be used completely. The bytes of rows and files are shared, not copied.
     pub fn decode(
         header: Header,

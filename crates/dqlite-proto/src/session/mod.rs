@@ -184,7 +184,7 @@ enum Purpose {
     ProbeQuery(Code),
     /// Requests the position of the statement before it.
     PositionOfStatement,
-    /// The request behind it must not run without it: a BARRIER or a DEFINE.
+    /// The request after it must not run without it: a BARRIER or a DEFINE.
     Precondition,
 }
 
@@ -253,7 +253,7 @@ impl Session {
         self.capabilities.has_barriers() && !self.is_local()
     }
 
-    /// Queues a request behind a BARRIER, so that it sees all that was committed before this call.
+    /// Queues a request after a BARRIER, so that it sees all that was committed before this call.
     ///
     /// The barrier has no event of its own. If it fails, the server does not run the request, and
     /// answers it with a failure. After an error nothing was queued or changed.

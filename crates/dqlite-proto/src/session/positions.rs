@@ -1,8 +1,8 @@
 //! Positions in the log, with which local reads find the client's own writes.
 //!
-//! A session with the leader requests its position behind each write, and passes the reply to the
+//! A session with the leader requests its position after each write, and passes the reply to the
 //! write on only when it knows that position. A local session tells its server the last position
-//! before a read, and requests the position behind each query in the same way, so that later reads
+//! before a read, and requests the position after each query in the same way, so that later reads
 //! on other nodes do not go back in time. All this happens only while the client reads locally.
 //!
 //! The position of a write is unknown if it ended before that, or if the leader reports none. Then
@@ -200,7 +200,7 @@ impl Session {
         }
     }
 
-    /// Requests the position of a write or of a local query, behind it.
+    /// Requests the position of a write or of a local query, after it.
     pub(super) fn follow_statement(&mut self, request: &AnyRequest<'_>) {
         if self.is_local() {
             if let AnyRequest::Query { .. } | AnyRequest::QuerySql { .. } = request {

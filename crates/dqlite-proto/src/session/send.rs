@@ -100,7 +100,7 @@ impl Session {
         }
         let size = bytes.saturating_add(WORD);
         let in_flight = self.bytes_in_flight.saturating_add(size);
-        // A precondition and the request behind it count as one.
+        // A precondition and the request after it count as one.
         let is_earlier = |pending: &Pending| pending.purpose != Purpose::Precondition;
         let last = self.queue.iter().rposition(is_earlier);
         let earlier = last.map_or(0, |at| at.saturating_add(1));

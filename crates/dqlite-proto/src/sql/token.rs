@@ -82,7 +82,7 @@ impl<'a> Iterator for Tokens<'a> {
     #[inline]
     fn next(&mut self) -> Option<Token<'a>> {
         loop {
-            // To SQLite, a vertical tab is a blank only behind another blank.
+            // To SQLite, a vertical tab is a blank only after another blank.
             if self.rest.first() != Some(&VERTICAL_TAB) {
                 self.take(run(self.rest, is_blank));
             }

@@ -187,7 +187,7 @@ fn incomplete_requests_are_refused() {
         for cut in 0..body.len() {
             let read = AnyRequest::decode(header, &body[..cut]);
             let whole = AnyRequest::decode(header, body);
-            // A text can lose padding behind its tuple only by losing the tuple: then fewer
+            // A text can lose padding after its tuple only by losing the tuple: then fewer
             // parameters remain. Nothing else may be read from less than the whole.
             if let (Ok(read), Ok(whole)) = (read, whole) {
                 assert_eq!(read.kind(), whole.kind(), "{} cut at {cut}", block.name);

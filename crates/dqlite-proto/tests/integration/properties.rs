@@ -221,7 +221,7 @@ proptest! {
     }
 
     #[test]
-    fn failure_is_found_behind_a_partial_reply(
+    fn failure_is_found_after_a_partial_reply(
         code in 0..=Code::MAX, message in text(), prefix in response(),
     ) {
         let failure = Failure { code: Code(code), message };
@@ -254,10 +254,10 @@ proptest! {
         let mut events = Vec::new();
         let mut rest = &bytes[..];
         for cut in cuts.iter().cycle() {
-            let (piece, behind) = rest.split_at((*cut).min(rest.len()));
+            let (piece, after) = rest.split_at((*cut).min(rest.len()));
             piecewise.input().extend_from_slice(piece);
             events.extend(exhaust(&mut piecewise));
-            rest = behind;
+            rest = after;
             if rest.is_empty() {
                 break;
             }

@@ -56,7 +56,7 @@ impl Story {
         story
     }
 
-    /// Queues a request behind a barrier, and sends both.
+    /// Queues a request after a barrier, and sends both.
     fn ask_linearizable(&mut self, request: &Request<'_>) -> Ticket {
         let ticket = self.session.queue_linearizable(&request.to_any());
         self.send();
@@ -80,10 +80,10 @@ impl Story {
     fn seen(&self) -> Vec<RequestKind> {
         let mut kinds = Vec::new();
         let mut rest = &self.received[8..];
-        while let Some((header, behind)) = rest.split_first_chunk() {
+        while let Some((header, after)) = rest.split_first_chunk() {
             let header = Header::decode(*header);
             let body = usize::try_from(header.body_bytes()).expect("small");
-            let Some(next) = behind.get(body..) else {
+            let Some(next) = after.get(body..) else {
                 break;
             };
             kinds.push(RequestKind(header.kind));
@@ -397,11 +397,7 @@ fn partly_sent_request_is_never_completed() {
     assert_eq!(story.session.abandon(second), Abandoned::Cut);
     assert_eq!(story.session.progress(second), None);
     assert!(story.session.is_cut() && story.session.is_lost());
-    assert_eq!(
-        story.session.output(),
-        b"",
-        "nor is anything behind it sent"
-    );
+    assert_eq!(story.session.output(), b"", "nor is anything after it sent");
     assert_eq!(story.session.queue(&SELECT), Err(Violation::Lost));
     // What the server has got as a whole is answered.
     story.reply(&rows(&[1], true));
@@ -1048,7 +1044,7 @@ fn failed_barrier_ends_the_session_and_its_request_reports_that() {
 }
 
 #[test]
-fn reply_behind_an_unknown_barrier_is_not_believed() {
+fn reply_after_an_unknown_barrier_is_not_believed() {
     let mut story = Story::with_barriers();
     story.ask_linearizable(&SELECT);
     story.reply(&failure(Code::DQLITE_PARSE.0, "unrecognized request type"));

@@ -58,7 +58,7 @@ enum Step {
     Installing(u64, Arc<dyn Snapshot>),
 }
 
-/// A message with a whole snapshot that has arrived behind an older one. An upstream leader would
+/// A message with a whole snapshot that has arrived after an older one. An upstream leader would
 /// repeat the message only after 30 s.
 struct Postponed {
     sender: Peer,

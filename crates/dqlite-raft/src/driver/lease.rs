@@ -168,7 +168,7 @@ impl Driver {
             return;
         }
 
-        // A follower does not answer the request itself, but the heartbeat behind it.
+        // A follower does not answer the request itself, but the heartbeat after it.
         for member in self.published.members().iter() {
             if self.renewal_time(member).is_some() {
                 self.request_lease(member.into(), self.raft.term(), now);

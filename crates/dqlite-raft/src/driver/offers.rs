@@ -180,7 +180,7 @@ impl Driver {
     /// The index after which the log must stay for members that get a snapshot, or just got one.
     ///
     /// Without that, a member never catches up with a busy leader: each time that it has installed
-    /// a snapshot, the leader has already dropped the entries behind it.
+    /// a snapshot, the leader has already dropped the entries after it.
     pub(super) fn log_needed_after(&self) -> Option<u64> {
         let (offers, followers) = (self.shared.offers.lock(), self.followers.borrow());
         let now = self.host.instant();
@@ -231,7 +231,7 @@ impl Driver {
     }
 
     /// An offer of the present state. That is newer than the last snapshot on the disk, so the
-    /// member needs fewer entries behind it.
+    /// member needs fewer entries after it.
     fn new_offer(&self, member: &Peer) -> Result<Offer, Error> {
         let header = SnapshotHeader {
             term: self.raft.term(),

@@ -94,7 +94,7 @@ impl Driver {
     /// Rule 11. The last entry that this log is known to share with the leader of `term`.
     ///
     /// Raft takes all that it has stored for the leader's as soon as one message fits. But entries
-    /// of a former leader can lie behind a message that is only a part of the leader's log. So
+    /// of a former leader can lie after a message that is only a part of the leader's log. So
     /// neither an answer nor the commit index may pass this index.
     pub(super) fn matched_index(&self, term: u64) -> u64 {
         // Each leader has all committed entries.

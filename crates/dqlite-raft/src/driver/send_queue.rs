@@ -57,7 +57,7 @@ impl Outgoing {
         }
     }
 
-    /// `None` behind the last part.
+    /// `None` after the last part.
     fn part(&self, number: usize) -> Option<&[u8]> {
         match (number, &self.data) {
             (0, _) => Some(&self.header),

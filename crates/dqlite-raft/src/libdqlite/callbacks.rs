@@ -42,7 +42,7 @@ pub(crate) trait Callbacks {
     /// Raft wants a snapshot for a member. Only the message that follows says for which one.
     fn read_snapshot(&self, request: SnapshotRead);
 
-    /// Applies the entry behind the last applied one. Returns false if that fails.
+    /// Applies the entry after the last applied one. Returns false if that fails.
     fn apply(&self, entry: &[u8]) -> bool;
     /// Makes a snapshot the state: that of the start, or the leader's once it is written.
     fn restore_snapshot(&self);

@@ -14,7 +14,7 @@ use crate::status::{Member, Role};
 
 /// The size of each entry is a multiple of this.
 pub(crate) const ENTRY_ALIGNMENT: usize = 8;
-/// The bytes behind a [`Guarded`] structure.
+/// The bytes after a [`Guarded`] structure.
 const GUARD: [u64; 8] = [0xa55a_c33c_0ff0_9669; 8];
 
 /// A copy of these values for raft to free; null if there are none.
@@ -216,7 +216,7 @@ pub(super) unsafe fn members(list: sys::raft_configuration) -> Vec<Member> {
     members
 }
 
-/// A zeroed structure for raft to fill, with known bytes behind it. Those bytes change if the
+/// A zeroed structure for raft to fill, with known bytes after it. Those bytes change if the
 /// library's structure is larger than our declaration. The structure never moves.
 pub(super) struct Guarded<T>(*mut WithGuard<T>);
 

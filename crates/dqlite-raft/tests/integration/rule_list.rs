@@ -24,7 +24,7 @@ fn names(rule: &'static str, label: &str) -> Vec<&'static str> {
     let words = item.split('`').skip(1).step_by(2);
 
     let names: Vec<_> = words.filter(|word| !word.contains("::")).collect();
-    assert!(!names.is_empty(), "no names behind {label} in rule {rule}");
+    assert!(!names.is_empty(), "no names after {label} in rule {rule}");
     names
 }
 

@@ -289,7 +289,7 @@ fn a_start_removes_the_log_that_contradicts_an_installed_snapshot() {
 }
 
 #[test]
-fn snapshot_that_arrives_behind_an_older_one_need_not_be_repeated() {
+fn snapshot_that_arrives_after_an_older_one_need_not_be_repeated() {
     let (mut cluster, count) = with_absent_member();
     let mut is_first = true;
     cluster.network.filter(move |message| match message.kind {

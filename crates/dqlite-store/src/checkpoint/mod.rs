@@ -191,7 +191,7 @@ impl Store {
         let mut spill = |snapshot: &mut Snapshot| self.spill(snapshot);
         let mut snapshot = Snapshot::read_in_steps(input, STEP_BYTES, &mut spill)?;
 
-        // These are the pages behind the last full step.
+        // These are the pages after the last full step.
         self.spill(&mut snapshot).map_err(disk_failure)?;
         Ok(snapshot)
     }

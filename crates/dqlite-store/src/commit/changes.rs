@@ -180,7 +180,7 @@ impl LargeChanges {
         pages as u64 * PAGE_BYTES as u64
     }
 
-    /// The lowest changed page behind this one.
+    /// The lowest changed page after this one.
     pub(crate) fn next_after(&self, number: u32) -> Option<u32> {
         let candidates = self.transactions.iter();
         let next = candidates.filter_map(|it| it.next_after(number)).min()?;
@@ -197,7 +197,7 @@ impl LargeChanges {
         Ok(None)
     }
 
-    /// A page of the database after these changes; `None` behind the end.
+    /// A page of the database after these changes; `None` past the end.
     pub(crate) fn page(&self, number: u32) -> Result<Option<Page>, Error> {
         if number > self.page_count() {
             return Ok(None);

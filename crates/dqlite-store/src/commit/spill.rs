@@ -33,7 +33,7 @@ impl Spill {
         self.words.get(index).is_some_and(|word| word & bit != 0)
     }
 
-    /// The lowest page behind this one.
+    /// The lowest page after this one.
     pub(crate) fn next_after(&self, number: u32) -> Option<u32> {
         let first = number.checked_add(1)?;
         let (mut index, bit) = place(first);
@@ -78,7 +78,7 @@ impl Spill {
         }
     }
 
-    /// Removes the pages behind this one.
+    /// Removes the pages after this one.
     pub(crate) fn truncate(&mut self, page_count: u32) {
         let mut last = page_count;
         while let Some(number) = self.next_after(last) {

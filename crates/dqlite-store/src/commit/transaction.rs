@@ -222,7 +222,7 @@ impl Transaction {
 
     /// Checks that the transaction may have this page, too.
     fn check_limits(&mut self, number: u32, host: &dyn Host) -> Result<(), Error> {
-        // A page behind the end also adds the holes before it.
+        // A page past the end also adds the holes before it.
         let added = number.saturating_sub(self.page_count).max(1) as usize;
         let pages = self.earlier_pages + self.written.len() + added;
         let bytes = pages as u64 * PAGE_BYTES as u64;

@@ -65,7 +65,7 @@ pub(super) struct Versions {
     /// The group whose entry raft has. It is shared, so that its pages are read without the lock.
     pub(super) proposed: Option<Arc<CommitGroup>>,
     pub(super) proposed_at: Instant,
-    /// The groups behind it, the oldest first. Only the last one takes more transactions.
+    /// The groups after it, the oldest first. Only the last one takes more transactions.
     pub(super) queued: VecDeque<CommitGroup>,
     /// The write lock of the current term; created by the first writer.
     pub(super) write_lock: Option<Arc<WriteLock>>,
@@ -85,7 +85,7 @@ impl Versions {
     }
 
     /// Fails if the leadership of a writer has ended. The write lock closes under the lock of the
-    /// versions, so no group can be added behind those that [`Self::abandon`] has ended.
+    /// versions, so no group can be added after those that [`Self::abandon`] has ended.
     pub(super) fn check_leadership(&self, write_lock: &WriteLock) -> Result<(), Error> {
         if write_lock.is_closed() {
             return Err(Error::NotLeader);

@@ -28,7 +28,7 @@ impl Written {
         }
     }
 
-    /// The lowest page behind this one.
+    /// The lowest page after this one.
     pub(crate) fn next_after(&self, number: u32) -> Option<u32> {
         match self {
             Self::Memory(pages) => Some(*pages.range(number.checked_add(1)?..).next()?.0),
@@ -58,7 +58,7 @@ impl Written {
         }
     }
 
-    /// Removes the pages behind this one.
+    /// Removes the pages after this one.
     pub(crate) fn truncate(&mut self, page_count: u32) {
         match self {
             Self::Memory(pages) => pages.retain(|number, _| *number <= page_count),

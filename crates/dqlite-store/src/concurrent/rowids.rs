@@ -109,11 +109,11 @@ impl Rowids {
         }
 
         // A step past one kind of used ids can land on the other kind, so both are repeated.
-        let mut range = Range::behind(largest, count)?;
+        let mut range = Range::after(largest, count)?;
         loop {
             range = self.skip_reserved(table, range)?;
             match self.last_unseen_id(table, state, range) {
-                Some(unseen) => range = Range::behind(unseen, count)?,
+                Some(unseen) => range = Range::after(unseen, count)?,
                 None => break,
             }
         }
@@ -155,16 +155,16 @@ impl Rowids {
             if id > range.last {
                 break;
             }
-            range = range.moved_behind(id)?;
+            range = range.moved_after(id)?;
         }
         Some(range)
     }
 
-    /// The reserved ids that an insert of many rows behind `largest` may meet, in their order.
+    /// The reserved ids that an insert of many rows after `largest` may meet, in their order.
     ///
     /// Ids that lie far away are left out. An open transaction may have inserted the id 10^18 and
     /// reserved the next one. A writer that skips it would keep the jump, even after a rollback.
-    pub(crate) fn reserved_behind(&self, table: &[u8], largest: i64) -> Vec<i64> {
+    pub(crate) fn reserved_after(&self, table: &[u8], largest: i64) -> Vec<i64> {
         let Some(reservations) = self.reserved.get(table) else {
             return Vec::new();
         };
@@ -318,7 +318,7 @@ impl Range {
     };
 
     /// The `count` ids that follow `id`. `None` if the ids run out.
-    pub(crate) fn behind(id: i64, count: usize) -> Option<Self> {
+    pub(crate) fn after(id: i64, count: usize) -> Option<Self> {
         assert!(count > 0, "a range is not empty");
         let last = id.checked_add(count.try_into().ok()?)?;
         Some(Self {
@@ -328,7 +328,7 @@ impl Range {
     }
 
     /// The range of the same length that follows `id`.
-    fn moved_behind(self, id: i64) -> Option<Self> {
+    fn moved_after(self, id: i64) -> Option<Self> {
         let first = id.checked_add(1)?;
         let last = first.checked_add(self.last - self.first)?;
         Some(Self { first, last })
@@ -404,7 +404,7 @@ mod tests {
         for largest in [0, 5, 900, 1 << 60] {
             first_reserved(&mut rowids, 0, largest);
         }
-        assert_eq!(rowids.reserved_behind(TABLE, 1), [6, 901]);
+        assert_eq!(rowids.reserved_after(TABLE, 1), [6, 901]);
     }
 
     #[test]

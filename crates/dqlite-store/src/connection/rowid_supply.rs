@@ -35,7 +35,7 @@ pub struct RowidSupply {
 pub struct NewRows {
     /// The name of their table.
     pub table: Arc<str>,
-    /// SQLite would give the first row the id behind this one.
+    /// SQLite would give the first row the id after this one.
     pub largest_id: i64,
     /// `None` if the rows come from a query.
     pub count: Option<usize>,
@@ -246,7 +246,7 @@ impl WriterReservation<'_> {
         };
 
         let table = rows.table.as_bytes();
-        let of_sqlite = Range::behind(rows.largest_id, count)?;
+        let of_sqlite = Range::after(rows.largest_id, count)?;
         let mut rowids = lock(&self.supply.write_lock.rowids);
         let free = rowids.skip_reserved(table, of_sqlite)?;
         rowids.reserve_for_writer(table, free);
@@ -263,7 +263,7 @@ impl WriterReservation<'_> {
     pub fn add_table(&self, table: &str, largest_id: i64, own: &[&ReservedRowids]) -> Option<i64> {
         let mut rowids = lock(&self.supply.write_lock.rowids);
         rowids.reserve_for_writer(table.as_bytes(), Range::ALL);
-        let reserved = rowids.reserved_behind(table.as_bytes(), largest_id);
+        let reserved = rowids.reserved_after(table.as_bytes(), largest_id);
         let is_outdated =
             |it: &&ReservedRowids| rowids.has_inserts_after(table.as_bytes(), it.state);
         let has_moved = own.first().is_some_and(is_outdated);

@@ -168,7 +168,7 @@ impl PageFile {
         let blocks = self.open()?;
         self.mark_used();
 
-        // If the file was cut, the root still has links to slots behind its end. A writer that
+        // If the file was cut, the root still has links to slots past its end. A writer that
         // appended there would put new blocks into slots that a tree reaches.
         self.slots.fetch_max(root.slots, Ordering::Relaxed);
 

@@ -176,7 +176,7 @@ impl Space {
     /// Takes the lowest free slot. Holes come next, and then the end of the file.
     pub(super) fn allocate(&mut self) -> io::Result<u32> {
         if let Some(slot) = self.free.pop_first().or_else(|| self.holes.pop_first()) {
-            // A slot that was in both sets, or behind the end, would be given out a second time.
+            // A slot that was in both sets, or past the end, would be given out a second time.
             invariant(self.is_allocated(slot), "a slot is free in one way only");
             return Ok(slot);
         }
@@ -213,7 +213,7 @@ impl Space {
             first_word: 0,
         };
 
-        // The complement also has slot 0, and the part of the last word that lies behind the end.
+        // The complement also has slot 0, and the part of the last word that lies past the end.
         slots.remove(0);
         let last_in_word = (self.end - 1) | 63;
         for slot in self.end..=last_in_word {

@@ -115,7 +115,7 @@ impl Tree {
         children
     }
 
-    /// The blocks right below a position, which may lie above the top or behind the end.
+    /// The blocks right below a position, which may lie above the top or past the end.
     ///
     /// Trees of different heights meet above the top. If a tree grows from 128 to 129 pages, its
     /// old top becomes the first child of the new top.

@@ -24,7 +24,7 @@ use crate::state::State;
 const SUBJECT: &str = "the snapshot";
 const FORMAT: u64 = 1;
 
-/// A member waits for an answer while the pages behind a damaged one are read, so they are few.
+/// A member waits for an answer while the pages after a damaged one are read, so they are few.
 const SUSPECTED_PAGES: usize = 256;
 /// Small enough to stay in the processor's cache.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -172,7 +172,7 @@ impl Snapshot {
                     Ok(page) => page.expect("the state has that many pages"),
                     Err(reason) => {
                         if reason.kind() == ErrorKind::InvalidData {
-                            note_damage_behind(state, number);
+                            note_damage_after(state, number);
                         }
                         return Err(in_database(name, &reason));
                     }
@@ -199,16 +199,16 @@ impl Content for Snapshot {
     }
 }
 
-/// Reads the pages behind a damaged one, so that one round of repairs gets a whole bad area.
+/// Reads the pages after a damaged one, so that one round of repairs gets a whole bad area.
 /// Otherwise each attempt to write the snapshot would find only the next damaged page.
-fn note_damage_behind(state: &State, damaged: u32) {
+fn note_damage_after(state: &State, damaged: u32) {
     for number in (damaged..=state.page_count()).take(SUSPECTED_PAGES) {
         // The read notes the damage.
         let _ = state.page(number);
     }
 }
 
-/// Returns what is left of `bytes` behind the first `skipped` ones, and counts those off.
+/// Returns what is left of `bytes` after the first `skipped` ones, and counts those off.
 fn skip<'a>(bytes: &'a [u8], skipped: &mut u64) -> &'a [u8] {
     let count = usize::try_from(*skipped).map_or(bytes.len(), |it| it.min(bytes.len()));
     *skipped -= count as u64;

@@ -165,7 +165,7 @@ pub(crate) fn show(stored: &Bytes, change_counter: u32, offset: usize, copy: &mu
     header.copy_from_slice(&stored[..SCHEMA_TABLE.start]);
     stamp(&mut header, FORMAT_JOURNAL, change_counter);
 
-    // The copy may begin behind the header, or end within it.
+    // The copy may begin after the header, or end within it.
     let shown = header.get(offset..).unwrap_or_default();
     let bytes = shown.len().min(copy.len());
     copy[..bytes].copy_from_slice(&shown[..bytes]);

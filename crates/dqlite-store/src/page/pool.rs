@@ -143,7 +143,7 @@ impl Pool {
     fn next_chunk(&self) -> &'static mut [u8] {
         let mut reserved = lock(&self.reserved);
         if reserved.is_empty() {
-            // The surplus is for the alignment, and for readable memory behind the last page.
+            // The surplus is for the alignment, and for readable memory after the last page.
             let bytes = vec![0_u8; (RESERVED_CHUNKS + 1) * CHUNK_BYTES + PAGE_BYTES].leak();
             let start = bytes.as_ptr().align_offset(CHUNK_BYTES);
             reserved.extend(bytes[start..].chunks_mut(CHUNK_BYTES).take(RESERVED_CHUNKS));

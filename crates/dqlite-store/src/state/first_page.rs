@@ -11,7 +11,7 @@
 //! Unlike for a difference, that also holds if the read error lasts. A lost first page costs the
 //! whole database. And it has no checksum, so a member that catches up would give up its own copy.
 //!
-//! To end that wait, the leader commits the new page right behind each reference. That entry is
+//! To end that wait, the leader commits the new page right after each reference. That entry is
 //! missing only if the leader has failed in between, or has an earlier version.
 
 use std::io::{self, ErrorKind};

@@ -84,7 +84,7 @@ impl State {
         (1..=self.page_count).filter_map(|number| self.page(number).transpose())
     }
 
-    /// The page with this number, from 1; `None` behind the end.
+    /// The page with this number, from 1; `None` past the end.
     pub fn page(&self, number: u32) -> io::Result<Option<Page>> {
         match self.locate(number) {
             None => Ok(None),
@@ -124,7 +124,7 @@ impl State {
         mut visit: impl FnMut(u32, u64),
     ) -> io::Result<()> {
         for number in self.possible_differences(other)? {
-            // The numbers are sorted, so all further ones lie behind the end, too.
+            // The numbers are sorted, so all further ones lie past the end, too.
             let Some(location) = self.locate(number) else {
                 break;
             };
@@ -137,13 +137,13 @@ impl State {
         Ok(())
     }
 
-    /// The checksum of a page; `None` behind the end. This reads inner nodes, but no page.
+    /// The checksum of a page; `None` past the end. This reads inner nodes, but no page.
     pub(crate) fn checksum(&self, number: u32) -> io::Result<Option<u64>> {
         let location = self.locate(number);
         location.map(|it| it.checksum(number)).transpose()
     }
 
-    /// The hash of a page; `None` behind the end. This reads the old page of a difference.
+    /// The hash of a page; `None` past the end. This reads the old page of a difference.
     pub(crate) fn hash(&self, number: u32) -> io::Result<Option<u128>> {
         let location = self.locate(number);
         location.map(|it| it.hash(number)).transpose()
@@ -165,7 +165,7 @@ impl State {
 
     /// The state after a transaction that wrote `pages` and left `page_count` of them.
     ///
-    /// As in a WAL, the last copy of a page counts, and pages behind the end are ignored.
+    /// As in a WAL, the last copy of a page counts, and pages past the end are ignored.
     pub(crate) fn with(&self, pages: impl Iterator<Item = (u32, Page)>, page_count: u32) -> Self {
         let contents = pages.map(|(number, page)| (number, Content::Page(page)));
         self.with_contents(contents, page_count)

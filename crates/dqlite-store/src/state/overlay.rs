@@ -95,7 +95,7 @@ impl Overlay {
         };
     }
 
-    /// Removes the pages behind this one.
+    /// Removes the pages after this one.
     pub(super) fn truncate(&mut self, last: u32) {
         if !self.reaches(last) {
             return;

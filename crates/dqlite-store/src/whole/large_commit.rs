@@ -38,7 +38,7 @@ enum Step {
     AwaitTip,
     AwaitFormerDraft,
     Copy,
-    /// Sends the changed pages behind this one.
+    /// Sends the changed pages after this one.
     Send {
         after: u32,
     },

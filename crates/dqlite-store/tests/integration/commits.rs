@@ -30,7 +30,7 @@ fn readers_see_a_transaction_only_after_its_entry_is_applied() {
 }
 
 #[test]
-fn transactions_behind_a_proposal_share_the_next_entry() {
+fn transactions_after_a_proposal_share_the_next_entry() {
     let node = Node::with_script(TABLE);
     node.pause();
     let first = node.start("INSERT INTO t VALUES (1)");
@@ -271,14 +271,14 @@ fn waiting_for_the_lock_ends_with_the_timeout_or_an_interrupt() {
     let interrupted = node.writer();
     let switch = Arc::clone(&interrupted.switch);
     let interrupted = interrupted.spawn_and_await_poll("DELETE FROM t");
-    let behind = node
+    let after = node
         .writer()
         .spawn_and_await_poll("INSERT INTO t VALUES (1)");
     switch.is_on.store(true, Ordering::SeqCst);
     let result = interrupted.join().unwrap();
     assert!(matches!(result, Err(Error::Sqlite(error)) if code(&error) == ffi::SQLITE_BUSY));
     drop(holder);
-    behind.join().unwrap().unwrap();
+    after.join().unwrap().unwrap();
 }
 
 #[test]

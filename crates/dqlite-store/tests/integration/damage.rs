@@ -189,7 +189,7 @@ fn copy_of_a_database_whose_first_page_is_lost_leaves_the_target() {
     }
 }
 
-/// The log of an earlier version, which does not repeat the first page behind a reference.
+/// The log of an earlier version, which does not repeat the first page after a reference.
 fn without_first_pages(log: &[Vec<u8>]) -> Vec<&[u8]> {
     let mut entries = vec![&log[0][..]];
     for (former, entry) in log.iter().zip(&log[1..]) {

@@ -294,7 +294,7 @@ fn malformed_snapshots_are_refused_with_the_name_of_the_database() {
 }
 
 #[test]
-fn error_behind_the_last_byte_of_a_snapshot_counts() {
+fn error_after_the_last_byte_of_a_snapshot_counts() {
     struct WrongChecksum;
     impl Read for WrongChecksum {
         fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {

@@ -3,7 +3,7 @@
  * usage: stock-log DIRECTORY SEGMENT_BYTES COMPRESSION
  *
  * The program loads the directory, and prints term, vote, the snapshot (term, index, data) and the
- * entries behind it (term, kind, data). It then runs the steps on its input, and ends without
+ * entries after it (term, kind, data). It then runs the steps on its input, and ends without
  * closing anything. Numbers have 64 bits, and data follows its size.
  *
  *   1 COUNT ENTRIES                        append

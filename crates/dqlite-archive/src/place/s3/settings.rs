@@ -19,7 +19,7 @@ struct Options<'a> {
     credentials: Choice,
 }
 
-/// `options` is the text behind the question mark.
+/// `options` is the text after the question mark.
 pub(super) fn builder(
     bucket: &str,
     options: &str,

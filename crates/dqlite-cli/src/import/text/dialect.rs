@@ -175,7 +175,7 @@ fn refuse_numbers(header: &Record) -> Result<()> {
     )))
 }
 
-/// Returns true if every unquoted value behind a separator begins with a blank.
+/// Returns true if every unquoted value after a separator begins with a blank.
 fn has_blanks(records: &[Record]) -> bool {
     let mut later = records
         .iter()
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn blanks_behind_separators_are_recognized() {
+    fn blanks_after_separators_are_recognized() {
         assert!(find("id, name\n1, \"a\"\n2, b\n").syntax.skips_blanks);
         assert!(find("id, name\n1,\"a\"\n2, b\n").syntax.skips_blanks);
         assert!(!find("id,name\n1, a\n").syntax.skips_blanks);

@@ -226,7 +226,7 @@ fn standard_numbers<'t>(text: &'t str, nans: &mut u64) -> Cow<'t, str> {
         return text.into();
     }
 
-    // Each piece is a word and the character behind it. Only whole words are replaced, or else
+    // Each piece is a word and the character after it. Only whole words are replaced, or else
     // `1Infinity` would become the number `11e999`.
     let ends_word = |char: char| char.is_ascii_whitespace() || "{}[],:\"\\".contains(char);
     let (mut nesting, mut standard) = (Nesting::default(), String::with_capacity(text.len()));

@@ -68,7 +68,7 @@ impl Record {
 pub(super) struct Syntax {
     /// False if quotes are ordinary characters.
     pub(super) has_quotes: bool,
-    /// True if blanks behind separators do not belong to the values.
+    /// True if blanks after separators do not belong to the values.
     pub(super) skips_blanks: bool,
 }
 
@@ -78,9 +78,9 @@ enum State {
     Start,
     Plain,
     Quoted,
-    /// Behind a quote in a quoted value.
+    /// After a quote in a quoted value.
     Quote,
-    /// In the blanks behind a quoted value.
+    /// In the blanks after a quoted value.
     Closed,
 }
 
@@ -98,7 +98,7 @@ pub(super) struct Parser {
     spare_texts: Vec<String>,
     line: u64,
     quote_line: u64,
-    /// The blanks behind the closing quote.
+    /// The blanks after the closing quote.
     blanks: usize,
     bytes: usize,
     after_return: bool,

@@ -46,7 +46,7 @@ enum Effect {
 /// A command as the user typed it.
 struct Call<'a> {
     command: &'static DotCommand,
-    /// Everything behind the name.
+    /// Everything after the name.
     rest: &'a str,
     words: Vec<String>,
 }

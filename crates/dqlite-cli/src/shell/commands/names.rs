@@ -68,7 +68,7 @@ const REFUSED: [(&str, &str); 5] = [
     ),
 ];
 
-/// Finds the command for a name behind a dot.
+/// Finds the command for a name after a dot.
 pub(super) fn after_dot(name: &str) -> Result<&'static DotCommand, String> {
     let name = name.to_ascii_lowercase();
     let short = || among(&CUSTOMARY, &name).or_else(|| among(&OF_PSQL, &name));
@@ -91,7 +91,7 @@ pub(super) fn after_dot(name: &str) -> Result<&'static DotCommand, String> {
     }
 }
 
-/// Finds the command for a name behind a backslash. Short ones have their own meaning in psql.
+/// Finds the command for a name after a backslash. Short ones have their own meaning in psql.
 pub(super) fn after_backslash(name: &str) -> Result<&'static DotCommand, String> {
     let name = name.to_ascii_lowercase();
     let command = among(&OF_PSQL, &name).or_else(|| exact(&name));

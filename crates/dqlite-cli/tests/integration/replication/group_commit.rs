@@ -100,7 +100,7 @@ const BATCHES: [&str; 7] = [
     "INSERT INTO strict{c}(v) VALUES (1) | INSERT INTO strict{c}(v) VALUES ({a})",
     "UPDATE shared SET n = n + 1 | INSERT INTO strict{c}(v) VALUES (13)",
 ];
-/// Behind these the connection stays special, so that they must be rare.
+/// After these the connection stays special, so that they must be rare.
 const SPECIAL: [&str; 5] = ["changes()", "total_changes()", "PRAGMA", "TEMP", "counts"];
 
 /// Random numbers (splitmix64).

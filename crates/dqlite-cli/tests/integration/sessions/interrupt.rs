@@ -199,7 +199,7 @@ fn interrupt_races_with_release_of_write_lock() {
 }
 
 #[test]
-fn interrupt_behind_waiting_requests_is_handled() {
+fn interrupt_after_waiting_requests_is_handled() {
     let served = Served::start();
     let mut raw = served.open();
     let prepared = raw.ask(&Request::Prepare {
@@ -230,9 +230,8 @@ fn interrupted_write_rolls_back_transaction() {
     let mut raw = served.open();
     raw.run("BEGIN").unwrap();
     raw.run("INSERT INTO t(v) VALUES (1)").unwrap();
-    let behind = exec("INSERT INTO t(v) VALUES (2)");
-    raw.send(&[exec(ENDLESS_INSERT), behind, INTERRUPT])
-        .unwrap();
+    let after = exec("INSERT INTO t(v) VALUES (2)");
+    raw.send(&[exec(ENDLESS_INSERT), after, INTERRUPT]).unwrap();
     assert_interrupted(&mut raw);
     assert_interrupted(&mut raw);
     assert_eq!(raw.reply().unwrap().kind(), ResponseKind::EMPTY);

@@ -280,7 +280,7 @@ fn failed_batch_reports_index_and_rolls_back() {
     );
     assert!(
         executions.load(Ordering::Relaxed) < 5000,
-        "nothing is sent behind an error"
+        "nothing is sent after an error"
     );
     assert_eq!(requests(&server).last().unwrap(), "ROLLBACK");
 
@@ -881,7 +881,7 @@ fn barrier_precedes_each_statement_outside_a_transaction() {
     for _ in 0..2 {
         connection.query("SELECT 1 IN t", ()).unwrap();
     }
-    // The last statement is prepared behind its barrier, and then runs by its id.
+    // The last statement is prepared after its barrier, and then runs by its id.
     let expected = "BARRIER SELECT BARRIER DELETE BARRIER BEGIN SELECT COMMIT \
                     BARRIER SELECT QUERY BARRIER QUERY";
     assert_eq!(verbs(&server), expected);

@@ -123,8 +123,8 @@ fn batch_stops_at_deadline() {
     let told = seen
         .iter()
         .position(|seen| seen.kind == RequestKind::INTERRUPT);
-    let behind = &seen[told.unwrap_or(seen.len())..];
-    assert!(behind.iter().all(|seen| seen.kind != RequestKind::EXEC));
+    let after = &seen[told.unwrap_or(seen.len())..];
+    assert!(after.iter().all(|seen| seen.kind != RequestKind::EXEC));
 }
 
 #[test]

@@ -60,7 +60,7 @@ pub(crate) trait ClientCalls {
 struct Transaction {
     /// The tag of its rows in the log.
     tag: Option<i64>,
-    /// What it has appended to the log, also behind a savepoint that was rolled back.
+    /// What it has appended to the log, also after a savepoint that was rolled back.
     recorded_bytes: usize,
     has_changed_schema: bool,
     /// True after any statement about a schema, also about that of the temporary tables.

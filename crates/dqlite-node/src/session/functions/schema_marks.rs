@@ -1,7 +1,7 @@
 //! Records in the schema that an index uses a client's replacement of a built-in function.
 //!
 //! SQLite stores only the name of a function. A connection without the replacement would maintain
-//! the index with the built-in function, and so corrupt the index. The mark is a comment behind the
+//! the index with the built-in function, and so corrupt the index. The mark is a comment after the
 //! name, so backups and dumps keep it.
 
 use std::borrow::Cow;
@@ -69,7 +69,7 @@ fn marked(sql: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The names of the functions that an index or a generated column calls. The tokens are those
-/// behind CREATE or ALTER.
+/// after CREATE or ALTER.
 fn stored_calls<'a>(tokens: &[Token<'a>]) -> Vec<Token<'a>> {
     let starts_with = |word| tokens.first().is_some_and(|it| it.is(word));
     let is_index = starts_with("index") || starts_with("unique");
@@ -92,7 +92,7 @@ fn stored_calls<'a>(tokens: &[Token<'a>]) -> Vec<Token<'a>> {
             calls.push(*token);
         }
 
-        // The depth of an index never falls: a partial index has its condition behind the columns.
+        // The depth of an index never falls: a partial index has its condition after the columns.
         if opens {
             depth += 1;
         } else if is_table && next.kind == TokenKind::Close {

@@ -123,7 +123,7 @@ pub(super) fn rewrite(
 
 impl Rewriter<'_> {
     fn rewrite(&mut self, number_of: &dyn Fn(&str) -> Option<usize>) -> Option<Vec<Key>> {
-        let head = self.behind_table()?;
+        let head = self.after_table()?;
         if self.is(head, "DEFAULT") {
             let row = format!("({}) VALUES ({ROWID_FUNCTION}(0))", self.shape.key());
             let range = self.tokens[head].start..self.tokens.get(head + 1)?.end();
@@ -143,8 +143,8 @@ impl Rewriter<'_> {
         }
     }
 
-    /// The index behind `INTO schema.table AS alias`.
-    fn behind_table(&self) -> Option<usize> {
+    /// The index after `INTO schema.table AS alias`.
+    fn after_table(&self) -> Option<usize> {
         let mut index = self.tokens.iter().position(|it| it.is("INTO"))? + 2;
         if self.kind(index) == Some(TokenKind::Dot) {
             index += 2;
@@ -155,7 +155,7 @@ impl Rewriter<'_> {
         Some(index)
     }
 
-    /// Adds the key to the columns if they lack it. Returns the index behind the columns, and the
+    /// Adds the key to the columns if they lack it. Returns the index after the columns, and the
     /// position that the key has in the client's rows.
     fn rewrite_columns(&mut self, head: usize) -> Option<(usize, Option<usize>)> {
         let (shape, key) = (self.shape, self.shape.key());
@@ -233,7 +233,7 @@ impl Rewriter<'_> {
     fn rewrite_select(&mut self, source: usize) -> Option<Vec<Key>> {
         const CLAUSES: [&str; 5] = ["UNION", "INTERSECT", "EXCEPT", "GROUP", "ORDER"];
 
-        // ON may belong to a join, so the search goes on behind it. Subqueries are skipped.
+        // ON may belong to a join, so the search goes on after it. Subqueries are skipped.
         let mut index = source + 1;
         while !self.ends_source(index) || self.is(index, "ON") {
             if CLAUSES.iter().any(|it| self.is(index, it)) {
@@ -277,7 +277,7 @@ impl Rewriter<'_> {
         false
     }
 
-    /// The items of the list in the parentheses at `open`, and the index behind the list.
+    /// The items of the list in the parentheses at `open`, and the index after the list.
     fn list(&self, open: usize) -> Option<(Vec<Range<usize>>, usize)> {
         if self.kind(open) != Some(TokenKind::Open) {
             return None;
@@ -306,7 +306,7 @@ impl Rewriter<'_> {
 
     /// The number of the parameter at each index, or 0.
     fn parameter_numbers(&self, number_of: &dyn Fn(&str) -> Option<usize>) -> Option<Vec<usize>> {
-        // A plain `?` gets the number behind the largest one so far: in `?7, ?` it is 8.
+        // A plain `?` gets the number after the largest one so far: in `?7, ?` it is 8.
         let mut largest = 0;
         let mut numbers = Vec::with_capacity(self.tokens.len());
         for index in 0..self.tokens.len() {

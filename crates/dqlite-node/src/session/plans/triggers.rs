@@ -24,7 +24,7 @@ pub(super) fn before_insert(sqlite: &Connection, table: &str) -> Result<Vec<Vec<
     Ok(definitions)
 }
 
-/// The names behind `NEW.` in the definition of a trigger.
+/// The names after `NEW.` in the definition of a trigger.
 pub(super) fn columns_of_new_row(definition: &[u8]) -> Vec<String> {
     let name = |token: &Token<'_>| {
         unquoted(&String::from_utf8_lossy(

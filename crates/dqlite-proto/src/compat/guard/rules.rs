@@ -303,7 +303,7 @@ fn refused_name(name: &[u8]) -> Option<&'static str> {
 }
 
 const fn pass(reader: &Reader<'_>) -> GuardVerdict {
-    // The engine ignores additional words behind fixed fields.
+    // The engine ignores additional words after fixed fields.
     GuardVerdict::Pass {
         judged: reader.position().saturating_add(reader.rest().len()),
     }

@@ -43,7 +43,7 @@ proptest! {
         let mut again = Vec::new();
         let mut rest = &stream[..];
         for cut in cuts.iter().cycle() {
-            let (mut piece, behind) = rest.split_at((*cut).min(rest.len()));
+            let (mut piece, after) = rest.split_at((*cut).min(rest.len()));
             while let Some(piece) = scanner.next(&mut piece).expect("our own bytes") {
                 match piece {
                     Piece::Handshake(version) => again.extend_from_slice(&version.to_le_bytes()),
@@ -52,7 +52,7 @@ proptest! {
                 }
             }
             prop_assert!(piece.is_empty());
-            rest = behind;
+            rest = after;
             if rest.is_empty() {
                 break;
             }

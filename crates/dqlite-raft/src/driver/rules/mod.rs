@@ -201,7 +201,7 @@
 //!
 //! ## 18. Raft is told that each message was sent
 //!
-//! 1. A has just been elected, and its log begins behind a snapshot. B lacks only one entry.
+//! 1. A has just been elected, and its log begins after a snapshot. B lacks only one entry.
 //! 2. The stream to B breaks under the first message.
 //! 3. After a failed message, raft goes back to the last entry that B has confirmed in this term.
 //!    There is none, so B gets a whole snapshot.

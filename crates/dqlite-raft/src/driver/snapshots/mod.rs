@@ -90,14 +90,14 @@ impl Snapshots {
         self.log.borrow().since_snapshot()
     }
 
-    /// Returns true if the entries behind the snapshot that is being written reach this many halves
+    /// Returns true if the entries after the snapshot that is being written reach this many halves
     /// of a pause.
     fn reaches_pause(&self, halves: u64) -> bool {
         let Some(pending) = &*self.pending.borrow() else {
             return false;
         };
-        let behind = self.since_snapshot().without(pending.replaced);
-        behind.reaches_pause(halves, self.limits.get())
+        let after = self.since_snapshot().without(pending.replaced);
+        after.reaches_pause(halves, self.limits.get())
     }
 
     /// When the pending snapshot is tried again, if its last attempt has failed.

@@ -11,7 +11,7 @@ use crate::page::pool::PAGE_BYTES;
 
 type Block = [u8; PAGE_BYTES];
 
-/// Each byte behind the end is zero.
+/// Each byte past the end is zero.
 pub(super) struct BufferedFile {
     file: CheckedFile,
     bytes: u64,

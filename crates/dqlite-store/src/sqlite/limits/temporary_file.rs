@@ -182,7 +182,7 @@ impl Drop for TemporaryFile {
     }
 }
 
-/// Explains the statement's error if the disk is to blame. SQLite reads behind the end on purpose.
+/// Explains the statement's error if the disk is to blame. SQLite reads past the end on purpose.
 fn record_fault(reason: &io::Error) {
     if reason.kind() != io::ErrorKind::UnexpectedEof && !is_lack_of_space(reason) {
         record(Violation::BadTemporaryFile);

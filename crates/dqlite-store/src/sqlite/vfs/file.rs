@@ -146,7 +146,7 @@ unsafe extern "C" fn read(
     }
 
     // SAFETY: an open file, and a buffer of this length. Zeros initialize it, and are what SQLite
-    // requires behind the end of the file.
+    // requires past the end of the file.
     let found = unsafe {
         output.cast::<u8>().write_bytes(0, bytes);
         let output = slice::from_raw_parts_mut(output.cast(), bytes);

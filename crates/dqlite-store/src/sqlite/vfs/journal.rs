@@ -89,7 +89,7 @@ unsafe extern "C" fn read(
 ) -> c_int {
     let bytes = bytes.cast_unsigned() as usize;
     // SAFETY: an open file, and a buffer of this length. Zeros initialize the buffer, and are what
-    // SQLite requires behind the end of the file.
+    // SQLite requires past the end of the file.
     let found = unsafe {
         output.cast::<u8>().write_bytes(0, bytes);
         let output = slice::from_raw_parts_mut(output.cast(), bytes);

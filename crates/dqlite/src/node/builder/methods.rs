@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 use super::NodeBuilder;
 
-/// Defines methods that set one option, with its description from the table of options. Behind `=>`
+/// Defines methods that set one option, with its description from the table of options. After `=>`
 /// are the method that converts the value, and the name of the option.
 macro_rules! setters {
     ($describe:ident: $(
