@@ -201,7 +201,7 @@ class Wait:
     def poll_interval(self) -> float:
         """The seconds to sleep instead, if the server cannot wait."""
     def not_reached(self, address: str) -> str:
-        """Explain a wait for a position that has ended in vain."""
+        """Explain a wait for a position that has failed."""
 
 @final
 class ChangeLog:

@@ -759,7 +759,7 @@ class Connection(SharedConnection[BlockingExecutor]):
             core.read_on(session, stream)
 
     def reader(self, session: _native.Connection, stream: _native.Stream) -> Callable[[], None]:
-        """Return `read_on` for other threads, also if this thread is in a block. For cursors."""
+        """Return `read_on` for other threads, even if this thread is in a block. For cursors."""
         if self._core.lock.is_inside():
             return lambda: self._core.read_on(session, stream)
         return partial(self.read_on, session, stream)

@@ -172,7 +172,7 @@ class BlockingExecutor(Executor):
             return finish(all_or_nothing(self, sql, send, timeout, control))
 
     def forget_borrower(self) -> None:
-        """Forget the borrower, also if it is still inside a transaction block."""
+        """Forget the borrower, even if it is still inside a transaction block."""
         super().forget_borrower()
         self.lock = ConnectionLock(self.options.name, self.callee)
         self.readonly, self._calls = 0, {}

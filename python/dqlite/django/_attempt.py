@@ -72,7 +72,7 @@ class Attempt:
         if not error.retryable:
             return
 
-        # A request that has waited for the lock in vain would only make the queue longer.
+        # A request that has not got the lock in time would only make the queue longer.
         if isinstance(error, exceptions.BusyError) and error.code != codes.SQLITE_BUSY_SNAPSHOT:
             self.is_final = True
         elif self.failure is None:

@@ -67,7 +67,7 @@ class DqliteExecutionContext(SQLiteExecutionContext):
             _foreign_keys.resume(self._driver, "transaction")
 
     def handle_dbapi_exception(self, e: BaseException) -> None:
-        """Run after a failed statement, also if a listener has hidden the error from ours."""
+        """Run after a failed statement, even if a listener has hidden the error from ours."""
         _errors.note_error(self.root_connection)
 
     def _read_level(self) -> ReadLevel:

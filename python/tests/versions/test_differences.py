@@ -163,7 +163,7 @@ def test_clean_stop_leaves_no_mark_and_no_differences(
         with node.connect("app") as conn:
             create_table(conn, rows)
             if threshold_bytes == 0:
-                # A snapshot in the background moves the data. The updates must be behind it.
+                # A snapshot in the background moves the data. The updates must come after it.
                 until(lambda: snapshot_indexes(node))
             update(conn, 25)
         pages = sum(int.from_bytes(entry[4:8], "little") for entry in differences(node))

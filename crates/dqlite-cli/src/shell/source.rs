@@ -9,7 +9,7 @@ use crate::cli::failure::{Context as _, Failure, Result};
 use crate::system;
 
 const CHUNK_BYTES: usize = 64 << 10;
-/// The protocol carries no longer statements.
+/// The protocol's limit for one statement.
 const MAX_STATEMENT_BYTES: usize = 64 << 20;
 
 /// An input with its name.

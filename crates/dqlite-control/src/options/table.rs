@@ -25,7 +25,8 @@ const WEEK: f64 = 604_800.0;
 const YEAR: f64 = 31_536_000.0;
 
 /// One raft message has room for the headers of 262,000 entries, and a member that was away
-/// may need all missing entries in one message: those after the last snapshot and those since.
+/// may need all missing entries in one message: those kept from before the last snapshot, and those
+/// since.
 const MAX_LOG_ENTRIES: u64 = 130_000;
 const UPSTREAM_SNAPSHOT_THRESHOLD: u32 = 1024;
 const UPSTREAM_SNAPSHOT_TRAILING: u32 = 8192;

@@ -95,7 +95,7 @@ fn nth_latest(times: impl Iterator<Item = Option<Duration>>, count: usize) -> Op
         .and_then(|index| times.get(index).copied())
 }
 
-/// When the voter `own` starts another election, counted from the begin of the one that failed.
+/// When the voter `own` starts another election, counted from the beginning of the one that failed.
 ///
 /// A node with an older log cannot win, so all except `dead` have their turn in each round. They
 /// have it one at a time: candidates that start together split the votes.

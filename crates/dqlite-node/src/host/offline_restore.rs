@@ -21,12 +21,12 @@ use crate::storage::data_dir::{DataDir, DirectoryContents};
 use crate::storage::revocation_file;
 use crate::time::unix_ms;
 
-/// The begin of a snapshot. It has the number of databases that follow.
+/// The beginning of a snapshot. It has the number of databases that follow.
 pub fn snapshot_head(databases: u64) -> Vec<u8> {
     [1, databases].map(u64::to_le_bytes).concat()
 }
 
-/// The begin of a database in a snapshot. Its pages follow it.
+/// The beginning of a database in a snapshot. Its pages follow it.
 pub fn database_head(name: &str, bytes: u64) -> Vec<u8> {
     let mut head = name.as_bytes().to_vec();
     head.push(0);

@@ -303,7 +303,7 @@ mod tests {
     #[derive(Clone, Debug)]
     enum Event {
         Read,
-        /// The silence began this long ago and is explained until this long ago.
+        /// The age of the beginning of the silence, and of the time until which it is explained.
         Excuse(u64, u64),
         Skip(u64),
     }

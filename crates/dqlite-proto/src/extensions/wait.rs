@@ -100,7 +100,7 @@ impl Wait {
         self.time.min(POLL_INTERVAL)
     }
 
-    /// Explains a wait for a position that has ended in vain.
+    /// Explains a wait for a position that has failed.
     pub fn not_reached(self, address: &str) -> String {
         format!(
             "{address} has not reached position {} within {} ms: the node lags, or the position is \

@@ -127,7 +127,7 @@ pub struct Session {
     drained: u64,
     columns: Option<Arc<Columns>>,
     state: SessionState,
-    /// The prepared statements that may write, also when they run as a query.
+    /// The prepared statements that may write, even when they run as a query.
     writing_statements: BTreeSet<u32>,
     /// True if a write is under way without a request for its position.
     lacks_position: bool,

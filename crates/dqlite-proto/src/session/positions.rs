@@ -272,7 +272,7 @@ impl Session {
     }
 }
 
-/// Returns true if a text may change something, also when it is sent as a query.
+/// Returns true if a text may change something, even when it is sent as a query.
 pub(super) fn may_write(text: &str) -> bool {
     const SELECT: &[u8] = b"select";
     let verb = text.as_bytes().get(..SELECT.len());

@@ -143,8 +143,8 @@ impl<C> Consensus<C> {
         self.call(owner, |_| unsafe { end(request, result.code()) });
     }
 
-    /// Ends the write of a snapshot. Raft then restores the leader's snapshot, or shortens its log
-    /// behind its own.
+    /// Ends the write of a snapshot. Raft then restores the leader's snapshot, or drops old entries
+    /// that its own snapshot has.
     pub(crate) fn finish_snapshot(&self, owner: &C, write: SnapshotWrite, result: WriteResult) {
         let (request, end) = self.lender.take_back(write.0);
         // SAFETY: a request of this raft, which ends once.

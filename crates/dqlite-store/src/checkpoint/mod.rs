@@ -5,7 +5,7 @@
 //! snapshot is a root. A store crosses the threshold once, and only when the disk has room.
 //!
 //! This file decides the form, and reads and writes both forms. [`catch_up`] builds the checkpoint
-//! of another member from the pages that differ. [`repair`] finds and repairs damaged blocks. The
+//! of another member from the pages that differ. [`repair`] finds and replaces damaged blocks. The
 //! other member answers both through [`block_requests`].
 //!
 //! # Why a crash loses nothing

@@ -21,7 +21,7 @@ use crate::store::Store;
 /// The number of pages whose slots a check reads together.
 const CHECKED_PAGES: u32 = 1024;
 /// Each single block costs a connection to each peer. So a search asks for no more blocks of a
-/// database after this many in a row were asked for in vain.
+/// database after this many in a row were asked for without success.
 pub const MAX_MISSES: u32 = 8;
 
 /// An inner node that cannot be reached or read, and the reason.
@@ -131,7 +131,7 @@ impl Snapshot {
     }
 
     /// Asks the peers for each page whose difference cannot be applied, until a few were asked for
-    /// in vain. Storing the snapshot would give those pages up.
+    /// without success. Storing the snapshot would give those pages up.
     pub fn repair_differences(&self, mut ask_peers: impl FnMut(BlockRequest) -> Vec<Vec<u8>>) {
         for (name, state) in self.databases() {
             let mut misses = 0;

@@ -15,7 +15,7 @@
 //! them, because nobody knows which ids the write will take.
 //!
 //! A counter for each table would be simpler, but it remembers too much. An insert of the id 10^18
-//! would move all later ids, also if the insert is rolled back or its row is deleted.
+//! would move all later ids, even if the insert is rolled back or its row is deleted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;

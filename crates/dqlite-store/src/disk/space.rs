@@ -21,8 +21,7 @@ use crate::invariant::invariant;
 /// A sweep is due when this part of the used slots was written, so its cost follows the changes.
 const BUDGET_PARTS: u32 = 8;
 const MIN_BUDGET_SLOTS: u32 = 1024;
-/// A run of this many free slots becomes a hole once the reserve has the budget, or this many
-/// slots.
+/// A run of this many free slots becomes a hole once the reserve has the budget, or as many slots.
 const LONG_RUN_SLOTS: u32 = 256;
 const MAX_RESERVE_SLOTS: u32 = 16 << 10;
 

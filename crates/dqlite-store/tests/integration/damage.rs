@@ -658,7 +658,7 @@ fn root_that_keeps_a_second_copy_of_the_data_asks_for_a_checkpoint() {
 }
 
 #[test]
-fn drop_behind_the_newest_root_asks_for_a_checkpoint_after_a_restart() {
+fn drop_after_the_newest_root_asks_for_a_checkpoint_after_a_restart() {
     let directory = SimulatedDirectory::new(0);
     let before = with_pages(&directory, 3);
     checkpoint(&before, &directory, 1).unwrap();

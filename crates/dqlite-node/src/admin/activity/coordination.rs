@@ -114,7 +114,7 @@ impl Lists {
     }
 }
 
-/// A name with one of these endings is a class, also if it is a single word.
+/// A name with one of these endings is a class, even if it is a single word.
 const CLASS_ENDINGS: [&str; 4] = ["Error", "Exception", "Timeout", "Warning"];
 
 /// Returns the part of an error that quotes no data: our own text, or the class of an exception.

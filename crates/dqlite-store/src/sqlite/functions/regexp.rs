@@ -19,7 +19,7 @@ use crate::sqlite::limits::memory::Charge;
 const MAX_PATTERN_BYTES: usize = 64 << 10;
 /// The largest product of a pattern's size and a text's length.
 const MAX_STEPS: usize = 1 << 30;
-/// A search that may take more steps runs on another thread. This many take at most about 0.1 s.
+/// A search that may take more steps runs on another thread. These steps take at most about 0.1 s.
 const MAX_QUICK_STEPS: usize = 1 << 22;
 /// Each state of the matcher has room for all groups.
 const MAX_GROUPS: usize = 100;
