@@ -1,8 +1,8 @@
 //! Decides whether a silent leader has been replaced. No I/O.
 //!
-//! All servers are asked which node leads. A former leader that was cut off can still claim to
-//! lead for a moment, so its claim alone is not enough: more servers must name it than name the
-//! silent one, and the silent one must not claim to lead itself.
+//! All servers are asked which node leads. A former leader that was cut off can still report that
+//! it leads for a moment, so its report alone is not enough: more servers must name it than name
+//! the silent one, and the silent one must not report that it leads.
 
 mod monitor;
 
@@ -18,19 +18,19 @@ const SILENT_SERVER_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The answer of a server to the question which node leads.
 #[derive(Clone, Debug)]
-struct LeaderClaim {
+struct LeaderReport {
     server: Address,
     /// `None` if the server knows no leader.
     leader: Option<Address>,
 }
 
-impl LeaderClaim {
+impl LeaderReport {
     fn names(&self, server: &Address) -> bool {
         let leader = self.leader.as_ref();
         leader.is_some_and(|leader| server.is_named(leader))
     }
 
-    /// Returns true if the server claims to lead itself.
+    /// Returns true if the server names itself.
     fn is_own(&self) -> bool {
         self.names(&self.server)
     }
@@ -39,7 +39,7 @@ impl LeaderClaim {
 /// The meaning of a server's silence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Silence<'c> {
-    /// The server claims to lead, so it only runs a long statement.
+    /// The server reports that it leads, so it only runs a long statement.
     LongStatement,
     /// This server leads instead.
     Replaced(&'c Address),
@@ -50,32 +50,32 @@ enum Silence<'c> {
 }
 
 /// Decides what the silence of `silent` means.
-fn assess<'c>(silent: &Address, claims: &'c [LeaderClaim]) -> Silence<'c> {
-    let own = || claims.iter().filter(|claim| claim.is_own());
-    if own().any(|claim| claim.names(silent)) {
+fn assess<'c>(silent: &Address, reports: &'c [LeaderReport]) -> Silence<'c> {
+    let own = || reports.iter().filter(|report| report.is_own());
+    if own().any(|report| report.names(silent)) {
         return Silence::LongStatement;
     }
-    let count = |leader: &Address| claims.iter().filter(|claim| claim.names(leader)).count();
+    let count = |leader: &Address| reports.iter().filter(|report| report.names(leader)).count();
     let followers = count(silent);
-    let leaders = own().filter_map(|claim| claim.leader.as_ref());
+    let leaders = own().filter_map(|report| report.leader.as_ref());
     let successor = leaders.max_by_key(|leader| count(leader));
     match successor {
         Some(leader) if count(leader) > followers => Silence::Replaced(leader),
-        _ if !claims.is_empty() && followers * 2 <= claims.len() => Silence::Election,
+        _ if !reports.is_empty() && followers * 2 <= reports.len() => Silence::Election,
         _ => Silence::Unknown,
     }
 }
 
 /// Decides what the silence of a node means that answers local reads. Any other node can replace
 /// it.
-fn assess_node<'c>(silent: &Address, claims: &'c [LeaderClaim]) -> Silence<'c> {
+fn assess_node<'c>(silent: &Address, reports: &'c [LeaderReport]) -> Silence<'c> {
     let is_silent =
-        |claim: &&LeaderClaim| claim.server == *silent || silent.is_named(&claim.server);
-    if claims.iter().any(|claim| is_silent(&claim)) {
+        |report: &&LeaderReport| report.server == *silent || silent.is_named(&report.server);
+    if reports.iter().any(|report| is_silent(&report)) {
         return Silence::LongStatement;
     }
-    let other = claims.first();
-    other.map_or(Silence::Unknown, |claim| Silence::Replaced(&claim.server))
+    let other = reports.first();
+    other.map_or(Silence::Unknown, |report| Silence::Replaced(&report.server))
 }
 
 /// The timeout for all answers if `silent` are the silent servers and `missing` those that have
@@ -101,14 +101,14 @@ mod tests {
 
     /// Each pair is a server and the leader that it names, if any.
     fn silence_of_a(answers: &[(&str, &str)]) -> String {
-        let claims: Vec<LeaderClaim> = answers
+        let reports: Vec<LeaderReport> = answers
             .iter()
-            .map(|(server, leader)| LeaderClaim {
+            .map(|(server, leader)| LeaderReport {
                 server: address(server),
                 leader: (!leader.is_empty()).then(|| address(leader)),
             })
             .collect();
-        match assess(&address("a"), &claims) {
+        match assess(&address("a"), &reports) {
             Silence::Replaced(leader) => leader.to_string(),
             silence => format!("{silence:?}"),
         }
@@ -134,27 +134,27 @@ mod tests {
 
     #[test]
     fn any_node_replaces_silent_one_for_local_reads() {
-        let claim = |server, leader| LeaderClaim {
+        let report = |server, leader| LeaderReport {
             server: address(server),
             leader: Some(address(leader)),
         };
         let [a, b] = ["a", "b"].map(address);
-        let others = [claim("b", "c"), claim("c", "c")];
+        let others = [report("b", "c"), report("c", "c")];
         assert_eq!(assess_node(&a, &others), Silence::Replaced(&b));
-        let answers = [claim("a", "c"), claim("b", "c")];
+        let answers = [report("a", "c"), report("b", "c")];
         assert_eq!(assess_node(&a, &answers), Silence::LongStatement);
         assert_eq!(assess_node(&a, &[]), Silence::Unknown);
     }
 
     #[test]
-    fn claim_of_former_leader_is_not_enough() {
+    fn report_of_former_leader_is_not_enough() {
         assert_eq!(silence_of_a(&[("b", "b"), ("c", "a")]), "Election");
         let confirmed = [("a", "a"), ("b", "b"), ("c", "b")];
         assert_eq!(silence_of_a(&confirmed), "LongStatement");
     }
 
     #[test]
-    fn named_node_must_claim_to_lead() {
+    fn named_node_must_report_that_it_leads() {
         assert_eq!(silence_of_a(&[("c", "b"), ("d", "b")]), "Election");
     }
 

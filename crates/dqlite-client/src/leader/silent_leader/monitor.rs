@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{LeaderClaim, Silence, answer_timeout, assess, assess_node};
+use super::{LeaderReport, Silence, answer_timeout, assess, assess_node};
 use crate::address::Address;
 use crate::config::Config;
 use crate::discovery::search::{Probe, ProbeAnswer};
@@ -49,15 +49,15 @@ fn ask_while_silent(config: &Config) {
     while let Some(connections) = monitor.silent_connections() {
         let connections: Vec<_> = connections.iter().filter_map(Weak::upgrade).collect();
         let silent: Vec<_> = connections.iter().map(|one| one.server().clone()).collect();
-        let claims = ask_servers(config, &silent);
+        let reports = ask_servers(config, &silent);
 
         let mut min_pause = MIN_PAUSE;
         for connection in connections {
             let server = connection.server();
             let silence = if config.is_local() {
-                assess_node(server, &claims)
+                assess_node(server, &reports)
             } else {
-                assess(server, &claims)
+                assess(server, &reports)
             };
             match silence {
                 Silence::Replaced(leader) => {
@@ -86,11 +86,11 @@ fn ask_while_silent(config: &Config) {
 }
 
 /// Asks all servers which node leads. `silent` may not answer.
-fn ask_servers(config: &Config, silent: &[Address]) -> Vec<LeaderClaim> {
+fn ask_servers(config: &Config, silent: &[Address]) -> Vec<LeaderReport> {
     let servers = config.servers();
-    let mut claims = Vec::new();
+    let mut reports = Vec::new();
     if servers.len() < 2 {
-        return claims;
+        return reports;
     }
 
     let mut config = config.clone();
@@ -102,7 +102,7 @@ fn ask_servers(config: &Config, silent: &[Address]) -> Vec<LeaderClaim> {
     let (mut attempts, mut until) = (Attempts::new(interrupt), started + ANSWER_TIMEOUT);
 
     for server in servers {
-        // An attempt that ends at once has not reached its server, and so has no claim.
+        // An attempt that ends at once has not reached its server, and so has no report.
         attempts.start(&config, Probe::single(server, until), goal.clone());
     }
 
@@ -111,15 +111,15 @@ fn ask_servers(config: &Config, silent: &[Address]) -> Vec<LeaderClaim> {
         && let Ok(ended) = complete(attempts.wait(until))
     {
         for (probe, result) in ended {
-            claims.extend(claim(probe.address, result.err()));
+            reports.extend(report(probe.address, result.err()));
             until = started + answer_timeout(silent, &attempts.addresses(), started.elapsed());
         }
     }
-    claims
+    reports
 }
 
 /// A server whose probe has no error leads itself.
-fn claim(server: Address, error: Option<ProbeError>) -> Option<LeaderClaim> {
+fn report(server: Address, error: Option<ProbeError>) -> Option<LeaderReport> {
     let leader = match error {
         None => Some(server.clone()),
         Some(ProbeError::Answered(ProbeAnswer::Redirect(leader))) => {
@@ -128,5 +128,5 @@ fn claim(server: Address, error: Option<ProbeError>) -> Option<LeaderClaim> {
         Some(ProbeError::Answered(ProbeAnswer::NoLeader(_))) => None,
         Some(_) => return None,
     };
-    Some(LeaderClaim { server, leader })
+    Some(LeaderReport { server, leader })
 }
