@@ -1,4 +1,5 @@
-//! PURE: the figures of job queues, for operators. The queries also read tables of older versions.
+//! PURE: the statistics of job queues, for operators. The queries also read tables of older
+//! versions.
 //!
 //! A queue without a worker may have no waiting job. Its last job is still `running`, and only a
 //! worker puts the next job of a cron expression. So expired claims and overdue schedules count as
@@ -41,14 +42,14 @@ const JOBS: &str = concat!(
      FROM (SELECT ", now!(), " AS now, ", latest_past!(), " AS latest_past LIMIT 1), _dqlite_jobs"
 );
 
-/// The figures of [`JOBS`] by queue.
+/// The statistics of [`JOBS`] by queue.
 const OF_JOBS: &str = "queue, sum(overdue_ms >= 0) AS due, \
     sum(state = 'waiting' AND overdue_ms < 0) AS delayed, \
     sum(state = 'running' AND overdue_ms < 0) AS running, \
     sum(state = 'waiting' AND attempt > 0) AS retrying, sum(state = 'dead') AS dead, \
     max(overdue_ms) AS overdue_ms, max(failed_at) AS failed_at";
 
-/// The result, from the figures of jobs and those of schedules.
+/// The result, from the statistics of jobs and those of schedules.
 const TOTALS: &str = "queue, coalesce(sum(due), 0) AS due, sum(delayed) AS delayed, \
     sum(running) AS running, sum(retrying) AS retrying, sum(dead) AS dead, \
     max(coalesce(max(overdue_ms), 0), 0) / 1000 AS oldest_due_s, \
@@ -61,8 +62,8 @@ struct Overdue {
     longest_ms: i64,
 }
 
-/// Returns the query for the figures of the first 100 queues, and its parameters. It takes the rows
-/// of [`SCHEDULES`]. The query reads all jobs.
+/// Returns the query for the statistics of the first 100 queues, and its parameters. It takes the
+/// rows of [`SCHEDULES`]. The query reads all jobs.
 pub fn query(schedules: &[Vec<Value>]) -> (String, Vec<Value>) {
     let mut queues = BTreeMap::<&str, Overdue>::new();
     for (queue, overdue_ms) in schedules.iter().filter_map(|row| next_run::overdue(row)) {
@@ -73,16 +74,15 @@ pub fn query(schedules: &[Vec<Value>]) -> (String, Vec<Value>) {
         }
     }
 
-    let mut figures = format!("SELECT {OF_JOBS} FROM ({JOBS}) GROUP BY queue");
+    let mut parts = format!("SELECT {OF_JOBS} FROM ({JOBS}) GROUP BY queue");
     let mut params = Vec::new();
     for (queue, overdue) in queues.into_iter().take(MAX_QUEUES) {
-        figures.push_str(" UNION ALL SELECT ?, ?, 0, 0, 0, 0, ?, NULL");
+        parts.push_str(" UNION ALL SELECT ?, ?, 0, 0, 0, 0, ?, NULL");
         params.push(Text(queue.to_owned()));
         params.extend([overdue.count, overdue.longest_ms].map(Integer));
     }
 
-    let sql = format!(
-        "SELECT {TOTALS} FROM ({figures}) GROUP BY queue ORDER BY queue LIMIT {MAX_QUEUES}"
-    );
+    let sql =
+        format!("SELECT {TOTALS} FROM ({parts}) GROUP BY queue ORDER BY queue LIMIT {MAX_QUEUES}");
     (sql, params)
 }
