@@ -16,7 +16,7 @@ pub struct Page {
     pub sets: Vec<ChangeSet>,
     /// Where the next page begins.
     pub end: Option<Cursor>,
-    /// True if the log had more behind this page.
+    /// True if the log had more after this page.
     pub has_more: bool,
 }
 

@@ -76,7 +76,7 @@ pub const TAKE: &str = concat!(
      renewed_at) SELECT ?1, ?2, ?3, ?4 + 1, ?6, ", now!(), " WHERE NOT EXISTS \
      (SELECT 1 FROM _dqlite_leases WHERE name = ?1 AND (token, renewals) <> (?4, ?5))"
 );
-/// The text of a renewal before and behind its rows of name and holder. Returns those holders.
+/// The text of a renewal before and after its rows of name and holder. Returns those holders.
 pub const RENEW: [&str; 2] = [
     "UPDATE /* dqlite renewal */ _dqlite_leases SET renewals = renewals + 1 \
      WHERE (name, holder) IN (SELECT * FROM (VALUES ",

@@ -71,7 +71,7 @@ pub const REPEAT_TIMEOUT: Duration = Duration::from_secs(30);
 pub const JOB_LOCK_TIMEOUT: Duration = Duration::from_hours(1);
 /// The longest pause before a statement is repeated.
 pub const MAX_REPEAT_PAUSE: Duration = Duration::from_millis(50);
-/// So many calls of one queue or pool try to claim a job at once, each on a connection.
+/// The number of calls of one queue or pool that try to claim a job at once, each on a connection.
 pub const MAX_CLAIMING_CALLS: usize = 16;
 /// Workers wait out a step back of the leader's clock up to this time, and so repeat no run. Each
 /// failover is such a step if the clocks of the nodes differ.

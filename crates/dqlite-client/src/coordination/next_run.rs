@@ -73,7 +73,7 @@ const MOVE_JOB: &str = concat!(
 /// The same for a schedule whose next job does not exist yet.
 const MOVE_PLAN: &str = "UPDATE _dqlite_schedules SET plan_at = ?3 WHERE id = ?1 AND plan_at = ?2";
 
-/// A worker that cannot compute the times of a schedule leaves its review to any worker so much
+/// A worker that cannot compute the times of a schedule leaves its review to any worker this much
 /// later.
 const RETRY_PAUSE_MS: i64 = 60_000;
 

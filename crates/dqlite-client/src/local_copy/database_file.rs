@@ -101,7 +101,7 @@ impl DatabaseFileWriter {
     }
 }
 
-/// The first page of a file with so many pages, and with an empty `sqlite_schema`.
+/// The first page of a file with this many pages, and with an empty `sqlite_schema`.
 #[expect(clippy::big_endian_bytes, reason = "SQLite's file format")]
 pub(super) fn first_page_without_schema(pages: u32) -> Vec<u8> {
     let mut page = MAGIC.to_vec();

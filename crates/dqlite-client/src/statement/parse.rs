@@ -121,7 +121,7 @@ impl<'s> Statement<'s> {
         matches!(self.form, Form::Query)
     }
 
-    /// The effect on the database; `is_nested` if a transaction stays open behind the statement.
+    /// The effect on the database; `is_nested` if a transaction stays open after the statement.
     pub const fn effect(&self, is_nested: bool) -> Effect {
         if is_nested {
             self.nested_effect

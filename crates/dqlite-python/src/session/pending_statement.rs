@@ -83,7 +83,7 @@ impl PendingStatement {
             .take(py, frame, known)
     }
 
-    /// Queues a query for the id of the inserted row behind an INSERT with RETURNING, unless the
+    /// Queues a query for the id of the inserted row after an INSERT with RETURNING, unless the
     /// caller asked for rows only. This is for asyncio, where the property `lastrowid` cannot wait
     /// for a reply. Synchronous cursors send the query when `lastrowid` is read.
     pub(crate) fn queue_row_id(&self, session: &mut Session) -> Option<Ticket> {

@@ -1,7 +1,7 @@
 //! Buffered rows of an unfinished result.
 //!
 //! A result that does not fit one message is a [`Stream`]. Its connection reads on while few rows
-//! wait, or while other statements are outstanding behind it. So the server waits for a slow
+//! wait, or while other statements are outstanding after it. So the server waits for a slow
 //! reader, and a second statement does not wait for the reader of the first one.
 //!
 //! `max_buffered_bytes` limits the memory for the rows in front of a second statement. A blocking

@@ -42,8 +42,8 @@ impl NodeConnection {
         }
 
         /// Like [`Admin::status`](super::Admin::status). Unless `commit_timeout` is zero, a leader
-        /// first commits an empty entry, waits at most so long for it, and reports the result under
-        /// `commit`.
+        /// first commits an empty entry, waits at most this long for it, and reports the result
+        /// under `commit`.
         pub async fn status(
             &mut self,
             commit_timeout: Duration,

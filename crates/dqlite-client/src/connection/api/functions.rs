@@ -10,9 +10,9 @@ use crate::function::{Aggregate, Arguments, FunctionResult, Handler, WindowAggre
 use crate::types::value::ToParam;
 
 impl Connection {
-    /// Defines an SQL function with so many `arguments`, or with any number for -1. It replaces one
-    /// with the same name and number, and survives [`reconnect`](Self::reconnect). Nothing is sent
-    /// until the next statement. For a pool, define functions in its hook for new connections.
+    /// Defines an SQL function with this many `arguments`, or with any number for -1. It replaces
+    /// one with the same name and number, and survives [`reconnect`](Self::reconnect). Nothing is
+    /// sent until the next statement. For a pool, define functions in its hook for new connections.
     ///
     /// The call fails on upstream servers and older nodes, which cannot call clients.
     pub fn create_function<T: ToParam>(

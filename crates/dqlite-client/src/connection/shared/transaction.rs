@@ -167,7 +167,7 @@ impl<D: Driver> ConnectionCore<D> {
     /// transaction would otherwise hold the write lock until the next use of the connection.
     pub(super) fn send_rollback(&mut self) {
         let session = self.driver.session();
-        // Only our nodes accept a request behind a running statement.
+        // Only our nodes accept a request after a running statement.
         let is_possible = session.is_idle() || session.capabilities().interrupts();
         let is_needed = self.state == TransactionState::Dropped && self.sent_rollback.is_none();
         if !is_needed || !is_possible || session.is_lost() {

@@ -156,7 +156,7 @@ pub const CLAIM: &str = concat!(
     " AND due_at <= looked_at))) RETURNING id, attempt, EXISTS (SELECT 1 FROM ", ready!(),
     "), first_due_at, payload"
 );
-/// The text of a renewal before and behind its rows of queue and claim. Returns the renewed claims.
+/// The text of a renewal before and after its rows of queue and claim. Returns the renewed claims.
 #[rustfmt::skip]
 pub const RENEW: [&str; 2] = [
     concat!(

@@ -15,7 +15,7 @@
 //! claims and the pauses between attempts again.
 //!
 //! A waiting job is *ready* while `ready_at` equals `due_at`; any other job that has not ended is a
-//! *timer*. One index has the ready jobs by priority, and behind them the timers by time. So each
+//! *timer*. One index has the ready jobs by priority, and after them the timers by time. So each
 //! search takes logarithmic time. Times are milliseconds.
 
 /// The priority of a ready job; NULL for a timer.
@@ -95,7 +95,7 @@ pub const MAX_ERROR_BYTES: usize = 16 << 10;
 pub const MAX_BACKOFF: Duration = Duration::from_hours(1);
 /// The longest wait between two reads of a worker. The leader's clock may have been set meanwhile.
 pub const MAX_WAIT: Duration = Duration::from_secs(30);
-/// So many interruptions of a job do not count as attempts.
+/// The number of interruptions of a job that do not count as attempts.
 pub const FREE_INTERRUPTIONS: i64 = 2;
 /// The error of an attempt whose claim has expired.
 pub const EXPIRED: &str = "the worker stopped renewing its claim: it was killed, frozen or cut off";

@@ -46,7 +46,7 @@ macro_rules! has_other_times {
 /// Puts the first job of the schedule `new`, if that has a period and no job.
 ///
 /// With unchanged times, a `plan_at` stays for a worker. It follows a cancelled run, so the next
-/// time from now may be that very run, or lie behind an overdue one.
+/// time from now may be that very run, or lie after an overdue one.
 ///
 /// The statement passes over a skipped run by itself. `_dqlite_jobs_stay_skipped` would leave only
 /// a `plan_at`, which the update from a cron expression to a period then clears.

@@ -44,7 +44,7 @@ pub const PUT_RERUN: &str = concat!(
 );
 /// Returns the job with an id.
 pub const FIND: &str = concat!(records!(), " AND id = ?2");
-/// Returns at most so many dead letters, the newest first.
+/// Returns at most this many dead letters, the newest first.
 pub const DEAD_LETTERS: &str = concat!(
     records!(),
     " AND state = 'dead' AND position IS NOT NULL ORDER BY position DESC LIMIT ?2"

@@ -22,7 +22,7 @@ use crate::transport::nonblocking::Interrupt;
 
 const SIZE: &str = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
 const PAGES: &str = "SELECT data FROM sqlite_dbpage ORDER BY pgno";
-/// The caller may interrupt the copy after so many pages.
+/// The number of pages after which the caller may interrupt the copy.
 const PAGES_PER_LOOK: usize = 1024;
 
 /// Returns true if the node refused a dump because of its size.

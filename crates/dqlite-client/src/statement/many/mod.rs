@@ -82,7 +82,7 @@ enum Due {
 /// A group whose rows are sent again one by one.
 struct RefusedGroup {
     refusal: Refusal,
-    /// The index behind the last row.
+    /// The index after the last row.
     end: usize,
     /// True if the node has rolled the transaction back. A row may then fail for a new reason, only
     /// because the earlier changes are gone.

@@ -43,7 +43,7 @@ impl MultiRowInsert {
 
 /// Returns the offset of the row in a plain INSERT of one row: `INSERT [OR ABORT|IGNORE|REPLACE]
 /// INTO name [(names)] VALUES (parameter, ...)`, with each parameter once and in order, and nothing
-/// behind it.
+/// after it.
 fn row_at(sql: &[u8], width: usize) -> Option<usize> {
     let mut tokens = Tokens::new(sql)
         .filter(|token| token.kind != TokenKind::Comment)

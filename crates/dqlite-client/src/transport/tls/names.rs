@@ -3,7 +3,8 @@
 use super::certificate::Facts;
 use crate::support::name_patterns::{name_matches, without_label};
 
-/// `dqlite secret issue` appends a dash and so many hexadecimal digits to the given name.
+/// The number of hexadecimal digits that `dqlite secret issue` appends to the given name, after a
+/// dash.
 const SUFFIX_DIGITS: usize = 8;
 
 /// The certificate of a client, which may be a limited credential.

@@ -47,7 +47,7 @@ fn flush(slf: PyConnection<'_, '_>) -> PyResult<()> {
             return Ok(());
         };
         let socket = link.as_raw_fd();
-        // After an error there is nothing to write. The end of the stream is read next, behind a
+        // After an error there is nothing to write. The end of the stream is read next, after a
         // failure that the server may have sent.
         let done = link.flush().unwrap_or(true);
         state.writing = !done;
@@ -80,7 +80,7 @@ pub(crate) fn flush_or_report(slf: PyConnection<'_, '_>) {
     }
 }
 
-/// Schedules the continuation for the next round of the event loop, behind other tasks.
+/// Schedules the continuation for the next round of the event loop, after other tasks.
 pub(crate) fn resume(slf: PyConnection<'_, '_>) -> PyResult<()> {
     let py = slf.py();
     let Some(event_loop) = slf.get().affinity.event_loop(py) else {

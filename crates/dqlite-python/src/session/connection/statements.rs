@@ -29,7 +29,7 @@ pub(crate) enum Step {
 }
 
 impl PendingStatement {
-    /// Queues the statement, behind a barrier if one is wanted. After an error nothing was queued.
+    /// Queues the statement, after a barrier if one is wanted. After an error nothing was queued.
     pub(crate) fn queue(
         &mut self,
         session: &mut Session,
