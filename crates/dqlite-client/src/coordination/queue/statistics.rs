@@ -1,5 +1,4 @@
-//! PURE: the statistics of job queues, for operators. The queries also read tables of older
-//! versions.
+//! PURE: the statistics of job queues. The queries also read tables of older versions.
 //!
 //! A queue without a worker may have no waiting job. Its last job is still `running`, and only a
 //! worker puts the next job of a cron expression. So expired claims and overdue schedules count as
