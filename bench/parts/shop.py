@@ -13,7 +13,7 @@ from pathlib import Path
 import postgres
 from clusters import directory
 from kernel import disk_bytes, limited_link, received_bytes, watched_checkpoints
-from measure import OURS, Bench, Figures, Side, Sides, Taken, digits, duration, middle
+from measure import OURS, Bench, Results, Side, Sides, Taken, digits, duration, middle
 from postgres import POSTGRES
 
 from parts.shop_clusters import OurShop, PostgresShop
@@ -26,7 +26,7 @@ LARGE_FACTOR = 10
 POSTGRES_WARM_UP_TURNS = 3
 """After a checkpoint, PostgreSQL is slower until it has logged each changed page whole."""
 CHECKPOINT_RUN_FACTOR = 3
-"""The run for latencies has so many times the commits of one for bytes, to meet checkpoints."""
+"""The commits of a run for latencies, as a multiple of one for bytes, to meet checkpoints."""
 
 
 @dataclass(frozen=True)
@@ -117,7 +117,7 @@ def new_shops(bench: Bench, orders: int, *, with_postgres: bool = True) -> Itera
 
 def measure(bench: Bench, part: str, open_shops: OpenShops, limits: dict[Load, float]) -> Taken:
     """Prints the three tables of a part, and returns its rates."""
-    taken: dict[Side, Figures] = defaultdict(lambda: middle([]))
+    taken: dict[Side, Results] = defaultdict(lambda: middle([]))
     for link in LINKS_MEGABITS:
         with bench.attempt(f"{part}: {link}"), open_shops() as shops:
             taken.update(measure_rates(bench, part, shops, link))
@@ -139,11 +139,11 @@ def measure(bench: Bench, part: str, open_shops: OpenShops, limits: dict[Load, f
 
 
 def measure_rates(bench: Bench, part: str, shops: Shops, link: str) -> Taken:
-    def turn(one: OurShop | PostgresShop, load: Load) -> Figures:
+    def turn(one: OurShop | PostgresShop, load: Load) -> Results:
         with limited_link(LINKS_MEGABITS[link]):
-            figures = one.run(load.work, load.clients)
+            results = one.run(load.work, load.clients)
         one.settle()
-        return figures
+        return results
 
     for name, one in shops.all().items():
         for work in [UPDATE, ORDER] * (POSTGRES_WARM_UP_TURNS if name == POSTGRES else 1):
@@ -172,7 +172,7 @@ def report_rates(bench: Bench, part: str, taken: Taken, limits: dict[Load, float
 
 
 def measure_bytes(bench: Bench, shops: Shops) -> Counted:
-    """Each figure is the mean of one long run, because a median would hide the checkpoints."""
+    """Each result is the mean of one long run, because a median would hide the checkpoints."""
     counted: Counted = {}
     for load in LOADS:
         if shops.postgres:
@@ -239,7 +239,7 @@ def folder_bytes(folder: Path) -> int:
 
 
 def commit(one: OurShop | PostgresShop, load: Load, least_commits: float) -> float:
-    """Runs turns until they have made so many commits, and returns the exact number."""
+    """Runs turns until they have made this many commits, and returns the exact number."""
     commits = 0.0
     while commits < least_commits:
         commits += one.run(load.work, load.clients)["operations"]
@@ -248,10 +248,10 @@ def commit(one: OurShop | PostgresShop, load: Load, least_commits: float) -> flo
 
 def report_bytes(bench: Bench, part: str, counted: Counted) -> None:
     rows = []
-    for (name, load), figures in counted.items():
-        bench.figures[f"{part}: {name}: bytes, {load}"] = [figures]
-        sizes = [digits(figures.get(place, math.nan)) for place in ("follower", "disk", "archive")]
-        run = [digits(figures["commits"]), str(figures["checkpoints"])]
+    for (name, load), results in counted.items():
+        bench.results[f"{part}: {name}: bytes, {load}"] = [results]
+        sizes = [digits(results.get(place, math.nan)) for place in ("follower", "disk", "archive")]
+        run = [digits(results["commits"]), str(results["checkpoints"])]
         rows.append([name, str(load), *sizes, *run])
     places = ["to one follower", "to one disk", "to an archive"]
     head = ["bytes for each commit", "work", *places, "commits", "checkpoints"]
@@ -265,7 +265,7 @@ def report_bytes(bench: Bench, part: str, counted: Counted) -> None:
             bench.target(text, ratio, limit, at_most=True)
 
 
-def checkpoint_latencies(bench: Bench, one: OurShop) -> Figures:
+def checkpoint_latencies(bench: Bench, one: OurShop) -> Results:
     """The p99 of orders while any node writes a checkpoint, and while none does."""
     lines: list[str] = []
     with ExitStack() as stack, watched_checkpoints(one.pids()) as checkpoints:
@@ -296,12 +296,12 @@ def p99(values: list[float]) -> float:
     return sorted(values)[(len(values) - 1) * 99 // 100] if values else math.nan
 
 
-def report_latencies(bench: Bench, part: str, latencies: dict[str, Figures]) -> None:
+def report_latencies(bench: Bench, part: str, latencies: dict[str, Results]) -> None:
     rows = []
-    for name, figures in latencies.items():
-        bench.figures[f"{part}: {name}: checkpoints"] = [figures]
-        times = [duration(figures[it]) for it in ("during_p99_ms", "outside_p99_ms", "longest_ms")]
-        share = digits(100 * figures["commits_during"] / figures["commits"], " %")
+    for name, results in latencies.items():
+        bench.results[f"{part}: {name}: checkpoints"] = [results]
+        times = [duration(results[it]) for it in ("during_p99_ms", "outside_p99_ms", "longest_ms")]
+        share = digits(100 * results["commits_during"] / results["commits"], " %")
         rows.append([name, *times, share])
     times = ["p99 during a checkpoint", "p99 outside", "longest commit"]
     bench.table(f"{part}-checkpoints", [str(BUSIEST), *times, "commits during a checkpoint"], rows)

@@ -22,9 +22,9 @@ impl From<&Member> for Peer {
     }
 }
 
-/// The cluster as this node sees it. The view may be out of date.
+/// The cluster as this node sees it. The topology may be out of date.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct View {
+pub struct Topology {
     /// The leader, which may be this node.
     pub leader: Option<Peer>,
     /// The members in the newest configuration of the log.
@@ -50,7 +50,7 @@ pub enum State {
 /// Why a leader should delay entries that can wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Congestion {
-    /// The entries behind the running snapshot have used half of their room.
+    /// The entries after the running snapshot have used half of their room.
     Snapshot,
     /// A member that takes entries will soon need some that the log no longer has.
     Member,

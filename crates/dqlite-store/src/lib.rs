@@ -29,7 +29,7 @@
 //! | `state` | immutable states, and how they differ |
 //! | `format` | the bytes of entries and of snapshots |
 //! | `concurrent` | the rowids and inputs that a concurrent transaction keeps |
-//! | `commit` | the write lock, the tip, and the batches on their way to raft |
+//! | `commit` | the write lock, the tip, and the commit groups on their way to raft |
 //! | `store` | all databases, as raft's state machine |
 //! | `checkpoint` | writing, loading, fetching and repairing checkpoints |
 //! | `whole` | drop, copy, restore and large commits, which replace a whole database |
@@ -79,7 +79,7 @@ pub use crate::commit::write_lock::LockProbe;
 pub use crate::concurrent::inputs::Inputs;
 pub use crate::connection::Connection;
 pub use crate::connection::rowid_supply::{
-    ConcurrentRegistration, NewRows, ROWID_FUNCTION, ReservedRowids, RowidClaim, RowidSupply,
+    ConcurrentRegistration, NewRows, ROWID_FUNCTION, ReservedRowids, RowidSupply, WriterReservation,
 };
 pub use crate::connection::upgrade::Restart;
 pub use crate::disk::PageFile;

@@ -4,7 +4,8 @@ use dqlite_proto::internal::name_patterns::{name_matches, without_label};
 
 use crate::certificate::Facts;
 
-/// `dqlite secret issue` appends a dash and so many hexadecimal digits to the given name.
+/// The number of hexadecimal digits that `dqlite secret issue` appends to the given name, after a
+/// dash.
 const SUFFIX_DIGITS: usize = 8;
 
 /// The certificate of a client, which may be a limited credential.

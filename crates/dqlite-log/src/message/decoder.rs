@@ -46,7 +46,7 @@ impl Frame {
         decoded.ok_or_else(|| self.error("has impossible numbers"))
     }
 
-    /// The data behind the header.
+    /// The data after the header.
     pub fn into_data(self) -> Vec<u8> {
         self.data
     }
@@ -59,7 +59,7 @@ impl Frame {
 }
 
 impl Decoder {
-    /// `allocate` returns so many zeros for the data of a message. Zeros take no memory until the
+    /// `allocate` returns this many zeros for the data of a message. Zeros take no memory until the
     /// data arrives.
     pub fn new(allocate: fn(usize) -> Vec<u8>) -> Self {
         Self {
@@ -138,7 +138,7 @@ impl Decoder {
         Ok(Part::Data)
     }
 
-    /// Returns the complete message, and begins the next one behind it.
+    /// Returns the complete message, and begins the next one after it.
     fn take_frame(&mut self) -> Frame {
         let frame = mem::take(&mut self.frame);
 

@@ -69,7 +69,7 @@ async fn confirm(node: &NodeContext, peers: &mut Peers) -> Option<Duration> {
         (started, status.log_end())
     } else {
         let address = raft
-            .view()
+            .topology()
             .leader
             .filter(|leader| leader.id != node.id)?
             .address;
@@ -135,7 +135,7 @@ struct PeerPosition {
 }
 
 /// Asks another node. It answers at once if `max_age` is zero; otherwise when its databases are at
-/// most so old, or after the timeout.
+/// most this old, or after the timeout.
 async fn ask(
     security: &Security,
     cluster: Option<ClusterId>,

@@ -1,6 +1,6 @@
-//! Mends the damage that reads have found, and remembers which databases stay damaged.
+//! Repairs the damage that reads have found, and remembers which databases stay damaged.
 //!
-//! | damage | mended by |
+//! | damage | repaired by |
 //! | --- | --- |
 //! | one of two copies, or a block that is still in memory | this node, in place |
 //! | a page | a peer's page with the right hash, in place |
@@ -23,14 +23,15 @@ use dqlite_store::{
 };
 use parking_lot::Mutex;
 
-/// An error of the system counts as damage when so many rounds in a row have met it.
+/// The number of rounds in a row that must meet an error of the system before it counts as damage.
 const PASSING_ROUNDS: u32 = 3;
-/// After so many rounds without progress, the peers probably cannot help.
+/// The number of rounds without progress after which the peers probably cannot help.
 const LASTING_ROUNDS: u32 = 5;
-/// After so many rounds without progress, which take a minute, only one in a few asks the peers.
+/// The number of rounds without progress after which only one in a few asks the peers. They take a
+/// minute.
 const EAGER_ROUNDS: u32 = 30;
 const ROUNDS_PER_REQUEST: u32 = 8;
-/// A round rewrites at most so many pages of each database.
+/// The maximum number of pages that a round rewrites in each database.
 const MAX_ROUND_PAGES: usize = 4096;
 
 /// The other members, as far as a repair needs them.
@@ -64,7 +65,7 @@ enum Knowledge {
 /// What the rounds so far have found in one database.
 #[derive(Clone, Default)]
 struct Record {
-    /// The rounds in a row that have met damage, and have mended none.
+    /// The rounds in a row that have met damage, and have repaired none.
     failed_rounds: u32,
     /// The next round rewrites from this page on, so pages that nobody has hold up no others.
     next_page: u32,
@@ -193,7 +194,7 @@ impl DamagedDatabases {
         records.get(database).is_some_and(Record::has_lasting_loss)
     }
 
-    /// Tries once to mend all known damage. Only one thread may call this.
+    /// Tries once to repair all known damage. Only one thread may call this.
     pub(crate) fn repair(&self, store: &Store, members: &mut dyn Members) -> Round {
         let all_damage = store.take_damage();
         let mut former = self.records.lock().clone();
@@ -464,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn lasting_damage_costs_few_requests_and_is_mended_when_a_peer_returns() {
+    fn lasting_damage_costs_few_requests_and_is_repaired_when_a_peer_returns() {
         let (store, damaged) = (damaged_store(b"a"), DamagedDatabases::default());
         let requests_in = |rounds, members: &mut OldMembers| {
             members.requests = 0;

@@ -25,7 +25,7 @@ use crate::storage::{aside, damaged_data};
 const SEGMENTS_BYTES: u64 = 24 << 20;
 const MAX_FILE_BYTES: u64 = 1 << 20;
 const CHECKED_PAGES: u32 = 4096;
-/// So many damaged blocks are listed for each database.
+/// The number of damaged blocks that are listed for each database.
 const MAX_LISTED_PAGES: usize = 20;
 
 /// A directory and everything that is known of it.
@@ -217,7 +217,7 @@ impl Inspection {
             }
 
             if is_draft && count > 0 {
-                // An entry behind the snapshot may commit the draft, so its damage can cost data.
+                // An entry after the snapshot may commit the draft, so its damage can cost data.
                 let problem = "pages of a large transaction or restore are damaged".to_owned();
                 let advice = "check the disk, and start the node: it names the database if these \
                               pages were committed";
@@ -346,7 +346,7 @@ impl Inspection {
 
 /// Finds an entry with a correct checksum that the store would refuse to apply.
 fn invalid_entry<T>(loaded: &Loaded<T>) -> Option<Damage> {
-    let entries = loaded.entries_behind_snapshot();
+    let entries = loaded.entries_after_snapshot();
     let mut commands = entries.filter(|(_, it)| it.kind == EntryKind::Command);
     commands.find_map(|(index, entry)| {
         let reason = dqlite_store::check_entry(&entry.data).err()?;
@@ -356,11 +356,11 @@ fn invalid_entry<T>(loaded: &Loaded<T>) -> Option<Damage> {
 
 /// The process that uses the directory.
 pub(crate) fn holder(path: &Path) -> io::Result<Option<String>> {
-    Ok(claim(path)?.err())
+    Ok(lock_directory(path)?.err())
 }
 
 /// Locks the files of a stopped directory, or returns the process that uses it.
-pub(crate) fn claim(path: &Path) -> io::Result<Result<Vec<Flock<File>>, String>> {
+pub(crate) fn lock_directory(path: &Path) -> io::Result<Result<Vec<Flock<File>>, String>> {
     let mut locks = Vec::new();
     for name in ["node.lock", "dqlite-lock"] {
         let file = match File::open(path.join(name)) {

@@ -169,7 +169,7 @@ requests! {
         /// Only servers that [announce it](crate::Capabilities::has_status) know it.
         23 STATUS Status -> FILES, Read {
             /// 0: the node answers at once. Otherwise a leader first commits an empty entry, waits
-            /// at most so long for it, and reports the result.
+            /// at most this long for it, and reports the result.
             commit_timeout_ms: u64 = 0,
         }
         /// Reports that a checked backup is on a disk. The node shows the time in its status.
@@ -414,7 +414,7 @@ impl<'a> AnyRequest<'a> {
         result
     }
 
-    /// Decodes the body of a request. Additional words behind fixed fields are ignored, as all
+    /// Decodes the body of a request. Additional words after fixed fields are ignored, as all
     /// servers do; a parameter tuple must end with the body.
     pub fn decode(header: Header, body: &'a [u8]) -> Result<Self, RequestError> {
         let mut reader = Reader::new(body);

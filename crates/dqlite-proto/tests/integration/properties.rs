@@ -221,7 +221,7 @@ proptest! {
     }
 
     #[test]
-    fn failure_is_found_behind_a_partial_reply(
+    fn failure_is_found_after_a_partial_reply(
         code in 0..=Code::MAX, message in text(), prefix in response(),
     ) {
         let failure = Failure { code: Code(code), message };
@@ -254,10 +254,10 @@ proptest! {
         let mut events = Vec::new();
         let mut rest = &bytes[..];
         for cut in cuts.iter().cycle() {
-            let (piece, behind) = rest.split_at((*cut).min(rest.len()));
+            let (piece, after) = rest.split_at((*cut).min(rest.len()));
             piecewise.input().extend_from_slice(piece);
             events.extend(exhaust(&mut piecewise));
-            rest = behind;
+            rest = after;
             if rest.is_empty() {
                 break;
             }
@@ -274,7 +274,7 @@ proptest! {
         for piece in bytes.chunks(cut) {
             session.input().extend_from_slice(piece);
             exhaust(&mut session);
-            // A length is only a claim: nothing is set aside for it.
+            // A length is not trusted: nothing is set aside for it.
             prop_assert!(session.input().capacity() <= 4096 + 4 * bytes.len());
         }
         session.lose();

@@ -30,9 +30,9 @@ use crate::status::Peer;
 /// No snapshot begins like this: its first word is its format.
 const TICKET_MARK: [u8; 8] = *b"dqticket";
 const PAGED_TICKET_MARK: [u8; 8] = *b"dqpages\0";
-/// An offer ends if the member does not work on it for so long.
+/// The time without work by the member after which an offer ends.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(30);
-/// A member that has not begun to fetch after so long gets a newer state.
+/// The time after which a member that has not begun to fetch gets a newer state.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 /// A ticket is sent again after this time, unless the member works on it.
 const TICKET_INTERVAL: Duration = Duration::from_millis(500);
@@ -180,7 +180,7 @@ impl Driver {
     /// The index after which the log must stay for members that get a snapshot, or just got one.
     ///
     /// Without that, a member never catches up with a busy leader: each time that it has installed
-    /// a snapshot, the leader has already dropped the entries behind it.
+    /// a snapshot, the leader has already dropped the entries after it.
     pub(super) fn log_needed_after(&self) -> Option<u64> {
         let (offers, followers) = (self.shared.offers.lock(), self.followers.borrow());
         let now = self.host.instant();
@@ -231,7 +231,7 @@ impl Driver {
     }
 
     /// An offer of the present state. That is newer than the last snapshot on the disk, so the
-    /// member needs fewer entries behind it.
+    /// member needs fewer entries after it.
     fn new_offer(&self, member: &Peer) -> Result<Offer, Error> {
         let header = SnapshotHeader {
             term: self.raft.term(),

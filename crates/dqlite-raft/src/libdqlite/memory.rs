@@ -14,7 +14,7 @@ use crate::status::{Member, Role};
 
 /// The size of each entry is a multiple of this.
 pub(crate) const ENTRY_ALIGNMENT: usize = 8;
-/// The bytes behind a [`Guarded`] structure.
+/// The bytes after a [`Guarded`] structure.
 const GUARD: [u64; 8] = [0xa55a_c33c_0ff0_9669; 8];
 
 /// A copy of these values for raft to free; null if there are none.
@@ -112,7 +112,7 @@ impl Buffer {
         let base = checked(unsafe { sys::raft_malloc(len.max(1)) }.cast::<u8>());
 
         // The block is not zeroed, so the content must fill all of it.
-        // SAFETY: the new block has so many bytes, and nothing else points to it.
+        // SAFETY: the new block has this many bytes, and nothing else points to it.
         let mut unfilled = Unfilled(unsafe { slice::from_raw_parts_mut(base.cast(), len) });
         let written = content.write_to(&mut unfilled);
         assert!(
@@ -216,7 +216,7 @@ pub(super) unsafe fn members(list: sys::raft_configuration) -> Vec<Member> {
     members
 }
 
-/// A zeroed structure for raft to fill, with known bytes behind it. Those bytes change if the
+/// A zeroed structure for raft to fill, with known bytes after it. Those bytes change if the
 /// library's structure is larger than our declaration. The structure never moves.
 pub(super) struct Guarded<T>(*mut WithGuard<T>);
 

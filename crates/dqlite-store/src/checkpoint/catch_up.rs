@@ -9,7 +9,7 @@
 //! snapshot, so a crash before that only leaves garbage in the page file. The root and the blocks
 //! come from the network: whatever is wrong with them is an error, and never an assertion.
 //!
-//! A leader can have lost blocks that no peer could mend. The member first looks for their
+//! A leader can have lost blocks that no peer could repair. The member first looks for their
 //! [last copy](super::last_copy) in its own data. It takes the other blocks as lost, too. Otherwise
 //! damage in one database would keep it from all, and from the majority.
 
@@ -35,9 +35,10 @@ use crate::sync::lock;
 
 /// The member stores its pages in steps of this size, and meanwhile lets as many arrive.
 const STORED_BYTES: u64 = STEP_BYTES / 2;
-/// So many full requests ask for [`STORED_BYTES`].
+/// The number of full requests that ask for [`STORED_BYTES`].
 const MAX_OPEN_REQUESTS: usize = 8;
-/// A read error of the member's own disk counts as damage once so many attempts have met it.
+/// The number of attempts that must meet a read error of the member's own disk before it counts as
+/// damage.
 const MAX_FAILED_SEARCHES: u32 = 8;
 
 /// Asks another node for the results of [`Snapshot::read_blocks`].
@@ -300,7 +301,7 @@ impl CatchUp<'_, '_> {
         block: &Block,
         source: &State,
     ) -> io::Result<()> {
-        self.is_provable &= block.holder().is_none() && !block.link.has_only_checksum();
+        self.is_provable &= block.anchor().is_none() && !block.link.has_only_checksum();
 
         for number in block.position.pages(database.page_count) {
             match source.page(number) {
@@ -410,7 +411,7 @@ impl CatchUp<'_, '_> {
     /// Returns true if `theirs` has only a checksum or an indirect link, and `our` block is the one
     /// that it stands for.
     ///
-    /// The latter is known if a tree of this node has the holder's content. The last checkpoint
+    /// The latter is known if a tree of this node has the anchor's content. The last checkpoint
     /// often does, where the newer `own` tree has a changed page beside the block.
     fn is_lost_original(
         &self,
@@ -419,16 +420,16 @@ impl CatchUp<'_, '_> {
         theirs: &Block,
         our: &Block,
     ) -> bool {
-        let Some(holder) = theirs.holder() else {
+        let Some(anchor) = theirs.anchor() else {
             return our.link.has_page_of(theirs.link);
         };
 
         let checkpoint = self.committed.state(&database.name).and_then(State::base);
         [own, checkpoint].into_iter().flatten().any(|tree| {
-            let has_holder = tree
-                .block(holder.position)
-                .is_ok_and(|it| it.equals_holder(&holder));
-            has_holder
+            let has_anchor = tree
+                .block(anchor.position)
+                .is_ok_and(|it| it.equals_anchor(&anchor));
+            has_anchor
                 && tree
                     .block(our.position)
                     .is_ok_and(|it| it.link.hash == our.link.hash)
@@ -459,7 +460,7 @@ impl CatchUp<'_, '_> {
         self.receive_pages(database, MAX_OPEN_REQUESTS)
     }
 
-    /// Adds pages to the state of the database, until at most so many requests are open.
+    /// Adds pages to the state of the database, until at most this many requests are open.
     fn receive_pages(&mut self, database: &RootEntry, max_open: usize) -> io::Result<()> {
         while self.open.len() > max_open
             && let Some(open) = self.open.pop_front()
@@ -527,7 +528,7 @@ impl CatchUp<'_, '_> {
                     checked.push((block, new_page(bytes)));
                 }
                 Some(bytes) if *bytes == LOST_MARK => self.lost.push(block),
-                Some(bytes) if block.holder().is_some() => {
+                Some(bytes) if block.anchor().is_some() => {
                     self.is_provable = false;
                     checked.push((block, new_page(bytes)));
                 }

@@ -18,10 +18,10 @@ use crate::page::pool::{PAGE_BYTES, Page, new_page};
 use crate::state::State;
 use crate::store::Store;
 
-/// A check reads the slots of so many pages together.
+/// The number of pages whose slots a check reads together.
 const CHECKED_PAGES: u32 = 1024;
 /// Each single block costs a connection to each peer. So a search asks for no more blocks of a
-/// database after so many in a row were asked for in vain.
+/// database after this many in a row were asked for without success.
 pub const MAX_MISSES: u32 = 8;
 
 /// An inner node that cannot be reached or read, and the reason.
@@ -131,8 +131,8 @@ impl Snapshot {
     }
 
     /// Asks the peers for each page whose difference cannot be applied, until a few were asked for
-    /// in vain. Storing the snapshot would give those pages up.
-    pub fn mend_differences(&self, mut ask_peers: impl FnMut(BlockRequest) -> Vec<Vec<u8>>) {
+    /// without success. Storing the snapshot would give those pages up.
+    pub fn repair_differences(&self, mut ask_peers: impl FnMut(BlockRequest) -> Vec<Vec<u8>>) {
         for (name, state) in self.databases() {
             let mut misses = 0;
             for number in state.unresolvable_pages() {
@@ -332,7 +332,7 @@ impl Store {
                 Err(reason) => lost_or_unreadable(reason),
             };
         };
-        if block.holder().is_some() {
+        if block.anchor().is_some() {
             return match tree.block(block.position) {
                 Ok(_) => self.plan_move(damage),
                 Err(reason) => lost_or_unreadable(reason),
@@ -398,7 +398,7 @@ fn successors(tree: &Tree, noted: &Block) -> Result<Vec<Block>, Obstacle> {
         Ok(block) if block == *noted => Ok(vec![block]),
         Ok(_) if position.level > 0 => {
             let mut children = tree.children(position).map_err(|it| (position, it))?;
-            children.retain(|child| child.holder().is_some());
+            children.retain(|child| child.anchor().is_some());
             Ok(children)
         }
         Ok(_) => Ok(Vec::new()),

@@ -12,7 +12,7 @@ use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page};
 use crate::state::State;
 
-/// An entry with at most so many pages is always worth its differences.
+/// The number of pages up to which an entry is always worth its differences.
 const FEW_PAGES: usize = 64;
 /// A larger entry has differences only if at least this part of its pages has an old content. A
 /// bulk insert would pay for checksums and copies, and save next to nothing.
@@ -132,8 +132,8 @@ impl Changes {
         old_pages > 0 && saves_enough && pages <= differences::MAX_PAGES
     }
 
-    /// The pages for the entry, in order. Those by which a later transaction of the batch has
-    /// shrunk the database are left out.
+    /// The pages for the entry, in order. Those by which a later transaction of the commit group
+    /// has shrunk the database are left out.
     pub(crate) fn pages(&self) -> impl Iterator<Item = (u32, &Page)> {
         let numbers = self.numbers.range(..=self.state.page_count());
         numbers.map(|&number| {
@@ -174,13 +174,13 @@ impl LargeChanges {
         header::page_count(&self.first_page)
     }
 
-    /// At most so many bytes have changed.
+    /// At most this many bytes have changed.
     pub(crate) fn bytes(&self) -> u64 {
         let pages: usize = self.transactions.iter().map(|written| written.len()).sum();
         pages as u64 * PAGE_BYTES as u64
     }
 
-    /// The lowest changed page behind this one.
+    /// The lowest changed page after this one.
     pub(crate) fn next_after(&self, number: u32) -> Option<u32> {
         let candidates = self.transactions.iter();
         let next = candidates.filter_map(|it| it.next_after(number)).min()?;
@@ -197,7 +197,7 @@ impl LargeChanges {
         Ok(None)
     }
 
-    /// A page of the database after these changes; `None` behind the end.
+    /// A page of the database after these changes; `None` past the end.
     pub(crate) fn page(&self, number: u32) -> Result<Option<Page>, Error> {
         if number > self.page_count() {
             return Ok(None);

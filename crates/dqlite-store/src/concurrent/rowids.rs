@@ -7,7 +7,7 @@
 //! | ids | until |
 //! | --- | --- |
 //! | reserved by a concurrent transaction | it commits or rolls back |
-//! | claimed by the running statement of the writer, who holds the write lock | it ends |
+//! | reserved for the running statement of the writer, who holds the write lock | it ends |
 //! | inserted by the writer | it commits or rolls back |
 //! | inserted by a commit that the transaction's state lacks | all states have the commit |
 //!
@@ -15,15 +15,16 @@
 //! them, because nobody knows which ids the write will take.
 //!
 //! A counter for each table would be simpler, but it remembers too much. An insert of the id 10^18
-//! would move all later ids, also if the insert is rolled back or its row is deleted.
+//! would move all later ids, even if the insert is rolled back or its row is deleted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::ops::Bound;
 
-/// A table keeps so many ranges of inserted ids. Beyond that, the oldest two become one.
+/// The number of ranges of inserted ids that a table keeps. Beyond that, the oldest two become one.
 const MAX_RANGES: usize = 256;
-/// A reservation skips at most so many ids. Otherwise its transaction takes the write lock.
+/// The maximum number of ids that a reservation skips. Otherwise its transaction takes the write
+/// lock.
 const MAX_SKIPPED: i64 = 100_000;
 
 type Name = Box<[u8]>;
@@ -31,7 +32,7 @@ type Name = Box<[u8]>;
 #[derive(Default)]
 pub(crate) struct Rowids {
     reserved: BTreeMap<Name, BTreeMap<i64, Reservation>>,
-    claims: Vec<(Name, Range)>,
+    reserved_for_writer: Vec<(Name, Range)>,
     /// The number of writes that have paused the reservations. Some may wait for the write lock.
     pauses: usize,
     uncommitted: BTreeMap<Name, Uncommitted>,
@@ -108,11 +109,11 @@ impl Rowids {
         }
 
         // A step past one kind of used ids can land on the other kind, so both are repeated.
-        let mut range = Range::behind(largest, count)?;
+        let mut range = Range::after(largest, count)?;
         loop {
             range = self.skip_reserved(table, range)?;
             match self.last_unseen_id(table, state, range) {
-                Some(unseen) => range = Range::behind(unseen, count)?,
+                Some(unseen) => range = Range::after(unseen, count)?,
                 None => break,
             }
         }
@@ -154,16 +155,16 @@ impl Rowids {
             if id > range.last {
                 break;
             }
-            range = range.moved_behind(id)?;
+            range = range.moved_after(id)?;
         }
         Some(range)
     }
 
-    /// The reserved ids that an insert of many rows behind `largest` may meet, in their order.
+    /// The reserved ids that an insert of many rows after `largest` may meet, in their order.
     ///
     /// Ids that lie far away are left out. An open transaction may have inserted the id 10^18 and
     /// reserved the next one. A writer that skips it would keep the jump, even after a rollback.
-    pub(crate) fn reserved_behind(&self, table: &[u8], largest: i64) -> Vec<i64> {
+    pub(crate) fn reserved_after(&self, table: &[u8], largest: i64) -> Vec<i64> {
         let Some(reservations) = self.reserved.get(table) else {
             return Vec::new();
         };
@@ -188,12 +189,12 @@ impl Rowids {
     }
 
     /// Keeps reservations away from ids that the running statement of the writer may get.
-    pub(crate) fn claim(&mut self, table: &[u8], range: Range) {
-        self.claims.push((table.into(), range));
+    pub(crate) fn reserve_for_writer(&mut self, table: &[u8], range: Range) {
+        self.reserved_for_writer.push((table.into(), range));
     }
 
-    pub(crate) fn end_claims(&mut self) {
-        self.claims.clear();
+    pub(crate) fn release_for_writer(&mut self) {
+        self.reserved_for_writer.clear();
     }
 
     pub(crate) const fn begin_pause(&mut self) {
@@ -273,9 +274,9 @@ impl Rowids {
             }
         };
 
-        for (claimed_table, claimed) in &self.claims {
-            if **claimed_table == *table {
-                consider(*claimed);
+        for (writer_table, writer_range) in &self.reserved_for_writer {
+            if **writer_table == *table {
+                consider(*writer_range);
             }
         }
         if let Some(uncommitted) = self.uncommitted.get(table) {
@@ -317,7 +318,7 @@ impl Range {
     };
 
     /// The `count` ids that follow `id`. `None` if the ids run out.
-    pub(crate) fn behind(id: i64, count: usize) -> Option<Self> {
+    pub(crate) fn after(id: i64, count: usize) -> Option<Self> {
         assert!(count > 0, "a range is not empty");
         let last = id.checked_add(count.try_into().ok()?)?;
         Some(Self {
@@ -327,7 +328,7 @@ impl Range {
     }
 
     /// The range of the same length that follows `id`.
-    fn moved_behind(self, id: i64) -> Option<Self> {
+    fn moved_after(self, id: i64) -> Option<Self> {
         let first = id.checked_add(1)?;
         let last = first.checked_add(self.last - self.first)?;
         Some(Self { first, last })
@@ -375,13 +376,13 @@ mod tests {
     }
 
     #[test]
-    fn claim_without_an_end_refuses_reservations_until_its_statement_ends() {
+    fn endless_range_of_the_writer_refuses_reservations_until_its_statement_ends() {
         let mut rowids = Rowids::default();
         let (first, last) = (1, i64::MAX);
-        rowids.claim(TABLE, Range { first, last });
+        rowids.reserve_for_writer(TABLE, Range { first, last });
         assert_eq!(first_reserved(&mut rowids, 0, 0), None);
 
-        rowids.end_claims();
+        rowids.release_for_writer();
         assert_eq!(first_reserved(&mut rowids, 0, 0), Some(1));
     }
 
@@ -403,7 +404,7 @@ mod tests {
         for largest in [0, 5, 900, 1 << 60] {
             first_reserved(&mut rowids, 0, largest);
         }
-        assert_eq!(rowids.reserved_behind(TABLE, 1), [6, 901]);
+        assert_eq!(rowids.reserved_after(TABLE, 1), [6, 901]);
     }
 
     #[test]

@@ -14,7 +14,8 @@ const MAX_NAME_BYTES: u32 = 1024;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Root {
-    /// No link leads beyond so many slots. A file that was cut must not get new blocks there.
+    /// The number of slots beyond which no link leads. A file that was cut must not get new blocks
+    /// there.
     pub(crate) slots: u32,
     pub(crate) databases: Vec<RootEntry>,
 }
@@ -56,7 +57,8 @@ impl Root {
         let slots = read_number(input)?;
         let count = read_number(input)?;
 
-        // The list grows with the input, because a damaged count could claim any amount of memory.
+        // The list grows with the input, because a damaged count could ask for any amount of
+        // memory.
         let mut databases = Vec::new();
         for _ in 0..count {
             databases.push(read_entry(input)?);

@@ -33,7 +33,7 @@ use super::tree::Tree;
 use crate::page::pool::Page;
 use crate::sync::lock;
 
-/// Checkpoints get a turn after so many holes.
+/// The number of holes after which checkpoints get a turn.
 const HOLES_PER_TURN: usize = 64;
 
 type Snapshots = BTreeSet<SnapshotName>;
@@ -269,11 +269,11 @@ impl<'a> Marker<'a> {
             return;
         }
 
-        // The holder stays with all that it has. Its tree may have been smaller, but its unused
+        // The anchor stays with all that it has. Its tree may have been smaller, but its unused
         // links are zeros, which the test above skips.
-        if let Some(holder) = block.holder() {
+        if let Some(anchor) = block.anchor() {
             self.blocks.note_damage(&block);
-            return self.mark(holder, page_count);
+            return self.mark(anchor, page_count);
         }
         if !block.link.has_slots() {
             return self.blocks.note_damage(&block);

@@ -13,8 +13,8 @@ use crate::sync::lock;
 pub const PAGE_BYTES: usize = 4096;
 /// The size of a huge page.
 const CHUNK_BYTES: usize = 2 << 20;
-/// Addresses are reserved for so many chunks at a time. A chunk takes no memory before its first
-/// use.
+/// The number of chunks for which addresses are reserved at a time. A chunk takes no memory before
+/// its first use.
 const RESERVED_CHUNKS: usize = 16;
 
 static POOL: Pool = Pool::new();
@@ -143,7 +143,7 @@ impl Pool {
     fn next_chunk(&self) -> &'static mut [u8] {
         let mut reserved = lock(&self.reserved);
         if reserved.is_empty() {
-            // The surplus is for the alignment, and for readable memory behind the last page.
+            // The surplus is for the alignment, and for readable memory after the last page.
             let bytes = vec![0_u8; (RESERVED_CHUNKS + 1) * CHUNK_BYTES + PAGE_BYTES].leak();
             let start = bytes.as_ptr().align_offset(CHUNK_BYTES);
             reserved.extend(bytes[start..].chunks_mut(CHUNK_BYTES).take(RESERVED_CHUNKS));

@@ -11,7 +11,7 @@
 //! Unlike for a difference, that also holds if the read error lasts. A lost first page costs the
 //! whole database. And it has no checksum, so a member that catches up would give up its own copy.
 //!
-//! To end that wait, the leader commits the new page right behind each reference. That entry is
+//! To end that wait, the leader commits the new page right after each reference. That entry is
 //! missing only if the leader has failed in between, or has an earlier version.
 
 use std::io::{self, ErrorKind};
@@ -22,7 +22,7 @@ use crate::disk::Tree;
 use crate::page::header;
 use crate::page::pool::Page;
 
-/// Reading and dropping a chain of replacements is recursive. Behind so many, the page is lost.
+/// Reading and dropping a chain of replacements is recursive. Beyond this depth, the page is lost.
 const MAX_DEPTH: u32 = 1000;
 
 /// The arguments of [`header::replacing`], for a later call.

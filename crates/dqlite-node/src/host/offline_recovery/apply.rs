@@ -23,7 +23,7 @@ use crate::storage::damaged_data::LOST_TABLE;
 use crate::storage::data_dir::{DataDir, is_bootstrap};
 use crate::storage::format_mark::{self, Mark};
 use crate::storage::info_yaml::StoredIdentity;
-use crate::storage::inspection::{Inspection, claim, free, give_to_owner};
+use crate::storage::inspection::{Inspection, free, give_to_owner, lock_directory};
 use crate::storage::{raft_log, whole_pages};
 use crate::time::unix_ms;
 
@@ -31,9 +31,9 @@ use crate::time::unix_ms;
 const SPARE_BYTES: u64 = 32 << 20;
 /// A read error counts as damage after this time, about as in a running node.
 const PASSING_ERROR_TIME: Duration = Duration::from_secs(5);
-/// A failed block is read again at most so often.
+/// The maximum number of times that a failed block is read again.
 const MAX_RETRIES: u32 = 12;
-/// The disk counts as failed if it delivers none of so many blocks that the copy has.
+/// The number of blocks of the copy that are probed. The disk counts as failed if it delivers none.
 const PROBED_BLOCKS: usize = 64;
 
 /// The blocks that could not be read, and the reasons.
@@ -112,7 +112,7 @@ fn replace(
     fill: impl FnOnce(&Path) -> Result<(), HostError>,
 ) -> Result<SetAside, HostError> {
     let fail = |reason: io::Error| HostError::data_dir(directory, &reason);
-    let _locks = claim(directory)
+    let _locks = lock_directory(directory)
         .map_err(fail)?
         .map_err(|by| HostError::Locked {
             path: directory.to_owned(),

@@ -137,7 +137,7 @@ fn answer_requests(
     }
 }
 
-/// Rewrites pages as the leader, for the member that has lost them. Returns a position at or behind
+/// Rewrites pages as the leader, for the member that has lost them. Returns a position at or after
 /// the entry; `None` if no member has any of the pages.
 fn rewrite(replica: &Replica, member: u64, request: &BlockRequest) -> io::Result<Option<u64>> {
     let name = str::from_utf8(&request.database).map_err(io::Error::other)?;
@@ -283,7 +283,7 @@ pub(in crate::replica) fn request_rewrite(
     replica: &Replica,
     request: &BlockRequest,
 ) -> io::Result<Option<u64>> {
-    let Some(leader) = replica.raft.view().leader else {
+    let Some(leader) = replica.raft.topology().leader else {
         return Err(io::Error::other("no leader is known"));
     };
     if leader.id == replica.own.id {

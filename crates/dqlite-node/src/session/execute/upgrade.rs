@@ -76,7 +76,7 @@ impl Executor<'_> {
             }
 
             let history = &concurrent.history;
-            if self.tokens.borrow().is_revoked() {
+            if self.tokens.borrow().is_invalidated() {
                 let insert = history.steps().iter().find(|it| is_about_token(&it.sql));
                 if insert.is_some() {
                     return Ok(insert);
@@ -273,7 +273,7 @@ impl Executor<'_> {
         own: &[&ReservedRowids],
         call: &mut Call<'_, '_>,
     ) -> Result<Option<Observed>, Failure> {
-        // Only the holder of the write lock claims ids.
+        // Only the holder of the write lock reserves ids for its statement.
         if step.write.counts_rows() && self.connection.is_writing() {
             return self.repeat_write(step.rowids.as_ref(), own, call);
         }
@@ -283,7 +283,7 @@ impl Executor<'_> {
             return self.step(&mut plan.statement, call).map(Some);
         }
 
-        let (prepared, _) = self.guard(false, || {
+        let (prepared, _) = self.within_limits(false, || {
             let prepared = self.connection.sqlite().prepare(&step.sql);
             prepared.map_err(failures::of_sqlite)
         });

@@ -21,7 +21,7 @@ use crate::interface::{
     Change, Config, Content, Differences, Done, Host, Snapshot, SnapshotTicket, StateMachine,
     WholeEntries,
 };
-use crate::status::{Member, Peer, Role, State, Status, View};
+use crate::status::{Member, Peer, Role, State, Status, Topology};
 
 pub(crate) const A: u64 = 1;
 pub(crate) const B: u64 = 2;
@@ -177,7 +177,7 @@ impl ScriptedNode {
         self.settle();
     }
 
-    /// The leader of this term sends so many entries of its term; a heartbeat if they are 0.
+    /// The leader of this term sends this many entries of its term; a heartbeat if they are 0.
     pub(crate) fn receive_entries(
         &mut self,
         (sender, term): (u64, u64),
@@ -426,7 +426,7 @@ impl Host for ScriptedHost {
         *self.fitness.lock()
     }
 
-    fn view_changed(&self, _: &View) {}
+    fn topology_changed(&self, _: &Topology) {}
 
     fn heard_from(&self, _: u64) {}
 

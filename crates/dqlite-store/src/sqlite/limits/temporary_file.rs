@@ -20,7 +20,7 @@ const DIRECTORIES: [&str; 3] = ["/var/tmp", "/usr/tmp", "/tmp"];
 const LOG_RESERVE_BYTES: u64 = 64 << 20;
 /// With less free space, the data directory is the last choice for temporary files.
 const SPACIOUS_BYTES: u64 = 1 << 30;
-/// What can stay in memory moves to a file only if the quota leaves so much.
+/// What can stay in memory moves to a file only if the quota leaves this much.
 const AMPLE_BYTES: u64 = 64 << 20;
 /// Files count in steps of this size, and the quota is checked at each step.
 const STEP_BYTES: u64 = 1 << 20;
@@ -135,17 +135,17 @@ impl TemporaryFile {
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.claim(self.bytes().max(offset + bytes.len() as u64))?;
+        self.allocate(self.bytes().max(offset + bytes.len() as u64))?;
         self.content.write(bytes, offset).inspect_err(record_fault)
     }
 
     pub(crate) fn truncate(&mut self, bytes: u64) -> io::Result<()> {
-        self.claim(bytes)?;
+        self.allocate(bytes)?;
         self.content.truncate(bytes).inspect_err(record_fault)
     }
 
     /// Lets the file count with this size, if the quota allows that.
-    fn claim(&mut self, bytes: u64) -> io::Result<()> {
+    fn allocate(&mut self, bytes: u64) -> io::Result<()> {
         let counted_bytes = bytes.next_multiple_of(STEP_BYTES);
         let added = counted_bytes.saturating_sub(self.counted_bytes);
         if added > 0 && !self.has_room(added) {
@@ -157,7 +157,7 @@ impl TemporaryFile {
         Ok(())
     }
 
-    /// Returns false if the disk would have too little free space after so many more bytes.
+    /// Returns false if the disk would have too little free space after this many more bytes.
     fn has_room(&self, added: u64) -> bool {
         let session = SESSION_BYTES.get() + added;
         let node = NODE_BYTES.load(Ordering::Relaxed) + added;
@@ -182,7 +182,7 @@ impl Drop for TemporaryFile {
     }
 }
 
-/// Explains the statement's error if the disk is to blame. SQLite reads behind the end on purpose.
+/// Explains the statement's error if the disk is to blame. SQLite reads past the end on purpose.
 fn record_fault(reason: &io::Error) {
     if reason.kind() != io::ErrorKind::UnexpectedEof && !is_lack_of_space(reason) {
         record(Violation::BadTemporaryFile);

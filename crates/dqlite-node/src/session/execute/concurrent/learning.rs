@@ -138,7 +138,7 @@ pub(in crate::session::execute) const fn ending_without_conflict(
     match outcome {
         None | Some(LockOutcome::Used) => Ending::NoConflict,
         Some(LockOutcome::Unused) => Ending::UnusedLock,
-        Some(LockOutcome::Revoked) => Ending::RevokedLock,
+        Some(LockOutcome::Preempted) => Ending::PreemptedLock,
     }
 }
 
