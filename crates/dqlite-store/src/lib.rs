@@ -106,7 +106,7 @@ pub use crate::sqlite::vfs::extensions::{extension_names, load_extensions};
 #[cfg(target_os = "linux")]
 pub use crate::sqlite::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};
 pub use crate::sqlite::view::pending::PendingCommit;
-pub use crate::sqlite::view::revocable_lock::LockOutcome;
+pub use crate::sqlite::view::preemptible_lock::LockOutcome;
 pub use crate::state::State;
 pub use crate::store::{
     Access, Expansion, INTERNAL_DATABASE, PragmaKind, PragmaRule, Settings, Statistics, Store,

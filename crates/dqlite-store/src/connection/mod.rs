@@ -33,7 +33,7 @@ use crate::sqlite::vfs::change_counts::ChangeCounts;
 #[cfg(target_os = "linux")]
 use crate::sqlite::vfs::preupdate::{self, PreupdateHook};
 use crate::sqlite::view::pending::PendingCommit;
-use crate::sqlite::view::revocable_lock::LockOutcome;
+use crate::sqlite::view::preemptible_lock::LockOutcome;
 use crate::sqlite::view::schema_guard::SchemaGuard;
 use crate::sqlite::view::{View, Writes};
 use crate::store::{Access, PragmaRule, Store};

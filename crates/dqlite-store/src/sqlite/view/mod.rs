@@ -15,15 +15,15 @@
 //! [`locks`] has the rows about locks, [`pages`] those about pages, and [`statement_end`] the last
 //! two, with the rule for when the write lock passes on. [`cache_tracker`] follows what SQLite
 //! remembers between transactions. [`schema_guard`] and [`private_pages`] serve two special writes.
-//! [`revocable_lock`] keeps other writers away from a concurrent transaction. [`spilling`] decides
+//! [`preemptible_lock`] keeps other writers away from a concurrent transaction. [`spilling`] decides
 //! when written pages leave memory, and a statement ends as a [`pending`] commit.
 
 mod cache_tracker;
 mod locks;
 mod pages;
 pub(crate) mod pending;
+pub(crate) mod preemptible_lock;
 mod private_pages;
-pub(crate) mod revocable_lock;
 pub(crate) mod schema_guard;
 mod spilling;
 mod statement_end;
@@ -33,8 +33,8 @@ use std::task::Waker;
 use std::time::Duration;
 
 use self::cache_tracker::{CacheTracker, Purpose};
+use self::preemptible_lock::PreemptibleLock;
 use self::private_pages::PrivatePages;
-use self::revocable_lock::PreemptibleLock;
 use self::schema_guard::SchemaGuard;
 use self::spilling::Spilling;
 use crate::commit::changes::Staged;
