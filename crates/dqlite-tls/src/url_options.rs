@@ -36,6 +36,7 @@ impl SecretOptions {
     }
 
     /// Reads `DQLITE_SECRET` or `DQLITE_SECRET_FILE` if the URL names neither.
+    #[must_use]
     pub fn or_environment(self, variable: impl Fn(&str) -> Option<String>) -> Self {
         if !self.is_empty() {
             return self;
@@ -79,6 +80,7 @@ impl Options {
     }
 
     /// Reads missing options from `DQLITE_TLS_CA`, `_CERT`, `_KEY` and `_NAME`.
+    #[must_use]
     pub fn or_environment(self, variable: impl Fn(&str) -> Option<String>) -> Self {
         // A certificate and its key must come from the same source.
         let own = self.cert.is_none() && self.key.is_none();

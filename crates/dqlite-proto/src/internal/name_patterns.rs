@@ -55,7 +55,7 @@ pub fn attributes(subject: &str) -> impl Iterator<Item = &str> {
     iter::from_fn(move || {
         let text = rest.take()?;
         for (at, separator) in text.match_indices(", ") {
-            let following = &text[at + separator.len()..];
+            let following = &text[at..][separator.len()..];
             if starts_with_label(following) {
                 rest = Some(following);
                 return Some(&text[..at]);
