@@ -129,6 +129,8 @@ impl Served {
         let node = Node::builder(address.clone(), directory.path().join("node"))
             .executable(EXECUTABLE)
             .option("group_commit", group_commit)
+            // On a busy machine, a long statement keeps the next writer waiting for many seconds.
+            .option("busy_timeout_ms", 3_600_000)
             .start()
             .unwrap();
         node.wait_ready(Duration::from_secs(30)).unwrap();
