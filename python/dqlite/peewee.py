@@ -10,12 +10,22 @@ from __future__ import annotations
 
 from typing import Any
 
+import peewee
 from peewee import SqliteDatabase
 from playhouse import db_url
 
 from dqlite.dbapi import _standard
 
 __all__ = ["DqliteDatabase"]
+
+# The override of a renamed method would never be called, and peewee would open a file.
+for _name in ("_connect", "_add_conn_hooks"):
+    if not hasattr(SqliteDatabase, _name):
+        _text = (
+            f"dqlite needs SqliteDatabase.{_name}, which peewee {peewee.__version__} has changed "
+            "or removed. Upgrade dqlite, or install a version of peewee that it supports"
+        )
+        raise ImportError(_text)
 
 
 class DqliteDatabase(SqliteDatabase):

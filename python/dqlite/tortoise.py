@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any
 
 import aiosqlite
+import tortoise
 from tortoise.backends.base.config_generator import DB_LOOKUP
 from tortoise.backends.sqlite.client import SqliteClient, SqliteClientWithRegexpSupport
 
@@ -30,6 +31,16 @@ class DqliteClient(SqliteClient):
     def __init__(self, target: str, scheme: str = "dqlite", **pragmas: Any) -> None:
         """Store the arguments; `target` has the addresses and the database, without the scheme."""
         super().__init__(f"{scheme}://{target}", **pragmas)
+
+        # An assignment to a renamed attribute would succeed, and Tortoise would not see it.
+        for name in ("_connection", "_post_connect"):
+            if not hasattr(self, name):
+                text = (
+                    f"dqlite needs SqliteClient.{name}, which Tortoise {tortoise.__version__} has "
+                    "changed or removed. Upgrade dqlite, or install a version of Tortoise that it "
+                    "supports"
+                )
+                raise exceptions.NotSupportedError(text)
 
     async def create_connection(self, with_db: bool) -> None:  # noqa: ARG002 - Tortoise's signature
         """Find the leader and open the database."""

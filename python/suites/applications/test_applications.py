@@ -7,6 +7,7 @@ import asyncio
 import datetime as dt
 import decimal
 import sqlite3
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -429,3 +430,23 @@ def test_sqlitedict_with_autocommit(place):
     ):
         place.fail_over(lambda n: stored.update({str(n): [n]}), "SELECT key FROM unnamed")
         assert stored["0"] == [0]
+
+
+def test_changed_peewee_is_named(monkeypatch):
+    import peewee
+
+    monkeypatch.delattr(peewee.SqliteDatabase, "_add_conn_hooks")
+    monkeypatch.delitem(sys.modules, "dqlite.peewee", raising=False)
+    with pytest.raises(ImportError, match=f"_add_conn_hooks, which peewee {peewee.__version__}"):
+        import dqlite.peewee  # noqa: F401 - the import checks
+
+
+def test_changed_tortoise_is_named(monkeypatch):
+    from tortoise.backends.sqlite.client import SqliteClient
+
+    from dqlite.tortoise import DqliteClient
+
+    owner = next(base for base in SqliteClient.__mro__ if "_post_connect" in vars(base))
+    monkeypatch.delattr(owner, "_post_connect")
+    with pytest.raises(dqlite.NotSupportedError, match="_post_connect, which Tortoise"):
+        DqliteClient("localhost/app", connection_name="default")
