@@ -70,6 +70,7 @@ __all__ = [
     "parse_duration",
     "period_columns",
     "plan_statement",
+    "pragma_only_reads",
     "pragma_substitute",
     "proves_open",
     "put_statement",
@@ -258,6 +259,7 @@ def needs_fence(sql: str) -> bool:
     """Whether a linearizable statement needs `FENCE_WRITE` first, on a server without barriers."""
 
 def is_complete(text: str) -> bool: ...
+def pragma_only_reads(name: str, has_value: bool) -> bool: ...
 def pragma_substitute(sql: str) -> str | None: ...
 def setting_scope(name: str) -> Literal["session", "schema"] | None: ...
 def parameters(sql: str) -> list[str | None]:

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use dqlite_client::driver::Session;
-use dqlite_client::proto::sql::{Statement, StatementKind};
+use dqlite_client::proto::sql::{PragmaEffect, Statement, StatementKind};
 use dqlite_client::{Error as ClientError, Outcome};
 use sqlx_core::connection::{Connection, LogSettings};
 use sqlx_core::transaction::Transaction;
@@ -18,21 +18,6 @@ use crate::{Dqlite, DqliteConnectOptions};
 const ANSWER_LIFETIME: Duration = Duration::from_secs(1);
 /// The number of new sessions on which a call is repeated.
 const MAX_RECONNECTS: u32 = 3;
-/// The PRAGMAs that belong to a session. A new session gets their last values.
-const SESSION_PRAGMAS: [&str; 12] = [
-    "analysis_limit",
-    "automatic_index",
-    "cache_size",
-    "cell_size_check",
-    "foreign_keys",
-    "legacy_alter_table",
-    "query_only",
-    "recursive_triggers",
-    "reverse_unordered_selects",
-    "secure_delete",
-    "temp_store",
-    "trusted_schema",
-];
 
 /// A connection to one database on the leader.
 #[derive(Debug)]
@@ -44,7 +29,8 @@ pub struct DqliteConnection {
     pub(crate) depth: usize,
     /// True while a transaction may be open that the program has begun with SQL.
     pub(crate) has_sql_transaction: bool,
-    pragmas: BTreeMap<&'static str, String>,
+    /// The last statement that has set each PRAGMA of the session. A new session runs them again.
+    pragmas: BTreeMap<Vec<u8>, String>,
     /// True from the start of a reconnection until the new session has its PRAGMAs.
     lacks_pragmas: bool,
     answered: Instant,
@@ -104,9 +90,10 @@ impl DqliteConnection {
         ) {
             self.has_sql_transaction = false;
         }
-        if let Some(pragma) = statement.pragma.filter(|it| it.has_value)
-            && let Some(name) = SESSION_PRAGMAS.into_iter().find(|name| pragma.is(name))
+        if let Some(pragma) = statement.pragma
+            && let PragmaEffect::SetsSession | PragmaEffect::SetsSchema = pragma.effect()
         {
+            let name = pragma.name.to_ascii_lowercase();
             self.pragmas.insert(name, sql.to_owned());
         }
     }

@@ -30,15 +30,6 @@ _ORDINARY_VERBS: Final = (
     | {"alter", "analyze", "create", "drop", "reindex"}
     | {"empty", "explain", "select", "values"}
 )
-_READING_PRAGMAS: Final = frozenset(
-    """
-    compile_options database_list foreign_key_check foreign_key_list index_info index_list
-    index_xinfo integrity_check page_count quick_check table_info table_list table_xinfo
-    """.split()  # noqa: SIM905 - a table of words
-)
-_READING_WITHOUT_VALUE: Final = frozenset(
-    {"foreign_keys", "legacy_alter_table", "schema_version", "user_version"}
-)
 
 State = Literal["delayed", "in_savepoint", "broken", "committed", "lost"]
 """``delayed``: the program has no transaction. ``in_savepoint``: it has one, after the DDL."""
@@ -49,9 +40,11 @@ def cannot_notice(sql: str) -> bool:
     found = pragma(sql)
     if found is None:
         return _native.statement_verb(sql) in _ORDINARY_VERBS
-    if found.name in _READING_WITHOUT_VALUE:
-        return found.value is None
-    return found.name in _READING_PRAGMAS
+
+    has_value = found.value is not None
+    if _native.setting_scope(found.name) is not None:
+        return not has_value
+    return _native.pragma_only_reads(found.name, has_value)
 
 
 class DelayedCommit:

@@ -19,6 +19,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(is_complete, module)?)?;
     module.add_function(wrap_pyfunction!(needs_fence, module)?)?;
     module.add_function(wrap_pyfunction!(parameters, module)?)?;
+    module.add_function(wrap_pyfunction!(pragma_only_reads, module)?)?;
     module.add_function(wrap_pyfunction!(pragma_substitute, module)?)?;
     module.add_function(wrap_pyfunction!(quote_identifier, module)?)?;
     module.add_function(wrap_pyfunction!(setting_scope, module)?)?;
@@ -94,6 +95,13 @@ fn strip_comments(sql: &Bound<'_, PyString>) -> String {
 #[pyfunction]
 fn quote_identifier(name: &Bound<'_, PyString>) -> PyResult<String> {
     statement::text(name).map(sql::quote_identifier)
+}
+
+/// Returns true if a PRAGMA changes neither the database nor the session.
+#[pyfunction]
+fn pragma_only_reads(name: &str, has_value: bool) -> bool {
+    let name = name.as_bytes();
+    Pragma { name, has_value }.effect().only_reads()
 }
 
 /// Returns the statement to run in place of a refused PRAGMA, if there is one.
