@@ -29,8 +29,8 @@ pub trait Host: Send + Sync + 'static {
         true
     }
 
-    /// Lets the claim of a transaction grow to `bytes`, if the disks have room for its entry and
-    /// its checkpoint. The store asks for each written page, so the usual call must be cheap.
+    /// Lets the allocation of a transaction grow to `bytes`, if the disks have room for its entry
+    /// and its checkpoint. The store asks for each written page, so the usual call must be cheap.
     fn claim_disk_space(
         &self,
         _claim: &mut DiskClaim,
@@ -38,6 +38,14 @@ pub trait Host: Send + Sync + 'static {
         _grows: bool,
     ) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// The same for a piece of a draft. The draft has allocated that space already, so the
+    /// allocations of drafts must not count against it.
+    fn allocate_piece(&self, bytes: u64, grows: bool) -> Result<DiskClaim, Error> {
+        let mut allocation = DiskClaim::default();
+        self.claim_disk_space(&mut allocation, bytes, grows)?;
+        Ok(allocation)
     }
 
     /// Measures the disk, and returns how many more bytes the page file can take.
@@ -97,23 +105,29 @@ pub trait Host: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Makes that check, and allocates the space. Other large transactions cannot have it.
+    fn allocate_draft(&self, bytes: u64, grows: bool) -> Result<DiskClaim, Error> {
+        self.check_room_for_draft(bytes, grows)?;
+        Ok(DiskClaim::default())
+    }
+
     /// Waits while the next piece of a draft would take the room of small commits, or would leave a
     /// follower behind. The wait has a deadline, and ends with the interrupt.
     fn pace_draft(&self, _interrupt: &dyn Interrupt) {}
 }
 
-/// The size of a transaction that has not reached the log yet. It counts in a sum until it is
-/// dropped, so that two transactions are not admitted to the same free space.
+/// An allocation of disk space, for the pages that have not reached the log yet. It counts in a sum
+/// until it is dropped, so that two transactions are not admitted to the same free space.
 #[derive(Debug, Default)]
 pub struct DiskClaim {
     sum: Option<Arc<AtomicU64>>,
     bytes: u64,
-    /// The claims of the later transactions in the same entry.
+    /// The allocations of the later transactions in the same entry.
     merged: Vec<Self>,
 }
 
 impl DiskClaim {
-    /// Lets the claim count with this size, in this sum only. Returns the other claims in the sum.
+    /// Lets the allocation count with this size, in this sum only. Returns the rest of the sum.
     pub fn resize(&mut self, sum: &Arc<AtomicU64>, bytes: u64) -> u64 {
         if !self.sum.as_ref().is_some_and(|own| Arc::ptr_eq(own, sum)) {
             *self = Self {
@@ -128,7 +142,16 @@ impl DiskClaim {
         before - mem::replace(&mut self.bytes, bytes)
     }
 
-    /// Takes over the claim of a transaction that joins the same entry.
+    /// Gives back so many bytes, or all that are left.
+    pub fn shrink(&mut self, bytes: u64) {
+        let bytes = bytes.min(self.bytes);
+        self.bytes -= bytes;
+        if let Some(sum) = &self.sum {
+            sum.fetch_sub(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Takes over the allocation of a transaction that joins the same entry.
     pub(crate) fn merge(&mut self, other: Self) {
         self.merged.push(other);
     }

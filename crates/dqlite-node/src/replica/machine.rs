@@ -374,11 +374,15 @@ impl dqlite_store::Host for StoreHost {
 
     fn claim_disk_space(
         &self,
-        claim: &mut DiskClaim,
+        allocation: &mut DiskClaim,
         bytes: u64,
         grows: bool,
     ) -> Result<(), Error> {
-        self.space.claim(claim, bytes, grows)
+        self.space.allocate(allocation, bytes, grows)
+    }
+
+    fn allocate_piece(&self, bytes: u64, grows: bool) -> Result<DiskClaim, Error> {
+        self.space.allocate_piece(bytes, grows)
     }
 
     fn measure_page_file_room(&self) -> u64 {
@@ -446,11 +450,15 @@ impl dqlite_store::Host for StoreHost {
     }
 
     fn check_own_room_for_draft(&self, bytes: u64, grows: bool) -> Result<(), Error> {
-        self.space.admit_draft(bytes, grows, Disks::Own)
+        self.space.check_draft(bytes, grows, Disks::Own)
     }
 
     fn check_room_for_draft(&self, bytes: u64, grows: bool) -> Result<(), Error> {
-        self.space.admit_draft(bytes, grows, Disks::Majority)
+        self.space.check_draft(bytes, grows, Disks::Majority)
+    }
+
+    fn allocate_draft(&self, bytes: u64, grows: bool) -> Result<DiskClaim, Error> {
+        self.space.allocate_draft(bytes, grows)
     }
 
     fn pace_draft(&self, interrupt: &dyn Interrupt) {

@@ -2,7 +2,7 @@
 
 use dqlite_proto::database_name::check_database;
 use dqlite_proto::{AnyRequest, Code, Failure, Response, ValueRef, Violation, databases_reply};
-use dqlite_store::{Error, IfExists, PAGE_BYTES, TargetDatabase, Transfer, Upload};
+use dqlite_store::{DiskClaim, Error, IfExists, PAGE_BYTES, TargetDatabase, Transfer, Upload};
 
 use super::Shared;
 use super::permission::Permission;
@@ -124,7 +124,7 @@ impl Leader<'_> {
     fn restore(&self, name: &str, bytes: u64, existing: IfExists) -> Result<Response, Stop> {
         let target = self.target(name)?;
         check_disks(self.replica)?;
-        self.check_disk_space(bytes)?;
+        let mut allocation = self.allocate_disk_space(bytes)?;
         let transfer = self.choose_transfer(bytes)?;
         let mut upload = Upload::begin(target, bytes, existing, transfer)?;
         let (mut request, mut checksum) = (Request::default(), crc32fast::Hasher::new());
@@ -141,6 +141,7 @@ impl Leader<'_> {
             }
             check_disks(self.replica)?;
             upload.push(pages)?;
+            allocation.shrink(pages.len() as u64);
         }
         if transfer == Transfer::Reference {
             // Members may have come meanwhile.
@@ -178,21 +179,26 @@ impl Leader<'_> {
     }
 
     /// Refuses a restore at its beginning if the disk would refuse it later.
-    fn check_disk_space(&self, bytes: u64) -> Result<(), Failure> {
+    fn allocate_disk_space(&self, bytes: u64) -> Result<DiskClaim, Failure> {
         let Replica {
             store, resources, ..
         } = self.replica;
-        let is_paged = store.is_paged(store.bytes().saturating_add(bytes));
-        if is_paged && !resources.space.fits_page_file(bytes) {
+
+        // Snapshots of format 1 are compressed, so the size of the file does not tell their space.
+        if !store.is_paged(store.bytes().saturating_add(bytes)) {
+            return Ok(DiskClaim::default());
+        }
+
+        resources.space.allocate_restore(bytes).ok_or_else(|| {
             let message = format!(
-                "refused: the disk of {} lacks the space for {} MiB beside its present databases; \
-                 drop one first, or free some space",
+                "refused: the disk of {} lacks the space for {} MiB beside its present databases \
+                 and its running restores and transactions; drop a database first, or free some \
+                 space",
                 self.replica.own.address,
                 bytes.div_ceil(1 << 20)
             );
-            return Err(failure(Code::FULL, message));
-        }
-        Ok(())
+            failure(Code::FULL, message)
+        })
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct Changes {
     /// The content that some of these pages have in the state before. The entry has the other
     /// pages as a whole, so a member that has lost such a page gets it back.
     pub(crate) old_pages: BTreeMap<u32, Page>,
-    pub(crate) claim: DiskClaim,
+    pub(crate) allocation: DiskClaim,
 }
 
 /// The pages of the transactions of one statement, of which at least one has spilled.
@@ -85,7 +85,7 @@ impl Changes {
             state: before.with((1..).zip(pages), count),
             numbers: (1..=count).collect(),
             old_pages: BTreeMap::new(),
-            claim: DiskClaim::default(),
+            allocation: DiskClaim::default(),
         }
     }
 
@@ -107,7 +107,7 @@ impl Changes {
         }
 
         self.state = later.state;
-        self.claim.merge(later.claim);
+        self.allocation.merge(later.allocation);
     }
 
     /// The entry of these changes.

@@ -64,7 +64,7 @@ pub(crate) struct Transaction {
     next_room_check: usize,
     /// The transaction counts as growth if it makes the database larger than this.
     pages_without_growth: u32,
-    claim: DiskClaim,
+    allocation: DiskClaim,
 }
 
 impl Transaction {
@@ -78,7 +78,7 @@ impl Transaction {
             change_counter: None,
             earlier_pages: 0,
             next_room_check: SMALL_PAGES,
-            claim: DiskClaim::default(),
+            allocation: DiskClaim::default(),
         }
     }
 
@@ -129,8 +129,8 @@ impl Transaction {
     pub(crate) fn spill_to(&mut self, file: CheckedFile) -> Result<(), Error> {
         self.written.move_to(file)?;
 
-        // The pages will not form one entry. The pieces of the draft make their own claims.
-        self.claim = DiskClaim::default();
+        // The pages will not form one entry. The draft allocates their space at the commit.
+        self.allocation = DiskClaim::default();
         Ok(())
     }
 
@@ -203,7 +203,7 @@ impl Transaction {
                     old_pages: old_pages(&self.base, &numbers),
                     state: self.base.with(pages.into_iter(), self.page_count),
                     numbers,
-                    claim: self.claim,
+                    allocation: self.allocation,
                 })
             }
             (earlier, written) => {
@@ -244,7 +244,7 @@ impl Transaction {
         }
 
         let own_bytes = (self.written.len() + added) * PAGE_BYTES;
-        host.claim_disk_space(&mut self.claim, own_bytes as u64, grows)?;
+        host.claim_disk_space(&mut self.allocation, own_bytes as u64, grows)?;
 
         if self.is_room_check_due(pages) && !host.has_room(bytes, grows) {
             return Err(Error::LacksMemory);

@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::exclusive::Exclusive;
+use super::exclusive::{Exclusive, check_memory};
 use crate::commit::outcome::Commit;
 use crate::commit::transaction::SMALL_PAGES;
 use crate::error::Error;
@@ -96,9 +96,15 @@ impl Draft {
         let (page_count, piece_pages) = (header::page_count(&first), pages.len());
         pages.push((1, first));
 
-        // The claim of a piece is checked against the last measurement of the disk.
-        self.store.host.measure_page_file_room();
-        let commit = self.hidden.append(pages, page_count, grows)?;
+        // The allocation of a piece is checked against the last measurement of the disk.
+        let host = &*self.store.host;
+        host.measure_page_file_room();
+        check_memory(host, pages.len(), grows)?;
+        let allocation = host.allocate_piece((pages.len() * PAGE_BYTES) as u64, grows)?;
+
+        let commit = self
+            .hidden
+            .append_allocated(pages, page_count, allocation)?;
         self.pieces.push_back((commit, piece_pages));
 
         // Batches are committed in order, so only the last of the oldest pieces is awaited.

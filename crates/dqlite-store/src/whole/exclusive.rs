@@ -110,8 +110,8 @@ impl TargetDatabase<'_> {
                 }
 
                 // The copy shares only stored pages. A snapshot of format 1 has all pages twice.
-                let (host, mut claim) = (&self.store.shared.host, DiskClaim::default());
-                host.claim_disk_space(&mut claim, unstored_bytes(&state), true)?;
+                let (host, mut allocation) = (&self.store.shared.host, DiskClaim::default());
+                host.claim_disk_space(&mut allocation, unstored_bytes(&state), true)?;
                 exclusive.refer_to(source.as_bytes())
             }
         }
@@ -243,7 +243,7 @@ impl Exclusive {
             return Err(Error::TransactionTooLarge);
         }
         let grows = state.page_count() > self.database.committed().state.page_count();
-        let claim = check_room(&*self.store.host, state.page_count() as usize, grows)?;
+        let allocation = check_room(&*self.store.host, state.page_count() as usize, grows)?;
 
         // The pages of the source may lie in the page file, and an entry needs them in memory.
         let pages: io::Result<Vec<Page>> = state.pages().collect();
@@ -252,7 +252,7 @@ impl Exclusive {
         let before = self.state_to_replace()?;
         pages[0] = header::replacing(&pages[0], state.page_count(), before.first_page());
         let mut changes = Changes::whole(&before, pages);
-        changes.claim = claim;
+        changes.allocation = allocation;
         self.commit(changes, None)
     }
 
@@ -283,8 +283,8 @@ impl Exclusive {
         let page = state.page(1).ok()??;
 
         // Like a drop, the entry fits into the margin of each log.
-        let claim = DiskClaim::default();
-        let appended = self.append_with_claim(vec![(1, page)], state.page_count(), claim);
+        let allocation = DiskClaim::default();
+        let appended = self.append_allocated(vec![(1, page)], state.page_count(), allocation);
         appended.ok()
     }
 
@@ -296,7 +296,7 @@ impl Exclusive {
             state: self.database.committed().state,
             numbers: [].into(),
             old_pages: [].into(),
-            claim: DiskClaim::default(),
+            allocation: DiskClaim::default(),
         };
         self.publish(unchanged, Some(source.to_owned()))
     }
@@ -326,16 +326,16 @@ impl Exclusive {
         page_count: u32,
         grows: bool,
     ) -> Result<Commit, Error> {
-        let claim = check_room(&*self.store.host, pages.len(), grows)?;
-        self.append_with_claim(pages, page_count, claim)
+        let allocation = check_room(&*self.store.host, pages.len(), grows)?;
+        self.append_allocated(pages, page_count, allocation)
     }
 
     /// The same, without a check of the room.
-    pub(crate) fn append_with_claim(
+    pub(crate) fn append_allocated(
         &self,
         pages: Vec<(u32, Page)>,
         page_count: u32,
-        claim: DiskClaim,
+        allocation: DiskClaim,
     ) -> Result<Commit, Error> {
         let numbers = pages.iter().map(|(number, _)| *number).collect();
         let state = self
@@ -347,7 +347,7 @@ impl Exclusive {
             state,
             numbers,
             old_pages: [].into(),
-            claim,
+            allocation,
         })
     }
 
@@ -419,15 +419,20 @@ fn unstored_bytes(state: &State) -> u64 {
     state.unstored_bytes().max(PAGE_BYTES as u64)
 }
 
-fn check_room(host: &dyn Host, pages: usize, grows: bool) -> Result<DiskClaim, Error> {
+pub(super) fn check_memory(host: &dyn Host, pages: usize, grows: bool) -> Result<(), Error> {
     if grows && !host.may_grow() {
         return Err(Error::GrowthForbidden);
     }
     if pages >= SMALL_PAGES && !host.has_room((pages * PAGE_BYTES) as u64, grows) {
         return Err(Error::LacksMemory);
     }
+    Ok(())
+}
 
-    let mut claim = DiskClaim::default();
-    host.claim_disk_space(&mut claim, (pages * PAGE_BYTES) as u64, grows)?;
-    Ok(claim)
+fn check_room(host: &dyn Host, pages: usize, grows: bool) -> Result<DiskClaim, Error> {
+    check_memory(host, pages, grows)?;
+
+    let mut allocation = DiskClaim::default();
+    host.claim_disk_space(&mut allocation, (pages * PAGE_BYTES) as u64, grows)?;
+    Ok(allocation)
 }

@@ -12,7 +12,7 @@ use crate::commit::changes::LargeChanges;
 use crate::commit::outcome::Commit;
 use crate::commit::progress::ProgressProbe;
 use crate::error::Error;
-use crate::host::Interrupt;
+use crate::host::{DiskClaim, Interrupt};
 use crate::page::pool::PAGE_BYTES;
 use crate::store::Shared;
 
@@ -26,6 +26,8 @@ pub(crate) struct LargeCommit {
     sent_bytes: u64,
     /// True if the changes make the database larger.
     grows: bool,
+    /// The disk space for the pages that are not sent yet.
+    allocation: DiskClaim,
     draft: Draft,
     database: Exclusive,
     /// The next step begins when this has ended.
@@ -70,6 +72,7 @@ impl LargeCommit {
             progress,
             sent_bytes: 0,
             grows: changes.page_count() > database.page_count(),
+            allocation: DiskClaim::default(),
             changes,
             database,
             awaited: None,
@@ -136,13 +139,13 @@ impl LargeCommit {
         Ok(())
     }
 
-    fn copy(&self) -> Result<Option<Commit>, Error> {
+    fn copy(&mut self) -> Result<Option<Commit>, Error> {
         let host = &self.store.host;
         host.check_members().map_err(Error::Members)?;
 
         // A checkpoint stores the pages that the database has only in memory for the draft, too.
         let bytes = self.changes.bytes() + self.database.unstored_bytes();
-        host.check_room_for_draft(bytes, self.grows)?;
+        self.allocation = host.allocate_draft(bytes, self.grows)?;
 
         self.draft.copy(&self.database)
     }
@@ -164,10 +167,13 @@ impl LargeCommit {
             Some(_) => (None, Step::Send { after: last }),
             None => (Some(self.changes.first_page().clone()), Step::AwaitPieces),
         };
-        self.sent_bytes += (pages.len() * PAGE_BYTES) as u64;
+        let piece_bytes = (pages.len() * PAGE_BYTES) as u64;
+        self.sent_bytes += piece_bytes;
         self.progress.set_replicated(self.sent_bytes);
 
+        // In the other order, another transaction could take the room while the piece waits for it.
         let awaited = self.draft.append(pages, first_page, self.grows)?;
+        self.allocation.shrink(piece_bytes);
         Ok((awaited, next))
     }
 

@@ -72,7 +72,7 @@ impl TargetDatabase<'_> {
         let appended = exclusive.append(pages, tip.page_count(), false);
         let commit = match (appended, first_page) {
             (Err(Error::LacksDiskSpace { .. }), Some(page)) => {
-                exclusive.append_with_claim(vec![page], tip.page_count(), DiskClaim::default())?
+                exclusive.append_allocated(vec![page], tip.page_count(), DiskClaim::default())?
             }
             (appended, _) => appended?,
         };

@@ -6,7 +6,7 @@
 )]
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::{self, Read, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use dqlite::blocking::Connection;
 use dqlite::control::FromNode;
 use dqlite::{Config, Error, Event, NodeBuilder, Outcome};
+use dqlite_client::admin::IfExists;
 use dqlite_client::admin::blocking::Admin;
 use dqlite_log::names::SnapshotName;
 use dqlite_testkit::cluster::await_that;
@@ -567,6 +568,46 @@ fn large_updates_follow_each_other_and_one_that_cannot_fit_is_refused() {
     }
     assert_refused(&mut old, update, "room for a transaction of");
     nodes.connect().execute(SMALL_WRITE, ()).unwrap();
+}
+
+/// A file that calls a function when it is read, and then fails.
+struct FailingFile<F>(F);
+
+impl<F: FnMut()> Read for FailingFile<F> {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        self.0();
+        Err(io::Error::other("the restore has begun"))
+    }
+}
+
+#[test]
+fn restore_keeps_its_room_from_others_until_its_client_is_gone() {
+    let nodes = OnOwnDisks::start(1, "-rm", "mount -t tmpfs -o size=320m none DIR", |node| {
+        node.page_file_threshold_bytes(0)
+            .memory_limit_bytes(512 << 20)
+    });
+    let restore = |name: &str, file: &mut (dyn Read + Send)| {
+        let mut admin = Admin::new(&nodes.config());
+        let restored = admin.restore_database(name, file, 100 << 20, IfExists::Fail);
+        restored.unwrap_err().to_string()
+    };
+
+    // The disk has room for one of these restores, and not for two.
+    let mut second = String::new();
+    let meanwhile = || {
+        second = restore("second", &mut FailingFile(|| ()));
+        nodes.connect().execute(SMALL_WRITE, ()).unwrap();
+    };
+    let first = restore("first", &mut FailingFile(meanwhile));
+    assert!(first.contains("the restore has begun"), "{first}");
+    assert!(second.contains("lacks the space for 100 MiB"), "{second}");
+
+    await_that("the room of the first restore", || {
+        let error = restore("second", &mut FailingFile(|| ()));
+        let has_begun = error.contains("the restore has begun");
+        has_begun.then_some(()).ok_or(error)
+    })
+    .unwrap();
 }
 
 #[test]

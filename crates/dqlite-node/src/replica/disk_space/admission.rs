@@ -1,30 +1,110 @@
 //! Admits a transaction or a draft if it fits on the disks, and lets it wait for room.
 //!
+//! | who | allocates | until |
+//! | --- | --- | --- |
+//! | a transaction in memory | each page that it writes | its entry is applied |
+//! | a spilled transaction | nothing; it grows only while its draft would fit | |
+//! | a draft | all its pages, before its first entry | each page is in a piece |
+//! | a piece | its pages | its entry is applied |
+//!
 //! Upstream nodes and earlier versions do not report their space.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use dqlite_raft::DiskRoom;
 use dqlite_store::{DiskClaim, Error, PAGE_BYTES};
 
-use super::{Demand, DiskSpace, Disks, Refusal, room};
+use super::state::{Refusal, State};
+use super::wait::{Decision, Demand, Observation, POLL_INTERVAL, Wait};
+use super::{DiskSpace, Disks, room};
 
 /// A transaction measures the disk each time that it has grown by so much.
 const MEASURE_BYTES: u64 = 1 << 20;
-/// A transaction waits so long for more room to appear. An idle node needs a second for a snapshot.
-const QUIET_TIMEOUT: Duration = Duration::from_secs(2);
-/// The snapshot that is running, and the next one, which has all earlier entries.
-const AWAITED_SNAPSHOTS: u32 = 2;
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A transaction that waits for room. The node frees all space that it can while there is one.
+pub(crate) struct Waiter<'a>(&'a DiskSpace);
 
 impl DiskSpace {
-    /// Raises the claim of a transaction, if it fits here and on a majority of the voters.
-    pub(in crate::replica) fn claim(
+    /// Raises the allocation of a transaction, if it fits here and on a majority of the voters.
+    pub(in crate::replica) fn allocate(
         &self,
-        claim: &mut DiskClaim,
+        allocation: &mut DiskClaim,
         bytes: u64,
         grows: bool,
+    ) -> Result<(), Error> {
+        let demand = if grows || bytes > self.sizes.small_entry_bytes() {
+            Demand::Space
+        } else {
+            Demand::SmallChange
+        };
+        self.allocate_entry(allocation, bytes, grows, demand)
+    }
+
+    /// The same for the next piece of a draft.
+    pub(in crate::replica) fn allocate_piece(
+        &self,
+        bytes: u64,
+        grows: bool,
+    ) -> Result<DiskClaim, Error> {
+        let mut allocation = DiskClaim::default();
+        self.allocate_entry(&mut allocation, bytes, grows, Demand::Piece)?;
+        Ok(allocation)
+    }
+
+    /// Fails unless a draft with so many new pages fits beside all allocations.
+    pub(in crate::replica) fn check_draft(
+        &self,
+        bytes: u64,
+        grows: bool,
+        disks: Disks,
+    ) -> Result<(), Error> {
+        self.admit_draft(|| self.check_draft_in(&self.state.lock(), bytes, grows, disks))
+    }
+
+    /// Allocates the space of a large commit, if its draft fits on a majority.
+    pub(in crate::replica) fn allocate_draft(
+        &self,
+        bytes: u64,
+        grows: bool,
+    ) -> Result<DiskClaim, Error> {
+        // One lock covers the check and the allocation, so two drafts cannot miss each other.
+        self.admit_draft(|| {
+            let mut state = self.state.lock();
+            self.check_draft_in(&state, bytes, grows, Disks::Majority)?;
+            Ok(state.allocations.add_draft(bytes))
+        })
+    }
+
+    /// Allocates the space of a restore, if the page file can take it beside all allocations.
+    ///
+    /// The limit of a large commit would be too strict: it is at most twice the free space, and a
+    /// restore after a drop can fill many more free slots.
+    pub(crate) fn allocate_restore(&self, bytes: u64) -> Option<DiskClaim> {
+        let mut state = self.state.lock();
+        let allocated_bytes = state.allocations.total_room_bytes().saturating_mul(2);
+        if !self.fits_page_file(bytes.saturating_add(allocated_bytes)) {
+            return None;
+        }
+
+        // A disk of unknown size takes any size that a client names, which could overflow the sum.
+        if self.disk.free_bytes() == u64::MAX {
+            return Some(DiskClaim::default());
+        }
+        Some(state.allocations.add_draft(bytes))
+    }
+
+    pub(crate) fn add_waiter(&self) -> Waiter<'_> {
+        self.state.lock().waiters += 1;
+        Waiter(self)
+    }
+
+    fn allocate_entry(
+        &self,
+        allocation: &mut DiskClaim,
+        bytes: u64,
+        grows: bool,
+        demand: Demand,
     ) -> Result<(), Error> {
         // Near the limit, the last look is too old: the log may have prepared a segment since.
         let is_first_page = bytes == PAGE_BYTES as u64;
@@ -32,70 +112,26 @@ impl DiskSpace {
             self.measure_with_segments();
         }
 
-        // The claim counts before it is checked, so two transactions cannot miss each other.
-        let check = |claim: &mut DiskClaim| {
-            let claimed_by_others = self.resize_claim(claim, bytes);
-            self.check(bytes, grows, claimed_by_others)
-        };
-        if check(claim).is_ok() {
-            return Ok(());
-        }
-
-        let demand = if grows || bytes > self.sizes.small_entry_bytes() {
-            Demand::Space
-        } else {
-            Demand::SmallChange
-        };
-
-        // A waiting transaction claims nothing, or many would keep each other waiting.
-        self.wait_for_room(demand, || {
-            check(claim).inspect_err(|_| *claim = DiskClaim::default())
-        })
+        let mut attempt = || self.try_allocate_entry(allocation, bytes, grows, demand);
+        attempt().or_else(|_| self.wait_for_room(demand, attempt))
     }
 
-    /// Fails unless a draft with so many new pages fits. It claims nothing: each piece does that.
-    pub(in crate::replica) fn admit_draft(
+    fn try_allocate_entry(
         &self,
+        allocation: &mut DiskClaim,
         bytes: u64,
         grows: bool,
-        disks: Disks,
+        demand: Demand,
     ) -> Result<(), Error> {
-        let check = || {
-            let status = self.raft.status();
-            let own = self.figures(&status).room(self.sizes);
-            for (room, is_own) in [(own, true), (status.followers_room, false)] {
-                let room_bytes = room::largest_draft(room, grows, self.sizes);
-                if bytes > room_bytes && (is_own || disks == Disks::Majority) {
-                    return Err(Error::LacksRoomForDraft {
-                        is_own,
-                        needed_bytes: bytes,
-                        room_bytes,
-                    });
-                }
-            }
-            Ok(())
-        };
+        let mut state = self.state.lock();
+        let allocations = &mut state.allocations;
+        let taken_bytes = allocations.resize_entry(allocation, bytes, demand, self.sizes);
 
-        // The space of the last large transaction may be about to return.
-        self.measure_with_segments();
-        check().or_else(|_| self.wait_for_room(Demand::Space, check))
-    }
-
-    /// Returns the size of the other claims that count against this one.
-    fn resize_claim(&self, claim: &mut DiskClaim, bytes: u64) -> u64 {
-        // A large transaction leaves a margin, so its claim need not stop the small ones.
-        if bytes <= self.sizes.small_entry_bytes() {
-            return claim.resize(&self.small_claims, bytes);
-        }
-        claim.resize(&self.large_claims, bytes) + self.small_claims.load(Relaxed)
-    }
-
-    fn check(&self, bytes: u64, grows: bool, claimed_by_others: u64) -> Result<(), Error> {
-        let status = self.raft.status();
-        let own = self.figures(&status).room(self.sizes);
-        for (room, is_own) in [(own, true), (status.followers_room, false)] {
-            let room_bytes = room.bytes(grows).saturating_sub(claimed_by_others);
+        for (room, is_own) in self.rooms_beside(&state, taken_bytes) {
+            let room_bytes = room.bytes(grows);
             if bytes > room_bytes {
+                // A waiting transaction has no allocation, or many would keep each other waiting.
+                *allocation = DiskClaim::default();
                 return Err(Error::LacksDiskSpace {
                     is_own,
                     grows,
@@ -106,54 +142,100 @@ impl DiskSpace {
         Ok(())
     }
 
-    /// Repeats `check` while snapshots and sweeps free space. The node frees all that it can
-    /// meanwhile.
-    fn wait_for_room(
+    fn admit_draft<T>(&self, attempt: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+        // The space of the last large transaction may be about to return.
+        self.measure_with_segments();
+        attempt().or_else(|_| self.wait_for_room(Demand::Space, attempt))
+    }
+
+    fn check_draft_in(
+        &self,
+        state: &State,
+        bytes: u64,
+        grows: bool,
+        disks: Disks,
+    ) -> Result<(), Error> {
+        let taken_bytes = state.allocations.total_room_bytes();
+        for (room, is_own) in self.rooms_beside(state, taken_bytes) {
+            let room_bytes = room::largest_draft(room, grows, self.sizes);
+            if bytes > room_bytes && (is_own || disks == Disks::Majority) {
+                return Err(Error::LacksRoomForDraft {
+                    is_own,
+                    needed_bytes: bytes,
+                    room_bytes,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// The room that allocations leave on the own disk (true), and on those of the followers.
+    ///
+    /// Read the allocations first. One that moves into the backlog in between then counts twice,
+    /// instead of not at all.
+    fn rooms_beside(&self, state: &State, taken_bytes: u64) -> [(DiskRoom, bool); 2] {
+        let left = |room: DiskRoom| DiskRoom {
+            change_bytes: room.change_bytes.saturating_sub(taken_bytes),
+            growth_bytes: room.growth_bytes.saturating_sub(taken_bytes),
+        };
+
+        let status = self.raft.status();
+        let own = self.statistics(state, &status).room(self.sizes);
+        [(left(own), true), (left(status.followers_room), false)]
+    }
+
+    /// Repeats `attempt` while snapshots, sweeps and the ends of drafts free space.
+    fn wait_for_room<T>(
         &self,
         demand: Demand,
-        mut check: impl FnMut() -> Result<(), Error>,
-    ) -> Result<(), Error> {
-        let began = Instant::now();
-        let mut quiet_until = began;
-        let waits = self.recent_refusal(demand).is_none();
-        if waits {
-            quiet_until += QUIET_TIMEOUT;
-        }
+        mut attempt: impl FnMut() -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let last_refusal = *self.state.lock().last_refusal(demand);
+        let (failed_at, timeout) = (last_refusal.map(|it| it.time), self.sizes.snapshot_timeout);
+        let mut wait = Wait::begin(demand, failed_at, Instant::now(), timeout);
 
-        // The transaction holds its write lock meanwhile, and other databases can cause snapshots
-        // without end. So it waits only for those that free the space of earlier transactions.
-        let mut awaited_snapshots = if waits { AWAITED_SNAPSHOTS } else { 0 };
-        let mut was_pending = false;
-
-        self.waiters.fetch_add(1, Relaxed);
-        let result = loop {
+        let waiter = self.add_waiter();
+        let (error, time) = loop {
             self.measure_with_segments();
-            let (result, now) = (check(), Instant::now());
-            let is_pending = self.raft.status().has_pending_snapshot;
-            if was_pending && !is_pending {
-                awaited_snapshots = awaited_snapshots.saturating_sub(1);
-            }
-            if is_pending && awaited_snapshots > 0 {
-                quiet_until = now + QUIET_TIMEOUT;
-            }
-            was_pending = is_pending;
+            let error = match attempt() {
+                Ok(admitted) => return Ok(admitted),
+                Err(error) => error,
+            };
 
-            if result.is_ok() || now >= quiet_until.min(began + self.sizes.snapshot_timeout) {
-                break result;
+            match wait.step(waiter.observe(Instant::now())) {
+                Decision::CheckAgain(next) => wait = next,
+                Decision::Refuse { failed_at } => break (error, failed_at),
             }
             thread::sleep(POLL_INTERVAL);
         };
-        self.waiters.fetch_sub(1, Relaxed);
 
-        if let Err(Error::LacksDiskSpace { is_own, grows, .. }) = result {
-            // Only a wait renews the time. Otherwise steady refusals would end all waits for ever.
-            let last_refusal = &mut self.refusals.lock()[demand as usize];
-            let time = match *last_refusal {
-                Some((_, time)) if !waits => time,
-                _ => Instant::now(),
+        // A draft that does not fit says little about the room for smaller transactions.
+        if let Error::LacksDiskSpace { is_own, grows, .. } = error {
+            let refusal = Refusal {
+                is_own,
+                grows,
+                time,
             };
-            *last_refusal = Some((Refusal { is_own, grows }, time));
+            *self.state.lock().last_refusal(demand) = Some(refusal);
         }
-        result
+        Err(error)
+    }
+}
+
+impl Waiter<'_> {
+    pub(crate) fn observe(&self, now: Instant) -> Observation {
+        let Self(space) = self;
+        let has_draft = space.state.lock().allocations.has_draft();
+        Observation {
+            now,
+            has_pending_snapshot: space.raft.status().has_pending_snapshot,
+            has_draft,
+        }
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().waiters -= 1;
     }
 }

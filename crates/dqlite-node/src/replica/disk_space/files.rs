@@ -1,14 +1,14 @@
 //! The reserve file, the fallback and the snapshot files. All methods here wait for the disk.
 
 use std::io;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use dqlite_log::names::{self, RESERVE, SPARE_PREFIX, SegmentName};
 use dqlite_log::{SPARES, is_lack_of_space, snapshot};
 use dqlite_store::Store;
 
-use super::{DiskSpace, Fetch};
+use super::DiskSpace;
+use super::state::{Fetch, FileSizes};
 
 /// The pause after the fallback could not be removed. Each attempt reads the newest snapshot.
 const FALLBACK_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ impl DiskSpace {
             let usual_bytes = (1 + SPARES as u64) * self.sizes.segment_bytes;
             missing_bytes = usual_bytes.saturating_sub(open_bytes + self.spare_bytes());
         }
-        self.missing_segment_bytes.store(missing_bytes, Relaxed);
+        self.state.lock().missing_segment_bytes = missing_bytes;
 
         // In this order, a segment that appears in between counts twice, instead of not at all.
         self.measure();
@@ -48,19 +48,21 @@ impl DiskSpace {
         if log_lacks_space {
             self.remove_reserve();
         }
+        let lacks_segments = self.state.lock().missing_segment_bytes > 0;
         if log_lacks_space || self.is_short() {
             // The last measurement may have failed, and a full disk causes no other.
             self.measure_files();
             self.remove_fallback();
-        } else if self.missing_segment_bytes.load(Relaxed) > 0 {
-            // The first entry after a start creates all segments. A follower makes no claim that
-            // would notice this, and would report too little room to its leader.
+        } else if lacks_segments {
+            // The first entry after a start creates all segments. A follower allocates nothing,
+            // so it would not notice this, and would report too little room to its leader.
             self.measure_with_segments();
         }
 
         // A failed snapshot needs all space for its next attempt.
+        let fetch = self.state.lock().fetch;
         if !log_lacks_space
-            && *self.fetch.lock() != Fetch::UsesReserve
+            && fetch != Fetch::UsesReserve
             && writes.failed_snapshot_bytes.is_none()
             && let Err(reason) = self.resize_reserve()
         {
@@ -82,9 +84,12 @@ impl DiskSpace {
 
         // A node that takes a snapshot has the entries, and no longer catches up.
         store.forget_partial_copy();
-        *self.fetch.lock() = Fetch::NeedsNoReserve;
-        self.record_snapshot(data_bytes);
-        *self.fallback_removable.lock() = Some(Instant::now());
+        {
+            let mut state = self.state.lock();
+            state.fetch = Fetch::NeedsNoReserve;
+            state.record_snapshot(data_bytes);
+            state.fallback_removable = Some(Instant::now());
+        }
         self.measure_files();
         Ok(())
     }
@@ -112,12 +117,12 @@ impl DiskSpace {
         fetch: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
         // The transfer may take long, so it does not hold the lock `files`.
-        let has_lacked_space = *self.fetch.lock() == Fetch::HasLackedSpace;
+        let has_lacked_space = self.state.lock().fetch == Fetch::HasLackedSpace;
         let is_full = self.measure() < self.sizes.small_entry_bytes();
         let uses_reserve = shrinks && (is_full || has_lacked_space);
         if uses_reserve {
             let _files = self.files.lock();
-            *self.fetch.lock() = Fetch::UsesReserve;
+            self.state.lock().fetch = Fetch::UsesReserve;
             self.remove_reserve();
         }
 
@@ -128,9 +133,9 @@ impl DiskSpace {
             Err(reason) if uses_reserve || is_lack_of_space(reason) => {
                 store.forget_partial_copy();
                 self.free_for_catching_up(store);
-                *self.fetch.lock() = Fetch::HasLackedSpace;
+                self.state.lock().fetch = Fetch::HasLackedSpace;
             }
-            _ => *self.fetch.lock() = Fetch::NeedsNoReserve,
+            _ => self.state.lock().fetch = Fetch::NeedsNoReserve,
         }
         fetched
     }
@@ -158,7 +163,8 @@ impl DiskSpace {
             self.disk.free_bytes()
         };
 
-        let removable = self.reserved_bytes.load(Relaxed) + self.spare_bytes();
+        let reserve_bytes = self.state.lock().file_sizes.reserve;
+        let removable = reserve_bytes + self.spare_bytes();
 
         // The margin is for the description and the root.
         let room = room.saturating_add(removable);
@@ -194,20 +200,21 @@ impl DiskSpace {
 
     fn remove_fallback(&self) {
         let now = Instant::now();
-        let due = self.fallback_removable.lock().take_if(|time| *time <= now);
-        if due.is_none() {
+        let mut state = self.state.lock();
+        if state.fallback_removable.take_if(|it| *it <= now).is_none() {
             return;
         }
+        drop(state);
 
         if let Err(reason) = snapshot::remove_fallback(&*self.directory) {
             tracing::warn!("the older snapshot and its log stay on the full disk: {reason}");
-            *self.fallback_removable.lock() = Some(Instant::now() + FALLBACK_RETRY_DELAY);
+            self.state.lock().fallback_removable = Some(Instant::now() + FALLBACK_RETRY_DELAY);
         }
         self.measure_files();
     }
 
     fn remove_reserve(&self) {
-        if self.reserved_bytes.load(Relaxed) == 0 {
+        if self.state.lock().file_sizes.reserve == 0 {
             return;
         }
 
@@ -218,28 +225,28 @@ impl DiskSpace {
     }
 
     fn resize_reserve(&self) -> io::Result<()> {
-        let figures = self.figures(&self.raft.status());
-        let wanted = figures.wanted_reserve(self.sizes);
+        let statistics = self.statistics(&self.state.lock(), &self.raft.status());
+        let wanted = statistics.wanted_reserve(self.sizes);
 
         // The file keeps its size from one snapshot to the next, so a busy node extends it only a
         // few times. It shrinks only after a drop of data in format 1.
         let usual_bytes = self.sizes.checkpoint_bytes() + 2 * self.sizes.segment_bytes;
-        if figures.reserved > wanted + usual_bytes {
+        if statistics.reserved > wanted + usual_bytes {
             let truncated = self.directory.edit(RESERVE)?.truncate(wanted);
             self.measure_files();
             return truncated;
         }
 
         // The spare segments come first. A part of the reserve still takes a smaller snapshot.
-        let spare_bytes = figures.free.saturating_sub(2 * self.sizes.segment_bytes);
-        let possible = figures.reserved.saturating_add(spare_bytes);
+        let spare_bytes = statistics.free.saturating_sub(2 * self.sizes.segment_bytes);
+        let possible = statistics.reserved.saturating_add(spare_bytes);
         let step = self.sizes.small_entry_bytes();
         let wanted = wanted.min(possible - possible % step);
-        if wanted <= figures.reserved || figures.free == u64::MAX {
+        if wanted <= statistics.reserved || statistics.free == u64::MAX {
             return Ok(());
         }
 
-        let file = if figures.reserved == 0 {
+        let file = if statistics.reserved == 0 {
             self.directory.create(RESERVE)?
         } else {
             self.directory.edit(RESERVE)?
@@ -252,16 +259,18 @@ impl DiskSpace {
     /// A file that cannot be measured counts as empty, until the next call.
     pub(super) fn measure_files(&self) {
         let size = |name: &str| self.directory.open(name).and_then(|file| file.size());
-        self.reserved_bytes
-            .store(size(RESERVE).unwrap_or(0), Relaxed);
-
         let mut snapshots = names::snapshots(&self.directory.list().unwrap_or_default());
-        for place in [&self.newest_snapshot_bytes, &self.older_snapshot_bytes] {
-            let bytes = snapshots
-                .pop_last()
-                .and_then(|name| size(&name.data()).ok());
-            place.store(bytes.unwrap_or(0), Relaxed);
-        }
+        let mut next_snapshot_bytes = || match snapshots.pop_last() {
+            Some(name) => size(&name.data()).unwrap_or(0),
+            None => 0,
+        };
+
+        let file_sizes = FileSizes {
+            reserve: size(RESERVE).unwrap_or(0),
+            newest_snapshot: next_snapshot_bytes(),
+            older_snapshot: next_snapshot_bytes(),
+        };
+        self.state.lock().file_sizes = file_sizes;
         self.measure_with_segments();
     }
 

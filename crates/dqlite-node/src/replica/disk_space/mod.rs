@@ -21,26 +21,25 @@
 mod admission;
 mod files;
 mod room;
+mod state;
+pub(crate) mod wait;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dqlite_log::Directory;
 use dqlite_raft::{DiskRoom, Raft, Status};
 use dqlite_store::PageFile;
 use parking_lot::Mutex;
 
-use self::room::{Figures, Format};
+use self::room::{Format, Statistics};
+use self::state::State;
 use super::sizes::Sizes;
 use crate::resources::disk_health::DiskHealth;
 use crate::resources::disk_health::assessment::Problem;
 
 /// Less dropped data than this is not worth a snapshot.
 const OUTDATED_BYTES: u64 = 16 << 20;
-/// After a refusal, the node has freed what it can. So for this time, the next ones of the same
-/// [`Demand`] come at once.
-const REFUSAL_MEMORY: Duration = Duration::from_secs(10);
 
 /// The space on the disk of this node.
 pub(crate) struct DiskSpace {
@@ -52,39 +51,8 @@ pub(crate) struct DiskSpace {
 
     /// Held while snapshot files or the reserve file change. Raft's event loop never takes it.
     files: Mutex<()>,
-    /// These four change under that lock.
-    reserved_bytes: AtomicU64,
-    newest_snapshot_bytes: AtomicU64,
-    older_snapshot_bytes: AtomicU64,
-    /// From when on the fallback may be removed; `None` if there is none.
-    fallback_removable: Mutex<Option<Instant>>,
-    fetch: Mutex<Fetch>,
-
-    /// How much the open segment and the spare ones lacked of their usual size at the last look.
-    missing_segment_bytes: AtomicU64,
-
-    /// The size of the data at the last look, in the newest snapshot, and the largest since then.
-    data_bytes: AtomicU64,
-    snapshot_data_bytes: AtomicU64,
-    peak_data_bytes: AtomicU64,
-
-    /// The sums of the claims of small transactions, and of all others.
-    small_claims: Arc<AtomicU64>,
-    large_claims: Arc<AtomicU64>,
-    /// The number of transactions that wait for room.
-    waiters: AtomicU32,
-    /// The last refusal of each [`Demand`], and when the last wait for that demand has failed.
-    refusals: Mutex<[Option<(Refusal, Instant)>; 2]>,
-}
-
-/// What a transaction needs of the disk.
-#[derive(Clone, Copy)]
-enum Demand {
-    /// It is large, or it makes a database larger.
-    Space,
-    /// It is small and does not grow, so the next checkpoint usually makes room for it. It still
-    /// waits for that checkpoint while an application keeps trying to insert into a full disk.
-    SmallChange,
+    /// Raft's event loop takes this lock, so nobody holds it during I/O or a wait.
+    state: Mutex<State>,
 }
 
 /// The disks on which a draft must fit.
@@ -95,23 +63,6 @@ pub(super) enum Disks {
     Majority,
 }
 
-/// The fetch of the leader's pages, as far as the reserve file is concerned.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Fetch {
-    #[default]
-    NeedsNoReserve,
-    HasLackedSpace,
-    UsesReserve,
-}
-
-/// A transaction that has not fit.
-#[derive(Clone, Copy)]
-struct Refusal {
-    /// False if the disks of the followers were the limit.
-    is_own: bool,
-    grows: bool,
-}
-
 impl DiskSpace {
     pub(super) fn new(
         directory: Arc<dyn Directory>,
@@ -120,6 +71,10 @@ impl DiskSpace {
         raft: Raft,
         sizes: Sizes,
     ) -> Self {
+        let state = State {
+            fallback_removable: Some(Instant::now()),
+            ..State::default()
+        };
         let space = Self {
             directory,
             page_file,
@@ -127,19 +82,7 @@ impl DiskSpace {
             raft,
             sizes,
             files: Mutex::default(),
-            reserved_bytes: AtomicU64::new(0),
-            newest_snapshot_bytes: AtomicU64::new(0),
-            older_snapshot_bytes: AtomicU64::new(0),
-            fallback_removable: Mutex::new(Some(Instant::now())),
-            fetch: Mutex::default(),
-            missing_segment_bytes: AtomicU64::new(0),
-            data_bytes: AtomicU64::new(0),
-            snapshot_data_bytes: AtomicU64::new(0),
-            peak_data_bytes: AtomicU64::new(0),
-            small_claims: Arc::default(),
-            large_claims: Arc::default(),
-            waiters: AtomicU32::new(0),
-            refusals: Mutex::default(),
+            state: Mutex::new(state),
         };
         space.measure_files();
         space
@@ -148,28 +91,27 @@ impl DiskSpace {
 
 // What the disk can take. No method here touches the disk.
 impl DiskSpace {
-    /// The largest transactions that fit on this disk.
+    /// The largest transactions that fit on this disk, if no other one has allocated space.
     pub(crate) fn room(&self) -> DiskRoom {
-        self.figures(&self.raft.status()).room(self.sizes)
+        self.room_in(&self.state.lock())
     }
 
     /// Returns true while the node should free all space that it can.
     pub(crate) fn is_short(&self) -> bool {
-        self.waiters.load(Relaxed) > 0 || self.room().growth_bytes < 2 * self.sizes.segment_bytes
+        let state = self.state.lock();
+        state.is_short(self.room_in(&state), self.sizes)
     }
 
     /// Describes the room on this disk if the disk has just been too small for a transaction.
     pub(crate) fn problem(&self) -> Option<Problem> {
-        let refusals = [Demand::SmallChange, Demand::Space].map(|it| self.recent_refusal(it));
-        let Refusal { grows, .. } = refusals.into_iter().flatten().find(|it| it.is_own)?;
+        let now = Instant::now();
+        let state = self.state.lock();
+        let mut refusals = state.refusals.iter().flatten();
+        let refusal = refusals.find(|it| it.is_own && wait::is_recent(it.time, now))?;
 
-        let room_bytes = self.room().bytes(grows);
+        let grows = refusal.grows;
+        let room_bytes = self.room_in(&state).bytes(grows);
         Some(Problem::Refused { grows, room_bytes })
-    }
-
-    fn recent_refusal(&self, demand: Demand) -> Option<Refusal> {
-        let (refusal, time) = self.refusals.lock()[demand as usize]?;
-        (time.elapsed() < REFUSAL_MEMORY).then_some(refusal)
     }
 
     /// Returns true if the page file can take so many more bytes, and still leave the reserve.
@@ -178,39 +120,47 @@ impl DiskSpace {
         room >= self.sizes.disk_reserve_bytes.saturating_add(bytes)
     }
 
+    /// Returns true if a transaction or a draft has allocated space.
+    #[cfg(test)]
+    pub(crate) fn has_allocations(&self) -> bool {
+        self.state.lock().allocations.total_room_bytes() > 0
+    }
+
     /// Records the size of the data. Returns after how much log the disk needs a snapshot.
     pub(super) fn log_limit(&self, data_bytes: u64) -> u64 {
-        self.data_bytes.store(data_bytes, Relaxed);
-        let has_shrunk = self.peak_data_bytes.fetch_max(data_bytes, Relaxed) > data_bytes;
-        if has_shrunk && self.is_short() {
+        let mut state = self.state.lock();
+        state.data_bytes = data_bytes;
+        state.peak_data_bytes = state.peak_data_bytes.max(data_bytes);
+        let room = self.room_in(&state);
+
+        let has_shrunk = state.peak_data_bytes > data_bytes;
+        if has_shrunk && state.is_short(room, self.sizes) {
             return 0;
         }
 
         // In format 1, both snapshot files keep dropped data. An idle node would keep it for ever.
-        let newest_bytes = self.newest_snapshot_bytes.load(Relaxed);
-        let largest_bytes = newest_bytes.max(self.older_snapshot_bytes.load(Relaxed));
+        let files = state.file_sizes;
+        let largest_bytes = files.newest_snapshot.max(files.older_snapshot);
         if !self.page_file.is_used() && largest_bytes > 2 * data_bytes + OUTDATED_BYTES {
             return 0;
         }
 
         let small = self.sizes.small_entry_bytes();
-        let change_bytes = self.room().change_bytes;
-        if self.waiters.load(Relaxed) > 0 {
+        if state.waiters > 0 {
             // A snapshot keeps the segment of its last entry, and only the next snapshot frees that
             // segment. With room for 7 KiB, the log never grows enough to cause the next snapshot.
             // With no room at all, the snapshot would not fit.
-            let is_stuck = !self.page_file.is_used() && (1..small).contains(&change_bytes);
+            let is_stuck = !self.page_file.is_used() && (1..small).contains(&room.change_bytes);
             return if is_stuck { 0 } else { small };
         }
 
         // The log must go before it has used up the room for the next transaction.
-        (change_bytes / 2).max(small / 4)
+        (room.change_bytes / 2).max(small / 4)
     }
 
     /// Records the size of the data in the newest snapshot.
     pub(super) fn record_snapshot(&self, data_bytes: u64) {
-        self.snapshot_data_bytes.store(data_bytes, Relaxed);
-        self.peak_data_bytes.store(data_bytes, Relaxed);
+        self.state.lock().record_snapshot(data_bytes);
     }
 
     fn page_file_room(&self) -> u64 {
@@ -218,25 +168,29 @@ impl DiskSpace {
         free.saturating_add(self.page_file.reusable_bytes())
     }
 
-    fn figures(&self, status: &Status) -> Figures {
+    fn room_in(&self, state: &State) -> DiskRoom {
+        self.statistics(state, &self.raft.status()).room(self.sizes)
+    }
+
+    fn statistics(&self, state: &State, status: &Status) -> Statistics {
         let format = if self.page_file.is_used() {
             Format::Paged {
                 reusable: self.page_file.provided_bytes(),
             }
         } else {
             Format::Whole {
-                newest: self.newest_snapshot_bytes.load(Relaxed),
-                older: self.older_snapshot_bytes.load(Relaxed),
-                data_then: self.snapshot_data_bytes.load(Relaxed),
+                newest: state.file_sizes.newest_snapshot,
+                older: state.file_sizes.older_snapshot,
+                data_then: state.snapshot_data_bytes,
             }
         };
 
-        Figures {
+        Statistics {
             free: self.disk.free_bytes(),
-            reserved: self.reserved_bytes.load(Relaxed),
-            missing_segments: self.missing_segment_bytes.load(Relaxed),
+            reserved: state.file_sizes.reserve,
+            missing_segments: state.missing_segment_bytes,
             backlog: status.backlog_bytes,
-            data: self.data_bytes.load(Relaxed),
+            data: state.data_bytes,
             format,
         }
     }

@@ -33,7 +33,7 @@ pub(super) const fn largest_draft(room: DiskRoom, grows: bool, sizes: Sizes) -> 
 
 /// What is known of the disk and the data, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Figures {
+pub(super) struct Statistics {
     pub(super) free: u64,
     /// The size of the reserve file.
     pub(super) reserved: u64,
@@ -68,7 +68,7 @@ impl Default for Format {
     }
 }
 
-impl Figures {
+impl Statistics {
     pub(super) fn room(self, sizes: Sizes) -> DiskRoom {
         if self.free == u64::MAX {
             return DiskRoom::UNLIMITED;
@@ -179,19 +179,19 @@ mod tests {
         Sizes::new(&config, &ExtraConfig::read_checked(&options), None)
     }
 
-    fn paged(free: u64, reusable: u64) -> Figures {
-        Figures {
+    fn paged(free: u64, reusable: u64) -> Statistics {
+        Statistics {
             free: free * MIB,
             data: 256 * MIB,
             format: Format::Paged {
                 reusable: reusable * MIB,
             },
-            ..Figures::default()
+            ..Statistics::default()
         }
     }
 
-    fn mebibytes(figures: Figures) -> (u64, u64) {
-        let room = figures.room(sizes());
+    fn mebibytes(statistics: Statistics) -> (u64, u64) {
+        let room = statistics.room(sizes());
         (room.change_bytes / MIB, room.growth_bytes / MIB)
     }
 
@@ -203,25 +203,25 @@ mod tests {
 
     #[test]
     fn changes_that_wait_for_a_checkpoint_count_against_the_room() {
-        let figures = Figures {
+        let statistics = Statistics {
             backlog: 250 * MIB,
             ..paged(270, 0)
         };
-        assert_eq!(mebibytes(figures), (1, 0));
-        let without_space = Figures {
+        assert_eq!(mebibytes(statistics), (1, 0));
+        let without_space = Statistics {
             free: 200 * MIB,
-            ..figures
+            ..statistics
         };
         assert_eq!(without_space.room(sizes()).change_bytes, 0);
     }
 
     #[test]
     fn small_data_grows_on_a_small_disk() {
-        let figures = Figures {
+        let statistics = Statistics {
             free: 12 * MIB,
-            ..Figures::default()
+            ..Statistics::default()
         };
-        assert_eq!(mebibytes(figures), (1, 1));
+        assert_eq!(mebibytes(statistics), (1, 1));
     }
 
     #[test]
@@ -231,16 +231,16 @@ mod tests {
             older: 0,
             data_then: 128 * MIB,
         };
-        let figures = Figures {
+        let statistics = Statistics {
             format,
             ..paged(312, 0)
         };
-        assert_eq!(mebibytes(figures), (20, 12));
+        assert_eq!(mebibytes(statistics), (20, 12));
     }
 
     #[test]
     fn data_in_format_1_does_not_grow_into_the_space_of_missing_segments() {
-        let with_missing = |mebibytes| Figures {
+        let with_missing = |mebibytes| Statistics {
             free: (24 + mebibytes) * MIB,
             reserved: 52 * MIB,
             missing_segments: mebibytes * MIB,
@@ -250,7 +250,7 @@ mod tests {
                 older: 0,
                 data_then: 48 * MIB,
             },
-            ..Figures::default()
+            ..Statistics::default()
         };
         for missing in [0, 8, 16, 24] {
             assert_eq!(mebibytes(with_missing(missing)).1, 0, "{missing} MiB");
@@ -271,16 +271,16 @@ mod tests {
         };
         for format in [whole, Format::Paged { reusable: 0 }] {
             for backlog in [0, MIB, 30 * MIB] {
-                let mut figures = Figures {
+                let mut statistics = Statistics {
                     backlog,
                     format,
                     ..paged(0, 0)
                 };
-                figures.reserved = figures.wanted_reserve(sizes());
+                statistics.reserved = statistics.wanted_reserve(sizes());
 
-                let room = figures.room(sizes());
-                assert!(room.change_bytes >= MIB / 4, "{figures:?}");
-                assert_eq!(room.growth_bytes, 0, "{figures:?}");
+                let room = statistics.room(sizes());
+                assert!(room.change_bytes >= MIB / 4, "{statistics:?}");
+                assert_eq!(room.growth_bytes, 0, "{statistics:?}");
             }
         }
     }
