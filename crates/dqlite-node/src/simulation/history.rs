@@ -76,6 +76,8 @@ pub(super) struct Counts {
     pub(super) rewrites: u64,
     /// The transactions for which a disk had no room.
     pub(super) refusals: u64,
+    /// The pauses of transactions that wait for room.
+    pub(super) pauses_for_room: u64,
     /// The transactions whose spill has not returned its bytes.
     pub(super) bad_spills: u64,
     pub(super) drops: u64,
@@ -271,6 +273,7 @@ impl std::ops::AddAssign for Counts {
         self.substitutions += other.substitutions;
         self.rewrites += other.rewrites;
         self.refusals += other.refusals;
+        self.pauses_for_room += other.pauses_for_room;
         self.bad_spills += other.bad_spills;
         self.drops += other.drops;
         self.writes += other.writes;

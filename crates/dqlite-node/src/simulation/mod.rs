@@ -6,7 +6,8 @@
 //! | the writer and the loader of the log, and the encoding of messages | files and streams |
 //! | SQLite and the store | sessions, and the requests of clients |
 //! | the page file: checkpoints, sweeps, repairs, `convert` | the thread that maintains it |
-//! | the admission of transactions, and the assessment of the disk | the waiting for room |
+//! | the admission of transactions, and the steps of their wait for room | the loop that waits |
+//! | the assessment of the disk | its tests |
 //! | the failure detector and raft's clock | its links |
 //! | the decisions about ids, joining and roles | the loops that act on them |
 //! | offering, checking and installing a snapshot | the transport of its bytes |
@@ -133,6 +134,9 @@ fn run(seed: u64, is_traced: bool) -> History {
 fn run_with(seed: u64, versions: Versions, is_traced: bool) -> History {
     let mut world = World::new(seed, versions, is_traced);
     if seed % 4 == 2 {
+        // Each seventh group of 32 seeds has waits. They would change the runs of the rare seeds in
+        // `tests`, which lie in the other groups.
+        world.scenario.waits_for_room = (seed / 32).is_multiple_of(7);
         world.run_with_lasting_fault();
     } else {
         world.form_cluster();
@@ -153,6 +157,10 @@ fn run_with(seed: u64, versions: Versions, is_traced: bool) -> History {
     world.run_until("the replicas have not caught up", World::is_caught_up);
     world.run_until("a draft outlives its author", |world| {
         world.is_caught_up() && !world.has_draft()
+    });
+    world.run_until("an allocation outlives its transaction", |world| {
+        let mut processes = world.servers.iter().flat_map(|it| &it.process);
+        processes.all(|it| !it.machine.host.space.has_allocations())
     });
     world.check_replicas();
     world.history.record_end(world.planned);

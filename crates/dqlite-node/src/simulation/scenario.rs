@@ -123,6 +123,8 @@ pub(super) struct Scenario {
     pub(super) log_bytes: Option<u64>,
     /// A transaction spills with so many pages, unless the run has the default.
     pub(super) spill_pages: Option<u64>,
+    /// The client of the large database waits for room on the disks. Otherwise it is refused.
+    pub(super) waits_for_room: bool,
     pub(super) has_applications: bool,
     pub(super) versions: Versions,
     /// Each message has one entry, so a member catches up only while the clients pause.
@@ -156,6 +158,7 @@ impl Scenario {
             pause_bytes: pick(random, &[20 << 10, 1 << 30]),
             log_bytes: None,
             spill_pages: None,
+            waits_for_room: false,
             has_applications,
             versions,
             splits_messages: !has_applications && random.bool(),
@@ -201,6 +204,7 @@ impl std::fmt::Debug for Scenario {
             .field("pause_bytes", &self.pause_bytes)
             .field("log_bytes", &self.log_bytes)
             .field("spill_pages", &self.spill_pages)
+            .field("waits_for_room", &self.waits_for_room)
             .field("versions", &self.versions)
             .field("ids", &self.ids)
             .field("faults", &self.faults)

@@ -49,7 +49,14 @@ fn seed_repeats_its_run() {
 fn lasting_faults_fill_disks_and_lose_pages() {
     let mut total = Counts::default();
     let mut runs = (2..200).step_by(4).map(|seed| run(seed, false).counts);
-    while total.refusals == 0 || total.drops == 0 || total.rewrites == 0 {
+    while [
+        total.refusals,
+        total.pauses_for_room,
+        total.drops,
+        total.rewrites,
+    ]
+    .contains(&0)
+    {
         total += runs.next().expect("the faults have their effects");
     }
 }

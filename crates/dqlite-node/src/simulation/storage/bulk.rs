@@ -4,7 +4,7 @@
 //! drop, the table has a new name.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dqlite_store::rusqlite::ErrorCode::DatabaseBusy;
 use dqlite_store::{Access, Connection, Error, TargetDatabase};
@@ -33,6 +33,8 @@ pub(super) struct Bulk {
     possible: BTreeSet<Rows>,
     /// What the table of each generation may have had at any time.
     former: BTreeSet<(u32, Rows)>,
+    /// When the last wait for room has failed.
+    pub(super) wait_failed_at: Option<Instant>,
 }
 
 /// A change of so many rows.
@@ -211,12 +213,42 @@ impl World {
         let Some(leader) = self.leader() else {
             return Outcome::Failed;
         };
-        if self.refuses_writes(leader) {
+        let start = self.servers[leader].starts;
+        if let Some(outcome) = self.attempt(leader, database, sql) {
+            return outcome;
+        }
+        if !self.scenario.waits_for_room || self.servers[leader].starts != start {
             return Outcome::Refused;
+        }
+
+        // A statement cannot pause in this thread, so it runs again each time that the room grows.
+        let mut known_room = self.room_of(leader);
+        let outcome = self.wait_for_room(leader, |world| {
+            // As on a real node, the end of the leadership does not end the wait.
+            if world.leader() != Some(leader) {
+                return None;
+            }
+
+            let room = world.room_of(leader);
+            let has_grown = room.change_bytes > known_room.change_bytes
+                || room.growth_bytes > known_room.growth_bytes;
+            known_room = room;
+            if !has_grown {
+                return None;
+            }
+            world.attempt(leader, database, sql)
+        });
+        outcome.unwrap_or(Outcome::Refused)
+    }
+
+    /// Returns `None` if the disks lack room for the statement.
+    fn attempt(&mut self, leader: usize, database: &'static str, sql: &str) -> Option<Outcome> {
+        if self.refuses_writes(leader) {
+            return Some(Outcome::Refused);
         }
         let machine = &self.servers[leader].running().machine;
         let Some(connection) = open(&machine.store, (database, Access::ReadWrite)) else {
-            return Outcome::Failed;
+            return Some(Outcome::Failed);
         };
 
         // A real transaction that is as large for its disk measures the disk while it grows.
@@ -225,10 +257,10 @@ impl World {
         let mut ending = connection.end_statement(executed.is_ok());
         if !self.await_decision(leader, || ending.poll()) {
             self.sessions[leader].orphans.push(ending);
-            return Outcome::Unknown;
+            return Some(Outcome::Unknown);
         }
 
-        match (connection.wait(ending), executed) {
+        let outcome = match (connection.wait(ending), executed) {
             (Ok(()), Ok(())) => Outcome::Committed,
             (Err(Error::LeadershipLost), _) => Outcome::Unknown,
             (Err(Error::NotLeader), _) => Outcome::Failed,
@@ -238,10 +270,14 @@ impl World {
             (Err(error), _) if is_refusal(&error) => {
                 self.trace(format_args!("server {leader} refuses: {error:?}"));
                 self.history.expect_refusal(database, &error);
-                Outcome::Refused
+                match error {
+                    Error::LacksDiskSpace { .. } | Error::LacksRoomForDraft { .. } => return None,
+                    _ => Outcome::Refused,
+                }
             }
             unexpected => panic!("{sql}: {unexpected:?}"),
-        }
+        };
+        Some(outcome)
     }
 
     /// Returns true if the database is gone.

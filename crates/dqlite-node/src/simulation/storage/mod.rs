@@ -11,6 +11,7 @@ mod damage;
 mod full_disks;
 mod rare_orders;
 mod upkeep;
+mod waits;
 
 use std::time::Duration;
 

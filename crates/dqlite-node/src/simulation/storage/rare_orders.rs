@@ -6,14 +6,18 @@ use std::time::Duration;
 use dqlite_log::BadBlock;
 use dqlite_log::names::PAGES;
 use dqlite_raft::{Differences, StateMachine as _};
-use dqlite_store::BlockRequest;
+use dqlite_store::{Access, BlockRequest, Connection, Error, Host as _, PendingCommit};
 
 use super::bulk::{BULK, Bulk, Change, Outcome};
 use super::{Storage, Trouble};
 use crate::simulation::World;
+use crate::simulation::clients::{open, query};
 use crate::simulation::scenario::Versions;
 
 const FOLLOWER: usize = 2;
+/// The member of a cluster of one.
+const ONLY: usize = 0;
+const LARGE_BYTES: usize = 4 << 20;
 
 /// Idle clusters of three with different timing. Each has so many rows in its page files.
 fn clusters_with_rows(trouble: Trouble, rows: u32) -> impl Iterator<Item = World> {
@@ -44,6 +48,121 @@ fn fill_disk(world: &World, follower: usize, left_bytes: usize) {
     assert_ne!(world.leader(), Some(follower));
     let directory = &world.servers[follower].disk.directory;
     directory.set_capacity(Some(directory.used_bytes() + left_bytes));
+}
+
+/// A node whose disk has room for the spills of two large transactions, and for one draft.
+fn node_with_room_for_one_draft() -> World {
+    let mut world = World::new(0, Versions::Current, false);
+    world.adapt_scenario(Trouble::SmallDisks);
+    world.scenario.members = 1;
+    world.scenario.thresholds = &[0];
+    world.scenario.spill_pages = Some(6);
+    world.scenario.write_time = Duration::from_millis(1);
+    world.storage = Some(Storage {
+        request_share: 1.0,
+        bulk: Bulk::default(),
+    });
+
+    world.form_cluster();
+    world.storage().request_share = 0.0;
+    world.run_for(Duration::from_secs(1));
+
+    let reserve_bytes = usize::try_from(world.scenario.sizes(0).disk_reserve_bytes).unwrap();
+    let directory = &world.servers[ONLY].disk.directory;
+    let room_bytes = reserve_bytes + 3 * LARGE_BYTES + LARGE_BYTES / 2;
+    directory.set_capacity(Some(directory.used_bytes() + room_bytes));
+    world.run_for(Duration::from_secs(1));
+    world
+}
+
+/// Opens a transaction that has spilled.
+fn begin_large(world: &mut World, database: &str) -> Connection {
+    let store = &world.servers[ONLY].running().machine.store;
+    let connection = open(store, (database, Access::ReadWrite)).unwrap();
+    let create = format!("CREATE TABLE t AS SELECT zeroblob({LARGE_BYTES})");
+    for sql in ["BEGIN", &create] {
+        query(&connection, |sqlite| sqlite.execute_batch(sql)).unwrap();
+    }
+    connection
+}
+
+/// Runs a commit up to the first entry of its draft. It goes on only when it is polled.
+fn begin_commit(connection: &Connection) -> PendingCommit {
+    let executed = connection.sqlite().execute_batch("COMMIT");
+    let mut commit = connection.end_statement(executed.is_ok());
+    commit.poll();
+    commit
+}
+
+fn commit(world: &mut World, connection: &Connection) -> Result<(), Error> {
+    let mut commit = begin_commit(connection);
+    world.insist("a commit does not end", |world| {
+        world.settle(ONLY);
+        commit.poll()
+    });
+    connection.wait(commit)
+}
+
+#[test]
+fn second_large_transaction_is_refused_before_its_draft_takes_the_room_of_the_first() {
+    let mut world = node_with_room_for_one_draft();
+    let [first, second] = ["first", "second"].map(|name| begin_large(&mut world, name));
+
+    let mut commits = [begin_commit(&first), begin_commit(&second)];
+    world.insist("the commits do not end", |world| {
+        world.settle(ONLY);
+        commits.each_mut().map(PendingCommit::poll) == [true, true]
+    });
+    let [first_commit, second_commit] = commits;
+    let results = (first.wait(first_commit), second.wait(second_commit));
+    assert!(
+        matches!(results, (Ok(()), Err(Error::LacksRoomForDraft { .. }))),
+        "{results:?}"
+    );
+
+    // The spill of the first one is gone, so the second one fits now.
+    let second = begin_large(&mut world, "second");
+    commit(&mut world, &second).unwrap();
+}
+
+#[test]
+fn second_large_transaction_waits_for_a_slow_draft_and_then_commits() {
+    let mut world = node_with_room_for_one_draft();
+    let [first, second] = ["first", "second"].map(|name| begin_large(&mut world, name));
+    let host = Arc::clone(&world.servers[ONLY].running().machine.host);
+
+    // The first draft stands still for longer than a wait for snapshots lasts.
+    let mut first_commit = Some(begin_commit(&first));
+    let resumes_at = world.now + Duration::from_secs(4);
+    let room = world.wait_for_room(ONLY, |world| {
+        if let Some(commit) = first_commit.take_if(|it| world.now >= resumes_at && it.poll()) {
+            first.wait(commit).unwrap();
+        }
+        world.settle(ONLY);
+        host.check_room_for_draft(LARGE_BYTES as u64, true).ok()
+    });
+    assert!(room.is_some(), "a transaction that fits is refused");
+    assert!(first_commit.is_none(), "two drafts have the same room");
+
+    commit(&mut world, &second).unwrap();
+}
+
+#[test]
+fn abandoned_draft_leaves_its_room_to_the_next_one() {
+    let mut world = node_with_room_for_one_draft();
+    let [first, second] = ["first", "second"].map(|name| begin_large(&mut world, name));
+
+    // The session panics after its first pieces.
+    let mut first_commit = begin_commit(&first);
+    world.settle(ONLY);
+    world.run_for(Duration::from_millis(100));
+    assert!(!first_commit.poll());
+    drop(first_commit);
+
+    // The disk is as full as before, so no allocation of the first one may be left.
+    let third = begin_large(&mut world, "third");
+    commit(&mut world, &second).unwrap();
+    commit(&mut world, &third).unwrap();
 }
 
 #[test]
