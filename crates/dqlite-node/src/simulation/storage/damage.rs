@@ -1,4 +1,4 @@
-//! Damages the page files, and checks that the damage stays in its database until it is mended.
+//! Damages the page files, and checks that the damage stays in its database until it is repaired.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -171,7 +171,7 @@ impl World {
         }
     }
 
-    /// Lives with damage that no running member may be able to mend, and then drops the database.
+    /// Lives with damage that no running member may be able to repair, and then drops the database.
     fn outlast_damage(&mut self) {
         // A member that returns now must catch up from a damaged leader.
         if self.random.bool() {
@@ -225,7 +225,7 @@ impl World {
     /// Waits until each running replica has all its rows, and knows of no damage.
     pub(super) fn await_repair(&mut self) {
         self.await_replicas();
-        self.insist("damage is not mended", |world| {
+        self.insist("damage is not repaired", |world| {
             let mut replicas = world.replicas().into_iter();
             replicas.all(|it| world.damaged_databases(it).is_empty() && world.is_intact(it))
         });
