@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 /// The pause before each further check.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A transaction waits so long for more room to appear. An idle node needs a second for a snapshot.
+/// A transaction waits this long for more room. An idle node needs a second for a snapshot.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(2);
 /// The snapshot that is running, and the next one, which has all earlier entries. Later ones free
 /// only the space of later transactions, and other databases can cause them without end.

@@ -15,8 +15,8 @@
 //! [`locks`] has the rows about locks, [`pages`] those about pages, and [`statement_end`] the last
 //! two, with the rule for when the write lock passes on. [`cache_tracker`] follows what SQLite
 //! remembers between transactions. [`schema_guard`] and [`private_pages`] serve two special writes.
-//! [`preemptible_lock`] keeps other writers away from a concurrent transaction. [`spilling`] decides
-//! when written pages leave memory, and a statement ends as a [`pending`] commit.
+//! [`preemptible_lock`] keeps other writers away from a concurrent transaction. [`spilling`]
+//! decides when written pages leave memory, and a statement ends as a [`pending`] commit.
 
 mod cache_tracker;
 mod locks;
