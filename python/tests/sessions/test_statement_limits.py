@@ -201,7 +201,8 @@ def test_emptying_a_table_writes_few_pages(conn, sql):
 
 @pytest.mark.namespaces
 def test_temporary_files_leave_room_for_the_log(tmp_path, addresses, until):
-    mount = 'mount -t tmpfs -o size=152m none "$0"; SQLITE_TMPDIR="$0" exec "$@"'
+    # The last insert must fit also once the reserve file and a checkpoint have taken their space.
+    mount = 'mount -t tmpfs -o size=224m none "$0"; SQLITE_TMPDIR="$0" exec "$@"'
     inside = ["unshare", "--map-root-user", "--mount", "sh", "-ec", mount, tmp_path]
     (address,) = addresses(1)
     serve = ["-m", "dqlite", "serve", "--address", address, "--data-dir", tmp_path / "node"]
