@@ -51,7 +51,9 @@ def command_lines(page):
 @cache
 def sources(*patterns):
     files = (file for pattern in patterns for file in ROOT.glob(pattern))
-    return "\n".join(file.read_text() for file in files if not file.name.startswith("test_manual"))
+    text = "\n".join(file.read_text() for file in files if not file.name.startswith("test_manual"))
+    # The manual names a test without its tier, as `make test-one` finds it.
+    return text.replace("fn long_tier_", "fn ")
 
 
 @cache

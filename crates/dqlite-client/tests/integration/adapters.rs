@@ -23,7 +23,7 @@ fn node() -> (StockNode, Config) {
 }
 
 #[tokio::test]
-async fn deadpool_returns_clean_connections() {
+async fn long_tier_deadpool_returns_clean_connections() {
     let (node, config) = node();
     let manager = Manager::new(&config);
     let pool = Pool::builder(manager).max_size(2).build().unwrap();

@@ -74,7 +74,7 @@ fn on_both(test: impl Fn(&Version, &StockNode, &mut Connection)) {
 }
 
 #[test]
-fn concurrent_transaction_is_an_immediate_one() {
+fn long_tier_concurrent_transaction_is_an_immediate_one() {
     on_both(|_, node, connection| {
         connection.execute("CREATE TABLE t (v)", ()).unwrap();
         let mut open = connection.concurrent_transaction().unwrap();
@@ -87,7 +87,7 @@ fn concurrent_transaction_is_an_immediate_one() {
 }
 
 #[test]
-fn values_round_trip() {
+fn long_tier_values_round_trip() {
     on_both(|_, _, connection| {
         let table = "CREATE TABLE t (id INTEGER PRIMARY KEY, i INTEGER, f REAL, s TEXT, b BLOB)";
         connection.execute(table, ()).unwrap();
@@ -124,7 +124,7 @@ fn values_round_trip() {
 }
 
 #[test]
-fn transactions_commit_or_roll_back() {
+fn long_tier_transactions_commit_or_roll_back() {
     on_both(|_, _, connection| {
         connection
             .execute("CREATE TABLE t (n INTEGER)", ())
@@ -141,7 +141,7 @@ fn transactions_commit_or_roll_back() {
 }
 
 #[test]
-fn many_parameters_work_or_are_rejected() {
+fn long_tier_many_parameters_work_or_are_rejected() {
     on_both(|version, _, connection| {
         let marks = vec!["(?)"; 300].join(", ");
         let values: Vec<Value> = (0..300).map(Value::Integer).collect();
@@ -158,7 +158,7 @@ fn many_parameters_work_or_are_rejected() {
 }
 
 #[test]
-fn failure_after_rows_is_reported() {
+fn long_tier_failure_after_rows_is_reported() {
     on_both(|_, _, connection| {
         // The second row causes an error.
         let sql = "SELECT abs(x) FROM (SELECT 1 AS x UNION ALL SELECT -9223372036854775808)";
@@ -172,7 +172,7 @@ fn failure_after_rows_is_reported() {
 }
 
 #[test]
-fn sql_failures_are_classified() {
+fn long_tier_sql_failures_are_classified() {
     on_both(|_, _, connection| {
         connection
             .execute("CREATE TABLE t (n INTEGER UNIQUE NOT NULL)", ())
@@ -198,7 +198,7 @@ fn sql_failures_are_classified() {
 }
 
 #[test]
-fn returning_works_or_is_rejected() {
+fn long_tier_returning_works_or_is_rejected() {
     on_both(|version, _, connection| {
         connection
             .execute("CREATE TABLE t (n INTEGER UNIQUE)", ())
@@ -224,7 +224,7 @@ fn returning_works_or_is_rejected() {
 }
 
 #[test]
-fn timed_out_reply_is_drained() {
+fn long_tier_timed_out_reply_is_drained() {
     on_both(|_, _, connection| {
         let slow = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c \
                     WHERE x < 4000000) SELECT count(*) FROM c";
@@ -239,7 +239,7 @@ fn timed_out_reply_is_drained() {
 }
 
 #[test]
-fn administration_and_dumps() {
+fn long_tier_administration_and_dumps() {
     on_both(|_, node, connection| {
         connection
             .execute("CREATE TABLE t (n INTEGER)", ())
@@ -261,7 +261,7 @@ fn administration_and_dumps() {
 }
 
 #[test]
-fn local_copies_are_complete_databases() {
+fn long_tier_local_copies_are_complete_databases() {
     on_both(|version, node, connection| {
         let table = "CREATE TABLE t (id INTEGER PRIMARY KEY, s TEXT)";
         connection.execute(table, ()).unwrap();
@@ -310,7 +310,7 @@ fn local_copies_are_complete_databases() {
 
 /// Upstream nodes list no databases, and dump one page for a name that a client has opened.
 #[test]
-fn database_that_was_only_opened_is_not_copied() {
+fn long_tier_database_that_was_only_opened_is_not_copied() {
     on_both(|_, node, connection| {
         connection.execute("CREATE TABLE t (v)", ()).unwrap();
         let existing = config([&node.address]);
@@ -383,7 +383,7 @@ fn counts_exactly(version: &Version, change: impl Fn(&StockCluster)) {
 }
 
 #[test]
-fn no_write_is_lost_when_leader_dies() {
+fn long_tier_no_write_is_lost_when_leader_dies() {
     counts_exactly(&modern(), |cluster| {
         let leader = cluster.wait_for_leader().unwrap();
         cluster.node(leader).kill().unwrap();
@@ -391,7 +391,7 @@ fn no_write_is_lost_when_leader_dies() {
 }
 
 #[test]
-fn no_write_is_lost_on_leadership_transfer() {
+fn long_tier_no_write_is_lost_on_leadership_transfer() {
     for version in [modern(), old()] {
         counts_exactly(&version, |cluster| {
             let mut admin = Admin::new(&config(&cluster.addresses()));

@@ -87,7 +87,7 @@ fn assert_takes_entries(node: &mut Node, end: u64) {
 }
 
 #[test]
-fn crash_at_any_write_and_again_during_the_start_loses_nothing() {
+fn long_tier_crash_at_any_write_and_again_during_the_start_loses_nothing() {
     for seed in seeds(60) {
         let mut random = fastrand::Rng::with_seed(seed);
         for_each_cut(seed, u64::MAX, |cut| {
@@ -113,7 +113,7 @@ fn crash_at_any_write_and_again_during_the_start_loses_nothing() {
 }
 
 #[test]
-fn failed_call_leaves_the_log_as_it_was_or_breaks_the_writer() {
+fn long_tier_failed_call_leaves_the_log_as_it_was_or_breaks_the_writer() {
     let mut continued = 0;
     for seed in seeds(60) {
         for_each_cut(seed, 1 + seed % 3, |mut cut| {

@@ -148,7 +148,7 @@ fn torn_batch_of_upstream_is_damage_if_another_segment_goes_on() {
 }
 
 #[test]
-fn damage_costs_nothing_as_far_as_the_snapshot_reaches() {
+fn long_tier_damage_costs_nothing_as_far_as_the_snapshot_reaches() {
     for (index, covered_batches) in [(3, 2), (4, 3), (5, 3)] {
         let snapshot = Step::Snapshot(Position { term: 1, index }, 1);
         let good = files(&[appends(2..=6), vec![snapshot], appends(7..=7)].concat());
@@ -211,7 +211,7 @@ fn metadata_files_are_checked_together() {
 }
 
 #[test]
-fn flipped_bit_in_any_history_is_reported_or_loses_nothing() {
+fn long_tier_flipped_bit_in_any_history_is_reported_or_loses_nothing() {
     for seed in seeds(1000) {
         let (history, mut random) = (draw(seed, 14), Rng::with_seed(seed));
         let good = Node::after(seed, history.iter().map(|it| &it.0))

@@ -73,7 +73,7 @@ fn any_rest_of_the_log_that_upstream_was_replacing_is_removed() {
 }
 
 #[test]
-fn copy_over_an_older_copy_has_the_newest_log_or_is_refused() {
+fn long_tier_copy_over_an_older_copy_has_the_newest_log_or_is_refused() {
     let mut opened = 0;
     for seed in seeds(100) {
         let moments = moments(seed);
@@ -97,7 +97,7 @@ fn copy_over_an_older_copy_has_the_newest_log_or_is_refused() {
 }
 
 #[test]
-fn copy_of_a_running_node_has_a_log_that_the_node_had_or_is_refused() {
+fn long_tier_copy_of_a_running_node_has_a_log_that_the_node_had_or_is_refused() {
     for seed in seeds(1000) {
         let (moments, mut random) = (moments(seed), Rng::with_seed(seed));
         let later = &moments[random.usize(..moments.len())..];

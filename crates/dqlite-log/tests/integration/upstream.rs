@@ -128,7 +128,7 @@ fn has_twins(files: &Files) -> bool {
 }
 
 #[test]
-fn upstream_loads_our_random_histories() {
+fn long_tier_upstream_loads_our_random_histories() {
     for seed in seeds(40) {
         assert_loaders_agree(
             &Node::after(seed, draw(seed, 30).iter().map(|it| &it.0))
@@ -139,7 +139,7 @@ fn upstream_loads_our_random_histories() {
 }
 
 #[test]
-fn upstream_loads_what_a_power_failure_leaves_of_our_writes() {
+fn long_tier_upstream_loads_what_a_power_failure_leaves_of_our_writes() {
     for seed in seeds(10) {
         for_each_cut(seed, u64::MAX, |cut| {
             if (cut.number + seed).is_multiple_of(8) {
@@ -151,14 +151,14 @@ fn upstream_loads_what_a_power_failure_leaves_of_our_writes() {
 }
 
 #[test]
-fn upstream_loads_our_entries_that_end_near_the_end_of_a_segment() {
+fn long_tier_upstream_loads_our_entries_that_end_near_the_end_of_a_segment() {
     for bytes in (4024..=4064).chain(5048..=5088).filter(|it| it % 8 == 0) {
         assert_loaders_agree(&files(&[Step::Append(2, vec![command(1, vec![3; bytes])])]));
     }
 }
 
 #[test]
-fn we_load_and_repair_the_random_histories_of_upstream() {
+fn long_tier_we_load_and_repair_the_random_histories_of_upstream() {
     for seed in seeds(20) {
         let folder = export(&files(&[]));
         let directory = SystemDirectory::at(folder.path()).unwrap();
@@ -174,7 +174,7 @@ fn we_load_and_repair_the_random_histories_of_upstream() {
 }
 
 #[test]
-fn we_load_the_segment_on_which_upstream_aborts() {
+fn long_tier_we_load_the_segment_on_which_upstream_aborts() {
     // The batch ends 8 bytes before the end of the file.
     let (folder, entry) = (export(&files(&[])), command(1, vec![3; (32 << 10) - 48]));
     run_upstream(

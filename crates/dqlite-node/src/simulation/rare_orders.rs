@@ -51,7 +51,7 @@ fn delay_answers(world: &mut World, delay: Duration) {
 }
 
 #[test]
-fn refused_connections_elect_nobody_during_the_lease() {
+fn long_tier_refused_connections_elect_nobody_during_the_lease() {
     for (mut world, delay) in clusters().zip([0, 80].into_iter().cycle()) {
         delay_answers(&mut world, ms(delay));
         world.run_for(ms(600));
@@ -67,7 +67,7 @@ fn refused_connections_elect_nobody_during_the_lease() {
 }
 
 #[test]
-fn restarted_voter_keeps_its_promise_when_connections_are_refused() {
+fn long_tier_restarted_voter_keeps_its_promise_when_connections_are_refused() {
     for mut world in clusters() {
         separate(&mut world, LEADER, 2);
         delay_answers(&mut world, ms(80));
@@ -82,7 +82,7 @@ fn restarted_voter_keeps_its_promise_when_connections_are_refused() {
 }
 
 #[test]
-fn regular_reads_never_wait_for_the_lease() {
+fn long_tier_regular_reads_never_wait_for_the_lease() {
     for mut world in clusters().filter(|world| world.scenario.latency <= ms(2)) {
         read(&mut world);
         for _ in 0..50 {
@@ -93,7 +93,7 @@ fn regular_reads_never_wait_for_the_lease() {
 }
 
 #[test]
-fn read_waits_for_one_round_trip_that_is_longer_than_the_lease() {
+fn long_tier_read_waits_for_one_round_trip_that_is_longer_than_the_lease() {
     for mut world in clusters() {
         delay_answers(&mut world, ms(100));
         world.run_for(ms(95));
@@ -108,7 +108,7 @@ fn read_waits_for_one_round_trip_that_is_longer_than_the_lease() {
 }
 
 #[test]
-fn restarted_voter_elects_nobody_during_the_lease() {
+fn long_tier_restarted_voter_elects_nobody_during_the_lease() {
     for mut world in clusters() {
         separate(&mut world, LEADER, 2);
         world.run_for(ms(1000));
@@ -120,7 +120,7 @@ fn restarted_voter_elects_nobody_during_the_lease() {
 }
 
 #[test]
-fn late_message_of_a_failed_transfer_elects_nobody_during_the_lease() {
+fn long_tier_late_message_of_a_failed_transfer_elects_nobody_during_the_lease() {
     for mut world in clusters() {
         let successor = world.servers[2].running().own.id;
         world.network.link(LEADER, 2).late = (world.now + ms(1), ms(450));
@@ -139,7 +139,7 @@ fn late_message_of_a_failed_transfer_elects_nobody_during_the_lease() {
 }
 
 #[test]
-fn voter_with_the_longer_log_and_the_older_term_is_elected() {
+fn long_tier_voter_with_the_longer_log_and_the_older_term_is_elected() {
     for mut world in clusters() {
         (1..3).for_each(|other| separate(&mut world, LEADER, other));
         world.servers[LEADER].running().raft.barrier(Box::new(drop));
@@ -164,7 +164,7 @@ fn voter_with_the_longer_log_and_the_older_term_is_elected() {
 }
 
 #[test]
-fn candidate_that_cannot_win_raises_its_term_once() {
+fn long_tier_candidate_that_cannot_win_raises_its_term_once() {
     for mut world in clusters() {
         let (term, candidate) = (
             world.servers[2].status().term,
@@ -182,7 +182,7 @@ fn candidate_that_cannot_win_raises_its_term_once() {
 }
 
 #[test]
-fn entries_of_a_former_leader_never_count_as_those_of_its_successor() {
+fn long_tier_entries_of_a_former_leader_never_count_as_those_of_its_successor() {
     for (mut world, lacks_majority) in clusters().zip([false, true].into_iter().cycle()) {
         world.run_for(ms(300));
         (1..3).for_each(|other| separate(&mut world, LEADER, other));
@@ -211,7 +211,7 @@ fn entries_of_a_former_leader_never_count_as_those_of_its_successor() {
 }
 
 #[test]
-fn failed_call_of_a_checkpoint_harms_no_root() {
+fn long_tier_failed_call_of_a_checkpoint_harms_no_root() {
     let worlds = (0..)
         .step_by(2)
         .map(|seed| World::new(seed, Versions::Current, false));

@@ -16,7 +16,7 @@ fn setting(name: &str) -> Option<u64> {
 /// `DQLITE_SIM_STEP=2` runs only the seeds with applications, or only the quicker ones without.
 /// `DQLITE_SIM_FIRST=2 DQLITE_SIM_STEP=4` runs only those with a lasting fault of the storage.
 #[test]
-fn clusters_keep_their_promises_under_faults() {
+fn long_tier_clusters_keep_their_promises_under_faults() {
     if let Some(seed) = setting("DQLITE_SIM_SEED") {
         return println!("{:?}", run(seed, true).counts);
     }
@@ -36,8 +36,20 @@ fn clusters_keep_their_promises_under_faults() {
     assert!(total.writes > 0 && total.reads > 0 && total.faults > 0);
 }
 
+/// The seeds 1 and 3 have applications, and the seed 2 has a lasting fault of the storage.
 #[test]
-fn seed_repeats_its_run() {
+fn first_seeds_pass() {
+    let mut total = Counts::default();
+    for seed in 0..4 {
+        println!("DQLITE_SIM_SEED={seed}");
+        total += run(seed, false).counts;
+    }
+
+    assert!(total.writes > 0 && total.reads > 0 && total.faults > 0);
+}
+
+#[test]
+fn long_tier_seed_repeats_its_run() {
     for seed in 0..5 {
         let [first, second, other] = [seed, seed, seed + 1].map(|seed| run(seed, false));
         assert_eq!(first.fingerprint(), second.fingerprint());
@@ -46,7 +58,7 @@ fn seed_repeats_its_run() {
 }
 
 #[test]
-fn lasting_faults_fill_disks_and_lose_pages() {
+fn long_tier_lasting_faults_fill_disks_and_lose_pages() {
     let mut total = Counts::default();
     let mut runs = (2..200).step_by(4).map(|seed| run(seed, false).counts);
     while total.refusals == 0 || total.drops == 0 || total.rewrites == 0 {
@@ -55,13 +67,13 @@ fn lasting_faults_fill_disks_and_lose_pages() {
 }
 
 #[test]
-fn failing_disks_spoil_spills() {
+fn long_tier_failing_disks_spoil_spills() {
     let mut runs = (4..800).step_by(8).map(|seed| run(seed, false).counts);
     assert!(runs.any(|counts| counts.bad_spills > 0));
 }
 
 #[test]
-fn rare_storage_faults_have_a_way_out() {
+fn long_tier_rare_storage_faults_have_a_way_out() {
     let first_page_behind_a_full_log = 10_510;
     let draft_of_a_dropped_database = 12_438;
     let drop_that_needs_the_reserve = 13_478;
@@ -75,7 +87,7 @@ fn rare_storage_faults_have_a_way_out() {
 }
 
 #[test]
-fn rare_storage_faults_with_differences_have_a_way_out() {
+fn long_tier_rare_storage_faults_with_differences_have_a_way_out() {
     let page_that_a_checkpoint_gives_up = 6226;
     let two_transactions_for_the_same_room = 9614;
     let partial_copy_from_the_time_of_read_errors = 11_154;
@@ -105,7 +117,7 @@ fn rare_storage_faults_with_differences_have_a_way_out() {
 }
 
 #[test]
-fn applications_lose_leases_and_jobs() {
+fn long_tier_applications_lose_leases_and_jobs() {
     let mut total = Counts::default();
     let mut runs = (1..40).step_by(2).map(|seed| run(seed, false).counts);
     while total.takeovers == 0 || total.lost_jobs == 0 || total.jobs == 0 {

@@ -556,7 +556,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn membership_settles_despite_lost_messages(
+    fn long_tier_membership_settles_despite_lost_messages(
         voters in prop_oneof![Just(1_usize), Just(3), Just(5)],
         standbys in 0..3_usize,
         deliveries in prop::collection::vec(delivery(), 0..120),

@@ -158,7 +158,7 @@ fn waiting() -> Session {
 
 proptest! {
     #[test]
-    fn requests_with_parameters_round_trip(
+    fn long_tier_requests_with_parameters_round_trip(
         sql in text(), values in parameters(300), statement in any::<u32>(), large in any::<bool>(),
     ) {
         let params = params(&values);

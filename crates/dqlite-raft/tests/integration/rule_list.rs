@@ -28,7 +28,7 @@ fn names(rule: &'static str, label: &str) -> Vec<&'static str> {
     names
 }
 
-/// Adds the names of all tests in a folder that are not ignored.
+/// Adds the names of all tests in a folder that are not ignored, without their tier.
 fn collect_tests(folder: &Path, tests: &mut HashSet<String>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
@@ -38,7 +38,8 @@ fn collect_tests(folder: &Path, tests: &mut HashSet<String>) {
             let source = fs::read_to_string(path).unwrap();
             for test in source.split("#[test]").skip(1) {
                 if let Some(function) = test.trim_start().strip_prefix("fn ") {
-                    tests.insert(function.split_once('(').unwrap().0.to_owned());
+                    let (name, _) = function.split_once('(').unwrap();
+                    tests.insert(name.trim_start_matches("long_tier_").to_owned());
                 }
             }
         }

@@ -642,7 +642,7 @@ fn failed_checkpoint_returns_its_space_at_once_and_begins_no_migration() {
 }
 
 #[test]
-fn root_that_keeps_a_second_copy_of_the_data_asks_for_a_checkpoint() {
+fn long_tier_root_that_keeps_a_second_copy_of_the_data_asks_for_a_checkpoint() {
     let directory = SimulatedDirectory::new(0);
     let node = with_pages(&directory, 19_000);
     checkpoint(&node, &directory, 1).unwrap();

@@ -26,7 +26,7 @@ const READ_SCHEMA: &str = "SELECT name, sql FROM sqlite_schema ORDER BY name";
 type Outcome = Result<Rows, i32>;
 
 #[test]
-fn store_agrees_with_plain_sqlite() {
+fn long_tier_store_agrees_with_plain_sqlite() {
     let chosen = env::var("DQLITE_SIM_SEED")
         .ok()
         .map(|seed| seed.parse().unwrap());

@@ -147,7 +147,7 @@ fn tree_follows_every_change_of_its_height() {
 }
 
 #[test]
-fn crash_at_any_call_leaves_two_intact_roots() {
+fn long_tier_crash_at_any_call_leaves_two_intact_roots() {
     for seed in 0..150 {
         let (directory, mut random) = (SimulatedDirectory::new(seed), Rng::with_seed(seed));
         let mut node = with_pages(&directory, 40);

@@ -415,7 +415,7 @@ fn silent_process_is_restarted() {
 }
 
 #[test]
-fn time_in_which_a_process_was_paused_does_not_count_as_silence() {
+fn long_tier_time_in_which_a_process_was_paused_does_not_count_as_silence() {
     let fake = Fake::new();
     let node = fake.builder("wedges").start().unwrap();
     let events = node.events();

@@ -76,7 +76,7 @@ impl Drop for StopGuard<'_> {
 }
 
 #[test]
-fn no_request_is_lost_in_a_failover() {
+fn long_tier_no_request_is_lost_in_a_failover() {
     let kills = std::env::var("DQLITE_KILLS").map_or(2, |kills| kills.parse().expect("a number"));
     let executable = Path::new(env!("CARGO_BIN_EXE_orders")).with_file_name("dqlite");
     let cluster = Cluster::start(&executable, 3).expect("a cluster");

@@ -287,7 +287,7 @@ impl Load {
 }
 
 #[test]
-fn cluster_grows_and_shrinks_under_load() {
+fn long_tier_cluster_grows_and_shrinks_under_load() {
     let mut fleet = Fleet::empty();
     let five = |builder| without_elections(builder).option("voters", 5);
     let places = addresses(5);
@@ -659,7 +659,7 @@ fn removed_node_stops_permanently() {
 }
 
 #[test]
-fn two_of_three_voters_leave_at_once() {
+fn long_tier_two_of_three_voters_leave_at_once() {
     // The order of the two removals differs from round to round.
     for round in 0..6 {
         let fleet = Fleet::start(3);

@@ -120,7 +120,7 @@ fn killed_leader_gets_the_missing_entries_and_keeps_its_id() {
 }
 
 #[test]
-fn status_shows_a_progress_within_the_speed_limit() {
+fn long_tier_status_shows_a_progress_within_the_speed_limit() {
     let mut trio = Trio::new(Program::Ours, BALLAST);
     let (away, written) = leave_behind(&mut trio);
     let begun = Instant::now();
@@ -146,7 +146,7 @@ fn status_shows_a_progress_within_the_speed_limit() {
 }
 
 #[test]
-fn member_votes_and_turns_to_the_new_leader_if_its_source_dies() {
+fn long_tier_member_votes_and_turns_to_the_new_leader_if_its_source_dies() {
     let mut trio = Trio::new(Program::Ours, BALLAST);
     let (away, written) = leave_behind(&mut trio);
     let leader = trio.leader();
@@ -162,7 +162,7 @@ fn member_votes_and_turns_to_the_new_leader_if_its_source_dies() {
 }
 
 #[test]
-fn member_catches_up_although_writes_outrun_the_log_during_its_fetch() {
+fn long_tier_member_catches_up_although_writes_outrun_the_log_during_its_fetch() {
     let mut trio = Trio::new(Program::Ours, BALLAST);
     let (away, mut written) = leave_behind(&mut trio);
     let writer = trio.writer();
@@ -213,7 +213,7 @@ fn unreliable_proxy(listen: &str, target: String) -> Arc<AtomicUsize> {
 }
 
 #[test]
-fn fetch_continues_after_broken_connections_and_damaged_pieces() {
+fn long_tier_fetch_continues_after_broken_connections_and_damaged_pieces() {
     let mut trio = Trio::new(Program::Ours, BALLAST);
     let [_, source, _] = trio.by_role();
     let hidden = ports::free_address().unwrap();
@@ -243,7 +243,7 @@ fn await_snapshot_file(trio: &Trio, index: usize, old: &BTreeSet<String>, is_met
 }
 
 #[test]
-fn member_killed_during_a_snapshot_starts_again_with_the_right_data() {
+fn long_tier_member_killed_during_a_snapshot_starts_again_with_the_right_data() {
     let trials = std::env::var("DQLITE_TRIALS").map_or(3, |it| it.parse().unwrap());
     let mut trio = Trio::new(Program::Ours, BALLAST);
     let mut written = BTreeSet::new();

@@ -63,7 +63,7 @@ fn write_small(connection: &mut Connection, over: &AtomicBool) -> Result<Vec<Dur
 }
 
 #[test]
-fn large_transactions_leave_other_databases_usable() {
+fn long_tier_large_transactions_leave_other_databases_usable() {
     commit_beside_small_writes(3);
 }
 

@@ -368,7 +368,7 @@ fn run_all(served: &Served, seed: u64) -> Vec<Vec<String>> {
 }
 
 #[test]
-fn grouped_writes_have_the_results_of_single_ones() {
+fn long_tier_grouped_writes_have_the_results_of_single_ones() {
     let seed = env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
     let [grouping, single] = [true, false].map(Served::start);
     let found = run_all(&grouping, seed);

@@ -40,7 +40,7 @@ fn fill(cluster: &Cluster) -> Connection {
 }
 
 #[test]
-fn copies_work_without_quorum() {
+fn long_tier_copies_work_without_quorum() {
     let cluster = Cluster::start(EXECUTABLE.as_ref(), 3).unwrap();
     let connection = fill(&cluster);
     cluster.wait_until_caught_up("app").unwrap();
@@ -152,7 +152,7 @@ fn concurrent_callers_share_one_copy() {
 }
 
 #[test]
-fn database_that_is_too_large_for_a_dump_is_copied_from_the_leader_or_a_named_node() {
+fn long_tier_database_that_is_too_large_for_a_dump_is_copied_from_the_leader_or_a_named_node() {
     let small_replies = |builder: NodeBuilder| {
         builder
             .option("max_frame_bytes", 1 << 20)

@@ -161,7 +161,7 @@ const SLOW: &str = "WITH RECURSIVE i(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM
     FROM i, state";
 
 #[test]
-fn slow_readers_see_one_state_beside_writes_and_checkpoints() {
+fn long_tier_slow_readers_see_one_state_beside_writes_and_checkpoints() {
     let cluster = start(3);
     cluster.wait_for_voters(3).unwrap();
     let leader = cluster.wait_for_leader().unwrap();
@@ -281,7 +281,7 @@ fn frozen_node_does_not_answer_with_old_data() {
 }
 
 #[test]
-fn readers_survive_an_installed_snapshot() {
+fn long_tier_readers_survive_an_installed_snapshot() {
     let cluster = Cluster::start_with(Path::new(EXECUTABLE), 3, |node| {
         node.snapshot_threshold(32).snapshot_trailing(32)
     });
@@ -346,7 +346,7 @@ fn age_is_known_soon_after_the_first_question() {
 }
 
 #[test]
-fn virtual_tables_and_large_sorts_give_the_results_of_the_leader() {
+fn long_tier_virtual_tables_and_large_sorts_give_the_results_of_the_leader() {
     let cluster = start(1);
     let leader = RawClient::open(&cluster.address(0), "app").unwrap();
     // The sort takes 2 s of CPU time, and a busy machine gives the node only a small share.

@@ -75,7 +75,7 @@ fn large_transactions_cause_a_snapshot_before_the_threshold() {
 }
 
 #[test]
-fn idle_nodes_free_the_log_of_a_large_transaction() {
+fn long_tier_idle_nodes_free_the_log_of_a_large_transaction() {
     let cluster = Cluster::start(Path::new(EXECUTABLE), 3).unwrap();
     let mut client = connect(&cluster);
     run(
@@ -155,7 +155,7 @@ fn dump_after_vacuum_has_the_new_size() {
 }
 
 #[test]
-fn followers_keep_what_they_apply_during_snapshots() {
+fn long_tier_followers_keep_what_they_apply_during_snapshots() {
     let options = |node: dqlite::NodeBuilder| node.snapshot_threshold(8);
     let cluster = Cluster::start_with(Path::new(EXECUTABLE), 3, options).unwrap();
     let mut client = connect(&cluster);

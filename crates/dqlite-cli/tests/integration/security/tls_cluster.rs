@@ -108,7 +108,7 @@ fn invalid_certificate_is_reported() {
 }
 
 #[test]
-fn lost_disk_is_replaced_by_a_snapshot_over_tls() {
+fn long_tier_lost_disk_is_replaced_by_a_snapshot_over_tls() {
     let place = Place::describe(3, |builder| {
         builder
             .copy_bytes_per_second(2 << 20)

@@ -49,7 +49,7 @@ fn checked_history(cluster: &Cluster, seed: u64, clients: u64) -> Summary {
 }
 
 #[test]
-fn random_transactions_give_the_replies_and_tables_of_sqlite() {
+fn long_tier_random_transactions_give_the_replies_and_tables_of_sqlite() {
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
     let seeds = number("DQLITE_SIM_SEED").map_or_else(
         || 0..number("DQLITE_SIM_SEEDS").unwrap_or(6),
@@ -66,7 +66,7 @@ fn random_transactions_give_the_replies_and_tables_of_sqlite() {
 }
 
 #[test]
-fn lone_client_commits_every_random_transaction() {
+fn long_tier_lone_client_commits_every_random_transaction() {
     let summary = checked_history(&start(), 0, 1);
     assert_eq!(summary.commits, summary.total);
 }

@@ -27,10 +27,12 @@ fn check_remedy(id: &str) {
 
 macro_rules! rows {
     ($($test:ident = $id:literal,)*) => {
-        $(#[test]
-        fn $test() {
-            check_remedy($id);
-        })*
+        mod long_tier {
+            $(#[test]
+            fn $test() {
+                super::check_remedy($id);
+            })*
+        }
 
         #[test]
         fn every_affordable_input_has_a_test() {

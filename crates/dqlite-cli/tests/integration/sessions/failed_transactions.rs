@@ -155,7 +155,7 @@ fn inject(connection: &mut Connection, faults: &[(&'static str, Code)]) {
 }
 
 #[test]
-fn any_error_at_any_position_commits_all_or_nothing() {
+fn long_tier_any_error_at_any_position_commits_all_or_nothing() {
     let cluster = Cluster::start_with(EXECUTABLE.as_ref(), 1, |node| {
         // With the page file, the endless insert would go on until the disk is full.
         node.memory_limit_bytes(100 << 20)

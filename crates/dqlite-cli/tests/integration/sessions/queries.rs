@@ -131,7 +131,7 @@ fn read(random: &mut Rng) -> String {
 }
 
 #[test]
-fn replies_have_the_bytes_of_an_unmodified_server() {
+fn long_tier_replies_have_the_bytes_of_an_unmodified_server() {
     let (mut pair, mut random) = (Pair::start(), Rng::new());
     for _ in 0..400 {
         // Some of them fail, and then nothing has changed.
@@ -296,7 +296,7 @@ fn check_leader(address: &str) {
 }
 
 #[test]
-fn readers_see_whole_states_in_order() {
+fn long_tier_readers_see_whole_states_in_order() {
     let cluster = start(3);
     for _ in 0..4 {
         let leader = cluster.wait_for_leader().unwrap();

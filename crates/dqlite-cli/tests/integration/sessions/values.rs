@@ -140,7 +140,7 @@ fn wide_rows_fit_into_reply() {
 }
 
 #[test]
-fn transaction_that_grows_inside_sqlite_may_exceed_an_entry() {
+fn long_tier_transaction_that_grows_inside_sqlite_may_exceed_an_entry() {
     let mut served = Served::start();
     served.run("CREATE TABLE t (a)");
     let mut transaction = served.connection.transaction().unwrap();

@@ -205,7 +205,7 @@ fn write_eventually(nodes: &OnOwnDisks) {
 }
 
 #[test]
-fn leader_with_full_disk_hands_over_and_catches_up_later() {
+fn long_tier_leader_with_full_disk_hands_over_and_catches_up_later() {
     let nodes = OnOwnDisks::in_memory(3);
     let events = nodes.cluster.node(0).events();
     nodes.fill(1);
@@ -248,12 +248,12 @@ fn assert_refused(connection: &mut Connection, sql: &str, text: &str) {
 }
 
 #[test]
-fn deletes_and_a_drop_work_in_format_1_after_another_program_has_filled_all_disks() {
+fn long_tier_deletes_and_a_drop_work_in_format_1_after_another_program_has_filled_all_disks() {
     delete_and_drop_on_filled_disks(|node| node);
 }
 
 #[test]
-fn deletes_and_a_drop_work_in_the_page_file_after_another_program_has_filled_all_disks() {
+fn long_tier_deletes_and_a_drop_work_in_the_page_file_after_another_program_has_filled_all_disks() {
     delete_and_drop_on_filled_disks(|node| {
         node.page_file_threshold_bytes(0)
             .memory_limit_bytes(128 << 20)
@@ -302,7 +302,7 @@ fn delete_and_drop_on_filled_disks(options: fn(NodeBuilder) -> NodeBuilder) {
 }
 
 #[test]
-fn leader_stays_and_answers_reads_while_all_disks_are_full() {
+fn long_tier_leader_stays_and_answers_reads_while_all_disks_are_full() {
     let nodes = OnOwnDisks::in_memory(3);
     let (term, mut connection) = (nodes.term(), nodes.connect());
     connection.execute(SMALL_WRITE, ()).unwrap();
@@ -316,7 +316,7 @@ fn leader_stays_and_answers_reads_while_all_disks_are_full() {
 }
 
 #[test]
-fn large_write_is_refused_while_the_disks_of_a_majority_are_full() {
+fn long_tier_large_write_is_refused_while_the_disks_of_a_majority_are_full() {
     let nodes = OnOwnDisks::in_memory(3);
     nodes.fill(1);
     nodes.fill(2);
@@ -330,7 +330,7 @@ fn large_write_is_refused_while_the_disks_of_a_majority_are_full() {
 }
 
 #[test]
-fn follower_without_room_for_a_database_catches_up_after_its_drop() {
+fn long_tier_follower_without_room_for_a_database_catches_up_after_its_drop() {
     let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", |node| {
         node.page_file_threshold_bytes(0)
             .memory_limit_bytes(128 << 20)
@@ -344,7 +344,7 @@ fn follower_without_room_for_a_database_catches_up_after_its_drop() {
 }
 
 #[test]
-fn follower_that_cannot_catch_up_is_not_ready_until_it_has_room() {
+fn long_tier_follower_that_cannot_catch_up_is_not_ready_until_it_has_room() {
     let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", |node| {
         node.page_file_threshold_bytes(0)
             .snapshot_threshold(8)
@@ -366,7 +366,7 @@ fn follower_that_cannot_catch_up_is_not_ready_until_it_has_room() {
 }
 
 #[test]
-fn drop_frees_a_full_leader_while_a_member_fetches_the_database() {
+fn long_tier_drop_frees_a_full_leader_while_a_member_fetches_the_database() {
     let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", |node| {
         let node = node.copy_bytes_per_second(100_000);
         node.page_file_threshold_bytes(0)
@@ -396,7 +396,7 @@ fn drop_frees_a_full_leader_while_a_member_fetches_the_database() {
 }
 
 #[test]
-fn follower_with_a_small_disk_keeps_the_room_for_the_snapshot_after_a_drop() {
+fn long_tier_follower_with_a_small_disk_keeps_the_room_for_the_snapshot_after_a_drop() {
     let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", |it| it);
     fs::write(nodes.directory(2).join("filler"), vec![0; 240 << 20]).unwrap();
     load_old_database(&nodes, 70);
@@ -423,7 +423,7 @@ fn single_node_names_its_full_disk_and_continues_later() {
 }
 
 #[test]
-fn deletes_go_on_after_another_program_has_filled_the_disk_of_data_in_format_1() {
+fn long_tier_deletes_go_on_after_another_program_has_filled_the_disk_of_data_in_format_1() {
     // The first node has no snapshot yet. The second one has grown until it was refused.
     for (mebibytes, most_rows) in [(220, 48), (128, 200)] {
         let mount = format!("mount -t tmpfs -o size={mebibytes}m none DIR");
@@ -453,7 +453,7 @@ fn deletes_go_on_after_another_program_has_filled_the_disk_of_data_in_format_1()
 }
 
 #[test]
-fn small_updates_wait_for_room_although_inserts_are_refused() {
+fn long_tier_small_updates_wait_for_room_although_inserts_are_refused() {
     let nodes = OnOwnDisks::start(1, "-rm", "mount -t tmpfs -o size=128m none DIR", |it| it);
     let mut connection = nodes.connect();
     let insert = "INSERT INTO t (data) VALUES (randomblob(500000))";
@@ -472,7 +472,7 @@ fn small_updates_wait_for_room_although_inserts_are_refused() {
 }
 
 #[test]
-fn leader_that_refuses_a_large_row_hands_over_to_a_voter_with_room_for_it() {
+fn long_tier_leader_that_refuses_a_large_row_hands_over_to_a_voter_with_room_for_it() {
     let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", |it| it);
     fs::write(nodes.directory(0).join("filler"), vec![0; 250 << 20]).unwrap();
     let large = "INSERT INTO t VALUES (0, zeroblob(30000000))";
@@ -483,7 +483,7 @@ fn leader_that_refuses_a_large_row_hands_over_to_a_voter_with_room_for_it() {
 }
 
 #[test]
-fn filled_leader_uses_its_reserve_for_a_member_that_the_majority_needs() {
+fn long_tier_filled_leader_uses_its_reserve_for_a_member_that_the_majority_needs() {
     let nodes = OnOwnDisks::start(3, "-rm", "mount -t tmpfs -o size=320m none DIR", |node| {
         let node = node
             .page_file_threshold_bytes(0)
@@ -523,7 +523,7 @@ fn filled_leader_uses_its_reserve_for_a_member_that_the_majority_needs() {
 }
 
 #[test]
-fn small_delete_works_on_a_filled_disk_although_auto_vacuum_has_pages_to_move() {
+fn long_tier_small_delete_works_on_a_filled_disk_although_auto_vacuum_has_pages_to_move() {
     let nodes = OnOwnDisks::start(1, "-rm", "mount -t tmpfs -o size=320m none DIR", |it| it);
     let mut connection = Connection::open(&nodes.config().with_database("vacuumed")).unwrap();
     for statement in [
@@ -541,7 +541,7 @@ fn small_delete_works_on_a_filled_disk_although_auto_vacuum_has_pages_to_move() 
 }
 
 #[test]
-fn large_updates_follow_each_other_and_one_that_cannot_fit_is_refused() {
+fn long_tier_large_updates_follow_each_other_and_one_that_cannot_fit_is_refused() {
     let nodes = OnOwnDisks::start(1, "-rm", "mount -t tmpfs -o size=220m none DIR", |node| {
         node.page_file_threshold_bytes(0)
             .memory_limit_bytes(512 << 20)
@@ -570,7 +570,7 @@ fn large_updates_follow_each_other_and_one_that_cannot_fit_is_refused() {
 }
 
 #[test]
-fn data_stays_in_format_1_while_the_page_file_would_not_fit() {
+fn long_tier_data_stays_in_format_1_while_the_page_file_would_not_fit() {
     let nodes = OnOwnDisks::start(1, "-rm", "mount -t tmpfs -o size=96m none DIR", |node| {
         node.page_file_threshold_bytes(1 << 20)
     });
@@ -583,7 +583,7 @@ fn data_stays_in_format_1_while_the_page_file_would_not_fit() {
 }
 
 #[test]
-fn page_file_stops_growing_before_the_disk_is_full_and_a_delete_makes_room() {
+fn long_tier_page_file_stops_growing_before_the_disk_is_full_and_a_delete_makes_room() {
     let nodes = OnOwnDisks::start(1, "-rm", "mount -t tmpfs -o size=192m none DIR", |node| {
         node.memory_limit_bytes(128 << 20)
     });

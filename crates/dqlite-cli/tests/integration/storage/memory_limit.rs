@@ -74,7 +74,7 @@ fn warnings(events: &Receiver<Event>) -> Vec<String> {
 }
 
 #[test]
-fn databases_stop_growing_at_the_memory_limit() {
+fn long_tier_databases_stop_growing_at_the_memory_limit() {
     let (cluster, mut client) = start(1, |node| node);
     let events = cluster.node(0).events();
 
@@ -129,7 +129,7 @@ fn transaction_that_the_memory_cannot_commit_is_refused() {
 }
 
 #[test]
-fn dump_needs_no_memory_for_a_copy() {
+fn long_tier_dump_needs_no_memory_for_a_copy() {
     let (cluster, mut client) = start(1, short_log);
     fill(&mut client);
     let mut raw = RawClient::dial(&cluster.address(0)).unwrap();
@@ -145,7 +145,7 @@ fn dump_needs_no_memory_for_a_copy() {
 }
 
 #[test]
-fn leader_needs_no_memory_to_send_a_snapshot() {
+fn long_tier_leader_needs_no_memory_to_send_a_snapshot() {
     let (cluster, mut client) = start(3, |node| short_log(node).restart(true));
     cluster.wait_until_caught_up("app").unwrap();
     let away = (cluster.wait_for_leader().unwrap() + 1) % 3;

@@ -174,7 +174,7 @@ fn small_data_has_no_page_file() {
 }
 
 #[test]
-fn data_of_twice_the_memory_limit_survives_a_kill() {
+fn long_tier_data_of_twice_the_memory_limit_survives_a_kill() {
     let cluster = start(1, 50_000, |node| {
         node.memory_limit_bytes(96 << 20).page_cache_bytes(8 << 20)
     });
@@ -190,7 +190,7 @@ fn data_of_twice_the_memory_limit_survives_a_kill() {
 }
 
 #[test]
-fn large_transactions_wait_for_the_memory_that_a_checkpoint_frees() {
+fn long_tier_large_transactions_wait_for_the_memory_that_a_checkpoint_frees() {
     // The limit fits six copies: the transaction, three for its commit, and the two earlier
     // transactions that an open transaction can keep in memory.
     let cluster = start(1, 1, |node| node.memory_limit_bytes(96 << 20));
@@ -204,7 +204,7 @@ fn large_transactions_wait_for_the_memory_that_a_checkpoint_frees() {
 }
 
 #[test]
-fn frozen_follower_does_not_use_up_the_memory_of_its_leader() {
+fn long_tier_frozen_follower_does_not_use_up_the_memory_of_its_leader() {
     let cluster = start(3, 1, |node| node.memory_limit_bytes(96 << 20));
     let frozen = (cluster.wait_for_leader().unwrap() + 1) % 3;
     cluster.pause(frozen).unwrap();
@@ -218,7 +218,7 @@ fn frozen_follower_does_not_use_up_the_memory_of_its_leader() {
 }
 
 #[test]
-fn member_fetches_only_the_pages_that_it_lacks() {
+fn long_tier_member_fetches_only_the_pages_that_it_lacks() {
     let cluster = start(3, 5000, |node| node.log_level(dqlite::LogLevel::Info));
     let away = (cluster.wait_for_leader().unwrap() + 1) % 3;
     let (node, id) = (cluster.node(away), cluster.node(away).id());
@@ -253,7 +253,7 @@ fn member_fetches_only_the_pages_that_it_lacks() {
 }
 
 #[test]
-fn page_that_nobody_reads_is_repaired_from_a_peer() {
+fn long_tier_page_that_nobody_reads_is_repaired_from_a_peer() {
     let cluster = start(3, 1000, |node| node);
     let follower = (cluster.wait_for_leader().unwrap() + 1) % 3;
     let (node, id) = (cluster.node(follower), cluster.node(follower).id());
@@ -410,7 +410,7 @@ fn single_node_names_a_database_without_its_first_page_and_drops_it() {
 }
 
 #[test]
-fn more_damage_than_a_node_remembers_hides_no_damaged_database() {
+fn long_tier_more_damage_than_a_node_remembers_hides_no_damaged_database() {
     let cluster = start(1, 4777, |node| node);
     let mut large = Connection::open(&config(&cluster).with_database("large")).unwrap();
     let create = "CREATE TABLE t AS SELECT printf('%.*c', 19000000, 'x')";
@@ -531,7 +531,7 @@ fn checkpoint_after_a_drop_keeps_the_log_since_the_older_root() {
 }
 
 #[test]
-fn vacuum_and_drop_of_a_large_database_return_its_space() {
+fn long_tier_vacuum_and_drop_of_a_large_database_return_its_space() {
     let cluster = start(1, 36_000, |node| node);
     let (node, mut client) = (cluster.node(0), connect(&cluster));
     let await_size = |mebibytes: u64| {

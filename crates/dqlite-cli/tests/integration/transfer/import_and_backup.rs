@@ -157,7 +157,7 @@ fn wait_until_half(target: &str, child: &mut Child) {
 }
 
 #[test]
-fn copied_database_is_equal() {
+fn long_tier_copied_database_is_equal() {
     let folder = tempfile::tempdir().unwrap();
     let here = folder.path();
     python(EVERYTHING, &[&here.join("old.db")]);
@@ -210,7 +210,7 @@ fn copied_database_is_equal() {
 }
 
 #[test]
-fn import_continues_after_failover_and_kill() {
+fn long_tier_import_continues_after_failover_and_kill() {
     let folder = tempfile::tempdir().unwrap();
     let here = folder.path();
     python(LARGE, &[&here.join("old.db")]);

@@ -89,7 +89,7 @@ fn upstream_member_follows_a_copy_a_drop_and_a_restore() {
 }
 
 #[test]
-fn large_restore_leaves_directories_that_upstream_opens() {
+fn long_tier_large_restore_leaves_directories_that_upstream_opens() {
     const ROWS: usize = 700;
     let mut trio = Trio::new(Program::Ours, 0);
     let folder = tempfile::tempdir().unwrap();

@@ -169,7 +169,7 @@ fn text(directory: &Path, name: &str) -> String {
 }
 
 #[test]
-fn directory_moves_from_go_dqlite_and_back() {
+fn long_tier_directory_moves_from_go_dqlite_and_back() {
     let lab = Lab::new();
     let place = ports::free_address().unwrap();
     let demo = lab.demo(&place, &[]);
@@ -202,7 +202,7 @@ fn directory_moves_from_go_dqlite_and_back() {
 }
 
 #[test]
-fn go_dqlite_opens_our_directory() {
+fn long_tier_go_dqlite_opens_our_directory() {
     let lab = Lab::new();
     let place = ports::free_address().unwrap();
     let node = lab.node(&place, &[]);
@@ -228,7 +228,7 @@ fn go_dqlite_opens_our_directory() {
 }
 
 #[test]
-fn mixed_cluster_serves_all_clients() {
+fn long_tier_mixed_cluster_serves_all_clients() {
     let lab = Lab::new();
     let [first, second, third] = [(); 3].map(|()| ports::free_address().unwrap());
     let founder = lab.demo(&first, &[]);

@@ -83,14 +83,14 @@ mod mixed {
     use super::*;
 
     #[test]
-    fn directories_go_to_unmodified_nodes_and_back_under_writes() {
+    fn long_tier_directories_go_to_unmodified_nodes_and_back_under_writes() {
         let mut trio = Trio::new(Program::Ours, BALLAST);
         replace_all(&mut trio, Program::Unmodified, false);
         replace_all(&mut trio, Program::Ours, true);
     }
 
     #[test]
-    fn an_unmodified_member_gets_our_snapshot() {
+    fn long_tier_an_unmodified_member_gets_our_snapshot() {
         send_snapshot(Program::Ours, Program::Ours, Program::Unmodified);
     }
 
@@ -100,7 +100,7 @@ mod mixed {
     }
 
     #[test]
-    fn an_unmodified_member_gets_a_snapshot_of_our_page_file() {
+    fn long_tier_an_unmodified_member_gets_a_snapshot_of_our_page_file() {
         send_snapshot(Program::Ours, Program::Paged, Program::Unmodified);
     }
 

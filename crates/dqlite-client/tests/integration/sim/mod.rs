@@ -253,7 +253,7 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 #[test]
-fn writes_are_never_lost_or_duplicated() {
+fn long_tier_writes_are_never_lost_or_duplicated() {
     if let Some(seed) = number("DQLITE_SIM_SEED") {
         let report = play(seed);
         assert!(report.complaints.is_empty(), "{report:#?}");
@@ -310,7 +310,7 @@ fn writes_are_never_lost_or_duplicated() {
 
 /// Each injected bug must be found within a few seeds.
 #[test]
-fn simulation_detects_injected_bugs() {
+fn long_tier_simulation_detects_injected_bugs() {
     for bug in [
         InjectedBug::RetriesUnknown,
         InjectedBug::UnknownMeansFailed,
@@ -325,7 +325,7 @@ fn simulation_detects_injected_bugs() {
 }
 
 #[test]
-fn simulation_is_deterministic() {
+fn long_tier_simulation_is_deterministic() {
     for seed in 0..5 {
         assert_eq!(play(seed), play(seed), "seed {seed}");
     }

@@ -47,7 +47,7 @@ fn fill_disk(world: &World, follower: usize, left_bytes: usize) {
 }
 
 #[test]
-fn full_follower_frees_a_dropped_database_although_no_later_entry_fits() {
+fn long_tier_full_follower_frees_a_dropped_database_although_no_later_entry_fits() {
     for mut world in clusters_with_rows(Trouble::OtherProgram, 300) {
         fill_disk(&world, FOLLOWER, 64 << 10);
         world.run_for(Duration::from_secs(1));
@@ -63,7 +63,7 @@ fn full_follower_frees_a_dropped_database_although_no_later_entry_fits() {
 }
 
 #[test]
-fn checkpoint_waits_for_old_pages_that_cannot_be_read() {
+fn long_tier_checkpoint_waits_for_old_pages_that_cannot_be_read() {
     for mut world in clusters_with_rows(Trouble::ReadErrors, 20) {
         world.make_checkpoints(2);
 
@@ -85,7 +85,7 @@ fn checkpoint_waits_for_old_pages_that_cannot_be_read() {
 }
 
 #[test]
-fn follower_without_free_space_gets_the_state_between_a_drop_and_new_data() {
+fn long_tier_follower_without_free_space_gets_the_state_between_a_drop_and_new_data() {
     for (mut world, lags) in
         clusters_with_rows(Trouble::OtherProgram, 300).zip([false, true].repeat(3))
     {
@@ -111,7 +111,7 @@ fn follower_without_free_space_gets_the_state_between_a_drop_and_new_data() {
 }
 
 #[test]
-fn follower_that_starts_on_a_full_disk_takes_differences() {
+fn long_tier_follower_that_starts_on_a_full_disk_takes_differences() {
     for mut world in clusters_with_rows(Trouble::OtherProgram, 30) {
         // A clean stop removes the mark.
         let stopped = Arc::clone(&world.servers[FOLLOWER].running().machine);
@@ -127,7 +127,7 @@ fn follower_that_starts_on_a_full_disk_takes_differences() {
 }
 
 #[test]
-fn member_that_has_the_last_copy_only_in_its_log_keeps_it_through_a_snapshot() {
+fn long_tier_member_that_has_the_last_copy_only_in_its_log_keeps_it_through_a_snapshot() {
     let (page, inner_node) = ((0, 10), (1, 0));
     let blocks = [page, inner_node].into_iter().cycle();
     for (mut world, (level, index)) in clusters_with_rows(Trouble::Damage, 20).zip(blocks) {
