@@ -93,6 +93,7 @@ loop.run_until_complete(main())
 """
 
 
+@pytest.mark.long
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("end", "after"),
@@ -151,6 +152,7 @@ def test_keyboard_interrupt_ends_a_long_query(url, busy, until):
     assert process.returncode == 0
 
 
+@pytest.mark.long
 def test_threads_share_connection_and_pool(url):
     def work(ask, number):
         for i in range(200):

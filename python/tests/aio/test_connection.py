@@ -288,6 +288,7 @@ async def test_connection_is_usable_after_error(conn):
     assert conn.session_number == 1
 
 
+@pytest.mark.long
 async def test_large_result_does_not_block_other_tasks(conn):
     """The rows are made in small portions, and other tasks run in between."""
     count, portions = 300_000, []

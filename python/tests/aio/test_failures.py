@@ -70,6 +70,7 @@ def test_keyboard_interrupt_ends_loop(url, error):
         asyncio.run(leave())
 
 
+@pytest.mark.long
 async def test_many_cancelled_acquires(url):
     async with dqlite.create_pool(url, max_size=4) as pool:
         holders = [await pool.acquire() for _ in range(4)]

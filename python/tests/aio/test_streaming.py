@@ -43,6 +43,7 @@ async def test_rows_keep_their_order(conn):
     assert await cursor.fetchone() is None
 
 
+@pytest.mark.long
 async def test_slow_reader_uses_bounded_memory(conn, memory):
     seen = 0
     async for _ in conn.cursor(WIDE.format(150_000), prefetch=100):

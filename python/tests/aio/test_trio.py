@@ -228,6 +228,7 @@ def test_timeout_includes_waiting(url):
     trio.run(main)
 
 
+@pytest.mark.long
 def test_large_result(url):
     async def main():
         async with dqlite.aio.connect(url) as conn:

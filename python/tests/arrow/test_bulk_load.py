@@ -227,6 +227,7 @@ def test_dbapi_load_does_not_commit(url: str, conn: dqlite.Connection) -> None:
     door.close()
 
 
+@pytest.mark.long
 def test_load_uses_bounded_memory(conn: dqlite.Connection, memory) -> None:
     conn.execute("CREATE TABLE k (a INTEGER PRIMARY KEY, b)")
     conn.bulk_load("k", ((number, "some text") for number in range(-100_000, 0)))
@@ -250,6 +251,7 @@ async def test_asyncio(url: str, table: dqlite.Connection) -> None:
         assert not conn.is_in_transaction()
 
 
+@pytest.mark.long
 async def test_async_iterable_as_source(url: str, table: dqlite.Connection) -> None:
     async def rows(count: int, clash: int = -1) -> AsyncIterator[tuple[int, str]]:
         for number in range(count):

@@ -336,6 +336,7 @@ def test_returning(conn: dqlite.Connection) -> None:
     assert pa.table(rows)["ten"].to_pylist() == [10, 20]
 
 
+@pytest.mark.long
 def test_stream_uses_bounded_memory(conn: dqlite.Connection, memory) -> None:
     def stream(rows: int) -> int:
         stream = conn.execute(counted(rows)).fetch_arrow_stream(batch_rows=10_000)

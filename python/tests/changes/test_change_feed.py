@@ -340,6 +340,7 @@ def contents(conn):
     return {name: Counter(map(version, rows)) for name, rows in tables.items()}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 12))]
 )

@@ -57,6 +57,7 @@ def test_statement_within_its_limit_gives_all_rows_in_order(db):
     assert not transaction.altered
 
 
+@pytest.mark.long
 def test_narrow_rows_count_with_their_size_in_the_feed(node):
     count = 360_000
     with node.connect("narrow", timeout=300) as conn:

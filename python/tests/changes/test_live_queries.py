@@ -202,6 +202,7 @@ with dqlite.connect(sys.argv[1], database="app", consistency="local") as conn:
 """
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_position_gives_another_process_the_write(trio):
     follower = next(node for node in trio.nodes if node is not trio.leader())
@@ -217,6 +218,7 @@ def test_position_gives_another_process_the_write(trio):
             assert int(reader.stdout.readline()) == number
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 @pytest.mark.parametrize("consistency", ["leader", "local"])
 def test_watch_survives_the_death_and_the_freeze_of_its_node(own_trio, consistency, until):

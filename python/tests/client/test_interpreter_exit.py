@@ -23,6 +23,7 @@ time.sleep(float(sys.argv[2]))
 """
 
 
+@pytest.mark.long
 def test_exit_during_queries(url):
     for pause in range(10):
         program = [sys.executable, "-c", PROGRAM, url, str(pause / 500)]

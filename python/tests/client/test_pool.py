@@ -399,6 +399,7 @@ def test_run_transaction_retries(conn):
     assert conn.fetchval("select count(*) from t") == 1
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_failover_loses_no_acknowledged_row(own_trio, until):
     numbers, acked, unknown, done = itertools.count(), set(), set(), threading.Event()

@@ -139,6 +139,7 @@ def test_timeout_ends_a_result_that_arrives_faster_than_it_is_read(url):
         assert conn.fetchval("select 1") == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 3])
 def test_threads_can_share_a_complete_result(url, size):
     def read(cursor):

@@ -130,6 +130,7 @@ def test_exit_with_an_error_counts_as_an_attempt(conn, status, attempts):
     assert queue.find(job_id)[1:5] == ("waiting", "x", 0, attempts)
 
 
+@pytest.mark.long
 def test_crashing_job_does_not_take_its_neighbours_along(conn, url, until):
     queue = conn.queue("q", attempts=3, backoff=0)
     ids = [queue.put(payload) for payload in ("crash", "a", "b")]

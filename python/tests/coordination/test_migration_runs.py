@@ -20,6 +20,8 @@ import pytest
 import dqlite
 from dqlite.node import EXECUTABLE
 
+pytestmark = pytest.mark.long
+
 TTL = 1.0
 LEASE = "dqlite-migrations"
 

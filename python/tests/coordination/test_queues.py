@@ -342,6 +342,7 @@ def test_idle_worker_does_not_poll(conn, relay, database):
         assert len(dqlite.wire.decode(bytes(relay.heard[before:]), "requests")) <= 8
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_each_job_happens_once_across_a_failover(own_trio, until):
     url, count = own_trio.url("app"), 60

@@ -210,6 +210,7 @@ def test_skipped_run_does_not_return_with_the_same_definition(
     assert work(0.6, 1.1, 2.1) == [2]
 
 
+@pytest.mark.long
 @daily
 @twice_daily
 @pytest.mark.parametrize("version", ["ours", "a7e9b047"])

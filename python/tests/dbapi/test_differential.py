@@ -339,6 +339,7 @@ def machine(server: dqlite.Node) -> Iterator[type[Differential]]:
     return Differential
 
 
+@pytest.mark.long
 @pytest.mark.timeout(600)
 def test_same_statements_give_same_results(machine: type[Differential]) -> None:
     explored = os.environ.get("DQLITE_HISTORIES")

@@ -244,6 +244,7 @@ def test_table_of_an_extension_is_explained(source, target):
     assert target.execute("SELECT count(*) FROM gone").fetchone() == (1,)
 
 
+@pytest.mark.long
 def test_many_rows_take_few_statements(source, target, relay):
     source.executemany("INSERT INTO child VALUES (?)", ([n] for n in range(50_000)))
     source.commit()
@@ -254,6 +255,7 @@ def test_many_rows_take_few_statements(source, target, relay):
     assert relay.heard.count(b"INSERT INTO child") < 10
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "unit", [b"\xff\0", "é'\"X'?", "a\r\n", "a\0"], ids=["blob", "text", "lines", "nul"]
 )

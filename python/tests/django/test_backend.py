@@ -23,6 +23,7 @@ connection.ensure_connection()
 """
 
 
+@pytest.mark.long
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize(
     ("script", "says"),
@@ -56,6 +57,7 @@ def test_node_without_time_zones_gets_plain_sql(
     assert done.stdout == "converted\n", done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("wrong", "text"),
     [
@@ -132,6 +134,7 @@ class Flushed(TransactionTestCase):
 """
 
 
+@pytest.mark.long
 @pytest.mark.timeout(180)
 def test_test_runs_repeat_without_questions(
     server: dqlite.Node, database: str, tmp_path: Path
@@ -169,6 +172,7 @@ def test_foreign_tables_are_not_emptied_without_consent(
         assert conn.fetchval("SELECT count(*) FROM mine") == 0
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 @pytest.mark.timeout(120)
 def test_run_atomic_loses_and_repeats_nothing_in_a_failover(own_trio: Any, until: Any) -> None:

@@ -23,6 +23,7 @@ RetryMiddleware(lambda request: HttpResponse())(HttpRequest())
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("change", "part"),
     [

@@ -51,6 +51,7 @@ def check(node: dqlite.Node) -> Check:
 RACES = ("read_and_save", "cache_as_lock", "get_or_create", "update_or_create")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "options",
     [{}, {"transaction_mode": None}, {"transaction_mode": "exclusive"}, {"consistency": "local"}],
@@ -68,6 +69,7 @@ def test_atomic_cannot_continue_after_a_conflict_has_rolled_it_back(check: Check
     check("ignored_rollback")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mode", [None, "CONCURRENT", "FIRST_WRITE"])
 def test_ended_transaction_never_ends_quietly(check: Check, mode: str | None) -> None:
     check(
@@ -99,6 +101,7 @@ def test_savepoints_and_lost_sessions_keep_the_data_whole(check: Check, mode: st
     check("savepoints", "lost_transaction", "foreign_keys", transaction_mode=mode)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("options", [{}, {"transaction_mode": "FIRST_WRITE"}])
 def test_linearizable_level_confirms_statements_and_transactions(
     check: Check, node: dqlite.Node, log_of: Any, options: dict[str, str]
@@ -114,10 +117,12 @@ def test_run_atomic_stores_the_time_of_its_token(check: Check) -> None:
     check("token_has_its_time")
 
 
+@pytest.mark.long
 def test_run_atomic_with_a_token_repeats_no_write_to_another_alias(check: Check) -> None:
     check("token_repeats_no_write_to_another_alias")
 
 
+@pytest.mark.long
 def test_run_atomic_calls_the_hooks_of_an_unanswered_commit(check: Check) -> None:
     check("hooks_after_a_lost_commit")
 
@@ -131,10 +136,12 @@ def test_blocks_of_djangos_own_calls_are_not_concurrent(check: Check) -> None:
     check("blocks_of_django", transaction_mode="CONCURRENT")
 
 
+@pytest.mark.long
 def test_concurrent_mode_loses_no_update(check: Check) -> None:
     own = ("concurrent_inserts", "concurrent_retry", "savepoints", "foreign_keys")
     check(*RACES, *own, "autocommit_after_conflict", transaction_mode="CONCURRENT")
 
 
+@pytest.mark.long
 def test_commit_can_be_repeated_after_a_timeout_of_the_lock(check: Check) -> None:
     check("autocommit_after_timeout", transaction_mode="CONCURRENT")

@@ -46,6 +46,7 @@ def test_explicit_ids_are_used(addresses, tmp_path) -> None:
     assert lines == [f"Node 1: {one} - Voter", f"Node 2: {two} - Voter"]
 
 
+@pytest.mark.long
 def test_client_reports_stopped_cluster(addresses, tmp_path) -> None:
     """Each call raises the documented exception, and `close` succeeds."""
     with Node(addresses(1)[0], tmp_path / "n") as node:

@@ -29,6 +29,7 @@ def cluster(tmp_path):
         yield cluster
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 async def test_order_service_loses_no_request_in_failover(cluster, monkeypatch):
     monkeypatch.setenv("DQLITE_URL", cluster.url("shop"))
@@ -55,6 +56,7 @@ async def test_order_service_loses_no_request_in_failover(cluster, monkeypatch):
         assert (await client.get("/items/1")).json() == {"stock": 20}
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_warehouse_ships_each_order_once_although_a_process_is_killed():
     command = [sys.executable, EXAMPLES / "warehouse.py"]
@@ -93,6 +95,7 @@ def django_shop(cluster, until):
             server.terminate()
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_django_shop_answers_as_the_index_says(django_shop):
     session = r"^\$ curl (?:-X (\w+) )?'?[\d.:]+([^'\n]+)'?\n(.+)$"
@@ -111,6 +114,7 @@ def test_django_shop_answers_as_the_index_says(django_shop):
     assert django_shop.get("/items/tea").json() == {"stock": 8, "orders": 1}
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_django_shop_stores_each_order_once_in_failover(django_shop, cluster):
     def order(number):

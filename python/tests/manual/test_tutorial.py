@@ -60,6 +60,7 @@ class Machine:
             assert self.output(command).strip() == expected.strip(), command
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 @pytest.mark.needs("curl")
 def test_tutorial_survives_a_killed_leader(tmp_path, until):

@@ -30,6 +30,7 @@ def command(*words: str) -> str:
     return subprocess.check_output([sys.executable, "-m", "dqlite", *words], text=True)
 
 
+@pytest.mark.long
 @pytest.mark.needs("promtool")
 def test_each_rule_passes_its_unit_tests(tmp_path: Path) -> None:
     rules = command("cluster", "alert-rules")

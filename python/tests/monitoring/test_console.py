@@ -23,7 +23,7 @@ from selenium.webdriver.common.by import By
 import dqlite
 from dqlite.testing import free_addresses
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 HOSTILE = "<img src=x onerror=alert(1)>\"'&" + "x" * 60
 OPTIONS = [

@@ -109,6 +109,7 @@ def stop(process):
     assert process.returncode == 0, said
 
 
+@pytest.mark.long
 def test_each_command_works(tmp_path, addresses, until):
     root, (address,) = Root(tmp_path), addresses(1)
     (root.data / "dump.sql").write_text(LARGE_DUMP)

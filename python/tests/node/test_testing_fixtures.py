@@ -40,6 +40,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory):
         yield running
 
 
+@pytest.mark.long
 def test_pytest_plugin(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text('pytest_plugins = ["dqlite.testing"]\n')
     (tmp_path / "test_it.py").write_text(SUITE)

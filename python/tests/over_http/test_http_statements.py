@@ -60,6 +60,7 @@ def test_stream_with_only_stored_sql_keeps_its_rowid_and_counts(stream):
     assert counts["rows"] == [[integer(777), integer(1)]]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["describe", "execute"])
 def test_names_of_columns_count_for_the_size_of_a_response(cluster, database, kind):
     stream = cluster.stream(database, cluster.wait_for_leader())
@@ -89,6 +90,7 @@ def test_entry_of_a_cursor_is_one_line_for_python(stream):
     assert (begin["cols"][0]["name"], row["row"][0]["value"]) == (f"'{text}'", text)
 
 
+@pytest.mark.long
 def test_descriptions_count_for_the_size_of_a_response(cluster, database):
     stream = cluster.stream(database, cluster.wait_for_leader())
     describe = {"type": "describe", "sql": "BEGIN ?32766"}
@@ -279,6 +281,7 @@ def test_other_settings_do_not_hide_a_lone_pragma(stream):
     assert stream.codes(script, CLOSE) == ["ok", "ok"]
 
 
+@pytest.mark.long
 def test_response_that_is_too_large_fails_its_statement(cluster, database):
     stream = cluster.stream(database)
     (result,) = stream.send("SELECT zeroblob(70000000)")

@@ -196,6 +196,7 @@ def test_malformed_body_in_a_transaction_has_an_error_for_each_request(stream):
     assert stream.codes("ROLLBACK") == ["ok"]
 
 
+@pytest.mark.long
 def test_waiting_transactions_do_not_keep_a_commit_out(cluster_type, tmp_path, threads, until):
     with cluster_type(tmp_path, max_connections=32) as cluster:
         holder, *waiters = (cluster.stream("app") for _ in range(5))
@@ -209,6 +210,7 @@ def test_waiting_transactions_do_not_keep_a_commit_out(cluster_type, tmp_path, t
         assert [it.result() for it in waiting] == [["ok", "ok"]] * len(waiters)
 
 
+@pytest.mark.long
 def test_burst_of_connections_does_not_repeat_a_relayed_write(
     cluster_type, tmp_path, threads, until
 ):
@@ -308,6 +310,7 @@ def test_dropped_database_does_not_fail_the_next_stream(stream, cluster):
     assert stream.codes("CREATE TABLE t (x)") == ["ok"]
 
 
+@pytest.mark.long
 def test_new_leader_fails_only_transactions(own_cluster):
     leader = own_cluster.leader()
     streams = [own_cluster.stream("app", node) for node in own_cluster.nodes]
@@ -369,6 +372,7 @@ def test_inserts_with_returning_commit_their_rowids(stream, cluster):
     assert stream.column("SELECT rowid FROM t ORDER BY x") == rowids
 
 
+@pytest.mark.long
 def test_frozen_leader_leaves_only_commits_unknown(own_cluster, threads):
     follower = own_cluster.follower()
     streams = [own_cluster.stream("app", follower) for _ in range(4)]
@@ -395,6 +399,7 @@ def test_frozen_leader_leaves_only_commits_unknown(own_cluster, threads):
     assert own_cluster.metrics(follower)["dqlite_http_unknown_outcomes_total"] == 2
 
 
+@pytest.mark.long
 def test_without_a_leader_only_requests_without_a_baton_get_503(own_cluster, threads, until):
     survivor = own_cluster.follower()
     fresh, transaction = own_cluster.stream("app", survivor), own_cluster.stream("app", survivor)
@@ -411,6 +416,7 @@ def test_without_a_leader_only_requests_without_a_baton_get_503(own_cluster, thr
     assert (status, json.loads(body)["code"]) == (503, "DQLITE_UNAVAILABLE")
 
 
+@pytest.mark.long
 def test_spare_follows_the_leader_without_waiting_for_its_round(cluster_type, tmp_path, until):
     with cluster_type(tmp_path, 4, standbys=0, roles_interval=3600) as cluster:
         spare = until(lambda: [node for node in cluster.nodes if node.role == "spare"])

@@ -60,6 +60,7 @@ def test_write_times_out_while_it_is_replicated(patient, database, write):
     assert leader.pid == pid
 
 
+@pytest.mark.long
 async def test_impatient_callers_crash_no_node(own_trio):
     pids = [node.pid for node in own_trio.nodes]
     async with dqlite.create_pool(own_trio.url("app")) as pool:

@@ -29,6 +29,7 @@ def follower(trio):
     return next(node for node in trio.nodes if node is not leader)
 
 
+@pytest.mark.long
 def test_embedded_node_answers_and_has_own_writes(trio, target, database, until):
     node = follower(trio)
     with dqlite.connect(node, database=database) as conn:
@@ -51,6 +52,7 @@ def test_local_connection_refuses_writes(target, until):
         assert local.fetch("select a from t") == []
 
 
+@pytest.mark.long
 async def test_asyncio_pool_reads_locally(trio, target, database):
     async with dqlite.create_pool(follower(trio), database=database) as pool:
         local = pool.with_consistency("local", max_staleness=20)
@@ -73,6 +75,7 @@ def test_url_and_environment_choose_level(target, monkeypatch, until):
         assert local.consistency == "local"
 
 
+@pytest.mark.long
 def test_local_reads_go_on_without_leader(own_trio, until):
     leader = own_trio.leader()
     others = [node for node in own_trio.nodes if node is not leader]
@@ -92,6 +95,7 @@ def test_local_reads_go_on_without_leader(own_trio, until):
                 own_trio.resume(leader)
 
 
+@pytest.mark.long
 def test_frozen_node_is_replaced(own_trio, until):
     with dqlite.connect(own_trio.addresses, database="app") as conn:
         conn.execute("create table t(a)")
@@ -107,6 +111,7 @@ def test_frozen_node_is_replaced(own_trio, until):
                 own_trio.resume(node)
 
 
+@pytest.mark.long
 def test_local_query_reads_its_own_table_after_a_snapshot_that_hides_a_drop(
     tmp_path, addresses, until
 ):
@@ -179,6 +184,7 @@ WRITES = {
 STORED = "select max(coalesce(max(a), 0), (select * from pragma_user_version)) from t"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
 def test_local_read_sees_every_kind_of_write(trio, target, database, write):
     with dqlite.connect(follower(trio), database=database) as conn:
@@ -188,6 +194,7 @@ def test_local_read_sees_every_kind_of_write(trio, target, database, write):
             assert local.fetchval(STORED) == number
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("write", WRITES.values(), ids=WRITES)
 async def test_local_read_sees_write_that_began_before_it(trio, target, database, write, until):
     with follower(trio).connect(database, consistency="local") as reader:
@@ -236,6 +243,7 @@ def test_local_integrity_check_finds_no_damage(target):
         assert conn.with_consistency("local").fetch("pragma integrity_check") == [("ok",)]
 
 
+@pytest.mark.long
 def test_restarted_node_without_leader_does_not_go_back_in_time(own_trio):
     node = own_trio.leader()
     with node.connect("app") as conn:
@@ -253,6 +261,7 @@ def test_restarted_node_without_leader_does_not_go_back_in_time(own_trio):
         local.fetchval("select a from t")
 
 
+@pytest.mark.long
 def test_stand_by_knows_its_staleness_and_answers_itself(tmp_path, until):
     with Cluster(tmp_path, size=4) as cluster:
         node = until(lambda: next((n for n in cluster.nodes if str(n.role) == "stand-by"), None))

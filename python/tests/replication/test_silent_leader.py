@@ -34,6 +34,7 @@ def freeze(cluster: dqlite.testing.Cluster) -> None:
     cluster.wait_for_leader(other_than=frozen)
 
 
+@pytest.mark.long
 def test_read_continues_at_next_leader(cluster):
     with dqlite.connect(cluster.url("app"), timeout=None) as connection:
         assert connection.fetchval(SLOW_QUERY) == 5_000_000
@@ -48,6 +49,7 @@ def test_write_has_unknown_outcome(cluster):
             connection.execute("INSERT INTO t VALUES (1)")
 
 
+@pytest.mark.long
 def test_asyncio_calls_notice_next_leader(cluster):
     async def use():
         async with (

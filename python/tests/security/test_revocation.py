@@ -149,6 +149,7 @@ def named(addresses, tmp_path):
         yield nodes, url_of, events
 
 
+@pytest.mark.long
 def test_certificate_of_a_member_is_revoked_only_after_its_removal(named, until):
     nodes, url_of, _ = named
     for name in nodes:
@@ -164,6 +165,7 @@ def test_certificate_of_a_member_is_revoked_only_after_its_removal(named, until)
     until(lambda: "revoked" in command("sessions", url_of(name), "--timeout", "1s").stderr)
 
 
+@pytest.mark.long
 def test_members_whose_names_are_all_revoked_elect_a_leader(named, until):
     nodes, url_of, events = named
     for node in nodes.values():
@@ -208,6 +210,7 @@ def test_undoing_warns_of_another_name_of_the_credential(node, issue):
     assert reads(node, leaked)
 
 
+@pytest.mark.long
 def test_member_that_was_down_refuses_from_its_start_also_alone(cluster, issue, until):
     leaked, other = issue("shop"), issue("shop")
     *running, absent = nodes = cluster(3, survives=1)
@@ -380,6 +383,7 @@ def test_expiry_metric_has_the_shown_name(certified):
     assert 'dqlite_credential_expiry_timestamp_seconds{credential="shop.example"}' in metrics
 
 
+@pytest.mark.long
 @pytest.mark.needs("openssl")
 def test_more_credentials_than_the_status_lists_warn_once(addresses, tmp_path, until):
     (address,), certs, events = addresses(1), tmp_path / "certs", []
@@ -587,6 +591,7 @@ def test_archiver_is_a_session_that_can_be_killed(node, issue, tmp_path, until):
             archiver.kill()
 
 
+@pytest.mark.long
 def test_probes_of_nodes_are_no_sessions_but_readers_of_that_name_are(cluster):
     nodes = cluster(3, survives=1)
     follower = next(node for node in nodes if node.leader != node.address)

@@ -19,6 +19,7 @@ def command(*words):
     return done.stdout.strip()
 
 
+@pytest.mark.long
 def test_restore_of_an_earlier_point_keeps_the_newest_revocations(
     addresses, tmp_path, monkeypatch, until
 ):
@@ -56,6 +57,7 @@ def test_restore_of_an_earlier_point_keeps_the_newest_revocations(
         until(lambda: node.status()["revoked"]["names"] == ["shop"])
 
 
+@pytest.mark.long
 def test_refused_restore_revokes_nothing(addresses, tmp_path, monkeypatch, until):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("DQLITE_SECRET", SECRET)

@@ -187,6 +187,7 @@ def other_statements(rng, table, in_transaction):
     ])  # fmt: skip
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(6))
 def test_ordinary_client_gets_sqlites_results_and_skips_only_reserved_ids(connect, seed):
     rng, ordinary = random.Random(seed), connect()

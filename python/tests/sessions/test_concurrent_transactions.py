@@ -360,6 +360,7 @@ def test_long_transaction_takes_the_lock(mine, other):
     assert other.fetchval("SELECT count(*) FROM t WHERE id = v") == 1500
 
 
+@pytest.mark.long
 def test_transaction_that_only_reads_takes_no_lock(mine, other):
     with other.transaction(), mine.transaction("concurrent"):
         other.execute("UPDATE counter SET n = 1")
@@ -691,6 +692,7 @@ def test_writer_with_a_short_timeout_takes_a_learned_lock(tmp_path, is_known_to_
         assert failures < 5
 
 
+@pytest.mark.long
 def test_learned_lock_outlasts_the_statistics_of_its_statement(tmp_path):
     (address,) = free_addresses(1)
     with (

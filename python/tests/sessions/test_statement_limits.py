@@ -44,6 +44,7 @@ def common_tables(levels):
     return f"WITH a0(x) AS (SELECT 1){links} SELECT x FROM a{levels - 1}"
 
 
+@pytest.mark.long
 def test_deep_nesting_is_refused(conn):
     assert conn.fetchval(common_tables(1000)) == 1
     with pytest.raises(dqlite.OperationalError, match="nested too deeply"):
@@ -147,6 +148,7 @@ def test_private_pages_of_all_sessions_have_one_budget(tmp_path, setting):
         assert holder.fetchval("SELECT sum(length(x)) FROM t") == 1 + (17 << 20)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", ["COMMIT", "PRAGMA no_such_name"])
 def test_large_inserts_of_idle_sessions_leave_their_memory_to_others(tmp_path, end):
     """A PRAGMA takes the lock while it is prepared, and so has its conflict before it runs."""
@@ -181,6 +183,7 @@ def test_later_commits_return_the_rest_of_a_large_drop_with_auto_vacuum(conn):
     assert conn.fetchval("PRAGMA integrity_check") == "ok"
 
 
+@pytest.mark.long
 def test_finished_statements_leave_their_memory_to_others(small, database):
     with ExitStack() as stack:
         for _ in range(16):
@@ -265,6 +268,7 @@ def test_upgrade_gives_up_a_query_that_has_become_endless(conn, url):
     assert conn.fetchval("SELECT n FROM t") == 1
 
 
+@pytest.mark.long
 def test_query_that_crashes_a_node_is_not_sent_to_the_next(tmp_path):
     source, extension = tmp_path / "crash.c", tmp_path / "crash.so"
     source.write_text(CRASHING_EXTENSION)

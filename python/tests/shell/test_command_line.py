@@ -116,6 +116,7 @@ def test_examples_of_the_help_work(run, own_server, tmp_path):
         assert bool(done.stdout) == (not stdin), (example, output)
 
 
+@pytest.mark.long
 def test_examples_of_transfers_work(run, own_server, database, tmp_path):
     with sqlite3.connect(tmp_path / "old.db") as old:
         old.execute("CREATE TABLE animals (name)")

@@ -29,6 +29,7 @@ def load(run, url, tmp_path):
     return load
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "content", "rows", "message"),
     [

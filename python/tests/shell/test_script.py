@@ -204,6 +204,7 @@ def test_parameters_are_bound(shell):
     assert done.stdout == "21\ttext\tinteger\n"
 
 
+@pytest.mark.long
 def test_rows_are_streamed(shell, tmp_path):
     """40 MB of text in a process that never needs as much."""
     (tmp_path / "measure.py").write_text(

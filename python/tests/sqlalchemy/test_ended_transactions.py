@@ -214,6 +214,7 @@ def test_block_raises_although_a_listener_translates_errors(
         flush(session, "trigger")
 
 
+@pytest.mark.long
 def test_error_of_two_classes_stays_a_programming_error(engines: Any, make_engine: Any) -> None:
     with make_engine().connect() as connection, pytest.raises(exc.ProgrammingError):
         connection.execute(sa.select(Order).where(Order.id.in_(range(300_000))))

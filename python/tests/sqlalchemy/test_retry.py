@@ -461,6 +461,7 @@ def test_locked_database_repeats_transaction(sessions: Any, relay: Any, server: 
     impatient.dispose()
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 @pytest.mark.timeout(120)
 async def test_failover_loses_and_repeats_nothing(own_trio: Any, until: Any) -> None:

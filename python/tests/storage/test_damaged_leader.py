@@ -12,7 +12,7 @@ import pytest
 import dqlite
 from dqlite.testing import Cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 LOST = b"the row that is lost"
 OPTIONS = {

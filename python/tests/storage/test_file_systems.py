@@ -13,6 +13,8 @@ import pytest
 
 import dqlite
 
+pytestmark = pytest.mark.long
+
 PTRACE_DETACH, PTRACE_SEIZE, PTRACE_INTERRUPT = 17, 0x4206, 0x4207
 WAIT_FOR_THREADS = 0x40000000
 RAFT_THREAD = "dqlite-raft"

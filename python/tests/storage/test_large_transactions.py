@@ -13,6 +13,8 @@ import pytest
 import dqlite
 from dqlite.testing import Cluster
 
+pytestmark = pytest.mark.long
+
 ROWS = 24_000
 """The table has 24 MiB. A commit in one entry would need four times that."""
 OPTIONS = {"memory_limit_bytes": 48 << 20, "network_latency_ms": 200}

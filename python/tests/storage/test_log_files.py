@@ -82,6 +82,7 @@ def test_copy_over_an_older_copy_reverts_no_write(alone, tmp_path):
     assert query_after_start(*alone.addresses, tmp_path / "new", "select * from account") == 7
 
 
+@pytest.mark.long
 def test_flipped_bit_that_a_snapshot_covers_costs_nothing(alone, tmp_path, until):
     with dqlite.connect(alone.url("app")) as conn:
         conn.execute("create table t (n)")

@@ -12,6 +12,8 @@ import pytest
 
 import dqlite
 
+pytestmark = pytest.mark.long
+
 HEAP_ALIGNMENT = 64 << 20
 
 

@@ -13,7 +13,7 @@ import pytest
 
 import dqlite
 
-pytestmark = pytest.mark.needs("cc")
+pytestmark = [pytest.mark.needs("cc"), pytest.mark.long]
 
 FAILING_READS = r"""
 #define _GNU_SOURCE

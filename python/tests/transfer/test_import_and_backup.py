@@ -105,6 +105,7 @@ def test_errors_are_typed(cluster, old, tmp_path):
         transfer.import_file(old, cluster.url("other"), progress=stop)
 
 
+@pytest.mark.long
 def test_backup_of_a_connection_survives_a_killed_leader(cluster, tmp_path):
     with dqlite.connect(cluster.url("app")) as conn:
         conn.execute("CREATE TABLE t (v)")

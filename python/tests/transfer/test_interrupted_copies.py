@@ -92,6 +92,7 @@ def start_and_freeze_backup(target: str, folder: Path) -> subprocess.Popen[str]:
             file.unlink()
 
 
+@pytest.mark.long
 def test_backup_goes_on_at_another_node(cluster, tmp_path):
     leader = cluster.wait_for_leader()
     follower, other = (node for node in cluster.nodes if node is not leader)
@@ -130,6 +131,7 @@ def test_backup_without_space_leaves_no_file(cluster, tmp_path, options):
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", ["import", "restore"])
 def test_interrupted_row_copy_continues(cluster, old, command):
     target = cluster.url(f"{command}ed")
@@ -195,6 +197,7 @@ def test_scheduled_backups_replace_old_ones(cluster, tmp_path):
     assert not kept & {one.with_name(f"{one.name}.sha256") for one in files[:2]}
 
 
+@pytest.mark.long
 def test_copies_of_a_connection_need_little_memory(cluster, tmp_path):
     command = [sys.executable, "-c", PEAK, cluster.url("app"), tmp_path / "new.db"]
     output = subprocess.run(command, check=True, capture_output=True, text=True).stdout
@@ -204,6 +207,7 @@ def test_copies_of_a_connection_need_little_memory(cluster, tmp_path):
     assert [one.name for one in tmp_path.iterdir()] == ["new.db"]
 
 
+@pytest.mark.long
 def test_text_is_not_kept_in_memory(cluster, tmp_path):
     lines = (f"{number},{'x' * ROW_BYTES}\n" for number in range(ROWS))
     (tmp_path / "rows.csv").write_text("id,text\n" + "".join(lines))

@@ -33,6 +33,7 @@ def load(file, url, *options):
     return json.loads(done.stdout)
 
 
+@pytest.mark.long
 def test_table_reaches_an_empty_database_as_pages(url, conn, csv):
     report = load(csv, url)
     assert [report[key] for key in ("method", "tables", "compared")] == ["pages", 1, True]
@@ -50,6 +51,7 @@ def test_settings_of_an_empty_database_survive_an_import(url, conn, csv, pragma)
     assert conn.fetchval(f"PRAGMA {pragma}") == 1
 
 
+@pytest.mark.long
 def test_rows_that_are_left_out_are_counted_and_not_uploaded(url, conn, csv):
     with csv.open("a") as file:
         file.write("short\n")
@@ -61,6 +63,7 @@ def test_rows_that_are_left_out_are_counted_and_not_uploaded(url, conn, csv):
     assert conn.fetch("SELECT name FROM sqlite_schema") == [("t",)]
 
 
+@pytest.mark.long
 def test_file_whose_lines_end_with_cr_is_not_kept_in_memory(url, tmp_path):
     (tmp_path / "t.tsv").write_bytes(b"id\ttext\r" + (b"1\t" + b"x" * 100_000 + b"\r") * 500)
     command = [executable(), "import", tmp_path / "t.tsv", url, "--progress", "json"]
@@ -93,6 +96,7 @@ def test_checks_report_the_bytes_that_they_have_read(url, tmp_path, compress):
     assert saved.sha256 == hashlib.sha256((tmp_path / "new").read_bytes()).hexdigest()
 
 
+@pytest.mark.long
 def test_pages_that_lack_the_memory_for_one_entry_go_through_a_draft(tmp_path, addresses, csv):
     (address,) = addresses(1)
     with dqlite.Node(address, tmp_path / "node", memory_limit_bytes=16 << 20) as node:

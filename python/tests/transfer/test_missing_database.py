@@ -138,6 +138,7 @@ def test_limited_credential_learns_only_its_own_names(addresses):
         assert run("backup", f"{node.address}/shop?secret_file=job", "-o", "out.db").returncode == 0
 
 
+@pytest.mark.long
 def test_new_database_is_found_while_followers_lag():
     # Followers learn of a commit with the next heartbeat, which is rare here.
     with Cluster("cluster", network_latency_ms=500) as cluster:

@@ -74,6 +74,7 @@ def flip_bit(file):
     file.write_bytes(content)
 
 
+@pytest.mark.long
 def test_list_reports_a_missing_file_of_pages(cache_file):
     run("archive", "list", "archive")
     cache_file.unlink()

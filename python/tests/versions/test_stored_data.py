@@ -23,6 +23,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.long
+
 HERE = Path(__file__).parents[1] / "stored_data"
 # The directories belong to their addresses, whose ports may be taken outside of such a network.
 LOOPBACK_ONLY = Path(__file__).parents[3] / "tools/loopback-only"
