@@ -42,6 +42,8 @@ export DQLITE_RELEASED_ENGINE ?= $(CURDIR)/target/released/$(RELEASED)/engine
 
 # Cargo would look for the job server of this make.
 unexport MAKEFLAGS MFLAGS
+# Without its cache, each process of the tests would compile the Python package again.
+unexport PYTHONDONTWRITEBYTECODE
 
 list_verbs = sed -nE 's/^\#\# (.*)/\n\1/p; s/^([a-z0-9-]+):.*\#\# /  \1\t/p' $1 | expand -t 21
 
