@@ -63,12 +63,12 @@ demo: build ## three nodes, a killed leader, nothing lost: a scripted failover w
 	$(BIN)/python examples/python/demo.py
 
 .PHONY: quick
-quick: build-tests ## the unit tests, which need no node: the loop while editing
-	cargo nextest run $(TESTED) --lib
+quick: build-tests ## the short unit tests, which need no node: the loop while editing
+	cargo nextest run $(TESTED) --lib --filterset 'not test(long_tier)'
 
 .PHONY: test
 # Installs no package of the system. A test that lacks one is skipped, and names the command.
-test: $(BIN)/.test-tools build-tests build $(EMBEDDED) ## the tests of Rust, Python, sqlx and the manual; LONG=1 adds the long ones, as CI does
+test: $(BIN)/.test-tools build-tests build $(if $(LONG),$(EMBEDDED)) ## the tests of Rust, Python and the manual; LONG=1 adds the long ones and sqlx, as CI does
 	tools/run-tests $(if $(LONG),--long) $(TESTED)
 
 .PHONY: ci
