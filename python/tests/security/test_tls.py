@@ -174,6 +174,7 @@ def test_failover_with_tls(secured: Secured) -> None:
         assert row == (2,)
 
 
+@pytest.mark.long
 @pytest.mark.needs("openssl")
 def test_one_self_signed_certificate_for_all(
     addresses: Callable[[int], list[str]], tmp_path: Path

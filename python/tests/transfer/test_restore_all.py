@@ -183,6 +183,7 @@ def damaged(request, cache_file):
     return request.param, lambda: flip_bit(file)
 
 
+@pytest.mark.long
 def test_damaged_database_stops_no_other_and_the_command_can_be_repeated(damaged, addresses):
     source, repair = damaged
     (address,) = addresses(1)

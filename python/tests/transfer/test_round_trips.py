@@ -114,6 +114,7 @@ def check(examples, test, *strategies):
 EXAMPLES = [6, pytest.param(100, marks=[pytest.mark.slow, pytest.mark.timeout(900)])]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("examples", EXAMPLES)
 def test_exports_are_imported_into_an_equal_table(server, tmp_path, examples):
     formats = ["csv", "tsv", "jsonl", "json"]
@@ -182,6 +183,7 @@ QUERIES = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("examples", EXAMPLES)
 def test_dumps_load_into_sqlite_and_dqlite(server, tmp_path, examples):
     def content(file):

@@ -252,6 +252,7 @@ def test_refused_conversion_keeps_a_page_whose_damage_passes(tmp_path, until):
             assert conn.fetchval("SELECT n FROM t") == 1003
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_leader_with_a_damaged_old_page_commits_with_an_older_member(tmp_path, until):
     with Cluster(tmp_path, **PAGED_OPTIONS) as cluster:
