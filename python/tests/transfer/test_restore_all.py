@@ -74,6 +74,7 @@ def flip_bit(file):
     file.write_bytes(content)
 
 
+@pytest.mark.long
 def test_list_reports_a_missing_file_of_pages(cache_file):
     run("archive", "list", "archive")
     cache_file.unlink()
@@ -182,6 +183,7 @@ def damaged(request, cache_file):
     return request.param, lambda: flip_bit(file)
 
 
+@pytest.mark.long
 def test_damaged_database_stops_no_other_and_the_command_can_be_repeated(damaged, addresses):
     source, repair = damaged
     (address,) = addresses(1)
