@@ -31,7 +31,7 @@ simulate: build-tests ## 10,000 seeds of leader changes, partitions and crashes 
 
 .PHONY: simulate-cluster
 SIMULATE_CLUSTER := cargo test $(TESTED) --lib -- --nocapture clusters_keep_their_promises
-simulate-cluster: build-tests ## whole clusters under simulated faults, for a minute; SEEDS= runs so many, SEED= prints the events of one
+simulate-cluster: build-tests ## whole clusters under simulated faults, for a minute; SEEDS= runs this many, SEED= prints the events of one
 	tools/plant-faults --check
 	DQLITE_SIM_SEED=$(SEED) DQLITE_SIM_SEEDS=$(or $(SEEDS),1000000) DQLITE_SIM_SECONDS=$(if $(SEEDS),,60) \
 	  $(if $(SEED),,$(STAGE) "simulated clusters") $(SIMULATE_CLUSTER)

@@ -581,7 +581,7 @@ impl<F: FnMut()> Read for FailingFile<F> {
 }
 
 #[test]
-fn restore_keeps_its_room_from_others_until_its_client_is_gone() {
+fn long_tier_restore_keeps_its_room_from_others_until_its_client_is_gone() {
     let nodes = OnOwnDisks::start(1, "-rm", "mount -t tmpfs -o size=320m none DIR", |node| {
         node.page_file_threshold_bytes(0)
             .memory_limit_bytes(512 << 20)

@@ -104,7 +104,7 @@ fn commit(world: &mut World, connection: &Connection) -> Result<(), Error> {
 }
 
 #[test]
-fn second_large_transaction_is_refused_before_its_draft_takes_the_room_of_the_first() {
+fn long_tier_second_large_transaction_is_refused_before_its_draft_takes_the_room_of_the_first() {
     let mut world = node_with_room_for_one_draft();
     let [first, second] = ["first", "second"].map(|name| begin_large(&mut world, name));
 
@@ -126,7 +126,7 @@ fn second_large_transaction_is_refused_before_its_draft_takes_the_room_of_the_fi
 }
 
 #[test]
-fn second_large_transaction_waits_for_a_slow_draft_and_then_commits() {
+fn long_tier_second_large_transaction_waits_for_a_slow_draft_and_then_commits() {
     let mut world = node_with_room_for_one_draft();
     let [first, second] = ["first", "second"].map(|name| begin_large(&mut world, name));
     let host = Arc::clone(&world.servers[ONLY].running().machine.host);
@@ -148,7 +148,7 @@ fn second_large_transaction_waits_for_a_slow_draft_and_then_commits() {
 }
 
 #[test]
-fn abandoned_draft_leaves_its_room_to_the_next_one() {
+fn long_tier_abandoned_draft_leaves_its_room_to_the_next_one() {
     let mut world = node_with_room_for_one_draft();
     let [first, second] = ["first", "second"].map(|name| begin_large(&mut world, name));
 
