@@ -59,7 +59,7 @@ pub(crate) async fn run(node: Arc<NodeContext>) {
 /// Clients read on the leader, so its damage fails their statements although other voters have the
 /// pages.
 fn find_problem(replica: &Replica) -> Option<Problem> {
-    let damage = || replica.resources.damage.unmended().map(Problem::Damaged);
+    let damage = || replica.resources.damage.unrepaired().map(Problem::Damaged);
     let refusal = || replica.resources.space.problem();
     replica.disk.problem().or_else(damage).or_else(refusal)
 }

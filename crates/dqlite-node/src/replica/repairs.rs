@@ -109,7 +109,7 @@ impl DamagedDatabases {
     }
 
     /// The name of a database whose damage the repairs have not got on with.
-    pub(crate) fn unmended(&self) -> Option<String> {
+    pub(crate) fn unrepaired(&self) -> Option<String> {
         let records = self.records.lock();
         let is_stuck = |record: &Record| record.text.is_some() && record.failed_rounds > 1;
         let (name, _) = records.iter().find(|(_, record)| is_stuck(record))?;

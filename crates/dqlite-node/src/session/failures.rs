@@ -243,6 +243,15 @@ fn lacks_room_for_draft(disk: &str, needed_bytes: u64, room_bytes: u64) -> Failu
     failure(Code::FULL, message)
 }
 
+/// Names the allocation of a draft, without which the disk would have more room.
+fn with_running_draft(mut failure: Failure, replica: &Replica) -> Failure {
+    if replica.resources.space.has_draft() {
+        failure.message += ". A running restore or large commit holds some space, so first try \
+                            again after its end";
+    }
+    failure
+}
+
 fn of_spill(reason: &io::Error, replica: &Replica) -> Failure {
     let code = if is_lack_of_space(reason) || reason.kind() == io::ErrorKind::OutOfMemory {
         Code::FULL
@@ -294,12 +303,21 @@ pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
             is_own,
             grows,
             room_bytes,
-        } => lacks_disk_space(&disk_name(is_own, replica), grows, room_bytes),
+        } => {
+            let disk = disk_name(is_own, replica);
+            with_running_draft(lacks_disk_space(&disk, grows, room_bytes), replica)
+        }
         Error::LacksRoomForDraft {
             is_own,
             needed_bytes,
             room_bytes,
-        } => lacks_room_for_draft(&disk_name(is_own, replica), needed_bytes, room_bytes),
+        } => {
+            let disk = disk_name(is_own, replica);
+            with_running_draft(
+                lacks_room_for_draft(&disk, needed_bytes, room_bytes),
+                replica,
+            )
+        }
         Error::Spill(reason) => of_spill(&reason, replica),
         Error::Members(_) => failure(Code::FULL, format!("refused: {error}")),
         Error::CannotSpill { limit, members } => {

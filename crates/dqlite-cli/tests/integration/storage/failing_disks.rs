@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use dqlite::blocking::Connection;
 use dqlite::control::FromNode;
 use dqlite::{Config, Error, Event, NodeBuilder, Outcome};
+use dqlite_client::ErrorKind;
 use dqlite_client::admin::IfExists;
 use dqlite_client::admin::blocking::Admin;
 use dqlite_log::names::SnapshotName;
@@ -606,6 +607,46 @@ fn long_tier_restore_keeps_its_room_from_others_until_its_client_is_gone() {
         let error = restore("second", &mut FailingFile(|| ()));
         let has_begun = error.contains("the restore has begun");
         has_begun.then_some(()).ok_or(error)
+    })
+    .unwrap();
+}
+
+#[test]
+fn long_tier_refusal_beside_a_restore_names_it_and_is_not_recorded() {
+    let nodes = OnOwnDisks::start(1, "-rm", "mount -t tmpfs -o size=320m none DIR", |node| {
+        node.page_file_threshold_bytes(0)
+            .memory_limit_bytes(512 << 20)
+    });
+
+    // The page file's reserve, which makes the room tight, counts from the first checkpoint on.
+    await_that("a checkpoint", || {
+        let entries = nodes.entries_since_snapshot(0);
+        (entries == 0).then_some(()).ok_or(entries)
+    })
+    .unwrap();
+
+    let mut seen = None;
+    let meanwhile = || {
+        // The restore has allocated all room that this file leaves.
+        fs::write(nodes.directory(0).join("filler"), vec![0; 90 << 20]).unwrap();
+        let refusal = nodes.connect().execute(LARGE_WRITE, ()).unwrap_err();
+        let mut config = nodes.config();
+        config.timeout = Duration::from_secs(1);
+        let next = Connection::open(&config).unwrap().execute(LARGE_WRITE, ());
+        seen = Some((refusal.to_string(), next.unwrap_err()));
+    };
+    let mut admin = Admin::new(&nodes.config());
+    let mut file = FailingFile(meanwhile);
+    let restored = admin.restore_database("first", &mut file, 100 << 20, IfExists::Fail);
+    let error = restored.unwrap_err().to_string();
+    assert!(error.contains("the restore has begun"), "{error}");
+
+    // After a recorded refusal, the next insert would not wait, and a leader would hand over.
+    let (refusal, next) = seen.unwrap();
+    assert!(refusal.contains("A running restore"), "{refusal}");
+    assert_eq!(next.kind(), ErrorKind::Timeout, "{next}");
+    await_that("the room of the restore", || {
+        nodes.connect().execute(LARGE_WRITE, ())
     })
     .unwrap();
 }

@@ -15,7 +15,7 @@ use std::time::Instant;
 use dqlite_raft::DiskRoom;
 use dqlite_store::{DiskClaim, Error, PAGE_BYTES};
 
-use super::state::{Refusal, State};
+use super::state::{Refusal, State, counts_drafts};
 use super::wait::{Decision, Demand, Observation, POLL_INTERVAL, Wait};
 use super::{DiskSpace, Disks, room};
 
@@ -94,6 +94,11 @@ impl DiskSpace {
         Some(state.allocations.add_draft(bytes))
     }
 
+    /// Returns true if a restore or a large commit has allocated space.
+    pub(crate) fn has_draft(&self) -> bool {
+        self.state.lock().allocations.has_draft()
+    }
+
     pub(crate) fn add_waiter(&self) -> Waiter<'_> {
         self.state.lock().waiters += 1;
         Waiter(self)
@@ -113,7 +118,8 @@ impl DiskSpace {
         }
 
         let mut attempt = || self.try_allocate_entry(allocation, bytes, grows, demand);
-        attempt().or_else(|_| self.wait_for_room(demand, attempt))
+        let counts_drafts = counts_drafts(bytes, demand, self.sizes);
+        attempt().or_else(|_| self.wait_for_room(demand, counts_drafts, attempt))
     }
 
     fn try_allocate_entry(
@@ -145,7 +151,7 @@ impl DiskSpace {
     fn admit_draft<T>(&self, attempt: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
         // The space of the last large transaction may be about to return.
         self.measure_with_segments();
-        attempt().or_else(|_| self.wait_for_room(Demand::Space, attempt))
+        attempt().or_else(|_| self.wait_for_room(Demand::Space, true, attempt))
     }
 
     fn check_draft_in(
@@ -188,6 +194,7 @@ impl DiskSpace {
     fn wait_for_room<T>(
         &self,
         demand: Demand,
+        counts_drafts: bool,
         mut attempt: impl FnMut() -> Result<T, Error>,
     ) -> Result<T, Error> {
         let last_refusal = *self.state.lock().last_refusal(demand);
@@ -209,6 +216,12 @@ impl DiskSpace {
             thread::sleep(POLL_INTERVAL);
         };
 
+        // The disk itself may be large enough. A recorded refusal would start a handover, and that
+        // would end the running draft.
+        if counts_drafts && self.has_draft() {
+            return Err(error);
+        }
+
         // A draft that does not fit says little about the room for smaller transactions.
         if let Error::LacksDiskSpace { is_own, grows, .. } = error {
             let refusal = Refusal {
@@ -225,11 +238,10 @@ impl DiskSpace {
 impl Waiter<'_> {
     pub(crate) fn observe(&self, now: Instant) -> Observation {
         let Self(space) = self;
-        let has_draft = space.state.lock().allocations.has_draft();
         Observation {
             now,
             has_pending_snapshot: space.raft.status().has_pending_snapshot,
-            has_draft,
+            has_draft: space.has_draft(),
         }
     }
 }

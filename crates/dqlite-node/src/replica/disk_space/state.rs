@@ -88,6 +88,14 @@ impl State {
     }
 }
 
+/// Returns true if an entry of this size must fit beside the allocations of drafts.
+///
+/// A piece need not, because the drafts were admitted beside each other. Otherwise the piece would
+/// count twice, and two drafts would wait for each other.
+pub(super) fn counts_drafts(bytes: u64, demand: Demand, sizes: Sizes) -> bool {
+    bytes > sizes.small_entry_bytes() && demand != Demand::Piece
+}
+
 impl Allocations {
     /// Gives the allocation of an entry this size. Returns the room that the others take from it.
     pub(super) fn resize_entry(
@@ -103,12 +111,11 @@ impl Allocations {
         }
         let entry_bytes = allocation.resize(&self.large, bytes) + self.small.load(Relaxed);
 
-        // The drafts were admitted beside each other. If they counted here, a piece would count
-        // twice, and two drafts would wait for each other.
-        if demand == Demand::Piece {
-            return entry_bytes;
+        if counts_drafts(bytes, demand, sizes) {
+            entry_bytes + self.draft_room_bytes()
+        } else {
+            entry_bytes
         }
-        entry_bytes + self.draft_room_bytes()
     }
 
     pub(super) fn add_draft(&mut self, bytes: u64) -> DiskClaim {
