@@ -311,10 +311,10 @@ sqlite! {
     /// The name of a database of a connection, or null.
     db_filename = "sqlite3_db_filename":
         unsafe extern "C" fn(db: *mut Db, schema: *const c_char) -> *const c_char;
-    /// Reads a counter of a connection and its maximum.
+    /// Reads a figure of a connection and its maximum.
     db_status = "sqlite3_db_status": unsafe extern "C" fn(
         db: *mut Db,
-        counter: c_int,
+        figure: c_int,
         current: *mut c_int,
         highest: *mut c_int,
         reset: c_int,
