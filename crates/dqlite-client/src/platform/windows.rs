@@ -3,7 +3,6 @@
 use std::ffi::c_int;
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::windows::fs::MetadataExt as _;
 use std::path::Path;
 
 use rustix::io::Errno;
