@@ -125,7 +125,7 @@ pub use compat::*;
 pub use error::{DecodeError, Failure, ProtocolError, Violation};
 pub use extensions::log_position::LogPosition;
 pub use extensions::{
-    activity, batch, capability, databases_reply, function, keepalive, status_reply,
+    activity, batch, capability, databases_reply, function, keepalive, session_state, status_reply,
     transaction_status, wait,
 };
 pub use framing::{Header, Limits};
@@ -138,6 +138,6 @@ pub use params::{Params, ParamsRef};
 pub use result_code::Code;
 pub use rows::{Columns, Row, RowCursor, RowsFrame};
 pub use server_class::ServerClass;
-pub use session::{Abandoned, Event, Progress, Session, Ticket};
+pub use session::{Abandoned, Answer, Doubt, Event, Progress, Session, Successor, Ticket};
 pub use transaction_status::TransactionStatus;
 pub use value::{Value, ValueRef};

@@ -5,6 +5,7 @@ use super::AnyItem::{self, Extension, Standard};
 use super::CaptureItem;
 use crate::function::{Call, Method};
 use crate::message::{AnyRequest, FieldValue, Response, ResponseKind};
+use crate::session_state::SessionState;
 use crate::{Code, File, NodeInfo, RowsFrame};
 
 /// One item of a capture.
@@ -15,6 +16,8 @@ pub struct Message<'a> {
     pub(crate) item: AnyItem<'a>,
     /// The message if it is a CALL, which `item` reports as malformed.
     pub(crate) call: Option<Call>,
+    /// The same for a `SESSION_STATE`.
+    pub(crate) state: Option<SessionState>,
 }
 
 /// The value of a field of any message.
@@ -62,7 +65,11 @@ impl Message<'_> {
     /// The reason why the message cannot be decoded.
     pub fn error(&self) -> Option<String> {
         Some(match &self.item {
-            Standard(CaptureItem::Malformed { error, .. }) if self.call.is_none() => error.clone(),
+            Standard(CaptureItem::Malformed { error, .. })
+                if self.call.is_none() && self.state.is_none() =>
+            {
+                error.clone()
+            }
             Standard(CaptureItem::Cut { bytes, whole, .. }) => {
                 format!("cut off: {bytes} of {whole} bytes")
             }
@@ -77,6 +84,9 @@ impl Message<'_> {
             Standard(CaptureItem::Handshake(version)) => vec![number("version", *version)],
             Standard(CaptureItem::Request(_, request)) => of_request(&request.to_any()),
             Standard(CaptureItem::Reply(_, response)) => of_reply(response),
+            Standard(_) if let Some(state) = &self.state => {
+                state.fields().map(|(name, n)| number(name, n)).into()
+            }
             Standard(_) => self.call.as_ref().map(of_call).unwrap_or_default(),
             Extension(_, request) => of_request(request),
             AnyItem::LogPosition(it) => it.fields().map(|(name, n)| number(name, n)).into(),

@@ -16,6 +16,7 @@ use crate::framing::{FrameError, HANDSHAKE, HANDSHAKE_LEGACY, Header, Limits};
 use crate::function::Call;
 use crate::message::{AnyRequest, DecodeContext, Request, RequestKind, Response, ResponseKind};
 use crate::rows::Columns;
+use crate::session_state::SessionState;
 
 #[doc(hidden)]
 pub use message::{Message, Part};
@@ -132,7 +133,13 @@ impl CaptureReader {
     pub fn next_message<'a>(&mut self, capture: &'a Bytes) -> Option<Message<'a>> {
         let (at, item) = self.next_any(capture)?;
         let call = self.call(capture, at);
-        Some(Message { at, item, call })
+        let state = self.session_state(capture, at);
+        Some(Message {
+            at,
+            item,
+            call,
+            state,
+        })
     }
 
     /// Returns the item that was just read from the offset `at`, if it is a CALL. Programs match
@@ -144,6 +151,15 @@ impl CaptureReader {
             && (ResponseKind(header.kind), header.schema) == (ResponseKind::CALL, 0)
             && u64::try_from(body.len()) == Ok(header.body_bytes());
         Call::decode(&capture.slice_ref(is_call.then_some(body)?)).ok()
+    }
+
+    /// The same for a `SESSION_STATE`.
+    fn session_state(&self, capture: &Bytes, at: usize) -> Option<SessionState> {
+        let (header, body) = capture.get(at..self.at)?.split_first_chunk()?;
+        let header = Header::decode(*header);
+        let is_whole = u64::try_from(body.len()) == Ok(header.body_bytes());
+        let state = SessionState::decode(header, body).ok();
+        state.filter(|_| self.direction == Direction::Replies && is_whole)
     }
 
     /// Returns the first item of `rest` and its length.

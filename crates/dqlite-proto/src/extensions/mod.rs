@@ -19,6 +19,7 @@ pub mod databases_reply;
 pub mod function;
 pub mod keepalive;
 pub(crate) mod log_position;
+pub mod session_state;
 pub mod status_reply;
 pub mod transaction_status;
 pub mod wait;

@@ -283,6 +283,34 @@ requests! {
         /// for each page, in order: the number of pages, and the page as a blob. For a page that
         /// the node cannot read, the row has the reason as a text.
         40 SALVAGE Salvage -> ROWS, Read { /** Name of the database. */ name: &'a str, }
+        /// Makes the session write receipts and report its state, and sets its counters; see
+        /// [`session_state`](crate::session_state). A session sends it by itself.
+        41 RESUME Resume [Database] -> SESSION_STATE, Read {
+            /// 0: the counters stay. Else 1, plus 2 if the id is known, plus 4 if `changes` is.
+            present: u64 = 0,
+            /// The result of `last_insert_rowid()`.
+            last_insert_id: u64 = 0,
+            /// The result of `changes()`.
+            changes: u64 = 0,
+            /// The result of `total_changes()`.
+            total_changes: u64 = 0,
+        }
+        /// Asks whether a request of an earlier leader's session has committed. If so, the reply is
+        /// that of the request, and this session gets its counters.
+        42 OUTCOME Outcome [Database] -> RESULT, Read {
+            /// The id of that session's cluster.
+            cluster: u64,
+            /// Its term.
+            term: u64,
+            /// The number of its leader's process.
+            process: u64,
+            /// Its id.
+            session: u64,
+            /// The number of the request.
+            request: u64,
+            /// A position that the session has reported before it ran the request.
+            position: u64,
+        }
     }
     also {
         /// The short form of ASSIGN that means voter.
@@ -306,6 +334,7 @@ kinds! {
     METADATA = 10,
     LOG_POSITION = 11,
     CALL = 12,
+    SESSION_STATE = 13,
 }
 
 impl<'a> Request<'a> {

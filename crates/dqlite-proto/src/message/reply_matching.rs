@@ -18,6 +18,12 @@ pub fn answers(request: RequestKind, reply: ResponseKind) -> bool {
         None => false,
         // A class D server that shuts down answers a query with EMPTY.
         Some(ResponseKind::ROWS) if reply == ResponseKind::EMPTY => true,
+        // The reply is that of the lost request.
+        _ if request == RequestKind::OUTCOME
+            && matches!(reply, ResponseKind::ROWS | ResponseKind::EMPTY) =>
+        {
+            true
+        }
         Some(expected) => reply == ResponseKind::FAILURE || reply == expected,
     }
 }

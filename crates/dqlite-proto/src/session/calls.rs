@@ -89,6 +89,11 @@ impl Session {
         Ok(())
     }
 
+    /// Returns true if a function has run for this request, which is outstanding or has just ended.
+    pub(super) fn has_called(&self, ticket: Ticket) -> bool {
+        self.calls.last_request == Some(ticket)
+    }
+
     /// Returns true if the server may send calls.
     pub(super) const fn expects_calls(&self) -> bool {
         self.calls.sent_version > 0

@@ -26,6 +26,9 @@ mod positions;
 mod receive;
 mod send;
 mod send_buffer;
+mod statement_class;
+mod successor;
+mod transaction;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -33,6 +36,8 @@ use std::sync::Arc;
 use bytes::BytesMut;
 
 use self::send_buffer::SendBuffer;
+use self::statement_class::Class;
+use self::successor::Succession;
 use crate::error::{Failure, ProtocolError, Violation};
 use crate::extensions::capability::Capabilities;
 use crate::extensions::log_position::LogPosition;
@@ -49,6 +54,7 @@ use calls::Calls;
 use positions::LocalReads;
 
 pub use positions::{LONGEST_AGE_MS, LocalNeeds, Positions};
+pub use successor::{Answer, Doubt, Successor};
 
 /// Identifies one request of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -141,6 +147,8 @@ pub struct Session {
     /// True if the server refuses the statements of a transaction that it has rolled back.
     aborts_transactions: bool,
     status_after_failure: Option<TransactionStatus>,
+    /// `None` unless the session follows the leader.
+    succession: Option<Box<Succession>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,6 +180,9 @@ struct Pending {
     size: usize,
     roles: bool,
     prepares_write: bool,
+    class: Class,
+    /// True once rows have arrived that are not the last ones.
+    has_sent_part: bool,
     columns: Option<Arc<Columns>>,
 }
 
@@ -184,7 +195,7 @@ enum Purpose {
     ProbeQuery(Code),
     /// Requests the position of the statement before it.
     PositionOfStatement,
-    /// The request after it must not run without it: a BARRIER or a DEFINE.
+    /// The request after it must not run without it: a BARRIER, a DEFINE or a RESUME.
     Precondition,
 }
 
@@ -219,6 +230,7 @@ impl Session {
             calls: Calls::default(),
             aborts_transactions: false,
             status_after_failure: None,
+            succession: None,
         }
     }
 
@@ -233,9 +245,13 @@ impl Session {
     pub fn queue_any(&mut self, request: &AnyRequest<'_>) -> Result<Ticket, Violation> {
         self.check(request)?;
         let schema = request.schema(self.class.unwrap_or_default())?;
+        let class = self.class_of(request);
         self.send_definitions(request.kind())?;
+        self.resume_before(&class)?;
         self.tell_needs(request);
+
         let ticket = self.enqueue(request, schema, Purpose::Wanted)?;
+        self.classify_last(class);
         match *request {
             AnyRequest::Open { .. } => self.database = Database::Opening,
             AnyRequest::Prepare { .. } => self.preparing = self.preparing.saturating_add(1),
@@ -260,6 +276,7 @@ impl Session {
     pub fn queue_linearizable(&mut self, request: &AnyRequest<'_>) -> Result<Ticket, Violation> {
         self.check(&AnyRequest::Barrier)?;
         self.send_definitions(request.kind())?;
+        self.resume_before(&self.class_of(request))?;
         self.enqueue(&AnyRequest::Barrier, 0, Purpose::Precondition)?;
         self.queue_any(request)
             .inspect_err(|_| self.take_back_last())
@@ -332,9 +349,13 @@ impl Session {
         self.capabilities = capabilities;
     }
 
-    /// The bytes to send, if possible in one system call.
+    /// The bytes to send, if possible in one system call. A write may wait for an earlier reply,
+    /// so look again after each input.
     pub fn output(&self) -> &[u8] {
-        self.send_buffer.unsent()
+        match self.end_of_sendable() {
+            Some(end) => self.send_buffer.unsent_until(end),
+            None => self.send_buffer.unsent(),
+        }
     }
 
     /// Records that the first `bytes` of [`output`](Self::output) were sent.
@@ -419,6 +440,7 @@ impl Session {
     /// Ends the session after the connection was lost or its deadline has passed. Returns the
     /// unanswered requests in order, with their progress.
     pub fn lose(&mut self) -> Vec<(Ticket, Progress)> {
+        self.follow_loss();
         self.state = SessionState::Broken;
         self.statements.clear();
         self.bytes_in_flight = 0;

@@ -227,6 +227,8 @@ impl Session {
         match request {
             AnyRequest::QuerySql { sql, .. } => may_write(sql),
             AnyRequest::Query { statement, .. } => self.writing_statements.contains(statement),
+            // Later local reads must see the write that the answer confirms.
+            AnyRequest::Outcome { .. } => true,
             _ => request.kind().effect() == Some(RequestEffect::Statement),
         }
     }

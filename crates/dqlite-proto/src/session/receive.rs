@@ -9,6 +9,7 @@ use crate::encoding::WORD;
 use crate::error::{DecodeError, Failure, ProtocolError};
 use crate::extensions::capability::Capabilities;
 use crate::extensions::log_position::LogPosition;
+use crate::extensions::session_state;
 use crate::extensions::transaction_status::TransactionStatus;
 use crate::extensions::wait::Waited;
 use crate::framing::{FrameError, Header};
@@ -27,6 +28,14 @@ impl Session {
                 self.receive_call(&body)?;
                 continue;
             }
+            if ResponseKind(header.kind) == ResponseKind::SESSION_STATE {
+                self.receive_state(session_state::SessionState::decode(header, &body)?)?;
+                // Only for a RESUME is the state the reply.
+                if self.queue.front().map(|head| head.kind) != Some(RequestKind::RESUME) {
+                    continue;
+                }
+            }
+
             let event = match self.reply(header, &body)? {
                 Some(event) => self.hold_back(event),
                 None if self.is_position_next() => None,
@@ -86,7 +95,8 @@ impl Session {
             return Err(ProtocolError::Unsolicited(kind));
         };
         let is_call = kind == ResponseKind::CALL && self.expects_calls();
-        if !is_call && !reply_matching::answers(head.kind, kind) {
+        let is_state = kind == ResponseKind::SESSION_STATE && self.succession.is_some();
+        if !is_call && !is_state && !reply_matching::answers(head.kind, kind) {
             return Err(ProtocolError::Unexpected {
                 request: head.kind,
                 reply: kind,
@@ -109,6 +119,8 @@ impl Session {
         };
         let response = if kind == ResponseKind::LOG_POSITION {
             self.last_position = Some(LogPosition::decode(header, body)?);
+            Response::Empty
+        } else if kind == ResponseKind::SESSION_STATE {
             Response::Empty
         } else {
             Response::decode(header, body, &asked)?
@@ -142,9 +154,10 @@ impl Session {
             let (ticket, done) = (head.ticket, frame.is_done());
             let wanted = head.purpose == Purpose::Wanted;
             head.columns = Some(Arc::clone(frame.columns()));
+            head.has_sent_part |= !done;
             self.columns = Some(Arc::clone(frame.columns()));
-            if done {
-                self.settle();
+            if done && let Some(head) = self.settle() {
+                self.follow_reply(&head, None);
             }
             return Ok(wanted.then_some(Event::Rows {
                 ticket,
@@ -188,6 +201,7 @@ impl Session {
             | Purpose::PositionOfStatement
             | Purpose::Precondition => {
                 self.follow(&head, &response);
+                self.follow_reply(&head, Some(&response));
             }
         }
         if head.purpose != Purpose::Wanted {

@@ -1,6 +1,7 @@
 //! Checks and queues requests.
 
 use super::positions::may_write;
+use super::statement_class::Class;
 use super::{Database, Pending, Purpose, Session, SessionState, Ticket};
 use crate::database_name;
 use crate::encoding::WORD;
@@ -56,8 +57,10 @@ impl Session {
             | AnyRequest::QuerySql { .. }
             | AnyRequest::Batch { .. }
             | AnyRequest::Wait { .. }
+            | AnyRequest::Outcome { .. }
             | AnyRequest::Barrier => self.check_open(),
             AnyRequest::Return { .. } => Err(Violation::Harmful("RETURN without a call")),
+            AnyRequest::Resume { .. } => Err(Violation::Harmful("RESUME")),
             AnyRequest::Heartbeat { .. } => Err(Violation::Harmful("HEARTBEAT")),
             AnyRequest::Connect { .. } => Err(Violation::Harmful("CONNECT")),
             AnyRequest::Cluster { format: 2.. } | AnyRequest::Describe { format: 1.. } => {
@@ -124,6 +127,8 @@ impl Session {
             size,
             roles: !matches!(request, AnyRequest::Cluster { format: 0 }),
             prepares_write: matches!(request, AnyRequest::Prepare { sql } if may_write(sql)),
+            class: Class::Untracked,
+            has_sent_part: false,
             columns: None,
         });
         Ok(ticket)

@@ -24,6 +24,13 @@ impl SendBuffer {
         self.bytes.get(self.head..).unwrap_or_default()
     }
 
+    /// The unsent bytes before the position `end`.
+    pub(crate) fn unsent_until(&self, end: u64) -> &[u8] {
+        let count = usize::try_from(end.saturating_sub(self.position())).unwrap_or(usize::MAX);
+        let unsent = self.unsent();
+        unsent.get(..count).unwrap_or(unsent)
+    }
+
     /// The position of the first unsent byte.
     pub(crate) const fn position(&self) -> u64 {
         self.base.saturating_add(self.head as u64)

@@ -460,7 +460,7 @@ impl<'a> StatementReader<'a> {
     }
 }
 
-fn unquoted<'a>(token: &Token<'a>) -> &'a [u8] {
+pub(crate) fn unquoted<'a>(token: &Token<'a>) -> &'a [u8] {
     match token.text {
         [_, name @ .., _] if token.kind != TokenKind::Word => name,
         name => name,
