@@ -107,6 +107,8 @@ pub trait Snapshot: Content + Any {
 
 /// What is replicated. Raft's thread calls all functions but those that read a snapshot.
 pub trait StateMachine: Send + Sync {
+    /// Tells the term of the `lead` that follows.
+    fn prepare_to_lead(&self, _term: u64) {}
     /// This node leads, and has applied all older entries.
     fn lead(&self);
     /// The entries from `next_entry` that are not applied yet may or may not be committed. No
@@ -125,6 +127,10 @@ pub trait StateMachine: Send + Sync {
     fn check(&self, entry: &[u8]) -> io::Result<()>;
     /// Applies a committed entry completely, or not at all.
     fn apply(&self, entry: &[u8]) -> io::Result<Expansion>;
+    /// Tells the index of the entry that `apply` has just applied.
+    fn record_entry(&self, _index: u64, _entry: &[u8]) {}
+    /// Tells the last index of the snapshot that has just become the state.
+    fn record_snapshot(&self, _index: u64) {}
     /// What this node does with differences. That never changes while raft runs.
     fn differences(&self) -> Differences {
         Differences::Refused

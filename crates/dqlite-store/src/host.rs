@@ -23,6 +23,12 @@ pub trait Host: Send + Sync + 'static {
     /// then from 1 MiB on. `grows` is true if the transaction makes its database larger.
     fn has_room(&self, bytes: u64, grows: bool) -> bool;
 
+    /// Returns true while the host waits for the end of all transactions; see
+    /// [`Connection::defer_to_drain`](crate::Connection::defer_to_drain).
+    fn is_draining(&self) -> bool {
+        false
+    }
+
     /// Changes the memory that is granted to the statements of one session. Returns false if the
     /// session may not have that much. A smaller grant is never refused.
     fn resize_grant(&self, _old_bytes: u64, _new_bytes: u64) -> bool {

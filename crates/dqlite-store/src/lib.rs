@@ -74,6 +74,7 @@ pub use crate::checkpoint::inspect_snapshot;
 pub use crate::checkpoint::repair::{CheckPosition, Damage, MAX_MISSES, Repair};
 pub use crate::commit::database::Watch;
 pub use crate::commit::progress::{Progress, ProgressProbe};
+pub use crate::commit::receipts::{Lookup, Receipts};
 pub use crate::commit::transaction::MAX_TRANSACTION_BYTES;
 pub use crate::commit::write_lock::LockProbe;
 pub use crate::concurrent::inputs::Inputs;
@@ -86,9 +87,11 @@ pub use crate::disk::PageFile;
 pub use crate::error::{Error, in_database};
 pub use crate::format::FormatError;
 pub use crate::format::entry::{
-    Entry, EntryForm, EntrySummary, check_entry, expanded_bytes, is_portable, summarize_entry,
+    Entry, EntryForm, EntrySummary, check_entry, expanded_bytes, is_portable, receipts_of,
+    summarize_entry,
 };
 pub use crate::format::snapshot::Snapshot;
+pub use crate::format::trailer::{MAX_RECEIPT_REPLY_BYTES, Receipt};
 pub use crate::host::{DiskClaim, Host, Interrupt};
 pub use crate::page::pool::{
     PAGE_BYTES, Page, PageBuffer, prepare_chunks_with, release_free_pages,
@@ -99,7 +102,7 @@ pub use crate::sqlite::functions::{add_functions, built_in_function, is_own_func
 pub use crate::sqlite::limits::temporary_file::{set_data_directory, with_temporary_directory};
 pub use crate::sqlite::limits::{THREAD_STACK_BYTES, Violation, has_violation};
 pub use crate::sqlite::uses::Use;
-pub use crate::sqlite::vfs::change_counts::{ChangeCounts, Counts};
+pub use crate::sqlite::vfs::change_counts::{ChangeCounts, Counts, UNKNOWN_ROWID};
 #[cfg(target_os = "linux")]
 pub use crate::sqlite::vfs::crash::report_crashes;
 pub use crate::sqlite::vfs::extensions::{extension_names, load_extensions};

@@ -15,7 +15,7 @@ use crate::disk::{PageFile, forbid_access, page_checksum};
 use crate::error::{Error, in_database};
 use crate::format::FormatError;
 use crate::format::differences::Differences;
-use crate::format::entry::{Command, Entry, EntryForm, Frames};
+use crate::format::entry::{Command, Entry, EntryForm, Frames, receipts_of};
 use crate::format::snapshot::Snapshot;
 use crate::host::Host;
 use crate::invariant::invariant;
@@ -287,7 +287,9 @@ impl Store {
                 Command::Nothing => {}
                 Command::Frames(frames) => self.apply_frames(&frames)?,
                 Command::Differences(differences) => return self.apply_differences(&differences),
-                Command::Reference { database, source } => self.apply_reference(&database, &source),
+                Command::Reference {
+                    database, source, ..
+                } => self.apply_reference(&database, &source),
             }
             Ok(Expansion::default())
         })
@@ -308,7 +310,11 @@ impl Store {
             pages.extend(page.map(|page| (number, page)));
         }
         let pages = pages.iter().map(|(number, page)| (*number, page));
-        Ok(Some(Entry::new(name, pages)))
+        let whole = Entry::new(name, pages);
+        Ok(Some(match receipts_of(entry) {
+            Some(receipts) => whole.with_receipts(&receipts),
+            None => whole,
+        }))
     }
 
     fn apply_reference(&self, database: &[u8], source: &[u8]) {

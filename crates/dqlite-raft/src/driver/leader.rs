@@ -159,6 +159,7 @@ impl Driver {
             self.append_barrier();
         } else if applied == last {
             self.leadership.is_established.set(true);
+            self.machine.prepare_to_lead(self.raft.term());
             self.machine.lead();
         }
     }

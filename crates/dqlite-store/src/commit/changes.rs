@@ -7,6 +7,7 @@ use super::written::Written;
 use crate::error::Error;
 use crate::format::differences::{self, ChangedPage};
 use crate::format::entry::{Entry, EntryForm};
+use crate::format::trailer::Receipt;
 use crate::host::DiskClaim;
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page};
@@ -33,6 +34,8 @@ pub(crate) struct Changes {
     /// pages as a whole, so a member that has lost such a page gets it back.
     pub(crate) old_pages: BTreeMap<u32, Page>,
     pub(crate) allocation: DiskClaim,
+    /// The requests that the changes commit, in their order.
+    pub(crate) receipts: Vec<Receipt>,
 }
 
 /// The pages of the transactions of one statement, of which at least one has spilled.
@@ -86,6 +89,7 @@ impl Changes {
             numbers: (1..=count).collect(),
             old_pages: BTreeMap::new(),
             allocation: DiskClaim::default(),
+            receipts: Vec::new(),
         }
     }
 
@@ -108,6 +112,7 @@ impl Changes {
 
         self.state = later.state;
         self.allocation.merge(later.allocation);
+        self.receipts.append(&mut later.receipts);
     }
 
     /// The entry of these changes.

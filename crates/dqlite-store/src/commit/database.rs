@@ -206,7 +206,7 @@ impl Database {
             Some(source) => Entry::reference(&self.name, source),
             None => group.changes.entry(&self.name, form),
         };
-        Some(entry)
+        Some(entry.with_receipts(&group.changes.receipts))
     }
 
     /// Commits the proposed group if the entry `has_changes` of that group, and else returns false.

@@ -16,13 +16,15 @@
 //!
 //! If leadership ends between 3 and 5, the write lock closes and all groups end. The outcome of
 //! the proposed group is unknown, because another leader may commit its entry. The queued groups
-//! never left this node, so they are refused.
+//! never left this node, so they are refused. The next leader tells from its [`receipts`] what has
+//! become of the proposed group.
 
 pub(crate) mod changes;
 pub(crate) mod database;
 pub(crate) mod delay;
 pub(crate) mod outcome;
 pub(crate) mod progress;
+pub(crate) mod receipts;
 mod spill;
 pub(crate) mod transaction;
 pub(crate) mod versions;

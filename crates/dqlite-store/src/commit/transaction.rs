@@ -204,6 +204,7 @@ impl Transaction {
                     state: self.base.with(pages.into_iter(), self.page_count),
                     numbers,
                     allocation: self.allocation,
+                    receipts: Vec::new(),
                 })
             }
             (earlier, written) => {

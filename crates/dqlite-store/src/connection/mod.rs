@@ -10,6 +10,7 @@
 pub(crate) mod rowid_supply;
 pub(crate) mod upgrade;
 
+use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::task::Waker;
@@ -24,6 +25,7 @@ use crate::commit::database::Watch;
 use crate::commit::progress::ProgressProbe;
 use crate::commit::write_lock::LockProbe;
 use crate::error::Error;
+use crate::format::trailer::Receipt;
 use crate::host::Interrupt;
 use crate::sqlite::authorizer::{ClientAuthorizer, Rules};
 use crate::sqlite::functions::{MAX_LENGTH_BYTES, add_functions, list_functions};
@@ -35,7 +37,7 @@ use crate::sqlite::vfs::preupdate::{self, PreupdateHook};
 use crate::sqlite::view::pending::PendingCommit;
 use crate::sqlite::view::preemptible_lock::LockOutcome;
 use crate::sqlite::view::schema_guard::SchemaGuard;
-use crate::sqlite::view::{View, Writes};
+use crate::sqlite::view::{Deference, View, Writes};
 use crate::store::{Access, PragmaRule, Store};
 use crate::sync::lock;
 
@@ -101,6 +103,7 @@ impl Connection {
             host: Arc::clone(&store.shared.host),
             interrupt,
             write_lock: view.write_lock(),
+            is_writing: AtomicBool::new(true),
             disabled_functions: Mutex::default(),
         });
         let view = Arc::new(Mutex::new(view));
@@ -159,7 +162,14 @@ impl Connection {
     ) -> Result<T, E> {
         // `PRAGMA threads` would let a sort use threads that have no limits.
         let _ = self.sqlite.set_limit(Limit::SQLITE_LIMIT_WORKER_THREADS, 0);
-        self.client.limit(may_write, work, explain)
+
+        // A query in a write transaction reads the tip, which ends with the leadership.
+        let state = self.sqlite.transaction_state(Some(rusqlite::MAIN_DB));
+        let is_writing = may_write || state == Ok(rusqlite::TransactionState::Write);
+        self.client.is_writing.store(is_writing, Relaxed);
+        let result = self.client.limit(may_write, work, explain);
+        self.client.is_writing.store(true, Relaxed);
+        result
     }
 
     /// Lets the statements of `work` use a little more memory than the session may have. Without
@@ -266,10 +276,34 @@ impl Connection {
         &self.change_counts
     }
 
-    /// Returns true if the connection may write, and the leadership of its opening has ended.
-    /// Its running statement is then interrupted, and it never writes again.
+    /// Returns true if the connection may write, and the leadership of its opening has ended. It
+    /// never writes again then. Its running statement is interrupted, unless that only reads
+    /// within [`Self::limit`].
     pub fn has_lost_leadership(&self) -> bool {
         self.client.has_lost_leadership()
+    }
+
+    /// Returns true if the open transaction has a committed state, and has not written. Such a
+    /// transaction can finish after the end of the leadership, because its state is immutable.
+    pub fn has_read_state(&self) -> bool {
+        // A transaction that has read only temporary tables would still take a new state.
+        let state = self.sqlite.transaction_state(Some(rusqlite::MAIN_DB));
+        state == Ok(rusqlite::TransactionState::Read) && !self.is_writing()
+    }
+
+    /// Puts this receipt into the entry of each later commit.
+    pub fn set_receipt(&self, receipt: Option<Receipt>) {
+        lock(&self.view).receipt = receipt;
+    }
+
+    /// Lets `work` run a statement that begins a transaction. If the statement gets the write lock
+    /// while the host [drains](crate::Host::is_draining), it passes the lock on, and fails with
+    /// `SQLITE_BUSY` before any effect. The second result is true then.
+    pub fn defer_to_drain<T>(&self, work: impl FnOnce() -> T) -> (T, bool) {
+        lock(&self.view).deference = Deference::Offered;
+        let result = work();
+        let deference = mem::replace(&mut lock(&self.view).deference, Deference::None);
+        (result, deference == Deference::Yielded)
     }
 
     /// Returns true if the database was deleted since the opening. No statement can read it then,
@@ -307,6 +341,19 @@ impl Connection {
     /// a query.
     pub fn has_objects_outside_main(&self) -> bool {
         self.uses_more_than_main("SELECT count(*) FROM sqlite_temp_schema")
+    }
+
+    /// The number of temporary objects and attached databases; `None` if its query has failed.
+    pub fn count_objects_outside_main(&self) -> Option<u64> {
+        if self.has_only_main() {
+            return Some(0);
+        }
+
+        // The indexes 0 and 1 are those of `main` and `temp`.
+        let attached = (2..).take_while(|index| self.sqlite.db_name(*index).is_ok());
+        let sql = "SELECT count(*) FROM sqlite_temp_schema WHERE substr(name, 1, 7) != 'sqlite_'";
+        let objects: u32 = self.sqlite.query_row(sql, [], |row| row.get(0)).ok()?;
+        Some(attached.count() as u64 + u64::from(objects))
     }
 
     /// Like [`Self::has_objects_outside_main`], but dropped temporary objects count too: the last

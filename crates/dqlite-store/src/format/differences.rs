@@ -45,6 +45,8 @@ pub(crate) struct ChangedPage<'a> {
 pub(crate) struct Differences<'a> {
     pub(crate) database: Vec<u8>,
     records: Vec<Record<'a>>,
+    /// The bytes after the zeros.
+    pub(super) rest: &'a [u8],
 }
 
 struct Record<'a> {
@@ -101,7 +103,11 @@ impl<'a> Differences<'a> {
     ) -> Result<Self, FormatError> {
         let database = read_name(&mut input).map_err(|problem| problem.of(SUBJECT))?;
         match read_records(first_word, input) {
-            Ok(records) => Ok(Self { database, records }),
+            Ok((records, rest)) => Ok(Self {
+                database,
+                records,
+                rest,
+            }),
             Err(problem) => Err(problem.of_database(SUBJECT, &database)),
         }
     }
@@ -163,7 +169,12 @@ impl<'a> Differences<'a> {
     }
 }
 
-fn read_records(first_word: [u8; WORD_BYTES], input: &[u8]) -> Result<Vec<Record<'_>>, Problem> {
+/// Also returns the bytes after the zeros.
+fn read_records(
+    first_word: [u8; WORD_BYTES],
+    input: &[u8],
+) -> Result<(Vec<Record<'_>>, &[u8]), Problem> {
+    let all_bytes = input.len();
     let [_, _, low, high, ..] = first_word;
     let further_bytes = usize::from(u16::from_le_bytes([low, high])) * WORD_BYTES;
     let mut input = input.get(further_bytes..).ok_or(Problem::Truncated)?;
@@ -183,7 +194,10 @@ fn read_records(first_word: [u8; WORD_BYTES], input: &[u8]) -> Result<Vec<Record
         last_number = record.number;
         records.push(record);
     }
-    Ok(records)
+
+    let read_bytes = all_bytes - input.len();
+    let zeros = read_bytes.next_multiple_of(WORD_BYTES) - read_bytes;
+    Ok((records, input.get(zeros..).unwrap_or_default()))
 }
 
 fn read_record<'a>(input: &mut &'a [u8]) -> Result<Record<'a>, Problem> {

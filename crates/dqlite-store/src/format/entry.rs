@@ -20,12 +20,15 @@
 //! u8 format, u8 type, 6 unused bytes
 //! name of the database, name of the source
 //! ```
+//!
+//! Our leaders end each entry with a [`trailer`].
 
 use std::io::{self, Write};
 
 use dqlite_log::snapshot::Content;
 
 use super::differences::{self, ChangedPage, Differences, TYPE_DIFFERENCES};
+use super::trailer::{self, Receipt};
 use super::{
     FormatError, Problem, WORD_BYTES, check_page_count, check_page_number, put_name, read_array,
     read_name, read_word,
@@ -66,6 +69,7 @@ pub struct EntrySummary {
 pub struct Entry {
     head: Vec<u8>,
     pages: Vec<Page>,
+    trailer: Vec<u8>,
 }
 
 impl Entry {
@@ -84,13 +88,18 @@ impl Entry {
         let words = words.chain(numbers.into_iter().map(u64::from));
         head.extend(words.flat_map(u64::to_le_bytes));
 
-        Self { head, pages }
+        Self {
+            head,
+            pages,
+            trailer: Vec::new(),
+        }
     }
 
     pub(crate) fn differences(name: &[u8], pages: &[ChangedPage<'_>]) -> Self {
         Self {
             head: differences::encode(FORMAT, name, pages),
             pages: Vec::new(),
+            trailer: Vec::new(),
         }
     }
 
@@ -101,13 +110,20 @@ impl Entry {
         Self {
             head,
             pages: Vec::new(),
+            trailer: Vec::new(),
         }
+    }
+
+    /// Adds the trailer, which must have the receipts of all transactions in the entry.
+    pub(crate) fn with_receipts(self, receipts: &[Receipt]) -> Self {
+        let trailer = trailer::encode(receipts);
+        Self { trailer, ..self }
     }
 }
 
 impl Content for Entry {
     fn size(&self) -> u64 {
-        (self.head.len() + self.pages.len() * PAGE_BYTES) as u64
+        (self.head.len() + self.pages.len() * PAGE_BYTES + self.trailer.len()) as u64
     }
 
     fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
@@ -115,7 +131,7 @@ impl Content for Entry {
         for page in &self.pages {
             output.write_all(page.as_slice())?;
         }
-        Ok(())
+        output.write_all(&self.trailer)
     }
 }
 
@@ -151,6 +167,17 @@ pub fn summarize_entry(entry: &[u8]) -> Option<EntrySummary> {
     }
 }
 
+/// The receipts in the trailer of an entry; `None` if the entry has no trailer.
+pub fn receipts_of(entry: &[u8]) -> Option<Vec<Receipt>> {
+    let rest = match Command::parse(entry).ok()? {
+        Command::Frames(Frames { rest, .. })
+        | Command::Differences(Differences { rest, .. })
+        | Command::Reference { rest, .. } => rest,
+        Command::Nothing => return None,
+    };
+    trailer::decode(rest)
+}
+
 /// The size of the pages of an entry with differences, which no earlier version knows. Returns
 /// `None` for any other entry.
 pub fn expanded_bytes(entry: &[u8]) -> Option<u64> {
@@ -169,7 +196,11 @@ pub(crate) enum Command<'a> {
     Nothing,
     Frames(Frames<'a>),
     Differences(Differences<'a>),
-    Reference { database: Vec<u8>, source: Vec<u8> },
+    Reference {
+        database: Vec<u8>,
+        source: Vec<u8>,
+        rest: &'a [u8],
+    },
 }
 
 impl<'a> Command<'a> {
@@ -191,7 +222,11 @@ impl<'a> Command<'a> {
             TYPE_REFERENCE => {
                 let database = read_name(&mut input).map_err(general)?;
                 let source = read_name(&mut input).map_err(general)?;
-                Ok(Self::Reference { database, source })
+                Ok(Self::Reference {
+                    database,
+                    source,
+                    rest: input,
+                })
             }
             TYPE_OPEN | TYPE_CHECKPOINT => {
                 read_name(&mut input).map_err(general)?;
@@ -206,16 +241,26 @@ impl<'a> Command<'a> {
     }
 
     fn frames(database: Vec<u8>, input: &'a [u8]) -> Result<Self, FormatError> {
-        let (numbers, pages) =
-            read_pages(input).map_err(|problem| problem.of_database(SUBJECT, &database))?;
+        let (numbers, input) =
+            read_numbers(input).map_err(|problem| problem.of_database(SUBJECT, &database))?;
+        let (pages, rest) = input.split_at(numbers.len() * PAGE_BYTES);
+        let pages = pages.as_chunks().0;
         if pages.is_empty() {
             return Ok(Self::Nothing);
+        }
+
+        // SQLite believes the header, and would read the file in pages of another size.
+        for (number, page) in numbers.iter().zip(pages) {
+            if *number == 1 && !header::has_our_page_size(page) {
+                return Err(Problem::PageSize.of_database(SUBJECT, &database));
+            }
         }
 
         Ok(Self::Frames(Frames {
             database,
             numbers,
             pages,
+            rest,
         }))
     }
 }
@@ -225,6 +270,8 @@ pub(crate) struct Frames<'a> {
     pub(crate) database: Vec<u8>,
     numbers: Vec<u32>,
     pages: &'a [[u8; PAGE_BYTES]],
+    /// The bytes after the pages.
+    rest: &'a [u8],
 }
 
 impl<'a> Frames<'a> {
@@ -251,8 +298,9 @@ impl<'a> Frames<'a> {
     }
 }
 
-/// Reads what follows the name in an entry with pages. Returns the numbers and the pages.
-fn read_pages(mut input: &[u8]) -> Result<(Vec<u32>, &[[u8; PAGE_BYTES]]), Problem> {
+/// Reads what follows the name in an entry with pages. Returns the numbers of the pages, and the
+/// bytes after them, which have at least those pages.
+fn read_numbers(mut input: &[u8]) -> Result<(Vec<u32>, &[u8]), Problem> {
     let [.., is_commit, _, _, _] = read_array::<{ 2 * WORD_BYTES }>(&mut input)?;
     let count = u32::from_le_bytes(read_array(&mut input)?) as usize;
     let [low, high, _, _] = read_array(&mut input)?;
@@ -273,13 +321,5 @@ fn read_pages(mut input: &[u8]) -> Result<(Vec<u32>, &[[u8; PAGE_BYTES]]), Probl
     for _ in 0..count {
         numbers.push(check_page_number(read_word(&mut input)?)?);
     }
-    let pages = &input.as_chunks().0[..count];
-
-    // SQLite believes the header, and would read the file in pages of another size.
-    for (number, page) in numbers.iter().zip(pages) {
-        if *number == 1 && !header::has_our_page_size(page) {
-            return Err(Problem::PageSize);
-        }
-    }
-    Ok((numbers, pages))
+    Ok((numbers, input))
 }

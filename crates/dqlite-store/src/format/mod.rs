@@ -4,11 +4,12 @@
 //!
 //! [`entry`] has the entries of raft's log, and [`snapshot`] the states of all databases. Both are
 //! read from disks and from the network, so each size is checked before it takes memory.
-//! [`differences`] is a type of entry that upstream lacks.
+//! [`differences`] is a type of entry that upstream lacks, and a [`trailer`] may follow any entry.
 
 pub(crate) mod differences;
 pub(crate) mod entry;
 pub(crate) mod snapshot;
+pub(crate) mod trailer;
 
 use std::io::{self, Read};
 

@@ -22,6 +22,7 @@ use super::exclusive::{Exclusive, check_memory};
 use crate::commit::outcome::Commit;
 use crate::commit::transaction::SMALL_PAGES;
 use crate::error::Error;
+use crate::format::trailer::Receipt;
 use crate::host::Interrupt;
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page};
@@ -73,7 +74,9 @@ impl Draft {
         if database.stored_tip().is_none() {
             return Ok(None);
         }
-        self.hidden.publish_reference(database.name()).map(Some)
+        self.hidden
+            .publish_reference(database.name(), None)
+            .map(Some)
     }
 
     /// How many pages a piece should have.
@@ -117,9 +120,13 @@ impl Draft {
 
     /// Gives a database the pages of the draft. Wait for [`Self::last_commit`] first: entries of
     /// two databases have no order of their own, so the reference could overtake the last pages.
-    pub(crate) fn swap_into(&self, database: &Exclusive) -> Result<Commit, Error> {
+    pub(crate) fn swap_into(
+        &self,
+        database: &Exclusive,
+        receipt: Option<Receipt>,
+    ) -> Result<Commit, Error> {
         assert!(self.last_commit().is_none(), "pages are on their way");
-        database.publish_reference(self.hidden.name())
+        database.publish_reference(self.hidden.name(), receipt)
     }
 
     fn window_pages(&self) -> usize {

@@ -14,6 +14,7 @@ use crate::commit::transaction::{SMALL_PAGES, fits_entry};
 use crate::commit::versions::Presence;
 use crate::commit::write_lock::{WriteGuard, WriteLock};
 use crate::error::{Error, in_database};
+use crate::format::trailer::Receipt;
 use crate::host::{DiskClaim, Host, Interrupt};
 use crate::invariant::invariant;
 use crate::page::header;
@@ -259,7 +260,7 @@ impl Exclusive {
     /// Commits an entry that takes the pages of another database.
     pub(crate) fn refer_to(&self, source: &[u8]) -> Result<(), Error> {
         self.state_to_replace()?;
-        self.finish_reference(&self.publish_reference(source)?)
+        self.finish_reference(&self.publish_reference(source, None)?)
     }
 
     /// Waits for a reference, and then for its first page.
@@ -290,13 +291,18 @@ impl Exclusive {
 
     /// Publishes such an entry. The tip is committed, and the caller keeps the lock until the
     /// outcome.
-    pub(crate) fn publish_reference(&self, source: &[u8]) -> Result<Commit, Error> {
+    pub(crate) fn publish_reference(
+        &self,
+        source: &[u8],
+        receipt: Option<Receipt>,
+    ) -> Result<Commit, Error> {
         // The new state is made when the entry is applied, from what the source has then.
         let unchanged = Changes {
             state: self.database.committed().state,
             numbers: [].into(),
             old_pages: [].into(),
             allocation: DiskClaim::default(),
+            receipts: receipt.into_iter().collect(),
         };
         self.publish(unchanged, Some(source.to_owned()))
     }
@@ -348,6 +354,7 @@ impl Exclusive {
             numbers,
             old_pages: [].into(),
             allocation,
+            receipts: Vec::new(),
         })
     }
 

@@ -12,6 +12,7 @@ use crate::commit::changes::LargeChanges;
 use crate::commit::outcome::Commit;
 use crate::commit::progress::ProgressProbe;
 use crate::error::Error;
+use crate::format::trailer::Receipt;
 use crate::host::{DiskClaim, Interrupt};
 use crate::page::pool::PAGE_BYTES;
 use crate::store::Shared;
@@ -23,6 +24,8 @@ pub(crate) struct LargeCommit {
     interrupt: Arc<dyn Interrupt>,
     progress: ProgressProbe,
     changes: LargeChanges,
+    /// It goes into the swap, which is the only entry that changes the database.
+    receipt: Option<Receipt>,
     sent_bytes: u64,
     /// True if the changes make the database larger.
     grows: bool,
@@ -59,6 +62,7 @@ impl LargeCommit {
         store: &Arc<Shared>,
         database: Exclusive,
         mut changes: LargeChanges,
+        receipt: Option<Receipt>,
         interrupt: Arc<dyn Interrupt>,
         progress: ProgressProbe,
     ) -> Result<Self, Error> {
@@ -74,6 +78,7 @@ impl LargeCommit {
             grows: changes.page_count() > database.page_count(),
             allocation: DiskClaim::default(),
             changes,
+            receipt,
             database,
             awaited: None,
             next: Step::AwaitTip,
@@ -182,7 +187,7 @@ impl LargeCommit {
 
         // Members may have come during the transfer.
         self.store.host.check_members().map_err(Error::Members)?;
-        self.draft.swap_into(&self.database)
+        self.draft.swap_into(&self.database, self.receipt.clone())
     }
 
     /// Lets checkpoints and followers keep up. A cancellation takes effect only here.

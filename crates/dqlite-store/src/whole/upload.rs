@@ -112,7 +112,7 @@ impl<'a> Upload<'a> {
 
         let exclusive = self.target.lock_for(self.existing)?;
         exclusive.state_to_replace()?;
-        exclusive.finish_reference(&draft.swap_into(&exclusive)?)
+        exclusive.finish_reference(&draft.swap_into(&exclusive, None)?)
     }
 
     /// The first page of the file, as it is stored.

@@ -26,6 +26,7 @@ impl Driver {
                 return false;
             }
         };
+        self.machine.record_entry(index, entry);
 
         // Raft decides on a snapshot before this step of it ends, so it must know now.
         let is_unwanted = !self.machine.is_portable(entry);
@@ -73,6 +74,7 @@ impl Driver {
 
         self.publish_commit(index);
         snapshot.install();
+        self.machine.record_snapshot(index);
         self.snapshots.log.replace(AppliedLog::after(index));
     }
 

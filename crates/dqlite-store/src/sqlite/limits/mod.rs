@@ -18,6 +18,7 @@ pub(crate) mod temporary_file;
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -65,6 +66,8 @@ pub(crate) struct Client {
     pub(crate) interrupt: Arc<dyn Interrupt>,
     /// `None` if the connection only reads.
     pub(crate) write_lock: Option<Arc<WriteLock>>,
+    /// True while the running statement may write. A reader outlasts the leadership.
+    pub(crate) is_writing: AtomicBool,
     /// The built-in functions that writes may not call.
     pub(crate) disabled_functions: Mutex<Vec<String>>,
 }
@@ -85,7 +88,8 @@ impl Client {
 
     #[inline]
     pub(crate) fn must_end(&self) -> bool {
-        self.has_lost_leadership() || self.interrupt.is_requested() || is_past_deadline()
+        let cannot_commit = self.has_lost_leadership() && self.is_writing.load(Relaxed);
+        cannot_commit || self.interrupt.is_requested() || is_past_deadline()
     }
 
     /// See [`Connection::limit`](crate::Connection::limit).

@@ -1,4 +1,5 @@
 //! Hides the node's own statements from `changes()` and `total_changes()`.
+//! Also lets `changes()` and `last_insert_rowid()` fail while their value is not known.
 //!
 //! SQLite cannot set these counters. So each connection gets other functions of the same names.
 //! They are added when the connection opens: SQLite replaces no function while a statement is
@@ -7,9 +8,13 @@
 use std::sync::{Arc, Mutex, OnceLock};
 
 use rusqlite::functions::FunctionFlags;
-use rusqlite::{Connection, Result};
+use rusqlite::{Connection, Error, Result};
 
 use crate::sync::lock;
+
+/// With this value, `last_insert_rowid()` fails. A value needs no flag beside it: SQLite replaces
+/// it at the next insert, and restores it after a trigger. No program is likely to use this id.
+pub const UNKNOWN_ROWID: i64 = i64::MIN + 0x0064_716c_6974_6521;
 
 /// The counters of a connection, as its client sees them.
 pub struct ChangeCounts(Arc<OnceLock<Mutex<Hidden>>>);
@@ -34,8 +39,15 @@ struct Hidden {
 impl ChangeCounts {
     pub(crate) fn install(sqlite: &Connection) -> Result<Self> {
         let counts = Self(Arc::default());
-        replace(sqlite, "changes", &counts, |counts| counts.last)?;
-        replace(sqlite, "total_changes", &counts, |counts| counts.total)?;
+        replace(sqlite, "changes", &counts, |_, counts| {
+            (counts.last != Counts::UNKNOWN).then_some(counts.last.cast_signed())
+        })?;
+        replace(sqlite, "total_changes", &counts, |_, counts| {
+            Some(counts.total.cast_signed())
+        })?;
+        replace(sqlite, "last_insert_rowid", &counts, |sqlite, _| {
+            Some(sqlite.last_insert_rowid()).filter(|rowid| *rowid != UNKNOWN_ROWID)
+        })?;
         Ok(counts)
     }
 
@@ -65,6 +77,9 @@ impl ChangeCounts {
 }
 
 impl Counts {
+    /// With this value in [`Self::last`], `changes()` fails.
+    pub const UNKNOWN: u64 = u64::MAX;
+
     #[inline]
     fn of(sqlite: &Connection) -> Self {
         Self {
@@ -84,22 +99,28 @@ impl Hidden {
         let changed_since = actual.total - self.actual.total;
         Counts {
             last: actual.last,
-            total: self.shown.total + changed_since,
+            total: self.shown.total.wrapping_add(changed_since),
         }
     }
 }
 
 fn replace(
     sqlite: &Connection,
-    name: &str,
+    name: &'static str,
     counts: &ChangeCounts,
-    choose: fn(Counts) -> u64,
+    choose: fn(&Connection, Counts) -> Option<i64>,
 ) -> Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
     let counts = ChangeCounts(Arc::clone(&counts.0));
     sqlite.create_scalar_function(name, 0, flags, move |call| {
         // SAFETY: the reference ends with this call, and never leaves the connection's thread.
         let sqlite = unsafe { call.get_connection() }?;
-        Ok(choose(counts.get(&sqlite)).cast_signed())
+        choose(&sqlite, counts.get(&sqlite)).ok_or_else(|| {
+            let text = format!(
+                "{name}() is not known, because the connection has lost its session after its last \
+                 write; look the row up by its key"
+            );
+            Error::UserFunctionError(text.into())
+        })
     })
 }

@@ -18,7 +18,7 @@
 use super::cache_tracker::Purpose;
 use super::private_pages::PrivatePages;
 use super::spilling::Spilling;
-use super::{Activity, FormerState, Refusal, View, Writes};
+use super::{Activity, Deference, FormerState, Refusal, View, Writes};
 use crate::commit::outcome::Commit;
 use crate::commit::transaction::Transaction;
 use crate::error::Error;
@@ -195,8 +195,13 @@ impl View {
         if self.guard.is_none() {
             self.guard = self.preemptible.make_firm();
         }
-        if self.guard.is_none() {
+        if self.guard.is_none() && self.deference != Deference::Yielded {
             self.guard = write_lock.acquire(self.busy_timeout, &*self.interrupt);
+
+            // A drain would otherwise wait for the transactions of the whole queue.
+            if self.deference == Deference::Offered && self.store.host.is_draining() {
+                (self.guard, self.deference) = (None, Deference::Yielded);
+            }
         }
 
         // A closed lock also ends the wait. The client must then find the leader, and not try here

@@ -44,6 +44,7 @@ use crate::commit::progress::ProgressProbe;
 use crate::commit::transaction::Transaction;
 use crate::commit::write_lock::{WriteGuard, WriteLock};
 use crate::error::Error;
+use crate::format::trailer::Receipt;
 use crate::host::Interrupt;
 use crate::page::pool::Page;
 use crate::state::State;
@@ -82,6 +83,17 @@ pub(crate) enum Writes {
     Private {
         budget_bytes: u64,
     },
+}
+
+/// What the present statement does with the write lock while the host drains.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Deference {
+    /// The statement keeps the lock.
+    None,
+    /// The statement has done nothing yet, so it passes the lock on, and fails as busy.
+    Offered,
+    /// The statement has done so.
+    Yielded,
 }
 
 /// Four fields carry a statement to its end:
@@ -126,6 +138,9 @@ pub(crate) struct View {
     seen: Option<Commit>,
     /// The reason for a refusal during the present statement.
     failure: Option<Error>,
+    /// Each commit gets a copy of this.
+    pub(crate) receipt: Option<Receipt>,
+    pub(crate) deference: Deference,
     pub(crate) schema_guard: SchemaGuard,
     pub(crate) writes: Writes,
     pub(crate) progress: ProgressProbe,
@@ -170,6 +185,8 @@ impl View {
             staged: None,
             seen: None,
             failure: None,
+            receipt: None,
+            deference: Deference::None,
             schema_guard: SchemaGuard::Off,
             writes: Writes::Locked,
             progress: ProgressProbe::default(),

@@ -103,7 +103,10 @@ impl View {
         if let Some(staged) = self.staged.take() {
             if succeeded {
                 let pending = match staged {
-                    Staged::Small(changes) => self.publish(changes),
+                    Staged::Small(mut changes) => {
+                        changes.receipts.extend(self.receipt.clone());
+                        self.publish(changes)
+                    }
                     Staged::Large(changes) => self.begin_large_commit(changes),
                 };
                 return pending.unwrap_or_else(PendingCommit::failed);
@@ -114,8 +117,12 @@ impl View {
 
         // An open transaction can never commit now. A failure may be the interrupt that the end of
         // the leadership has caused. Nothing was proposed, so the client may repeat either.
+        // Only a read transaction goes on, also after an error of its own.
         let has_open_write = self.has_open_write();
-        if self.has_lost_leadership() && (has_open_write || !succeeded) {
+        let only_reads = matches!(self.activity, Activity::ReadTransaction)
+            && !self.is_writing()
+            && failure.is_none();
+        if self.has_lost_leadership() && (has_open_write || !(succeeded || only_reads)) {
             self.guard = None;
             return PendingCommit::failed(Error::NotLeader);
         }
@@ -203,7 +210,9 @@ impl View {
         let database = Exclusive::with_guard(&self.store, database, write_lock, guard)?;
 
         let (interrupt, progress) = (Arc::clone(&self.interrupt), self.progress.clone());
-        let commit = LargeCommit::new(&self.store, database, changes, interrupt, progress)?;
+        let receipt = self.receipt.clone();
+        let commit =
+            LargeCommit::new(&self.store, database, changes, receipt, interrupt, progress)?;
         Ok(PendingCommit(Awaited::Large(Box::new(commit))))
     }
 
