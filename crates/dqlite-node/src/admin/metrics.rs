@@ -30,6 +30,8 @@ dqlite_http_streams | gauge | /http/streams | HTTP streams that wait for their n
 dqlite_http_unknown_outcomes_total | counter | /http/unknown_outcomes | Writes without an outcome.
 dqlite_conflicts_total | counter | /totals/conflicts | Concurrent transactions with a conflict.
 dqlite_early_locks_total | counter | /totals/early_locks | Those that took the lock before COMMIT.
+dqlite_drains_total | counter | /totals/drains | Waits for transactions before a handover or a stop.
+dqlite_expired_drains_total | counter | /totals/expired_drains | Those that left a transaction open.
 dqlite_group_commits_total | counter | /totals/groups | Commits for writes of several clients.
 dqlite_grouped_writes_total | counter | /totals/grouped_statements | Writes in these commits.
 dqlite_group_commit_writes_max | gauge | /totals/largest_group | Most writes in one commit.
@@ -66,7 +68,7 @@ dqlite_queue_oldest_due_seconds | oldest_due_s | For how long the oldest due job
 dqlite_queue_last_dead_timestamp_seconds | last_dead_s | When a job last failed for good.";
 
 /// Counters with one label: name, place of an object or its fields, label, description.
-const COUNTED: [(&str, &str, &[&str], &str, &str); 4] = [
+const COUNTED: [(&str, &str, &[&str], &str, &str); 5] = [
     (
         "dqlite_bytes_total",
         "/totals",
@@ -80,6 +82,13 @@ const COUNTED: [(&str, &str, &[&str], &str, &str); 4] = [
         &["interrupts", "timeouts", "abandoned"],
         "reason",
         "Statements that were ended early.",
+    ),
+    (
+        "dqlite_outcome_answers_total",
+        "/answers",
+        &[],
+        "answer",
+        "Answers about writes whose reply was lost with an earlier leader.",
     ),
     (
         "dqlite_guard_refusals_total",

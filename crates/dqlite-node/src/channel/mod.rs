@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use dqlite_http::{ClientAddress, MAX_PIPELINE_BYTES};
+use dqlite_proto::session_state::SessionState;
 use dqlite_proto::{Code, Failure, RequestKind, Response, TransactionStatus};
 use parking_lot::Mutex;
 
@@ -283,6 +284,11 @@ impl Channel {
         let mut state = self.state.lock();
         add(&state.settings.counters.replies, 1);
         response.encode(&mut state.output);
+    }
+
+    /// Sends the state of the session, which is no reply of its own.
+    pub(crate) fn send_state(&self, session: &SessionState) {
+        session.encode(&mut self.state.lock().output);
     }
 
     /// Replies, and reports the status of the transaction if the client is one of ours.

@@ -34,6 +34,8 @@ use crate::status::blocked_writers;
 
 /// The interval of the signs of life for the application.
 pub(super) const BEAT: Duration = Duration::from_secs(1);
+/// A node that stops looks this often whether its readers have finished.
+const READER_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Why a replica has stopped.
 pub(super) enum End {
@@ -240,6 +242,7 @@ impl<'a> RunningNode<'a> {
             let heartbeat = self.node.replica.times.heartbeat;
             tokio::time::sleep(stop.time_as_follower(heartbeat)).await;
         }
+        self.finish_sessions(stop.spare_time(begun.elapsed())).await;
         let drained = self.server.drain(stop.drain).await;
         tracing::debug!("drained after {:?}", begun.elapsed());
         if let Some(archiving) = self.archiving.take().filter(|_| !given.leadership) {
@@ -262,6 +265,26 @@ impl<'a> RunningNode<'a> {
             drained,
             took: begun.elapsed(),
             left: false,
+        }
+    }
+
+    /// Lets the sessions finish their work before their sockets close. Takes at most `most`.
+    async fn finish_sessions(&self, most: Duration) {
+        let (replica, begun) = (&self.node.replica, Instant::now());
+
+        // A leader without a successor drains here. Its readers would keep all writers waiting.
+        if replica.raft.status().is_elected() {
+            let gate = &replica.resources.gate;
+            if !replica.disk.problem().is_some_and(|it| it.refuses_writes()) {
+                gate.allow(most);
+                let _closed_gate = gate.drain().await;
+                gate.stop();
+            }
+            return;
+        }
+
+        while begun.elapsed() < most && self.node.state.sessions.has_readers_from(begun) {
+            tokio::time::sleep(READER_INTERVAL).await;
         }
     }
 

@@ -67,6 +67,11 @@ impl StopPlan {
         (heartbeat * 3).min(self.drain / 2)
     }
 
+    /// How long a node can still wait for transactions or readers, after `elapsed`.
+    pub(crate) fn spare_time(self, elapsed: Duration) -> Duration {
+        self.total.saturating_sub(elapsed + self.drain + self.raft)
+    }
+
     /// The result of a stop before raft was started.
     pub(crate) fn early(state: &NodeState) -> Bye {
         state.enter(

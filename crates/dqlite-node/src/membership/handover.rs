@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_control::State;
-use dqlite_proto::{Failure, FailureKind, NodeInfo, Request, Role};
+use dqlite_proto::{Failure, FailureKind, NodeInfo, Request, Response, Role};
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -13,7 +13,8 @@ use crate::membership::role_change::{self, ChangeOutcome};
 use crate::membership::roles;
 use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
-use crate::peer::leader_search::LeaderClient;
+use crate::peer::leader_search::{LeaderClient, REQUEST_TIMEOUT};
+use crate::replica::gate::state::DRAIN_TIMEOUT;
 
 /// Members that do not answer in this time are not considered.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -79,6 +80,10 @@ async fn give(
     if leader.id == node.id {
         // It may be the only other voter.
         plan.leadership.extend(successor);
+
+        // The drains of all attempts share half of the remaining time.
+        let time = deadline.saturating_duration_since(Instant::now());
+        node.replica.resources.gate.allow(time / 2);
         let next = give_leadership(&mut leader, &plan.leadership, &members, deadline).await?;
         given = HandoverResult {
             leadership: true,
@@ -222,7 +227,7 @@ async fn give_leadership(
     // voter may need several rounds to catch up.
     for id in targets.iter().copied().chain([0]).cycle() {
         let asked_at = Instant::now();
-        let asked = leader.peer.call(&Request::Transfer { id }).await;
+        let asked = transfer(leader, id).await;
         tracing::debug!("transfer to node {id}: {:?}", asked_at.elapsed());
         match asked {
             Ok(_) => {
@@ -243,6 +248,12 @@ async fn give_leadership(
     Err("no other voter is online".to_owned())
 }
 
+/// The leader drains before it transfers.
+async fn transfer(leader: &mut LeaderClient, id: u64) -> Result<Response, PeerError> {
+    let (request, limit) = (Request::Transfer { id }, DRAIN_TIMEOUT + REQUEST_TIMEOUT);
+    leader.peer.call_within(&request, limit).await
+}
+
 fn has_lost_leadership(failure: &Failure) -> bool {
     matches!(
         failure.kind(),
@@ -261,7 +272,7 @@ async fn become_spare(node: &NodeContext) {
         if leader.id == node.id {
             tracing::info!("this node leads again, and repeats the transfer");
             // The next search for the leader shows the result.
-            let _ = leader.peer.call(&Request::Transfer { id: 0 }).await;
+            let _ = transfer(&mut leader, 0).await;
         } else {
             let answer = leader.peer.call(&spare).await;
             if has_role(&role_change::judge(answer.map(drop))) {

@@ -13,13 +13,15 @@ use dqlite_raft::{
     StateMachine, WholeEntries, memory_advice,
 };
 use dqlite_store::{
-    BlockRequest, DiskClaim, EntryForm, Error, FetchBlocks, Interrupt, PageFile, Settings, State,
-    Store,
+    BlockRequest, DiskClaim, EntryForm, Error, FetchBlocks, Interrupt, PageFile, Receipts,
+    Settings, State, Store,
 };
 use parking_lot::Mutex;
 
 use super::disk_space::{DiskSpace, Disks};
 use super::draft_pace::DraftPace;
+use super::gate::Gate;
+use super::outcomes::Outcomes;
 use super::records::known_members::KnownMembers;
 use super::repairs::DamagedDatabases;
 use super::sizes::{Data, Sizes};
@@ -55,6 +57,8 @@ pub(crate) struct StoreHost {
     pub(crate) space: DiskSpace,
     pub(crate) damage: DamagedDatabases,
     pub(crate) members: KnownMembers,
+    pub(crate) gate: Gate,
+    pub(crate) outcomes: Outcomes,
     pace: DraftPace,
     sizes: Sizes,
 }
@@ -88,6 +92,8 @@ impl Machine {
             disk,
             space,
             damage: DamagedDatabases::default(),
+            gate: Gate::default(),
+            outcomes: Outcomes::new(Receipts::default()),
             sizes,
         });
         let settings = Settings {
@@ -256,6 +262,10 @@ pub(crate) fn store_offer(
 }
 
 impl StateMachine for Machine {
+    fn prepare_to_lead(&self, term: u64) {
+        self.host.outcomes.lead(term);
+    }
+
     fn lead(&self) {
         self.store.lead();
     }
@@ -288,6 +298,14 @@ impl StateMachine for Machine {
     fn apply(&self, entry: &[u8]) -> io::Result<Expansion> {
         let dqlite_store::Expansion { pages, bytes } = self.store.apply(entry)?;
         Ok(Expansion { pages, bytes })
+    }
+
+    fn record_entry(&self, index: u64, entry: &[u8]) {
+        self.host.outcomes.record_entry(index, entry);
+    }
+
+    fn record_snapshot(&self, index: u64) {
+        self.host.outcomes.record_snapshot(index);
     }
 
     fn differences(&self) -> Differences {
@@ -355,6 +373,10 @@ impl dqlite_store::Host for StoreHost {
 
     fn may_grow(&self) -> bool {
         self.memory.may_grow()
+    }
+
+    fn is_draining(&self) -> bool {
+        self.gate.is_closed()
     }
 
     fn resize_grant(&self, old_bytes: u64, new_bytes: u64) -> bool {

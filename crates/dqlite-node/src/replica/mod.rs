@@ -10,7 +10,9 @@ pub(crate) mod disk_space;
 mod draft_pace;
 mod environment;
 pub(crate) mod freshness;
+pub(crate) mod gate;
 pub(crate) mod machine;
+pub(crate) mod outcomes;
 pub(crate) mod records;
 pub(crate) mod repairs;
 pub(crate) mod sizes;
@@ -28,6 +30,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use dqlite_log::SystemDirectory;
+use dqlite_proto::session_state::{Leadership, Question};
 use dqlite_proto::{NodeInfo, Role};
 use dqlite_raft::{Change, Error, Peer, Raft, State, boot_time};
 use dqlite_store::Store;
@@ -38,6 +41,7 @@ use self::clock::{Clock, RaftTimes};
 use self::environment::Environment;
 use self::freshness::Freshness;
 use self::machine::{Machine, StoreHost};
+use self::outcomes::Fate;
 use self::records::archive_times::ArchiveTimes;
 use self::records::cluster_id_file;
 use self::records::last_backups::LastBackups;
@@ -46,6 +50,7 @@ use self::traffic::RaftTraffic;
 use crate::config::{ExtraConfig, NodeConfig};
 use crate::peer::ClusterTopology;
 use crate::peer::affiliation::{Affiliation, Standing};
+use crate::peer::cluster_id::ClusterId;
 use crate::peer::comparison::is_lone_voter;
 use crate::peer::first_stream::FirstStream;
 use crate::peer::link_protocol::Activity;
@@ -293,6 +298,21 @@ impl Replica {
             .ok()
             .and_then(Result::ok)
             .unwrap_or(Err(Error::LeadershipLost))
+    }
+
+    /// The present or last leadership of this node.
+    pub(crate) fn leadership(&self) -> Leadership {
+        self.resources.outcomes.leadership(self.cluster_number())
+    }
+
+    /// What has become of a request to an earlier leader.
+    pub(crate) fn fate_of(&self, question: &Question) -> Fate {
+        let (cluster, committed) = (self.cluster_number(), self.raft.status().committed);
+        self.resources.outcomes.answer(question, cluster, committed)
+    }
+
+    fn cluster_number(&self) -> u64 {
+        self.affiliation.cluster().map_or(0, ClusterId::number)
     }
 
     /// Why this other node may get no messages from raft at the moment.

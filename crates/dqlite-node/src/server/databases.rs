@@ -49,6 +49,12 @@ pub(super) fn change(
     };
     // Earlier replies must not wait for a write lock.
     channel.flush()?;
+
+    // A handover waits for the change, as for a transaction.
+    let Some(_pass) = replica.resources.gate.enter(|| channel.is_abandoned()) else {
+        return Ok(Response::Failure(not_leader()));
+    };
+
     let result = match *request {
         AnyRequest::DropDatabase { name } => leader.drop_database(name),
         AnyRequest::CopyDatabase {

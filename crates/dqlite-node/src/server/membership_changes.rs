@@ -44,6 +44,15 @@ pub(super) async fn run(
         }
         _ => {}
     }
+
+    // The waiters at the gate go on when the transfer has ended, and so the successor is known.
+    let _closed_gate = match change {
+        Change::Transfer(id) if is_worth_draining(replica, &members, id) => {
+            Some(replica.resources.gate.drain().await)
+        }
+        _ => None,
+    };
+
     replica.change(change).await.map_err(|error| match error {
         Error::NotLeader => failure(Code::NOT_LEADER, error.to_string()),
         Error::LeadershipLost => failure(Code::LEADERSHIP_LOST, error.to_string()),
@@ -54,6 +63,17 @@ pub(super) async fn run(
         ),
         _ => failure(Code::ERROR, error.to_string()),
     })
+}
+
+/// Returns false if raft will refuse the transfer, or if no transaction can commit here anyway.
+fn is_worth_draining(replica: &Replica, members: &[NodeInfo], target: u64) -> bool {
+    let may_succeed = |member: &NodeInfo| {
+        member.role == Role::Voter
+            && member.id != replica.own.id
+            && [0, member.id].contains(&target)
+    };
+    let has_failed_disk = replica.disk.problem().is_some_and(|it| it.refuses_writes());
+    members.iter().any(may_succeed) && !has_failed_disk
 }
 
 fn invalid(change: &Change) -> Option<Failure> {

@@ -125,6 +125,8 @@ const fn class(kind: RequestKind) -> Option<Class> {
         | Kind::BARRIER
         | Kind::WAIT
         | Kind::DEFINE
+        | Kind::RESUME
+        | Kind::OUTCOME
         | Kind::RETURN => Class::Session,
         Kind::DUMP
         | Kind::SALVAGE

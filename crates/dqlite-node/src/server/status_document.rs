@@ -213,12 +213,14 @@ pub(crate) fn traffic(counters: &Counters, clients: u64, replica: &Replica) -> M
         ("grouped_statements", commits.grouped_transactions),
         ("largest_group", commits.largest_group),
     ];
+    let drains = replica.resources.gate.totals();
     let accepted = counters.accepted.load(Ordering::Relaxed);
     let parts = [
         ("guard", object(counters.refusals())),
+        ("answers", object(counters.answers().into_iter())),
         (
             "totals",
-            object(counters.totals().into_iter().chain(groups)),
+            object(counters.totals().into_iter().chain(groups).chain(drains)),
         ),
         (
             "connections",

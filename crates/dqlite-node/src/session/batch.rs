@@ -5,7 +5,7 @@ use dqlite_proto::encoding::WORD;
 use dqlite_proto::sql::{self, StatementKind};
 use dqlite_proto::{Code, Failure, ParamsRef, Response};
 
-use super::execute::{Executor, Output};
+use super::execute::{Executor, ExpectedReply, Output};
 use super::statements::Statements;
 
 /// The rows of all statements must fit into this.
@@ -60,7 +60,7 @@ impl<'a> Batch<'a> {
     ) -> Result<Response, Failure> {
         let last_insert_id = executor.connection.sqlite().last_insert_rowid();
         let failure = match self.run_transaction(executor, statements) {
-            Ok(replies) => return Ok(batch::reply(&replies)),
+            Ok(reply) => return Ok(reply),
             Err(failure) => failure,
         };
 
@@ -87,7 +87,7 @@ impl<'a> Batch<'a> {
         &self,
         executor: &Executor<'c>,
         statements: &mut Statements<'c>,
-    ) -> Result<Vec<StatementReply>, Failure> {
+    ) -> Result<Response, Failure> {
         let mut room = MAX_ROW_BYTES;
         let mut run = |sql, params| run_statement(executor, statements, sql, params, &mut room);
 
@@ -96,8 +96,15 @@ impl<'a> Batch<'a> {
         for (sql, params) in &self.0 {
             replies.push(run(sql, *params)?);
         }
+
+        let reply = batch::reply(&replies);
+        executor.expect_reply(|| {
+            let mut message = Vec::new();
+            reply.encode(&mut message);
+            ExpectedReply::Message(message)
+        });
         run("COMMIT", ParamsRef::NONE)?;
-        Ok(replies)
+        Ok(reply)
     }
 }
 
@@ -126,9 +133,10 @@ fn run_statement<'c>(
     } else {
         Some(message.split_off(WORD).into())
     };
+    let (last_insert_id, rows_affected) = executor.result_numbers();
     Ok(StatementReply {
-        last_insert_id: executor.connection.sqlite().last_insert_rowid(),
-        rows_affected: executor.rows_affected().cast_signed(),
+        last_insert_id,
+        rows_affected: rows_affected.cast_signed(),
         rows,
     })
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::{Code, DecodeError, Failure, LogPosition};
 use dqlite_raft::{State, Status};
-use dqlite_store::rusqlite::TransactionState;
+use dqlite_store::rusqlite::{MAIN_DB, TransactionState};
 use dqlite_store::{Access, Connection};
 use tokio::runtime::Handle;
 
@@ -153,15 +153,16 @@ impl Needs {
 /// on B, and then reads on A, which still believes that it leads. A would miss that commit. So A
 /// answers only while it has its lease, during which a majority votes for no other node.
 fn confirm_leader(replica: &Replica, connection: &Connection) -> Result<(), Failure> {
-    // A transaction keeps the state that it has begun with, and the lease held at that time.
+    // A transaction keeps the state that it has begun with, and the lease held at that time. So a
+    // reader even finishes on a former leader.
     let has_state = || {
-        let state = connection.sqlite().transaction_state(None::<&str>);
+        let state = connection.sqlite().transaction_state(Some(MAIN_DB));
         state.is_ok_and(|state| state != TransactionState::None)
     };
     let is_confirmed = replica.has_lease() || has_state() || replica.wait_for_lease();
 
     // The node may have lost its leadership and won it again. That lease is not the connection's.
-    if is_confirmed && !connection.has_lost_leadership() {
+    if (is_confirmed && !connection.has_lost_leadership()) || connection.has_read_state() {
         Ok(())
     } else {
         Err(not_leader())

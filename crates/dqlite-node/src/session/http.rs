@@ -3,8 +3,8 @@
 //! [`dqlite_http::Host::connect`] describes the additions. `rows` adds the declared types.
 
 use dqlite_http::{NEW_STREAM, READ_ONLY, WITHOUT_FOREIGN_KEYS};
+use dqlite_proto::session_state::Counters;
 use dqlite_proto::{Failure, RequestKind, Response};
-use dqlite_store::Counts;
 
 use super::{Session, failures};
 
@@ -12,24 +12,13 @@ impl Session<'_> {
     /// Call this for each request, so that no flag outlasts its own.
     pub(super) fn apply_flags(&self, flags: u32) {
         if flags & NEW_STREAM != 0 {
-            self.begin_stream();
+            // The rowid and the counts are those of the stream that had this session before.
+            self.executor.set_counters(Counters::NEW);
         }
 
         let skips_foreign_keys = flags & WITHOUT_FOREIGN_KEYS != 0;
         self.executor.skips_foreign_keys.set(skips_foreign_keys);
         self.executor.is_read_only.set(flags & READ_ONLY != 0);
-    }
-
-    /// Forgets the rowid and the counts of the stream that had this session before.
-    fn begin_stream(&self) {
-        let connection = self.executor.connection;
-        connection.set_last_insert_rowid(0);
-        connection
-            .change_counts()
-            .set(connection.sqlite(), Counts::default());
-
-        // The statistics count changed rows from the last total that they have seen.
-        self.executor.take_statistics(false);
     }
 
     /// Answers a PREPARE with the columns of the statement, and keeps no statement.

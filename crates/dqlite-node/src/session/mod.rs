@@ -17,6 +17,7 @@ mod http;
 mod lock_holder;
 mod open_tokens;
 mod plans;
+mod resume;
 mod rows;
 mod statement_log;
 mod statements;
@@ -29,12 +30,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_proto::encoding::Reader;
+use dqlite_proto::message::RequestEffect;
 use dqlite_proto::{Code, Failure, ParamsRef, RequestKind, Response, TransactionStatus, outcome};
 use dqlite_store::{Access, Connection};
 use tokio::runtime::Handle;
 
 use self::consistency::Consistency;
-use self::execute::{Executor, LearnedLocks, Learning, Output};
+use self::execute::{Executor, ExpectedReply, LearnedLocks, Learning, Output};
 use self::failures::{failure, malformed, not_leader, refused};
 use self::open_tokens::{OpenTokens, SessionTokens};
 use self::statement_log::StatementLog;
@@ -177,6 +179,8 @@ impl<'a> Session<'a> {
                 | Kind::BARRIER
                 | Kind::DEFINE
                 | Kind::WAIT
+                | Kind::RESUME
+                | Kind::OUTCOME
         )
     }
 
@@ -192,6 +196,10 @@ impl<'a> Session<'a> {
 
     /// Answers a request. Returns false if the session is over.
     pub(crate) fn answer(&mut self, request: &Request) -> bool {
+        if request.kind().effect() == Some(RequestEffect::Statement) {
+            self.executor.begin_request();
+        }
+
         let mut result = self.dispatch(request);
         // The first read after an installed snapshot fails before its first row. Only a local
         // session outlives a snapshot, and its requests have no effects.
@@ -201,12 +209,18 @@ impl<'a> Session<'a> {
         self.executor.shrink_plans();
 
         let status = self.executor.transaction_status();
+        self.executor.update_pass(status);
         self.record_statistics(result.is_err(), status);
 
         // A request that succeeds has sent its own reply.
         let Err(failure) = result else { return true };
         let is_over = failures::ends_session(&failure);
         let failure = failures::blame_disk(self.name_lock_holder(failure), self.executor.replica);
+
+        // The counters of a lost session may be those of a write that never commits.
+        if !is_over {
+            self.executor.report_state();
+        }
         self.reply_with_state(&Response::Failure(failure));
         !is_over
     }
@@ -262,6 +276,7 @@ impl<'a> Session<'a> {
 
         match kind {
             RequestKind::BARRIER => self.barrier(),
+            RequestKind::RESUME | RequestKind::OUTCOME => self.resume(request),
             RequestKind::WAIT => self.wait(&mut body),
             RequestKind::DEFINE => {
                 self.executor.functions.define(self.params(schema, body)?)?;
@@ -374,12 +389,22 @@ impl<'a> Session<'a> {
         // Each statement is prepared after the one before it has run, which may create its table.
         let executor = &self.executor;
         while !sql.is_empty() {
-            let tail = self.statements.with_first(executor, sql, |prepared, _| {
-                let split = params.split_at(prepared.statement.parameter_count());
-                let (own, rest) = split.unwrap_or((params, ParamsRef::NONE));
-                params = rest;
-                executor.run(prepared, own, Output::None)
-            })?;
+            let tail = self
+                .statements
+                .with_first(executor, sql, |prepared, tail| {
+                    executor.expect_reply(|| {
+                        if is_blank(tail) {
+                            ExpectedReply::OfStatement
+                        } else {
+                            ExpectedReply::Unknown
+                        }
+                    });
+
+                    let split = params.split_at(prepared.statement.parameter_count());
+                    let (own, rest) = split.unwrap_or((params, ParamsRef::NONE));
+                    params = rest;
+                    executor.run(prepared, own, Output::None)
+                })?;
             sql = tail.unwrap_or_default();
         }
 
@@ -464,6 +489,7 @@ impl<'a> Session<'a> {
         if self.executor.serves_http() {
             self.reply_with_state(response);
         } else {
+            self.executor.report_state();
             self.executor.channel.reply(response);
         }
         Ok(())

@@ -17,6 +17,10 @@ const SECTOR_BYTES: usize = 512;
 pub(super) struct PaddedMachine(pub(super) Arc<Machine>, pub(super) Mutex<Rng>);
 
 impl StateMachine for PaddedMachine {
+    fn prepare_to_lead(&self, term: u64) {
+        self.0.prepare_to_lead(term);
+    }
+
     fn lead(&self) {
         self.0.lead();
     }
@@ -51,6 +55,14 @@ impl StateMachine for PaddedMachine {
 
     fn apply(&self, entry: &[u8]) -> io::Result<Expansion> {
         self.0.apply(entry)
+    }
+
+    fn record_entry(&self, index: u64, entry: &[u8]) {
+        self.0.record_entry(index, entry);
+    }
+
+    fn record_snapshot(&self, index: u64) {
+        self.0.record_snapshot(index);
     }
 
     fn differences(&self) -> Differences {

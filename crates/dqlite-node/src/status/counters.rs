@@ -75,6 +75,10 @@ pub(crate) struct Counters {
     pub(crate) local_reads: AtomicU64,
     pub(crate) conflicts: AtomicU64,
     pub(crate) early_locks: AtomicU64,
+    /// The answers to clients that have lost a reply with an earlier leader.
+    pub(crate) committed_answers: AtomicU64,
+    pub(crate) absent_answers: AtomicU64,
+    pub(crate) unknown_answers: AtomicU64,
     refused: [AtomicU64; REASONS.len()],
 }
 
@@ -94,6 +98,16 @@ impl Counters {
             ("early_locks", &self.early_locks),
         ];
         totals.map(|(name, counter)| (name, counter.load(Ordering::Relaxed)))
+    }
+
+    /// The number of answers to OUTCOME by kind.
+    pub(crate) fn answers(&self) -> [(&'static str, u64); 3] {
+        let answers = [
+            ("committed", &self.committed_answers),
+            ("absent", &self.absent_answers),
+            ("unknown", &self.unknown_answers),
+        ];
+        answers.map(|(name, counter)| (name, counter.load(Ordering::Relaxed)))
     }
 
     /// The number of refusals by reason.

@@ -21,6 +21,8 @@ pub(crate) const PROBE_DATABASE: &str = "position";
 const IDS: Range<u64> = 100_000_000_000..1_000_000_000_000;
 /// A holder blocks writers once they have waited for this time. By default they give up after 5 s.
 const LONG_WAIT: Duration = Duration::from_secs(3);
+/// A node that stops waits for a transaction whose client pauses for less than this.
+const READER_PAUSE: Duration = Duration::from_secs(1);
 /// A killed session has this time to tell its client why.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -145,6 +147,17 @@ impl Sessions {
             })
         };
         self.snapshot().iter().filter_map(blocker).collect()
+    }
+
+    /// Returns true while a statement or a transaction goes on that has begun before `time`. A
+    /// transaction does not count once its client has been silent for a moment.
+    pub(crate) fn has_readers_from(&self, time: Instant) -> bool {
+        self.snapshot().iter().any(|session| {
+            let work = session.work.lock();
+            let begun = work.transaction_since.unwrap_or(work.since);
+            let may_go_on = work.transaction_since.is_some() && work.since.elapsed() < READER_PAUSE;
+            begun <= time && (work.is_active || may_go_on)
+        })
     }
 
     /// Ends the running statement of a session. Returns false if the session runs none, and `None`

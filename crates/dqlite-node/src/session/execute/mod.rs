@@ -4,7 +4,8 @@
 //!
 //! | function | adds |
 //! | --- | --- |
-//! | [`Executor::run`] | the state of the [`Transaction`], and the wait for the commit |
+//! | [`Executor::run`] | the state of the [`Transaction`], the receipt, and the wait for the commit |
+//! | `admission` | the wait at the gate, while the node drains |
 //! | `run_recorded`, or `concurrent` | the history, until the transaction has the write lock |
 //! | `run_ordinary` | a second attempt on the tip, after an `upgrade` |
 //! | `run_with_feed` | the change feed, and the check of the schema |
@@ -14,9 +15,11 @@
 //! A statement on private pages, and a second run, skip `run_ordinary` and `run_with_feed`. They
 //! call [`Feed::run`] themselves.
 
+mod admission;
 mod concurrent;
 mod counters;
 mod prepare;
+mod receipts;
 mod step;
 mod upgrade;
 
@@ -33,6 +36,8 @@ use dqlite_store::{Access, Connection, Error, Inputs};
 use self::concurrent::learning::ending_without_conflict;
 pub(super) use self::concurrent::learning::{LearnedLocks, Learning};
 use self::counters::Counters;
+pub(super) use self::receipts::ExpectedReply;
+use self::receipts::Resumed;
 use self::step::Call;
 use super::failures;
 use super::feed::Feed;
@@ -48,6 +53,7 @@ use super::verbs::{
 };
 use crate::channel::Channel;
 use crate::replica::Replica;
+use crate::replica::gate::Pass;
 use crate::status::statement_totals::RequestStatistics;
 
 /// A larger buffer for rows is freed after its statement.
@@ -101,6 +107,11 @@ pub(super) struct Executor<'a> {
     counters: Counters,
     learning: Learning<'a>,
     tokens: RefCell<SessionTokens<'a>>,
+    /// Present from the start of a transaction or a write until the end of its last request.
+    pass: RefCell<Option<Pass<'a>>>,
+    resumed: RefCell<Option<Resumed>>,
+    /// The number of temporary objects and attached databases.
+    temporary_objects: Cell<u64>,
 }
 
 impl<'a> Executor<'a> {
@@ -133,6 +144,9 @@ impl<'a> Executor<'a> {
             counters: Counters::default(),
             learning,
             tokens: RefCell::new(tokens),
+            pass: RefCell::default(),
+            resumed: RefCell::default(),
+            temporary_objects: Cell::new(0),
         }
     }
 
@@ -172,14 +186,21 @@ impl<'a> Executor<'a> {
 
     /// The reply to a statement without rows.
     pub(super) fn result(&self) -> Response {
+        let (last_insert_id, rows_affected) = self.result_numbers();
         Response::Result {
-            last_insert_id: self.connection.sqlite().last_insert_rowid(),
-            rows_affected: self.rows_affected(),
+            last_insert_id,
+            rows_affected,
         }
     }
 
-    pub(super) fn rows_affected(&self) -> u64 {
-        self.feed.counts().last
+    /// The id of the last inserted row, and the number of changed rows. A number is unknown only
+    /// after a statement that has not set it, and clients ignore it then.
+    pub(super) fn result_numbers(&self) -> (i64, u64) {
+        let counters = self.counters();
+        (
+            counters.last_insert_id.unwrap_or(0),
+            counters.changes.unwrap_or(0),
+        )
     }
 
     /// Frees the plans that must not outlast a request.
@@ -257,7 +278,7 @@ impl<'a> Executor<'a> {
         let mut buffer = self.buffer.borrow_mut();
         let mut call = Call::new(sql, Write::of(sql, !may_write), params, output, &mut buffer);
 
-        let mut stepped = self.run_in(transaction, statement, &mut call);
+        let mut stepped = self.run_past_gate(transaction, statement, &mut call);
         if stepped.is_ok() && call.write == Write::NewRows && is_about_token(sql) {
             if transaction.is_optimistic() {
                 self.tokens.borrow_mut().register(params);
@@ -274,11 +295,19 @@ impl<'a> Executor<'a> {
         if is_violation && self.in_transaction() && !self.connection.wait_for_seen_commits() {
             stepped = Err(failures::not_leader());
         }
+
+        // A query or a change of rows leaves the objects as they are, unless it rolls back.
+        let keeps_objects = call.write.counts_rows() || statement.column_count() > 0;
+        if stepped.is_err() || !keeps_objects {
+            self.count_temporary_objects();
+        }
+        self.complete_receipt(&stepped, &buffer);
         let finished = self.finish(stepped, may_write);
 
         // The last rows are sent only now. `INSERT ... RETURNING id` must not show its id before
         // the commit, which can still fail.
         if finished.is_ok() && !buffer.is_empty() {
+            self.report_state();
             // A broken connection shows at the next request.
             let _ = self.channel.send(&buffer);
         }

@@ -100,7 +100,7 @@ impl<'a> Executor<'a> {
     /// repeats it. A refusal inside SQLite resets SQLite's own `changes()`, which the repetition
     /// may need: see [`Plan::needs_real_changes`].
     fn refuse_unknown_schema(&self, sql: &str) -> Result<(), Failure> {
-        let may_lose_count = self.rows_affected() > 0
+        let may_lose_count = self.feed.counts().last > 0
             && !self.has_written()
             && self.connection.has_only_main()
             && !self.connection.knows_schema_of_tip();

@@ -1,0 +1,53 @@
+//! Answers the requests by which a connection follows the leader: RESUME and OUTCOME.
+
+use dqlite_proto::session_state::{ABSENT, Counters, Question, UNKNOWN};
+use dqlite_proto::{AnyRequest, Code, Failure};
+
+use super::Session;
+use super::failures::{failure, refused};
+use crate::channel::Request;
+use crate::replica::outcomes::Fate;
+use crate::status::counters::add;
+
+impl Session<'_> {
+    pub(super) fn resume(&self, request: &Request) -> Result<(), Failure> {
+        self.refuse_if_local()?;
+        let decoded = AnyRequest::decode(request.header(), &request.body);
+
+        match decoded {
+            Ok(AnyRequest::Resume {
+                present,
+                last_insert_id,
+                changes,
+                total_changes,
+            }) => {
+                let words = [present, last_insert_id, changes, total_changes];
+                self.executor.resume(Counters::from_words(words));
+                Ok(())
+            }
+            Ok(request) if let Some(question) = Question::of(&request) => self.outcome(&question),
+            _ => Err(refused("the request is malformed")),
+        }
+    }
+
+    /// Sends the reply of the lost request, or fails.
+    fn outcome(&self, question: &Question) -> Result<(), Failure> {
+        self.confirm()?;
+        let counters = &self.settings.channels.counters;
+
+        match self.executor.replica.fate_of(question) {
+            Fate::Committed(reply) if self.executor.repeat_reply(&reply) => {
+                add(&counters.committed_answers, 1);
+                Ok(())
+            }
+            Fate::Absent => {
+                add(&counters.absent_answers, 1);
+                Err(failure(Code::NOTFOUND, ABSENT))
+            }
+            Fate::Committed(_) | Fate::Unknown => {
+                add(&counters.unknown_answers, 1);
+                Err(failure(Code::NOTFOUND, UNKNOWN))
+            }
+        }
+    }
+}
