@@ -8,4 +8,5 @@ mod outcome;
 mod properties;
 mod session;
 mod sql;
+mod successor;
 mod support;

@@ -101,7 +101,7 @@ fn update_of_one_number_takes_a_few_words() {
     leader.writer().script(&update(0));
     let entry = replicate(&leader, &follower);
     assert_eq!(expanded_bytes(&entry), Some(PAGE_BYTES as u64));
-    assert_eq!(entry.len(), 48);
+    assert_eq!(entry.len(), 48 + 8, "the difference, and an empty trailer");
     assert!(follower.file() == leader.file());
 }
 

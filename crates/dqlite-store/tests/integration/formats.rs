@@ -6,7 +6,7 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use dqlite_store::{Access, Error, PAGE_BYTES, Snapshot, check_entry, rusqlite};
+use dqlite_store::{Access, Error, PAGE_BYTES, Snapshot, check_entry, receipts_of, rusqlite};
 use proptest::prelude::*;
 
 use crate::node::{NAME, Node, TIMEOUT, insert_pages, snapshot_bytes};
@@ -83,10 +83,27 @@ fn without_counters(mut bytes: Vec<u8>, first_page: usize) -> Vec<u8> {
     bytes
 }
 
+/// An entry without receipts ends with an empty trailer, which upstream ignores.
+fn without_trailer(entry: &[u8]) -> Vec<u8> {
+    entry.strip_suffix(b"rcpt\0\0\0\0").unwrap().to_vec()
+}
+
+#[test]
+fn end_of_a_page_is_never_taken_for_a_trailer() {
+    let node = Node::with_script("CREATE TABLE t (a); INSERT INTO t VALUES (x'7263707400000000')");
+    let insert = node.log().pop().unwrap();
+    assert_eq!(receipts_of(&insert), Some(Vec::new()));
+
+    let of_upstream = without_trailer(&insert);
+    assert!(of_upstream.ends_with(b"rcpt\0\0\0\0"));
+    assert_eq!(receipts_of(&of_upstream), None);
+}
+
 #[test]
 fn entries_and_snapshots_equal_those_of_upstream() {
     let node = Node::with_script(SCRIPT);
-    let [create, insert] = node.log().try_into().unwrap();
+    let entries: [_; 2] = node.log().try_into().unwrap();
+    let [create, insert] = entries.map(|entry| without_trailer(&entry));
     let theirs = sample("entry", "upstream-create");
     assert!(without_counters(create, 56) == without_counters(theirs, 56));
     assert!(insert == sample("entry", "upstream-insert"));
@@ -183,7 +200,7 @@ fn entries_of_old_kinds_have_no_effect() {
 #[test]
 fn malformed_entries_are_refused_and_change_nothing() {
     let node = Node::with_script(SCRIPT);
-    let (good, before) = (node.log().remove(0), node.file());
+    let (good, before) = (without_trailer(&node.log()[0]), node.file());
     let changed = |at: usize, byte: u8| [&good[..at], &[byte], &good[at + 1..]].concat();
     for (entry, message) in [
         (changed(0, 2), "an entry: its format is 2"),

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use dqlite_log::SimulatedDirectory;
 use dqlite_store::rusqlite::ffi;
-use dqlite_store::{Access, Error, PAGE_BYTES, PendingCommit, is_portable};
+use dqlite_store::{Access, Error, PAGE_BYTES, PendingCommit, Receipt, is_portable, receipts_of};
 
 use crate::node::{Client, Node, TIMEOUT, insert_pages, snapshot_bytes};
 
@@ -62,6 +62,27 @@ fn large_transaction_reaches_a_follower_in_small_entries() {
     assert!(!has_draft(&node) && !has_draft(&follower));
     assert_eq!(follower.reader().value(UPDATED), "60");
     assert_eq!(follower.reader().value("PRAGMA integrity_check"), "ok");
+}
+
+#[test]
+fn receipt_of_a_large_transaction_is_in_the_entry_that_changes_the_database() {
+    let (node, client) = leader(12);
+    let receipt = Receipt {
+        session: 1,
+        request: 2,
+        reply: [3].into(),
+    };
+    client.connection.set_receipt(Some(receipt.clone()));
+    client.script(UPDATE);
+
+    let log = node.log();
+    let receipts: Vec<_> = log.iter().map(|it| receipts_of(it).unwrap()).collect();
+    assert_eq!(receipts.concat(), [receipt]);
+
+    let swap = receipts.iter().position(|it| !it.is_empty()).unwrap();
+    assert!(!is_portable(&log[swap]));
+    assert_eq!(successor(&log[..swap]).reader().value(UPDATED), "0");
+    assert_eq!(successor(&log[..=swap]).reader().value(UPDATED), "12");
 }
 
 #[test]

@@ -3,10 +3,12 @@
 mod catch_up;
 mod clock_skew;
 mod commit_visibility;
+mod drain;
 mod failover;
 mod failover_downtime;
 mod failover_large_transactions;
 mod group_commit;
 mod local_copy;
 mod local_reads;
+mod receipts;
 mod snapshots;

@@ -83,7 +83,7 @@ impl Executor<'_> {
             return Err(failures::cancelled(why));
         }
 
-        // A deferred BEGIN would succeed on a former leader, and only its next statement would fail.
+        // A deferred BEGIN would succeed on a former leader, and only the next statement fail.
         if pass.is_none() || self.connection.has_lost_leadership() {
             return Err(failures::not_leader());
         }

@@ -4,7 +4,7 @@
 //!
 //! | function | adds |
 //! | --- | --- |
-//! | [`Executor::run`] | the state of the [`Transaction`], the receipt, and the wait for the commit |
+//! | [`Executor::run`] | the [`Transaction`], the receipt, and the wait for the commit |
 //! | `admission` | the wait at the gate, while the node drains |
 //! | `run_recorded`, or `concurrent` | the history, until the transaction has the write lock |
 //! | `run_ordinary` | a second attempt on the tip, after an `upgrade` |
