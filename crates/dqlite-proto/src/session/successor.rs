@@ -213,6 +213,27 @@ impl Session {
         self.capabilities.supports(RequestKind::OUTCOME) && !self.is_local()
     }
 
+    /// The counters after the last complete reply; `None` unless the server reports them.
+    pub fn reported_counters(&self) -> Option<Counters> {
+        let succession = self.succession.as_ref().filter(|_| self.has_receipts())?;
+        Some(succession.successor.counters())
+    }
+
+    /// Returns true if the next session would lack [temporary
+    /// objects](Successor::take_temporary_objects).
+    pub fn has_temporary_objects(&self) -> bool {
+        let succession = self.succession.as_ref();
+        succession.is_some_and(|it| !it.successor.temporary_objects.is_empty())
+    }
+
+    /// Records that a query outside a transaction has found no temporary object. A server without
+    /// [receipts](Self::has_receipts) does not report that by itself.
+    pub fn forget_temporary_objects(&mut self) {
+        if let Some(succession) = &mut self.succession {
+            succession.successor.temporary_objects.clear();
+        }
+    }
+
     /// Returns the doubt of a request that is outstanding or lost, or whose failure was the last
     /// event. With `None`, no leader can tell its outcome.
     pub fn doubt(&self, ticket: Ticket) -> Option<Doubt> {
