@@ -37,6 +37,7 @@ __all__ = [
     "Connection",
     "Definitions",
     "Dial",
+    "Doubt",
     "Encoded",
     "Hold",
     "Holder",
@@ -182,6 +183,20 @@ class Batch:
         self, projection: Projection, reply: list[tuple[int, int, bytes | None]]
     ) -> list[tuple[list[Record], int, int | None]]:
         """Convert the answer: rows, changed rows and the last row id of each statement."""
+
+@final
+class Doubt:
+    """A write whose reply was lost; the only argument of a call on a later session.
+
+    That call has the result of the write, or a failure that `answer_of` explains.
+    """
+
+    @property
+    def retry_if_absent(self) -> Literal["no", "here", "elsewhere", "transaction"]: ...
+    @staticmethod
+    def answer_of(
+        code: int, message: str
+    ) -> Literal["reply", "absent", "ask_again", "unknown"]: ...
 
 @final
 class Wait:
@@ -666,6 +681,22 @@ class Connection:
     @property
     def has_barriers(self) -> bool:
         """The server can confirm that it leads before a statement: `barrier` may be true."""
+    @property
+    def has_receipts(self) -> bool:
+        """The server reports the state of the session, and answers a `Doubt`."""
+    def follow_leader(self, previous: Connection | None) -> list[str]:
+        """Continue a terminated session, and keep what the next one needs; return the settings."""
+    @property
+    def lost_begin(self) -> str | None:
+        """The BEGIN of a lost transaction in which nothing else has run."""
+    def take_doubt(self) -> Doubt | None:
+        """Return the write that the end of the session has hit, once."""
+    @property
+    def has_temporary_objects(self) -> bool: ...
+    def forget_temporary_objects(self) -> None:
+        """Take note that a query has found none. For servers without receipts."""
+    def take_lost_objects(self) -> list[str]:
+        """Return the statements that have made the temporary objects of a closed session, once."""
     def check_functions(self) -> None:
         """Raise NotSupportedError if the server cannot call functions of the client."""
     def use_functions(self, definitions: Definitions, callee: object) -> None:

@@ -63,8 +63,9 @@ class Connection(SharedConnection[BlockingExecutor]):
     """A connection to the leader of a cluster; threads may share it.
 
     Threads run their statements one after the other. If the session is lost outside a
-    transaction, the next call opens another one and retries a read. A write that may have taken
-    effect is never retried; it raises OutcomeUnknownError.
+    transaction, the connection opens another one with the same PRAGMAs, and retries a read. It
+    asks the next leader for the reply to a write, and retries the write only if it had no
+    effect. If no leader can tell, the call raises OutcomeUnknownError.
 
     Statements commit on their own, unless a `transaction` groups them. `timeout` limits a whole
     call, in seconds; None means no limit, and the default is the timeout of the connection.
@@ -405,10 +406,12 @@ class Connection(SharedConnection[BlockingExecutor]):
         retried after BUSY, a failover or a lost session, with at most `attempts` attempts in
         `timeout` seconds. In the mode ``"concurrent"``, a retry holds the write lock.
 
-        If the response to COMMIT is lost, the call raises AmbiguousCommitError. To avoid this, pass
-        a unique idempotency `token` (see `dqlite.new_token`): the transaction is then retried if
-        necessary, and applied exactly once. If an earlier call has used the token, this returns
-        `if_applied`, or raises AlreadyAppliedError if that is not given.
+        After a failover during COMMIT, the next leader tells whether it has taken effect. That
+        stays unknown after a timeout, if only the connection breaks, and with older nodes. The call
+        then raises AmbiguousCommitError, unless it has a unique idempotency `token` (see
+        `dqlite.new_token`): the transaction is then retried if necessary, and applied exactly once.
+        If an earlier call has used the token, this returns `if_applied`, or raises
+        AlreadyAppliedError if that is not given.
 
         Inside an open transaction, also one that another thread or task has begun, `fn` runs in a
         savepoint, and this call commits nothing.
@@ -435,7 +438,7 @@ class Connection(SharedConnection[BlockingExecutor]):
     def commit(self) -> None:
         """Commit the open transaction; nothing happens without one.
 
-        Raises AmbiguousCommitError if the response is lost.
+        Raises AmbiguousCommitError if the response is lost, and no leader can tell the result.
         """
         self._core.check_end("COMMIT")
         if self._has_own_transaction():

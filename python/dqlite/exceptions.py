@@ -137,8 +137,7 @@ class Outcome(str, enum.Enum):
     REFUSED = "refused"
     """The server refused it or rolled it back; nothing was committed."""
     UNKNOWN = "unknown"
-    """It was sent, but the result is not known. Such statements are never repeated automatically.
-    """
+    """It was sent, and no leader could tell the result. It is never repeated automatically."""
 
     def __str__(self) -> str:
         """Return the value."""

@@ -37,8 +37,9 @@ checks, and keep their PRAGMAs through a failover.
     the target is in UTF-16.
   - a ``WITHOUT ROWID`` table with a custom collation in its key.
 
-- A failover can fail a commit, which some libraries do not expect. The transaction is not run
-  again, because the program may have relied on its write lock for other work.
+- A crash of the leader can fail a commit, which some libraries do not expect. The transaction is
+  not run again, because the program may have relied on its write lock for other work. Only one
+  that has run nothing but ``BEGIN`` begins again.
 - ``setconfig`` sets foreign keys, trusted schema and legacy ``ALTER TABLE``. It ignores harmless
   options, and refuses the others.
 - Another thread calls a progress handler every 50 ms, or less often above 500,000 instructions. The

@@ -40,6 +40,8 @@ Requests and their fields (those with a value may be left out)::
     REVOKE      name, undo=0
     ARCHIVE     place                           SALVAGE     name
     PIPELINE    endpoint=0, database, token="", peer="", body
+    RESUME      present=0, last_insert_id=0, changes=0, total_changes=0
+    OUTCOME     cluster, term, process, session, request, position
 
 Replies and their fields::
 
@@ -56,6 +58,8 @@ Replies and their fields::
     METADATA    failure_domain, weight
     LOG_POSITION  index, age_ms, term, log_end
     CALL        call, function, method=0, state=0, arguments=[]
+    SESSION_STATE  cluster, term, process, session, request, position, temporary_objects,
+                   present, last_insert_id, changes, total_changes
 
 Roles are ``"voter"``, ``"stand-by"`` and ``"spare"``. Values are int, float, str, bytes and None,
 and `UnixTime`, `Iso8601` and `Boolean` for types that only the protocol has. Text that is not UTF-8

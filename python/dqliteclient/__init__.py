@@ -7,6 +7,8 @@ The differences from dqlite-client are:
 
 - The exception classes are those of `dqlite`. So in your own subclasses, ``raw_message`` defaults
   to the message instead of None.
+- A connection follows the leader. Only after an error that has ended its session must you call
+  ``connect`` again.
 - A redirect policy is asked about the leader before each session and each administrative request.
   If the leader changes during such a request, the request may follow it to another node of the
   store. The ``policy`` of ``cluster_info`` only selects members, so it may leave out a leader of

@@ -73,8 +73,8 @@ class ResultLimits(NamedTuple):
 
     def apply(self, executor: Executor) -> None:
         """Make the session reject larger messages."""
-        if self.max_message_size is not None and executor.session is not None:
-            executor.session.limit_replies(self.max_message_size)
+        if self.max_message_size is not None:
+            executor.limit_replies(self.max_message_size)
 
     def check(self, rows: int, frames: int) -> None:
         """Raise if a result has more rows or more messages than allowed."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 import contextlib
 import os
 import warnings
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Sequence
 from functools import partial
 from types import TracebackType
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar
 
 from dqlite import exceptions as canonical
 from dqlite._connect_options import options
@@ -34,13 +34,15 @@ from dqlitewire import ValueType
 
 __all__ = ["DialFunc", "DqliteConnection", "is_no_transaction_error"]
 
+T = TypeVar("T")
+
 
 class DqliteConnection:
     """A connection to the leader, which is found through one address of the cluster.
 
-    It runs one operation at a time and never repeats a statement. After a connection loss, call
-    `connect` again. Rows are dicts (`fetch`) or lists (`fetchall`). DATE, DATETIME and TIMESTAMP
-    values are text or numbers, as the server sends them.
+    It runs one operation at a time, and follows the leader where nothing is lost. After an error
+    that has ended the session, call `connect` again. Rows are dicts (`fetch`) or lists
+    (`fetchall`). DATE, DATETIME and TIMESTAMP values are text or numbers, as the server sends them.
     """
 
     def __init__(
@@ -96,6 +98,8 @@ class DqliteConnection:
         """The session of a pool, which `connect` may replace with one of its own."""
         self._affinity = LoopAffinity("Connection", type(self).__name__, os.getpid())
         self._closed = False
+        self._has_reported_loss = False
+        """Whether an operation has failed and has left no session."""
         self._busy = False
         self._in_block = False
 
@@ -146,7 +150,7 @@ class DqliteConnection:
     @property
     def in_transaction(self) -> bool:
         """True if a transaction is open, according to the server's last response."""
-        return self.is_connected and self._executor is not None and self._executor.in_transaction
+        return self._executor is not None and not self._is_lost() and self._executor.in_transaction
 
     async def connect(self) -> None:
         """Find the leader and open the database; does nothing if connected."""
@@ -169,7 +173,6 @@ class DqliteConnection:
             timeout=self._timeout,
             connect_timeout=self._attempt_timeout,
             types="raw",
-            reconnect=False,
             redirect_policy=self.redirect_policy if self._bridge is None else reject_all,
         ).without_busy_retries()
 
@@ -179,7 +182,7 @@ class DqliteConnection:
             await executor.open(self._attempt_timeout)
 
         self._limits.apply(executor)
-        self._executor = executor
+        self._executor, self._has_reported_loss = executor, False
 
     def terminate(self) -> None:
         """Close the socket immediately; idempotent."""
@@ -197,31 +200,19 @@ class DqliteConnection:
 
         The first statement gets the parameters. If one fails, the earlier ones are not undone.
         """
-        statements = self._start_operation()
-        try:
-            return await statements.execute(sql, params)
-        finally:
-            self._busy = False
+        return await self._finish(self._start_operation().execute(sql, params))
 
     async def query_raw(
         self, sql: str, params: Sequence[Any] | None = None
     ) -> tuple[list[str], list[list[Any]]]:
         """Return column names and rows."""
-        statements = self._start_operation()
-        try:
-            return await statements.table(LISTS, sql, params)
-        finally:
-            self._busy = False
+        return await self._finish(self._start_operation().table(LISTS, sql, params))
 
     async def query_raw_typed(
         self, sql: str, params: Sequence[Any] | None = None
     ) -> tuple[list[str], list[int], list[list[int]], list[list[Any]]]:
         """Return column names, wire types of the first row, those of each row, and rows."""
-        statements = self._start_operation()
-        try:
-            result = await statements.typed(sql, params)
-        finally:
-            self._busy = False
+        result = await self._finish(self._start_operation().typed(sql, params))
         if result is None:
             return [], [], [], []
         tags: list[list[int]] = [[ValueType(tag) for tag in row] for row in result.tags]
@@ -229,37 +220,21 @@ class DqliteConnection:
 
     async def fetch(self, sql: str, params: Sequence[Any] | None = None) -> list[dict[str, Any]]:
         """Return all rows as dicts; for duplicate column names the last value is kept."""
-        statements = self._start_operation()
-        try:
-            return await statements.rows(DICTS, sql, params)
-        finally:
-            self._busy = False
+        return await self._finish(self._start_operation().rows(DICTS, sql, params))
 
     async def fetchall(self, sql: str, params: Sequence[Any] | None = None) -> list[list[Any]]:
         """Return all rows as lists."""
-        statements = self._start_operation()
-        try:
-            return await statements.rows(LISTS, sql, params)
-        finally:
-            self._busy = False
+        return await self._finish(self._start_operation().rows(LISTS, sql, params))
 
     async def fetchone(
         self, sql: str, params: Sequence[Any] | None = None
     ) -> dict[str, Any] | None:
         """Return the first row as a dict, or None."""
-        statements = self._start_operation()
-        try:
-            return await statements.first_row(sql, params)
-        finally:
-            self._busy = False
+        return await self._finish(self._start_operation().first_row(sql, params))
 
     async def fetchval(self, sql: str, params: Sequence[Any] | None = None) -> Any:
         """Return the first cell of the first row, or None."""
-        statements = self._start_operation()
-        try:
-            return await statements.first_value(sql, params)
-        finally:
-            self._busy = False
+        return await self._finish(self._start_operation().first_value(sql, params))
 
     @contextlib.asynccontextmanager
     async def transaction(self) -> AsyncGenerator[None, None]:
@@ -332,6 +307,22 @@ class DqliteConnection:
         self._busy = True
         return Statements(executor, self._limits, self._timeout)
 
+    async def _finish(self, operation: Awaitable[T]) -> T:
+        try:
+            return await operation
+        except BaseException:
+            self._has_reported_loss = not self.is_connected
+            raise
+        finally:
+            self._busy = False
+
+    def _is_lost(self) -> bool:
+        """Return whether only `connect` gives this connection a session again."""
+        executor = self._executor
+        if executor is None or self.is_connected:
+            return executor is None
+        return self._has_reported_loss or executor.closed or executor.broken
+
     def _close_bridge(self) -> None:
         bridge, self._bridge = self._bridge, None
         if bridge is not None:
@@ -339,7 +330,7 @@ class DqliteConnection:
 
     def _session(self) -> Executor:
         self._check_usable()
-        if self._executor is None or not self.is_connected:
+        if self._executor is None or self._is_lost():
             text = "Not connected"
             raise DqliteConnectionError(text)
         return self._executor

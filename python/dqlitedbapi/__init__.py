@@ -2,8 +2,10 @@
 # pyright: reportWildcardImportFromLibrary=false
 """Drop-in replacement for the package dqlite-dbapi, implemented with `dqlite`.
 
-Each statement is committed automatically unless BEGIN was executed. A lost connection is not
-reopened. Use `dqlite.dbapi` in new code.
+Each statement is committed automatically unless BEGIN was executed. A connection follows the
+leader, but it is not reopened after an error that has ended its session.
+
+Use `dqlite.dbapi` in new code.
 """
 
 from __future__ import annotations

@@ -320,13 +320,15 @@ class ConnectionBase(ErrorAttributes):
             result: _native.Result | None = await core.perform(
                 TYPED, sql, (values,), only_if=only_if
             )
-        except Error as error:
+        except BaseException as error:
+            # A session is replaced only while no call has reported its loss.
+            self._invalidated |= core.address is None
+            if not isinstance(error, Error):
+                raise
             if self._closed:
                 text = f"Connection force-closed during operation (id={id(self)})"
                 raise InterfaceError(text) from error
             raise_translated(error)
-        finally:
-            self._invalidated |= core.address is None
         return result
 
     async def _end(self, verb: str) -> None:
@@ -398,7 +400,6 @@ class ConnectionBase(ErrorAttributes):
             timeout=self._timeout,
             connect_timeout=self._connect_timeout,
             types="raw",
-            reconnect=False,
             redirect_policy=None if self._dial_func is None else reject_all,
         ).without_busy_retries()
 

@@ -207,6 +207,8 @@ class Relay:
         """The next answer is dropped and its client disconnected."""
         self.swallows_after: bytes | None = None
         """The first request with these bytes is forwarded, and sets `swallows`."""
+        self.before_loss: Callable[[], object] = lambda: None
+        """Is called before the client is disconnected by `swallows` or `poison_once`."""
         self.hides_capabilities = False
         """The node greets new clients as an unmodified server does."""
         self._connections: list[socket.socket] = []
@@ -221,6 +223,16 @@ class Relay:
         """Return the names of the requests after OPEN, if there was one session."""
         names = [message.name for message in wire.decode(bytes(self.heard), "requests")]
         return names[names.index("OPEN") + 1 :]
+
+    def lose(self, request: bytes, *, arrives: bool) -> None:
+        """Lose the reply to the first request with these bytes, or else that request itself."""
+        if arrives:
+            self.swallows_after = request
+        else:
+            self.poison_once = request
+
+    def url(self, database: str) -> str:
+        return f"dqlite+unix://{self._path}?database={database}&address={self._node}"
 
     def cut(self) -> None:
         """End all connections; new ones are accepted."""
@@ -243,7 +255,11 @@ class Relay:
                 client, _ = self._listener.accept()
             except OSError:
                 return
-            node = socket.create_connection((host, int(port)))
+            try:
+                node = socket.create_connection((host, int(port)))
+            except ConnectionRefusedError:
+                client.close()
+                continue
             self._connections += client, node
             for source, sink, change in (
                 (client, node, self._said),
@@ -276,12 +292,14 @@ class Relay:
             self.swallows_after, self.swallows = None, True
         if self.poison_once is not None and self.poison_once in data:
             self.poison_once = None
+            self.before_loss()
             return b"", False
         return (b"", False) if self.poison is not None and self.poison in data else (data, True)
 
     def _answered(self, data: bytes) -> tuple[bytes, bool]:
         if self.swallows:
             self.swallows = False
+            self.before_loss()
             return b"", False
         if self.hides_capabilities:
             data = _WELCOME.sub(rb"\g<1>\0\0\0\0", data)
@@ -385,6 +403,21 @@ def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three nodes for all tests of a module, which must not kill them."""
     with Cluster(tmp_path_factory.mktemp("trio")) as cluster:
         yield cluster
+
+
+@pytest.fixture
+def failing_relay(trio: Cluster, tmp_path: Path) -> Iterator[Relay]:
+    """A relay in front of the leader of `trio`. Another node leads once it has lost a message."""
+    relay = Relay(tmp_path / "relay", trio.wait_for_leader().address)
+    relay.before_loss = trio.flip_leader
+    yield relay
+    relay.close()
+
+
+@pytest.fixture(scope="session")
+def relay_of() -> type[Relay]:
+    """Makes a relay in front of the node with an address."""
+    return Relay
 
 
 @pytest.fixture

@@ -33,7 +33,7 @@ use crate::drivers::statement_lock;
 use crate::interpreter::{detach, future};
 use crate::rules::{changes, coordination, pool, retry, sql_text};
 use crate::session::{
-    commit_wait, config, connect, connection, functions, row_stream, statement_batch,
+    commit_wait, config, connect, connection, functions, lost_request, row_stream, statement_batch,
 };
 use crate::values::{arrow, encode, record, result, result_shape};
 
@@ -59,6 +59,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<commit_wait::CommitWait>()?;
     module.add_class::<connect::Dial>()?;
     module.add_class::<functions::Definitions>()?;
+    module.add_class::<lost_request::LostRequest>()?;
     module.add_class::<statement_batch::StatementBatch>()?;
     module.add_class::<statement_lock::StatementLock>()?;
     module.add_class::<node::LogLines>()?;

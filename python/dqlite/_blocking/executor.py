@@ -19,6 +19,7 @@ from dqlite._core.session.waiting import Allowed
 from dqlite._core.transaction import all_or_nothing
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._exception_bridge import reclassify
+from dqlite._sql.parameters import is_repeatable
 
 T = TypeVar("T")
 
@@ -111,7 +112,8 @@ class BlockingExecutor(Executor):
 
         is_watched = self.readonly or self.loggers or self.trace is not None or self.on_success
         is_checked = self.statement_checks or self.options.consistency == "linearizable"
-        if is_watched or is_checked or DELAYED_COMMITS or (control and control.manual):
+        needs_steps = DELAYED_COMMITS or (control and control.manual) or self.must_list_objects
+        if is_watched or is_checked or needs_steps:
             return finish(self.perform(projection, sql, args, timeout, control))
         seconds, lock, begun = self.seconds(timeout), self.lock, monotonic()
         deadline = None if seconds is None else begun + seconds
@@ -163,13 +165,15 @@ class BlockingExecutor(Executor):
         control: TransactionControl | None,
     ) -> Any:
         """Run one statement with each set of parameters; all take effect or none."""
-        remaining = iter(sets)  # before the lock, because `__iter__` may query this connection
+        # This precedes the lock, because `__iter__` may query this connection.
+        repeats = is_repeatable(sets)
+        remaining = sets if repeats else iter(sets)
 
         def send() -> Awaitable[Any]:
             return self.perform_sets(projection, sql, remaining, self.seconds(timeout))
 
         with self.one_call():
-            return finish(all_or_nothing(self, sql, send, timeout, control))
+            return finish(all_or_nothing(self, sql, send, timeout, control, repeats=repeats))
 
     def forget_borrower(self) -> None:
         """Forget the borrower, even if it is still inside a transaction block."""

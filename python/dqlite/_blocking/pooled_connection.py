@@ -139,6 +139,7 @@ class Lender(SessionPool):
     def _connect(
         self, connection: PooledConnection, member: SessionMember, deadline: float | None
     ) -> None:
+        member.connection.forget_lost_session()
         connection.open_by(deadline)
         self._initialise(member)
 

@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout, deadline_after, seconds_left
 from dqlite._core.executor import Executor
-from dqlite._core.transaction import Block
+from dqlite._core.transaction import Block, again_after_failover
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._sql.parameters import one_set
 from dqlite._sql.text import shortened
@@ -56,12 +56,16 @@ async def _run(
             return [StatementResult(*one) for one in request.results(core.projections.all, reply)]
 
     mode = "immediate" if "write" in kinds or "other" in kinds else "deferred"
-    with core.guard(), core.exclusive(seconds_left(deadline)):
+
+    async def run_each() -> list[StatementResult]:
         await core.imply_begin(sql, control)
         async with Block(
             core, mode, force_rollback=False, timeout=seconds_left(deadline), is_part_of_call=True
         ):
             return [await _run_one(core, index, *one, deadline) for index, one in enumerate(split)]
+
+    with core.guard(), core.exclusive(seconds_left(deadline)):
+        return await again_after_failover(core, run_each, seconds_left(deadline))
 
 
 def _request(split: list[tuple[str, tuple[Any, ...]]], *, strict: bool) -> _native.Batch:

@@ -8,6 +8,7 @@ An executor is built in layers. Each class derives from the one before it:
 | `Waiting` | what the subclasses for threads and for tasks must supply |
 | `SessionSetup` | new sessions |
 | `Recovery` | broken transactions |
+| `LostReplies` | writes whose reply was lost with their session |
 | `Attempts` | retries of one statement |
 | `Executor` | the order of statements, implicit transactions, commits |
 """
@@ -69,8 +70,8 @@ class Executor(Attempts):
         """Identifies the current borrower; each return to a pool increments the number."""
         self.loggers: list[Logger] = []
         self.trace: Callable[[str], object] | None = None
-        self.on_success: Callable[[str, Executor, float | None], Awaitable[None]] | None = None
-        """Called with each statement that `perform` has run and its deadline, under the lock."""
+        self.on_success: Callable[[str, Executor], None] | None = None
+        """Called with each statement that `perform` has run, under the lock."""
         self.fate = Fate()
         """That of the open transaction, or of the next one."""
 
@@ -119,10 +120,9 @@ class Executor(Attempts):
                 timer = QueryTimer(sql, args, begun) if begun else None
                 running = self._attempt(projection, sql, args, deadline)
                 answer = await (running if timer is None else self._logged(timer, running))
-                self._follow_transaction(sql)
-                self.follow_savepoints(sql)
-                if self.on_success is not None:
-                    await self.on_success(sql, self, deadline)
+                self._follow_success(sql)
+                if self.must_list_objects:
+                    await self._follow_temporary_objects(sql, deadline)
             except exceptions.OperationalError as error:
                 if begin and self.withdraws_begin(control, error) and self.in_transaction:
                     await self._run_implied("ROLLBACK", deadline)
@@ -299,6 +299,12 @@ class Executor(Attempts):
         with self.observing():
             timer.over(self.loggers, self.address, answer)
         return answer
+
+    def _follow_success(self, sql: str) -> None:
+        self._follow_transaction(sql)
+        self.follow_savepoints(sql)
+        if self.on_success is not None:
+            self.on_success(sql, self)
 
     def _follow_transaction(self, succeeded: str | None = None) -> None:
         """Update `fate` under the lock: before a statement, and after one that has `succeeded`.

@@ -95,6 +95,8 @@ class Callee:
         self.table = FunctionTable()
         self.thread: int | None = None
         """The thread that is running a function."""
+        self.calls = 0
+        """The number of calls so far."""
         self._states: dict[int, Any] = {}
         self._failure: tuple[str, BaseException] | None = None
         self._problem: str | None = None
@@ -109,6 +111,7 @@ class Callee:
         """Return the result of a call."""
         kind, function = self.table.by_id[number]
         self.thread = threading.get_ident()
+        self.calls += 1
         try:
             if method:
                 return self._aggregate(function, _METHODS[method], state, arguments)

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import count
+from time import monotonic
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Literal, get_args
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, get_args
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Timeout
+from dqlite._connect_options import Timeout, deadline_after
 from dqlite._core import enclosing
 from dqlite._core.executor import DELAYED_COMMITS, RUN, Executor
 from dqlite._core.session.session_state import refuse_released
@@ -20,6 +21,9 @@ if TYPE_CHECKING:
 
 Mode = Literal["immediate", "concurrent", "deferred", "exclusive"]
 
+T = TypeVar("T")
+
+_FAILOVERS: Final = (exceptions.ConnectionFailedError, exceptions.NotLeaderError)
 _MODES: Final = frozenset(get_args(Mode))
 _SAVEPOINTS: Final = count(1)
 
@@ -250,22 +254,48 @@ async def is_in_own_transaction(core: Executor) -> bool:
     return is_open
 
 
+async def again_after_failover(
+    core: Executor, work: Callable[[], Awaitable[T]], timeout: Timeout
+) -> T:
+    """Run the statements of one call; repeat them once if a failover has undone all of them.
+
+    The caller must be inside `Executor.exclusive`. It has seen nothing of the first run, unless
+    that has called one of its functions.
+    """
+    is_whole = not core.in_transaction and not core.has_temporary_objects
+    calls, deadline = core.callee.calls, deadline_after(core.seconds(timeout))
+    try:
+        return await work()
+    except _FAILOVERS as error:
+        is_undone = error.retryable and error.retry == "transaction" and not core.in_transaction
+        is_unseen = is_whole and core.callee.calls == calls
+        has_time = deadline is None or monotonic() < deadline
+        if not (core.options.reconnect and is_undone and is_unseen and has_time):
+            raise
+
+    with core.one_call(deadline):
+        return await work()
+
+
 async def all_or_nothing(
     core: Executor,
     sql: str,
     send: Callable[[], Awaitable[Any]],
     timeout: Timeout,
     control: TransactionControl | None,
+    *,
+    repeats: bool,
 ) -> Any:
     """Call `send`, which uses `Executor.perform_sets`, in a transaction or a savepoint.
 
     BEGIN is answered before the first execution, and COMMIT is sent after the last answer: the
-    server continues with queued requests after an error.
+    server continues with queued requests after an error. `repeats` says whether `send` can be
+    called again.
     """
     if core.readonly:
         check_readonly(sql)
 
-    with core.guard(), core.exclusive(timeout):
+    async def run() -> Any:
         has_begun = await core.imply_begin(sql, control)
         block = Block(
             core, "immediate", force_rollback=False, timeout=timeout, is_part_of_call=True
@@ -279,3 +309,6 @@ async def all_or_nothing(
             if has_begun and core.withdraws_begin(control, error):
                 await core.rollback(is_part_of_call=True)
             raise
+
+    with core.guard(), core.exclusive(timeout):
+        return await (again_after_failover(core, run, timeout) if repeats else run())

@@ -1,7 +1,7 @@
 """`run_transaction`: runs a transaction again, and makes it take effect once.
 
-A transaction runs again only if it certainly did not take effect. After a lost answer to COMMIT
-that is unknown, unless the transaction has a token: the next attempt inserts the same token first,
+A transaction runs again only if it certainly did not take effect. If the answer to COMMIT is lost
+and no later leader knows it, only a token can tell: the next attempt inserts the same token first,
 which fails if the earlier attempt was committed. The Rust client decides about each retry and its
 pause, and provides the statements for tokens.
 """

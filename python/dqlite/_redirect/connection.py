@@ -62,13 +62,10 @@ class Connection(_standard.Connection, Served):
 
     def keep_placeholder(self, update: Callable[[], None]) -> None:
         """Call `update` now, and after each statement that may have committed the first table."""
-        note_settings = self._core.on_success
 
         # Each way to commit ends in the executor, also a script that fails later, and the setter of
         # `autocommit`. This function must not refer to `self`: a cycle would delay the close.
-        async def note(sql: str, core: Executor, deadline: float | None) -> None:
-            if note_settings is not None:
-                await note_settings(sql, core, deadline)
+        def note(sql: str, core: Executor) -> None:
             if not core.in_transaction and _native.statement_verb(sql) in _MAY_COMMIT_SCHEMA:
                 update()
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeAlias, cast
 
 from dqlite import exceptions
@@ -13,6 +13,26 @@ Params: TypeAlias = Sequence[Any] | Mapping[str, Any]
 
 _VALUES: Final = (str, bytes, bytearray, memoryview)
 """Types that are sequences, and still single values."""
+
+
+class _ConvertedSets:
+    """Parameter sets that are converted each time they are read."""
+
+    def __init__(self, convert: Callable[[Any], Any], sets: Iterable[Any]) -> None:
+        self._convert, self._sets = convert, sets
+
+    def __iter__(self) -> Iterator[Any]:
+        return map(self._convert, self._sets)
+
+
+def is_repeatable(sets: object) -> bool:
+    """Return whether parameter sets can be read twice, as a retry of ``executemany`` must."""
+    return type(sets) in {list, tuple, _ConvertedSets}
+
+
+def converted(convert: Callable[[Any], Any], sets: Iterable[Any]) -> Iterable[Any]:
+    """Do what ``map`` does, but keep the sets repeatable if they are."""
+    return _ConvertedSets(convert, sets) if is_repeatable(sets) else map(convert, sets)
 
 
 def arguments(params: Any, more: tuple[Any, ...]) -> tuple[Any, ...]:

@@ -82,7 +82,8 @@ class Executor(executor.Executor):
         looks = self.trace is not None or bool(self.loggers or self.statement_checks)
         is_limited = self.readonly > 0 or self._deadline is not None
         confirms = self.options.consistency == "linearizable"
-        is_unready = self.broken or self._has_failed_commit or self._has_new_busy_timeout
+        must_fail = self.broken or self._lost_objects is not None
+        is_unready = must_fail or self._has_failed_commit or self._has_new_busy_timeout
         # The fast path has the timeout of the options.
         is_special = is_limited or looks or confirms or self._is_migrating
         self.lane.shut(is_unready or self.closed or is_special)

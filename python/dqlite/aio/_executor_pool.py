@@ -258,6 +258,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
 
     async def _connect(self, member: _Member, deadline: float | None) -> None:
         """Open a session unless there is one, and call `init` with a new one."""
+        member.connection.forget_lost_session()
         await member.connection.open(seconds_left(deadline))
         if self.note_session(member) and self.hooks is not None:
             await self.hooks.started(member.connection)

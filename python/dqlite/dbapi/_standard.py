@@ -17,7 +17,6 @@ from dqlite._core.cursor import BatchResult
 from dqlite._sql.text import pragma
 from dqlite.dbapi import _config, connection, cursor
 from dqlite.dbapi._adapters import Converters, adapted
-from dqlite.dbapi._restoring import RestoringConnection
 from dqlite.dbapi._standard_executor import ProgressHandler, StandardExecutor
 from dqlite.rows import RowFactory, Shape
 
@@ -92,7 +91,7 @@ class Cursor(cursor.Cursor):
             raise exceptions.ClosedError(text)
 
 
-class Connection(RestoringConnection):
+class Connection(connection.Connection):
     """A connection whose cursors use the adapters and converters of ``sqlite3``."""
 
     _local: sqlite3.Connection | None = None

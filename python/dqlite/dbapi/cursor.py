@@ -11,7 +11,7 @@ from dqlite import _native, cursor, exceptions
 from dqlite._connect_options import Timeout
 from dqlite._core.cursor import BatchResult, Description
 from dqlite._core.unread_rows import RowMaker
-from dqlite._sql.parameters import Params, one_set
+from dqlite._sql.parameters import Params, converted, one_set
 from dqlite.dbapi._adapters import CONVERTERS, PARSE_COLNAMES, PARSE_DECLTYPES, Converters, adapted
 from dqlite.rows import Shape, tuple_row
 
@@ -40,7 +40,7 @@ class Cursor(cursor.Cursor):
     def executemany(self, sql: str, sets: Iterable[Params], /, *, timeout: Timeout = ...) -> Cursor:
         """Run a statement once for each set of parameters; all take effect or none."""
         self._ask_declared_types(sql, timeout)
-        super().executemany(sql, map(partial(self._adapted, sql), sets), timeout=timeout)
+        super().executemany(sql, converted(partial(self._adapted, sql), sets), timeout=timeout)
         return self
 
     def __enter__(self) -> Cursor:

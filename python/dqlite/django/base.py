@@ -31,6 +31,7 @@ from dqlite._core.transaction_control import (
     begin_statement,
 )
 from dqlite._query_log import LoggedQuery
+from dqlite._sql.parameters import converted, is_repeatable
 from dqlite.django import _migrate, _private
 from dqlite.django._attempt import (
     CommitMarker,
@@ -361,9 +362,9 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         self._process = os.getpid()
         return connection
 
-    def _set_up_sessions(self, connection: dbapi.Connection, *more: str) -> None:
-        """Let each new session run the initial commands and `more`, also after a failover."""
-        script = ";".join(command for command in (*self.init_commands, *more) if command.strip())
+    def _set_up_sessions(self, connection: dbapi.Connection) -> None:
+        """Let each new session run the initial commands, also after a failover."""
+        script = ";".join(command for command in self.init_commands if command.strip())
         connection.on_connect = (lambda session: session.executescript(script)) if script else None
 
     def get_database_version(self) -> tuple[int, ...]:
@@ -406,19 +407,20 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if self._is_before_first_write():
             self.take_write_lock()  # else the setting would change, and nothing would restore it
 
-        is_disabled = super().disable_constraint_checking()
-        if is_disabled:
-            # A migration drops the table that it has copied. A new session that enforced foreign
-            # keys would run their ON DELETE actions.
-            self._set_up_sessions(self._driver, "PRAGMA foreign_keys = OFF")
-        return is_disabled
+        return super().disable_constraint_checking()
 
     def enable_constraint_checking(self) -> None:
         """Enforce foreign keys again, unless OPTIONS switch them off."""
         self.ensure_connection()
-        self._set_up_sessions(self._driver)
-        if self.enforces_foreign_keys:
+        if not self.enforces_foreign_keys:
+            return
+        try:
             super().enable_constraint_checking()
+        except BaseException:
+            # The next session would inherit the setting, and nobody would switch it on again.
+            if not self._driver.in_transaction:
+                self._driver._core.forget_lost_session()  # noqa: SLF001 - of this package
+            raise
 
     def is_usable(self) -> bool:
         """Return True if the node still responds and is the leader."""
@@ -566,8 +568,8 @@ class CursorWrapper(dbapi.Cursor):
                 return super().execute(query)
             if isinstance(params, Mapping):
                 text = query % {name: f":{name}" for name in params}
-                return super().execute(text, {name: _bindable(v) for name, v in params.items()})
-            return super().execute(_converted(query), [_bindable(value) for value in params])
+                return super().execute(text, _bindable_by_name(params))
+            return super().execute(_converted(query), _bindable_in_order(params))
 
     def _choose_connection(self, query: str) -> None:
         self._connection, self._own = self._own or self._connection, None
@@ -593,21 +595,30 @@ class CursorWrapper(dbapi.Cursor):
         note_writer(self.backend)
         self._choose_connection(query)
 
-        peeked, sets = tee(iter(param_list))
-        first = next(peeked, None)
+        sets = param_list
+        if is_repeatable(sets):
+            first = next(iter(sets), None)
+        else:
+            peeked, sets = tee(iter(sets))
+            first = next(peeked, None)
+
         with self._confirming(), self._guarding(query):
             if isinstance(first, Mapping):
                 text = query % {name: f":{name}" for name in first}
-                return super().executemany(
-                    text, ({name: _bindable(v) for name, v in params.items()} for params in sets)
-                )
-            return super().executemany(
-                _converted(query), ([_bindable(value) for value in params] for params in sets)
-            )
+                return super().executemany(text, converted(_bindable_by_name, sets))
+            return super().executemany(_converted(query), converted(_bindable_in_order, sets))
 
 
 def _converted(query: str) -> str:
     return sqlite.FORMAT_QMARK_REGEX.sub("?", query).replace("%%", "%")
+
+
+def _bindable_by_name(params: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: _bindable(value) for name, value in params.items()}
+
+
+def _bindable_in_order(params: Iterable[Any]) -> list[Any]:
+    return [_bindable(value) for value in params]
 
 
 def _bindable(value: Any) -> Any:

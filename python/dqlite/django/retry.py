@@ -64,7 +64,8 @@ def run_atomic(
     IntegrityError of a ``save()`` without an inner ``atomic()``, Django rolls back, and this
     function raises TransactionManagementError.
 
-    If the connection breaks during the COMMIT, the transaction may have taken effect. With a
+    After a failover during the COMMIT, the next leader tells whether it has taken effect. That
+    stays unknown after a timeout, if only the connection breaks, and with older nodes. With a
     `token`, which must be unique for the intended effect (see `dqlite.new_token`), that is checked
     and the transaction takes effect exactly once. Without one, OperationalError is raised; its
     ``__cause__`` is an AmbiguousCommitError. If an earlier call has already used the token, the

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from dqlite._core.executor import Executor
 from dqlite._discovery.dial_bridge import DialBridgeThread
-from dqlite.dbapi._restoring import RestoringConnection
+from dqlite.dbapi.connection import Connection
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncSession
@@ -36,8 +36,8 @@ def session_state(connection: Any) -> Executor:
     return core
 
 
-class EngineConnection(RestoringConnection):
-    """A PEP 249 connection that keeps its settings, and may own a bridge."""
+class EngineConnection(Connection):
+    """A PEP 249 connection that may own a bridge."""
 
     bridge: DialBridgeThread | None = None
     """Forwards the traffic to the streams of a `dial_func`."""

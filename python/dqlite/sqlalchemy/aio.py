@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import pool
@@ -11,13 +10,10 @@ from sqlalchemy.connectors.asyncio import AsyncAdapt_dbapi_cursor, AsyncAdapt_db
 from sqlalchemy.engine import URL
 
 from dqlite import dbapi
-from dqlite._connect_options import Options
-from dqlite._core.session.session_state import applying_settings
 from dqlite._discovery.dial_bridge import DialBridge, reject_all
 from dqlite._discovery.leader_request import DialFunc
 from dqlite.aio._executor import Executor
 from dqlite.aio.dbapi import Connection
-from dqlite.dbapi._session_settings import SessionSettings
 from dqlite.sqlalchemy import _private
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
 from dqlite.sqlalchemy._private import await_ as _await
@@ -213,19 +209,6 @@ class DqliteDialect_aio(AsyncioDriver, DqliteDialect):  # noqa: N801 - SQLAlchem
     supports_statement_cache = True
 
 
-def _executor(options: Options) -> Executor:
-    """Return an executor that keeps its settings when it replaces a lost session."""
-    executor = Executor(options)
-    executor.on_connect = partial(_restore, SessionSettings(executor))
-    return executor
-
-
-async def _restore(settings: SessionSettings, new: Executor) -> None:
-    with applying_settings():
-        for sql in settings.statements():
-            await new.perform(new.projections.result, sql, ())
-
-
 class _BridgedConnection(Connection):
     """A connection whose traffic goes through the streams of a `dial_func`."""
 
@@ -256,7 +239,7 @@ async def _open(
 ) -> Connection:
     checked = session_options(target, reconnect=True, **opts)
     if dial_func is None:
-        executor = _executor(checked)
+        executor = Executor(checked)
         if not is_lazy:
             await executor.open()
         return Connection(executor, control)
@@ -265,7 +248,7 @@ async def _open(
     bridge = await DialBridge.open(dial_func, config.connect_timeout, config.hosts)
     checked = session_options(bridge, redirect_policy=reject_all, reconnect=True, **opts)
 
-    executor = _executor(checked)
+    executor = Executor(checked)
     try:
         await executor.open()
     except BaseException:

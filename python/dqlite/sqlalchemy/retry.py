@@ -54,6 +54,9 @@ T = TypeVar("T")
 _MAX_TOKEN_CHECKS: Final = 3
 """The first check after a failover can still reach the former leader."""
 
+_ERRORS: Final = (exc.DBAPIError, exc.PendingRollbackError, exceptions.Error)
+"""The last class comes from work with the driver's connection, such as a job for a queue."""
+
 Sessions: TypeAlias = Session | Callable[[], Session]
 """A `sessionmaker`, or a session without an open transaction."""
 
@@ -83,7 +86,8 @@ def run_transaction(
     should undo a step with ``begin_nested()``. If it goes on after ``session.rollback()``, the rest
     runs in the engine's own mode and level, and the token is stored at its end.
 
-    If the connection breaks during the COMMIT, the transaction may have taken effect. With a
+    After a failover during the COMMIT, the next leader tells whether it has taken effect. That
+    stays unknown after a timeout, if only the connection breaks, and with older nodes. With a
     `token`, which must be unique for the intended effect (see `dqlite.new_token`), that is checked
     and the transaction takes effect exactly once. Without one, the error is raised: its ``orig`` is
     an AmbiguousCommitError. If an earlier call has already used the token, the result is
@@ -124,7 +128,7 @@ def run_transaction(
                     raise
         except TokenUsed:
             return cast("T", state.result_of_used_token(result))
-        except (exc.DBAPIError, exc.PendingRollbackError) as error:
+        except _ERRORS as error:
             if state.has_only_lost_another_bind():
                 return cast("T", result)
             pause = state.pause_or_raise(error)
@@ -162,7 +166,7 @@ async def run_async_transaction(
                     raise
         except TokenUsed:
             return cast("T", state.result_of_used_token(result))
-        except (exc.DBAPIError, exc.PendingRollbackError) as error:
+        except _ERRORS as error:
             if state.has_only_lost_another_bind():
                 return cast("T", result)
             pause = state.pause_or_raise(error)
@@ -175,6 +179,8 @@ class _Attempts(TransactionAttempts):
     """The attempts of one unit of work."""
 
     _is_committing = False
+    _has_lost_transaction = False
+    """Whether the driver's transaction was broken when the latest attempt failed."""
     _commit: WatchedCommit | None = None
     _committing: SessionTransaction | None = None
     """The transaction of that commit, until it has ended without a rollback."""
@@ -188,7 +194,7 @@ class _Attempts(TransactionAttempts):
     def begin(self, session: Session, mode: SessionMode, attempt: Attempt) -> None:
         """Begin a transaction and store the token in it; TokenUsed if it is stored already."""
         self._is_committing, self._commit, self._committing = False, None, None
-        self._other_binds = ()
+        self._other_binds, self._has_lost_transaction = (), False
         transaction, mode = session.begin(), self.mode(check_session_mode(mode))
         _check_pool(session, mode)
         connection = session.connection(execution_options={"dqlite_session_mode": mode})
@@ -222,7 +228,7 @@ class _Attempts(TransactionAttempts):
 
             # The check would continue without a temporary trigger of the `connect` event. After
             # the error of the commit, SQLAlchemy makes a new connection.
-            if self._with_token is not None and not session_state(connection).temporary_objects:
+            if self._with_token is not None and not session_state(connection).has_temporary_objects:
                 self._commit.check = self._is_token_stored
 
         self._is_committing = True
@@ -275,6 +281,10 @@ class _Attempts(TransactionAttempts):
         if session.get_transaction() is not self._committing:
             self._committing = None
 
+        connection = self._connection
+        if connection is not None and not connection.closed and not connection.invalidated:
+            self._has_lost_transaction = session_state(connection).broken
+
         # This must come first, because the session's rollback returns the connections to the pool.
         if self._is_committing and self._connection is not None:
             _end_failed_commit(self._connection)
@@ -297,8 +307,12 @@ class _Attempts(TransactionAttempts):
         is_proven = commit is not None and commit.has_succeeded and commit.has_lost_answer
         return is_proven and self._committing is not None and not self._has_written_elsewhere()
 
-    def pause_or_raise(self, error: exc.DBAPIError | exc.PendingRollbackError) -> float:
+    def pause_or_raise(
+        self, error: exc.DBAPIError | exc.PendingRollbackError | exceptions.Error
+    ) -> float:
         """Return the pause before the next attempt; raise the error if there must be none."""
+        if isinstance(error, exceptions.Error):
+            return self._pause_after_driver_error(error)
         if not isinstance(error, exc.DBAPIError):
             # The work has caught an error and gone on. That error decides about a retry.
             first = None if self._connection is None else commit_error(self._connection)
@@ -321,6 +335,16 @@ class _Attempts(TransactionAttempts):
 
         error.add_detail("the work is committed; an event handler or another database has failed")
         raise error
+
+    def _pause_after_driver_error(self, error: exceptions.Error) -> float:
+        """Do the same for an error that SQLAlchemy has not seen."""
+        # The error of another connection, or of an event handler, says nothing about this commit.
+        if not self._has_lost_transaction or self._is_committing:
+            raise error
+        if any(bind.may_keep_writes for bind in self._other_binds):
+            raise error
+        is_last = is_commit_of_work(error, is_committing=False)
+        return self.pause_after(error, error, last=is_last)
 
     def _has_written_elsewhere(self) -> bool:
         return any(bind.is_written for bind in self._other_binds)

@@ -34,17 +34,18 @@ async def first_row(conn):
 
 async def refused_executemany(conn):
     try:
-        await done(conn.executemany(INSERT, [*SETS, (None,)]))
+        await done(conn.executemany(INSERT, iter([*SETS, (None,)])))
     except dqlite.IntegrityError:
         return
     pytest.fail("NULL was stored")
 
 
+# The client would send a list of sets again by itself.
 WAYS = {
     "execute": lambda conn: conn.execute(INSERT, "flaky"),
-    "executemany": lambda conn: conn.executemany(INSERT, SETS),
+    "executemany": lambda conn: conn.executemany(INSERT, iter(SETS)),
     "refused executemany": refused_executemany,
-    "fetchmany": lambda conn: conn.fetchmany(f"{INSERT} returning a", SETS),
+    "fetchmany": lambda conn: conn.fetchmany(f"{INSERT} returning a", iter(SETS)),
     "bulk_load": lambda conn: conn.bulk_load("t", SETS, columns=["a"]),
     "batch": lambda conn: conn.execute_batch([(INSERT, values) for values in SETS]),
     "half-read cursor": first_row,
@@ -61,6 +62,7 @@ async def test_answered_statement_is_not_blocked(relay, database, connect, way):
             # In a transaction, the client does not repeat a read by itself.
             if way == "half-read cursor":
                 await done(conn.begin())
+                await done(conn.fetchval("select 1"))
             relay.poison_once = b"flaky"
             with pytest.raises(dqlite.ConnectionFailedError):
                 await done(WAYS[way](conn))
@@ -76,9 +78,8 @@ def test_executemany_that_ends_sessions_with_a_later_set_is_blocked(relay, datab
     with dqlite.connect(relay, database=database) as conn:
         conn.execute("create table t(a)")
         relay.poison = b"fatal"
-        for _ in range(2):
-            with pytest.raises(dqlite.ConnectionFailedError):
-                conn.executemany(INSERT, sets)
+        with pytest.raises(dqlite.ConnectionFailedError):
+            conn.executemany(INSERT, sets)  # two sessions, because the client repeats it once
 
         with pytest.raises(dqlite.PoisonStatementError):
             conn.executemany(INSERT, sets)
@@ -95,7 +96,7 @@ async def test_abandoned_statement_is_not_blocked(relay, database, connect, is_m
 
     def run():
         if is_many:
-            return done(conn.executemany(ENDLESS, [("flaky",)]))
+            return done(conn.executemany(ENDLESS, iter([("flaky",)])))
         return done(conn.execute(ENDLESS, "flaky"))
 
     async def abandon():

@@ -215,6 +215,18 @@ def test_session_capture():
     assert [(m.name, m.fields) for m in wire.decode(replies)] == answered
 
 
+def test_messages_of_a_failover_round_trip():
+    leadership = {"cluster": 1, "term": 2, "process": 3, "session": 4, "request": 5, "position": 6}
+    counters = {"present": 7, "last_insert_id": 8, "changes": 9, "total_changes": 10}
+    for name, direction, fields in [
+        ("RESUME", "requests", counters),
+        ("OUTCOME", "requests", leadership),
+        ("SESSION_STATE", "replies", leadership | {"temporary_objects": 1} | counters),
+    ]:
+        (message,) = wire.decode(wire.encode(name, **fields), direction)
+        assert (message.name, message.fields, message.error) == (name, fields, None)
+
+
 def test_schema_follows_from_fields():
     (few,) = wire.decode(wire.encode("EXEC", statement=1, params=[0] * 255), "requests")
     (many,) = wire.decode(wire.encode("EXEC", statement=1, params=[0] * 256), "requests")

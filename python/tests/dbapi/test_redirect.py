@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import fractions
 import os
+import re
 import sqlite3
 from contextlib import closing
 
@@ -106,24 +107,27 @@ def test_pragmas_outlast_the_session(relay, tmp_path):
         ("CREATE TEMP TABLE s (a INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE s", None),
         ("BEGIN; CREATE TEMP VIEW s AS SELECT 1; ROLLBACK", None),
         ("ATTACH '' AS s; DETACH s", None),
-        ("CREATE TEMP TABLE s (a); BEGIN; DROP TABLE s; ROLLBACK", "s"),
-        ("CREATE TABLE temp.r (a); ALTER TABLE r RENAME TO s; ATTACH '' AS u", "s, u"),
+        ("CREATE TEMP TABLE s (a); BEGIN; DROP TABLE s; ROLLBACK", "CREATE TEMP TABLE s (a)"),
+        (
+            "CREATE TABLE temp.r (a); ALTER TABLE r RENAME TO s; ATTACH '' AS u",
+            "CREATE TABLE temp.r (a); ATTACH '' AS u",
+        ),
     ],
 )
 def test_loss_of_existing_temporary_objects_is_reported_once(relayed, relay, script, lost):
     relayed.executescript(script)
     relay.cut()
     if lost:
-        with pytest.raises(sqlite3.OperationalError, match=rf"databases \({lost}\)"):
+        with pytest.raises(sqlite3.OperationalError, match=re.escape(f"databases ({lost})")):
             relayed.execute("SELECT * FROM t")
     assert relayed.execute("SELECT count(*) FROM t").fetchone() == (0,)
 
 
 @pytest.mark.parametrize(("call", "params"), [("execute", [1]), ("executemany", [[1], [1]])])
 def test_loss_under_the_first_write_needs_no_rollback(relayed, relay, call, params):
-    relay.poison_once = b"INSERT"
+    relay.poison = b"fatal"  # also the second attempt
     with pytest.raises(sqlite3.OperationalError):
-        getattr(relayed, call)(f"INSERT INTO t VALUES (?) -- {call}", params)
+        getattr(relayed, call)(f"INSERT INTO t VALUES (?) -- fatal {call}", params)
     relayed.execute("INSERT INTO t VALUES (2)")
     relayed.commit()
     assert relayed.execute("SELECT a FROM t").fetchall() == [(2,)]

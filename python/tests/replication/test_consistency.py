@@ -32,6 +32,7 @@ def test_each_statement_outside_a_transaction_follows_a_barrier(table, relay, da
         with strict.transaction(readonly=True):
             assert strict.fetchval(COUNT) == 3
         assert relay.requests() == [
+            "RESUME",
             *("BARRIER", "QUERY_SQL", "BARRIER", "EXEC_SQL", "BARRIER", "QUERY_SQL"),
             *("BARRIER", "EXEC_SQL", "QUERY_SQL", "EXEC_SQL"),
         ]

@@ -67,6 +67,7 @@ def test_stopped_node_is_the_reason_of_the_error(addresses, tmp_path):
     node = dqlite.Node(addresses(1)[0], tmp_path)
     with node, dqlite.connect(url_of(node)) as conn:
         conn.execute("begin")
+        conn.execute("select 1")  # else the transaction would begin again
         node.stop()
         with pytest.raises(dqlite.OperationalError, match="the node was stopped; connect again"):
             conn.execute("select 1")

@@ -221,6 +221,7 @@ def test_failed_commit_inside_a_block_lets_no_statement_run_alone(conn, relay, d
         pytest.raises(dqlite.OperationalError, match="rolled back"),
         client.transaction(),
     ):
+        client.execute(INSERT, (2, ""))
         relay.cut()
         for call in (partial(client.execute, INSERT, (1, "")), client.commit) * 2:
             with pytest.raises(dqlite.OperationalError):
@@ -262,6 +263,7 @@ def test_later_transaction_does_not_report_an_earlier_error(relay, database):
         with pytest.raises(dqlite.IntegrityError), client.transaction():
             client.execute(INSERT, (1, "raise"))
         with pytest.raises(dqlite.OperationalError) as caught, client.transaction():
+            client.execute(INSERT, (2, ""))
             relay.cut()
     assert not isinstance(caught.value, dqlite.IntegrityError)
 

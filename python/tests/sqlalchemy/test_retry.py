@@ -541,3 +541,46 @@ def test_retry_after_a_conflict_holds_the_lock(engines: Any, url: str, mode: Any
     sessions = orm.sessionmaker(engine)
     run_transaction(sessions, work, mode=mode)
     assert (names(sessions), refused) == (["other", "1"], [True])
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("engines", ["dqlite", "sqlite-aio"], indirect=True)
+@pytest.mark.parametrize("arrives", [True, False], ids=["committed", "absent"])
+def test_failover_during_the_commit_needs_no_token(
+    engines: Any, failing_relay: Any, database: str, arrives: bool
+) -> None:
+    dqlite.sqlalchemy.register_node(failing_relay, "failing")
+    engines.target = f"dqlite:///{database}?node=failing"
+    engine, runs = engines(), []
+    with engine.begin() as connection:
+        connection.exec_driver_sql("CREATE TABLE marks (x)")
+
+    def work(session: orm.Session) -> None:
+        runs.append(session.execute(sa.text("INSERT INTO marks VALUES (1)")))
+
+    failing_relay.lose(b"COMMIT", arrives=arrives)
+    run_transaction(orm.sessionmaker(engine), work)
+
+    assert len(runs) == (1 if arrives else 2)
+    with engine.connect() as connection:
+        assert connection.exec_driver_sql("SELECT count(*) FROM marks").scalar() == 1
+
+
+@pytest.mark.parametrize("engines", ["dqlite"], indirect=True)
+def test_lost_session_in_a_call_of_the_driver_is_retried(
+    engines: Any, relay: Any, conn: dqlite.Connection, database: str
+) -> None:
+    conn.execute("CREATE TABLE marks (x)")
+    dqlite.sqlalchemy.register_node(relay, "relay")
+    engines.target = f"dqlite:///{database}?node=relay"
+
+    def work(session: orm.Session) -> None:
+        session.execute(sa.text("INSERT INTO marks VALUES (1)"))
+        dqlite.sqlalchemy.driver_connection(session).queue("mail").put("welcome")
+
+    relay.lose(b"welcome", arrives=True)
+    run_transaction(orm.sessionmaker(engines()), work)
+
+    assert relay.swallows_after is None
+    assert conn.fetchval("SELECT count(*) FROM marks") == 1
+    assert conn.fetchval("SELECT count(*) FROM _dqlite_jobs") == 1

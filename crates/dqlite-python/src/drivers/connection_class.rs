@@ -14,6 +14,7 @@ use crate::drivers::event_loop::{self, backpressure, cancellation, executemany};
 use crate::errors;
 use crate::session::connection::{Connection, SocketState};
 use crate::session::functions::Definitions;
+use crate::session::lost_request::LostRequest;
 use crate::session::pending_statement::SendOptions;
 use crate::session::row_stream::Stream;
 use crate::statement::{self, Statement};
@@ -54,6 +55,40 @@ impl Connection {
     #[getter]
     const fn has_barriers(&self) -> bool {
         self.has_barriers
+    }
+
+    #[getter]
+    const fn has_receipts(&self) -> bool {
+        self.has_receipts
+    }
+
+    fn follow_leader(&self, previous: Option<&Self>) -> Vec<String> {
+        self.follow(previous)
+    }
+
+    #[getter]
+    fn lost_begin(&self) -> Option<String> {
+        self.state().lost_begin().map(str::to_owned)
+    }
+
+    fn take_doubt(&self) -> Option<LostRequest> {
+        self.state().lost_request.take()
+    }
+
+    #[getter(has_temporary_objects)]
+    fn get_has_temporary_objects(&self) -> bool {
+        self.has_temporary_objects()
+    }
+
+    fn forget_temporary_objects(&self) {
+        if let Some(link) = self.state().link() {
+            link.session_mut().forget_temporary_objects();
+        }
+    }
+
+    fn take_lost_objects(&self) -> Vec<String> {
+        let objects = self.state().successor.take_temporary_objects();
+        objects.into_iter().map(String::from).collect()
     }
 
     fn check_functions(&self, py: Python<'_>) -> PyResult<()> {

@@ -166,6 +166,11 @@ impl StatementLock {
             (session.clone_ref(py), block, state.timeout)
         };
 
+        // Python must see the statement that drops the last one, because this server does not tell.
+        if !session.get().has_receipts && session.get().has_temporary_objects() {
+            return Ok(None);
+        }
+
         let inside = match &block {
             Some(block) => lock.within(py, block)?,
             None => false,

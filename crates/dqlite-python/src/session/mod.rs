@@ -10,6 +10,7 @@
 //! | `executemany` | one statement with many sets of parameters |
 //! | `statement_batch` | a transaction that is sent as one request |
 //! | `commit_wait` | a wait for a commit |
+//! | `lost_request` | a write whose reply was lost with its session |
 //! | `statement_queue` | the order of statements on one connection |
 //! | `row_stream` | the rows of an unfinished result |
 //! | `backlog` | the unread messages of a result, in memory or in a file |
@@ -24,6 +25,7 @@ pub(crate) mod connect;
 pub(crate) mod connection;
 pub(crate) mod executemany;
 pub(crate) mod functions;
+pub(crate) mod lost_request;
 pub(crate) mod pending_statement;
 pub(crate) mod row_stream;
 pub(crate) mod statement_batch;

@@ -29,6 +29,8 @@ pub(crate) struct PendingStatement {
     pub(crate) collector: Option<Collector>,
     /// True if the request has the id of a prepared statement instead of the text.
     pub(crate) by_id: bool,
+    /// True if the request only asks for the reply that an earlier session has lost.
+    pub(crate) is_question: bool,
     /// The id of the last inserted row, which a reply with rows does not contain. Only asyncio
     /// asks for it in advance.
     row_id: Option<i64>,
@@ -57,6 +59,7 @@ impl PendingStatement {
             projection,
             collector: None,
             by_id: false,
+            is_question: false,
             row_id: None,
         }
     }
@@ -85,10 +88,10 @@ impl PendingStatement {
 
     /// Queues a query for the id of the inserted row after an INSERT with RETURNING, unless the
     /// caller asked for rows only. This is for asyncio, where the property `lastrowid` cannot wait
-    /// for a reply. Synchronous cursors send the query when `lastrowid` is read.
+    /// for a reply. Synchronous cursors send the query when `lastrowid` is read. A server that
+    /// reports its counters needs no query.
     pub(crate) fn queue_row_id(&self, session: &mut Session) -> Option<Ticket> {
-        let inserts = self.statement.kind.sets_last_insert_id();
-        if !(inserts && self.statement.returning && self.projection.take.is_described()) {
+        if !self.needs_row_id() || session.reported_counters().is_some() {
             return None;
         }
         let params = ParamsRef::NONE;
@@ -98,6 +101,18 @@ impl PendingStatement {
                 params,
             })
             .ok()
+    }
+
+    fn needs_row_id(&self) -> bool {
+        let inserts = self.statement.kind.sets_last_insert_id();
+        inserts && self.statement.returning && self.projection.take.is_described()
+    }
+
+    /// Stores the id of the inserted row, if the server has reported it with the last rows.
+    pub(crate) fn take_reported_row_id(&mut self, session: &Session) {
+        if let Some(counters) = session.reported_counters().filter(|_| self.needs_row_id()) {
+            self.row_id = counters.last_insert_id;
+        }
     }
 
     /// Stores the id of the inserted row from the reply to that query.

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use dqlite_client::fd::{self, Form};
 use dqlite_proto::batch::StatementReply;
-use dqlite_proto::{Params, RequestKind, RowsFrame};
+use dqlite_proto::{Doubt, Params, RequestKind, RowsFrame};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
 
 use crate::errors;
 use crate::session::commit_wait::CommitWait;
 use crate::session::connection::Connection;
+use crate::session::lost_request::LostRequest;
 use crate::statement::{self, Statement};
 use crate::values::decode::{Collector, Rowcount};
 use crate::values::encode;
@@ -33,30 +34,60 @@ pub(crate) struct StatementBatch {
     params_count: usize,
 }
 
-/// Returns the statement to send for the arguments of a call, and its parameters.
-pub(crate) fn statement_and_params(
+/// What a call sends for its statement.
+pub(crate) enum Payload {
+    /// The statement itself, with these parameters.
+    Params(Params),
+    /// The question for the reply that an earlier session has lost.
+    Question(Doubt),
+}
+
+/// Returns the statement for the arguments of a call, and what to send for it.
+pub(crate) fn statement_and_payload(
     statement: Arc<Statement>,
     args: &Bound<'_, PyTuple>,
     strict: bool,
-) -> PyResult<(Arc<Statement>, Params)> {
+) -> PyResult<(Arc<Statement>, Payload)> {
     if args.len() == 1 {
         let only = args.get_item(0)?;
         if let Ok(batch) = only.cast::<StatementBatch>().map(Bound::get) {
             let refused = || errors::interface(args.py(), "this batch is not one request");
             let params = batch.params.clone().ok_or_else(refused)?;
-            return Ok((Arc::clone(&batch.whole), params));
+            return Ok((Arc::clone(&batch.whole), Payload::Params(params)));
         }
         if let Ok(CommitWait(wait)) = only.cast().map(Bound::get) {
             let wait = Statement::without_parameters(fd::Statement::of_form(Form::Wait(*wait)));
-            return Ok((Arc::new(wait), Params::new()));
+            return Ok((Arc::new(wait), Payload::Params(Params::new())));
+        }
+        if let Ok(lost) = only.cast::<LostRequest>().map(Bound::get) {
+            return Ok((Arc::clone(&lost.statement), Payload::Question(lost.doubt)));
         }
     }
     let params = encode::parameters(&statement, args, strict)?;
-    Ok((statement, params))
+    Ok((statement, Payload::Params(params)))
+}
+
+/// Returns false if the call has an empty result without a request, and an error if the circuit
+/// breaker refuses its statement.
+pub(crate) fn must_send(
+    py: Python<'_>,
+    connection: &Connection,
+    statement: &Statement,
+    payload: &Payload,
+) -> PyResult<bool> {
+    // A question runs no statement. And an empty result would say that a batch has changed nothing.
+    if matches!(payload, Payload::Question(_)) {
+        return Ok(true);
+    }
+    if is_skipped(connection, statement) {
+        return Ok(false);
+    }
+    connection.circuit_breaker.check(py, statement)?;
+    Ok(true)
 }
 
 /// Returns true if the statement is empty, or needs a request that this server does not know.
-pub(crate) fn is_skipped(connection: &Connection, statement: &Statement) -> bool {
+fn is_skipped(connection: &Connection, statement: &Statement) -> bool {
     let kind = match statement.form {
         Form::Empty => return true,
         Form::Exec | Form::Query => return false,

@@ -2,6 +2,7 @@
 
 use dqlite_proto::encoding::WORD;
 use dqlite_proto::function::{Call, Method};
+use dqlite_proto::session_state::{Counters, Leadership, SessionState};
 use dqlite_proto::{
     Code, Columns, Failure, File, LogPosition, Metadata, NodeInfo, Params, Response, ResponseKind,
     Role, RowsFrame,
@@ -52,6 +53,7 @@ pub(super) fn encode(name: &str, fields: &mut Fields<'_, '_>) -> PyResult<Option
             weight: fields.take("weight", None)?,
         }),
         ResponseKind::LOG_POSITION => return Ok(Some(log_position(fields)?.to_message())),
+        ResponseKind::SESSION_STATE => return session_state(fields).map(Some),
         ResponseKind::CALL => return call(fields).map(Some),
         _ => return Ok(None),
     };
@@ -71,6 +73,33 @@ fn log_position(fields: &mut Fields<'_, '_>) -> PyResult<LogPosition> {
     };
     fields.finish()?;
     Ok(position)
+}
+
+fn session_state(fields: &mut Fields<'_, '_>) -> PyResult<Vec<u8>> {
+    let words = [
+        fields.take("present", None)?,
+        fields.take("last_insert_id", None)?,
+        fields.take("changes", None)?,
+        fields.take("total_changes", None)?,
+    ];
+    let counters = Counters::from_words(words);
+    let state = SessionState {
+        leadership: Leadership {
+            cluster: fields.take("cluster", None)?,
+            term: fields.take("term", None)?,
+            process: fields.take("process", None)?,
+        },
+        session: fields.take("session", None)?,
+        request: fields.take("request", None)?,
+        position: fields.take("position", None)?,
+        temporary_objects: fields.take("temporary_objects", None)?,
+        counters: counters.ok_or_else(|| fields.path("present").refuse("its lowest bit is 0"))?,
+    };
+    fields.finish()?;
+
+    let mut bytes = Vec::new();
+    state.encode(&mut bytes);
+    Ok(bytes)
 }
 
 fn call(fields: &mut Fields<'_, '_>) -> PyResult<Vec<u8>> {

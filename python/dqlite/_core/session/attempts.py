@@ -4,20 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from time import monotonic
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options
 from dqlite._core import consistency
-from dqlite._core.session.recovery import Recovery
+from dqlite._core.session.lost_replies import LostReplies
 from dqlite._core.session.waiting import RUN, UNSENT
 
 if TYPE_CHECKING:
     from dqlite._core.functions import Callee
     from dqlite._core.session.statement_retry import StatementAttempts
 
+_DEFINING: Final = frozenset({"attach", "create", "detach", "drop"})
+_ENDING: Final = frozenset({"commit", "release", "rollback"})
+_TEMPORARY_OBJECTS: Final = """SELECT name FROM sqlite_temp_master WHERE name NOT GLOB 'sqlite_*'
+    UNION ALL SELECT name FROM pragma_database_list WHERE seq > 1"""
 
-class Attempts(Recovery):
+
+class Attempts(LostReplies):
     """Runs the attempts of a statement, on new sessions if necessary. The caller has the lock."""
 
     def __init__(self, options: Options, callee: Callee | None = None) -> None:
@@ -25,6 +30,8 @@ class Attempts(Recovery):
         super().__init__(options, callee)
         self.statement_checks: list[Callable[[str, float | None], Awaitable[None]]] = []
         """They get each statement and its deadline once it has a session, and may refuse it."""
+        self._may_lack_objects = False
+        """Whether a temporary object may be gone that the session still counts."""
 
     async def inspect(self, sql: str, deadline: float | None) -> list[_native.Record] | None:
         """Query the current session once; return None after an error. The caller has the lock."""
@@ -36,6 +43,21 @@ class Attempts(Recovery):
             self.note(error, sql)
             return None
         return None if rows is UNSENT else rows
+
+    async def _follow_temporary_objects(self, sql: str, deadline: float | None) -> None:
+        """Ask a server that does not report it whether `sql` has left any temporary objects.
+
+        The question waits for the end of the transaction, as a rollback undoes CREATE and DROP.
+        """
+        verb = _native.statement_verb(sql)
+        self._may_lack_objects |= verb in _DEFINING
+        if not self._may_lack_objects or verb not in _DEFINING | _ENDING or self.in_transaction:
+            return
+
+        rows = await self.inspect(_TEMPORARY_OBJECTS, deadline)
+        self._may_lack_objects = rows is None
+        if rows == [] and self.session is not None:
+            self.session.forget_temporary_objects()
 
     async def _attempt(
         self,
@@ -56,10 +78,8 @@ class Attempts(Recovery):
             try:
                 session = self.session
                 if session is None or not self.usable():
-                    if self.broken and _native.statement_kind(sql) == "rollback":
-                        return await self._end_broken(deadline)
-                    if self._has_failed_commit and _native.statement_verb(sql) == "rollback":
-                        return self.check_end("ROLLBACK")  # the usual reaction to that failure
+                    if await self._rolls_back_ended(sql, deadline):
+                        return None
                     session = await self.ready(deadline)
                 await self._run_statement_checks(sql, deadline)
                 # A transaction is confirmed once, before its BEGIN.
@@ -72,10 +92,25 @@ class Attempts(Recovery):
                 await self.ready(deadline)
             except exceptions.Error as error:
                 replaced = self.replace_pragma(error, sql)
-                if replaced is None:
-                    attempts = await self._wait_for_retry(error, sql, attempts, begun, deadline)
-                else:
+                if replaced is not None:
                     sql, args = replaced, ()
+                    continue
+
+                found = await self._find_outcome(error, projection, sql, deadline)
+                if not isinstance(found, exceptions.Error):
+                    return found
+                attempts = await self._wait_for_retry(found, sql, attempts, begun, deadline)
+
+    async def _rolls_back_ended(self, sql: str, deadline: float | None) -> bool:
+        """Handle the ROLLBACK of a transaction that cannot go on; return whether `sql` is one."""
+        is_over = self.broken or self.lost_begin is not None
+        if is_over and _native.statement_kind(sql) == "rollback":
+            await self._end_broken(deadline)
+            return True
+        if self._has_failed_commit and _native.statement_verb(sql) == "rollback":
+            self.check_end("ROLLBACK")  # the usual reaction to that failure
+            return True
+        return False
 
     async def _run_statement_checks(self, sql: str, deadline: float | None) -> None:
         # Another caller of a shared connection may add or remove its check meanwhile.
@@ -96,7 +131,11 @@ class Attempts(Recovery):
         replaced = self.replace_pragma(error, sql)
         if replaced is not None:
             return await self._attempt(projection, replaced, (), deadline)
-        attempts = await self._wait_for_retry(error, sql, None, begun, deadline)
+
+        found = await self._find_outcome(error, projection, sql, deadline)
+        if not isinstance(found, exceptions.Error):
+            return found
+        attempts = await self._wait_for_retry(found, sql, None, begun, deadline)
         return await self._attempt(projection, sql, args, deadline, attempts)
 
     async def _wait_for_retry(
@@ -118,10 +157,16 @@ class Attempts(Recovery):
         except exceptions.Error:
             await self._end_if_commit(error, sql, deadline)
             raise
+
         if deadline is not None and monotonic() + pause >= deadline:
+            self.give_up_begin(error)
             raise error
-        await self.sleep(pause)
-        self._check_interrupt(error)
+        try:
+            await self.sleep(pause)
+            self._check_interrupt(error)
+        except BaseException:
+            self.give_up_begin(error)
+            raise
         return attempts
 
     async def _send_confirmed(

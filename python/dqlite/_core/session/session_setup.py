@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING, Any, Final
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, seconds_left
 from dqlite._core.session.session_state import applying_settings
-from dqlite._core.session.waiting import RUN, Waiting
+from dqlite._core.session.waiting import RUN, UNSENT, Waiting
 
 if TYPE_CHECKING:
     from dqlite._core.functions import Callee
 
 _SET_UP_TRIES: Final = 3
 """A session that is lost while it is set up is replaced, because the next leader can serve."""
+_LOST_IN_SET_UP: Final = (exceptions.ConnectionFailedError, exceptions.NotLeaderError)
 
 
 class SessionSetup(Waiting):
@@ -26,6 +27,13 @@ class SessionSetup(Waiting):
         super().__init__(options, callee)
         self.on_connect: Callable[[Any], Awaitable[None]] | None = None
         """Called with a temporary executor for each new session."""
+        self._max_reply_bytes: int | None = None
+
+    def limit_replies(self, size: int) -> None:
+        """Let this session and all later ones reject a message above `size` bytes."""
+        self._max_reply_bytes = size
+        if self.session is not None:
+            self.session.limit_replies(size)
 
     async def ready(self, deadline: float | None) -> _native.Connection:
         """Return a session that can run a statement, or raise."""
@@ -37,20 +45,20 @@ class SessionSetup(Waiting):
         if session is not None:
             await self._drain(session, deadline)
         if session is None or session.closed:
-            self.report_temporary_objects()
-            session = await self._new_session(deadline)
-            self.adopt(session)
+            session = await self._reconnect(deadline)
+        self.report_lost_objects()
         if self._has_new_busy_timeout:
             await self._send_busy_timeout(session, deadline)
         return session
 
     async def set_up(self, session: _native.Connection, deadline: float | None) -> None:
-        """Apply the options to a new session, and call `on_connect`."""
+        """Apply the options to a new session, call `on_connect`, and continue the last session."""
+        if self._max_reply_bytes is not None:
+            session.limit_replies(self._max_reply_bytes)
         for setting in self.options.session_settings():
-            end = monotonic() + self._connect_seconds(deadline)
-            with applying_settings():
-                await self._send(session, RUN, setting, (), end)
+            await self._apply(session, setting, deadline)
         session.use_functions(self.callee.table.definitions, self.callee)
+
         if self.on_connect is not None:
             guest = self._guest()
             guest.adopt(session)
@@ -59,6 +67,67 @@ class SessionSetup(Waiting):
             except BaseException:
                 session.terminate()
                 raise
+
+        # This comes last, so that a later PRAGMA of the program overrides one of `on_connect`.
+        if self.options.reconnect:
+            for setting in session.follow_leader(self.session):
+                await self._apply(session, setting, deadline)
+
+    async def _apply(self, session: _native.Connection, sql: str, deadline: float | None) -> None:
+        """Run a setting on a new session."""
+        end = monotonic() + self._connect_seconds(deadline)
+        try:
+            with applying_settings():
+                await self._send_first(session, sql, end)
+        except exceptions.Error as error:
+            # The last leader may have accepted a PRAGMA that an older one refuses.
+            replaced = self.replace_pragma(error, sql)
+            if replaced is None:
+                raise
+            await self._apply(session, replaced, deadline)
+
+    async def _send_first(
+        self,
+        session: _native.Connection,
+        sql: str,
+        deadline: float | None,
+        *,
+        barrier: bool = False,
+    ) -> None:
+        """Run a statement without which a new session must not be used."""
+        if await self._send(session, RUN, sql, (), deadline, barrier=barrier) is UNSENT:
+            text = f"the connection to {session.address} was lost before it was set up"
+            raise exceptions.ConnectionFailedError(text, address=session.address, stage="lost")
+
+    async def _reconnect(self, deadline: float | None) -> _native.Connection:
+        """Replace a closed session, and repeat its BEGIN if nothing else has run after it."""
+        self.check()  # the session may have ended during the wait for abandoned replies
+        begin, lost = self.lost_begin, self.session
+        if lost is not None:
+            lost.terminate()
+            # Nobody waits for that write. An error of `on_connect` must not get its reply.
+            lost.take_doubt()
+        self.note_lost_objects()
+        self.report_lost_objects()
+
+        session = await self._new_session(deadline)
+        if begin is not None:
+            barrier = self.options.consistency == "linearizable"
+            try:
+                with applying_settings():
+                    await self._send_first(session, begin, deadline, barrier=barrier)
+            except BaseException:
+                session.terminate()
+                raise
+
+        self.adopt(session)
+        return session
+
+    def _replace_session(self, session: _native.Connection) -> None:
+        """Use the session that has answered for a write of the lost one."""
+        self.note_lost_objects()
+        self.adopt(session)
+        self.settings_changed()
 
     async def _send_busy_timeout(self, session: _native.Connection, deadline: float | None) -> None:
         self._has_new_busy_timeout = False
@@ -78,8 +147,10 @@ class SessionSetup(Waiting):
         session = await self._dial(self._connect_seconds(deadline))
         try:
             await self.set_up(session, deadline)
-        except exceptions.ConnectionFailedError as error:
-            if tries == 1 or not error.retryable:
+        except BaseException as error:
+            session.terminate()
+            is_lost = isinstance(error, _LOST_IN_SET_UP) and error.retryable
+            if tries == 1 or not is_lost:
                 raise
             return await self._new_session(deadline, tries - 1)
         return session

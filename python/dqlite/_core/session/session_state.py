@@ -74,6 +74,7 @@ class Projections:
 
 
 _REPEATED: Final = " (this earlier error has rolled back the transaction)"
+_STOPPED: Final = "the node was stopped"
 
 
 class SessionState:
@@ -100,8 +101,8 @@ class SessionState:
         self._is_migrating = False
         self._has_failed_commit = False
         """Whether the last statement was a COMMIT whose failure has ended the transaction."""
-        self.temporary_objects: list[str] = []
-        """What a new session would lack; see `report_temporary_objects`."""
+        self._lost_objects: exceptions.Error | None = None
+        """The error of the next statement, because a lost session had temporary objects."""
         self._ended: _native.Connection | None = None
         """A closed session whose transaction was ended by the caller as well."""
         self.on_leader_lost: Callable[[str], None] | None = None
@@ -126,8 +127,23 @@ class SessionState:
         This includes a session that was lost between two statements: the next statement must not
         run on a new session, outside of the transaction.
         """
-        if self._is_broken:
-            return True
+        return self._is_broken or (self._has_lost_transaction() and self.lost_begin is None)
+
+    @property
+    def lost_begin(self) -> str | None:
+        """The BEGIN of a lost transaction in which nothing else has run. It can begin again."""
+        session = self.session
+        if session is None or self._is_broken or self.closed or not self._has_lost_transaction():
+            return None
+        # A server without barriers confirms its leadership by a write, before the BEGIN.
+        if self.options.consistency == "linearizable" and not session.has_barriers:
+            return None
+        # A limit or an administrator has ended the transaction on purpose. The program must know.
+        if session.close_reason is not None and _STOPPED not in session.close_reason:
+            return None
+        return session.lost_begin
+
+    def _has_lost_transaction(self) -> bool:
         session = self.session
         return (
             session is not None
@@ -140,9 +156,20 @@ class SessionState:
     def in_transaction(self) -> bool:
         """Whether a transaction is open, according to the server's last response."""
         session = self.session
-        if self.broken or session is None or session.closed:
-            return self.broken
+        if self._is_broken or session is None or session.closed:
+            return self._is_broken or self._has_lost_transaction()
         return session.in_transaction
+
+    @property
+    def has_temporary_objects(self) -> bool:
+        """Whether a new session would lack temporary objects or attached databases."""
+        return self.session is not None and self.session.has_temporary_objects
+
+    @property
+    def must_list_objects(self) -> bool:
+        """Whether there are temporary objects, and the server does not report when they end."""
+        session = self.session
+        return session is not None and not session.has_receipts and session.has_temporary_objects
 
     def adopt(self, session: _native.Connection) -> None:
         """Use a new session."""
@@ -150,6 +177,9 @@ class SessionState:
         self.session_number += 1
         self.server_version = None
         self._first_error = None
+
+    def settings_changed(self) -> None:
+        """Take note of a change that can close or open the fast path of tasks."""
 
     def use_text_factory(self, factory: Callable[[bytes], Any]) -> None:
         """Keep text that is not UTF-8 in later results, unless `factory` is ``str``."""
@@ -246,18 +276,37 @@ class SessionState:
             self._has_failed_commit = False
             self.mark(broken=False)
 
-    def report_temporary_objects(self) -> None:
+    def note_lost_objects(self) -> None:
+        """Let the next statement fail if the session, which is closed, had temporary objects."""
+        session = self.session
+        lost = [] if session is None else session.take_lost_objects()
+        if session is None or not lost:
+            return
+
+        statements = "; ".join(sql.rstrip(";") for sql in lost)
+        text = (
+            f"the session with {session.address} was lost, with its temporary objects and "
+            f"attached databases ({statements}); create them again. This statement had no "
+            "effect, and the next one runs on a new session"
+        )
+        self._lost_objects = exceptions.ConnectionFailedError(
+            text, address=session.address, stage="closed", retry="no"
+        )
+
+    def report_lost_objects(self) -> None:
         """Raise once if a lost session had any: their names could now mean other tables."""
-        lost, self.temporary_objects = self.temporary_objects, []
-        if lost and self.session is not None:
-            text = (
-                f"the session with {self.session.address} was lost, with its temporary objects and "
-                f"attached databases ({', '.join(lost)}); create them again. This statement had no "
-                "effect, and the next one opens a new session"
-            )
-            raise exceptions.ConnectionFailedError(
-                text, address=self.session.address, stage="closed", retry="no"
-            )
+        error, self._lost_objects = self._lost_objects, None
+        if error is not None:
+            self.settings_changed()
+            raise error
+
+    def forget_lost_session(self) -> None:
+        """Let the next session inherit nothing. For pools, whose next borrower has set nothing."""
+        self._lost_objects = None
+        if self.session is not None and self.session.closed:
+            self.session.terminate()
+            self.session = None
+        self.settings_changed()
 
     def usable(self) -> bool:
         """Return whether the session can run a statement immediately."""
@@ -267,6 +316,7 @@ class SessionState:
             or self._is_broken
             or self._has_new_busy_timeout
             or self._has_failed_commit
+            or self._lost_objects is not None
         )
 
     def abandoned(self, sql: str) -> None:
@@ -316,14 +366,29 @@ class SessionState:
         self.note(error, sql)
         if attempts is None:
             attempts = StatementAttempts(kind, busy_until=begun + self.options.busy_timeout)
-        if inside and kind == "rollback" and self.broken:
+        if inside and kind == "rollback" and (self.broken or self.lost_begin is not None):
             return attempts, 0.0  # the loss of the session has rolled back
 
-        pause = attempts.pause_after(error, monotonic(), in_transaction=inside)
+        pause = attempts.pause_after(
+            error, monotonic(), in_transaction=inside, begins_again=self.lost_begin is not None
+        )
         can_retry = self.options.reconnect or isinstance(error, exceptions.BusyError)
         if pause is None or not can_retry:
+            self.give_up_begin(error)
             raise error
         return attempts, pause
+
+    def give_up_begin(self, error: exceptions.Error) -> None:
+        """Break a transaction that could begin again, because the caller gets `error`.
+
+        A caller that catches the error would otherwise commit the rest without this statement.
+        """
+        if self.lost_begin is None:
+            return
+        self.mark(broken=True)
+        if error.retryable:
+            error.retry = "transaction"
+        self._keep_if_first(error)
 
     def note(self, error: exceptions.Error, sql: str) -> None:
         """Update the state after an error of a statement."""

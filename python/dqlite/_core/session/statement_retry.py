@@ -32,22 +32,43 @@ class StatementAttempts:
         self._search = _native.Backoff(*SEARCH_PAUSES_S)
 
     def pause_after(
-        self, error: exceptions.Error, now: float, *, in_transaction: bool
+        self,
+        error: exceptions.Error,
+        now: float,
+        *,
+        in_transaction: bool,
+        begins_again: bool = False,
     ) -> float | None:
-        """Return the seconds to wait before the next attempt; None if there is none."""
-        if in_transaction and self._kind != "commit":
+        """Return the seconds to wait before the next attempt; None if there is none.
+
+        With `begins_again`, the statement is the first of its transaction, and the next attempt
+        repeats the BEGIN on a new session.
+        """
+        if in_transaction and self._kind != "commit" and not begins_again:
             return None
         self._tried += 1
         if isinstance(error, exceptions.BusyError) and error.retry != "elsewhere":
             left = self._busy_until - now
             return min(self._busy.pause(), left) if error.retry == "here" and left > 0 else None
-        if self._kind == "commit" or error.retry != "elsewhere" or _has_searched(error):
+
+        if begins_again:
+            may_move = error.retry in {"elsewhere", "transaction"}
+        else:
+            may_move = error.retry == "elsewhere" and self._kind != "commit"
+        if not may_move or _has_searched(error):
             return None
-        if isinstance(error, exceptions.OutcomeUnknownError):
+        if _has_lost_session(error):
             self._lost += 1
             if self._lost > LOST_RETRIES_MAX:
                 return None
         return 0.0 if self._tried == 1 else self._search.pause()
+
+
+def _has_lost_session(error: exceptions.Error) -> bool:
+    """Return whether the session has ended while a server had the statement."""
+    if isinstance(error, exceptions.ConnectionFailedError):
+        return error.outcome is not exceptions.Outcome.NOT_SENT
+    return isinstance(error, exceptions.OutcomeUnknownError)
 
 
 def _has_searched(error: exceptions.Error) -> bool:

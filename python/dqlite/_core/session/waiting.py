@@ -89,10 +89,7 @@ class Waiting(SessionState, ABC):
     def _is_inside_transaction_block(self) -> bool:
         """Return whether the caller is inside a transaction block."""
 
-    # For tasks: the fast path, and cancellation.
-
-    def settings_changed(self) -> None:
-        """Take note of a change of `readonly`, `loggers` or `trace`."""
+    # For tasks: cancellation.
 
     def shielded(self) -> AbstractContextManager[object]:
         """Return a block in which a cancelled caller can still roll back."""

@@ -29,7 +29,7 @@ from dqlite._core.transaction_control import (
     TransactionControl,
     WriteTransactionControl,
 )
-from dqlite._sql.parameters import Params, one_set
+from dqlite._sql.parameters import Params, converted, one_set
 from dqlite.aio._executemany import perform_many
 from dqlite.aio._executor import Executor
 from dqlite.aio._pending import PendingResult, PendingValue
@@ -410,7 +410,7 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
     async def _run_each(self, sql: str, sets: Iterable[Params]) -> BatchResult:
         result, projection = BatchResult(), self._core.projections.shaped("tuple")
         done = await perform_many(
-            self._core, projection, sql, map(adapted, sets), ..., self._control
+            self._core, projection, sql, converted(adapted, sets), ..., self._control
         )
         self._native.count_changes(done)
         result.add(done)

@@ -255,9 +255,10 @@ async def test_unclosed_connection_warns(trio) -> None:
         connections.clear()
 
 
-async def test_lost_connection_needs_connect(own_trio) -> None:
+async def test_lost_transaction_needs_connect(own_trio) -> None:
     conn = await connect(own_trio.addresses[0], timeout=5)
     await conn.execute("CREATE TABLE t (a)")
+    await conn.execute("BEGIN; INSERT INTO t VALUES (0)")
     leader = own_trio.leader()
     await asyncio.to_thread(leader.stop)
     with pytest.raises(dqliteclient.DqliteError):
@@ -267,7 +268,7 @@ async def test_lost_connection_needs_connect(own_trio) -> None:
     alive = next(node.address for node in own_trio.nodes if node is not leader)
     await conn.close()
     async with DqliteConnection(alive) as again:
-        assert await again.fetchval("SELECT count(*) FROM t") in {0, 1}
+        assert await again.fetchval("SELECT count(*) FROM t") == 0
 
 
 NUMBERS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {}) SELECT i FROM n"

@@ -26,7 +26,7 @@ use crate::session::connection::{
 use crate::session::functions;
 use crate::session::pending_statement::{PendingStatement, SendOptions};
 use crate::session::row_stream::Stream;
-use crate::session::statement_batch::{is_skipped, statement_and_params};
+use crate::session::statement_batch::{must_send, statement_and_payload};
 use crate::statement::Statement;
 use crate::values::result_shape::ResultShape;
 
@@ -55,11 +55,10 @@ pub(crate) fn run(
     }
 
     let statement = Statement::parse(py, sql)?;
-    let (statement, params) = statement_and_params(statement, args, projection.is_strict())?;
-    if is_skipped(connection, &statement) {
+    let (statement, payload) = statement_and_payload(statement, args, projection.is_strict())?;
+    if !must_send(py, connection, &statement, &payload)? {
         return PendingStatement::nothing(py, &statement, projection, 0, 0);
     }
-    connection.circuit_breaker.check(py, &statement)?;
 
     let mut borrowed = BorrowedSocket::new(connection, py)?;
     let seconds = timeout.unwrap_or_default();
@@ -71,7 +70,7 @@ pub(crate) fn run(
     let mut call = PendingStatement::new(Arc::clone(&statement), projection, context);
     let ticket = borrowed.queue(py, |link| {
         let prepared = &mut connection.state().prepared;
-        call.queue(link.session_mut(), prepared, &params, barrier)
+        call.queue(link.session_mut(), prepared, &payload, barrier)
     })?;
     let answer = borrowed.answer(py, call, ticket, started, until, seconds)?;
 
@@ -113,7 +112,11 @@ impl Drop for BorrowedSocket<'_> {
         state.drain_until = self.drain_until;
         state.link = match (self.link.take(), &state.link) {
             (Some(link), SocketState::Borrowed(_)) => SocketState::Available(link),
-            _ => SocketState::Closed,
+            (Some(mut link), _) => {
+                state.retire(link.session_mut());
+                SocketState::Closed
+            }
+            (None, _) => SocketState::Closed,
         };
         if matches!(state.link, SocketState::Closed) {
             self.home.interrupt_flag.close();
@@ -164,7 +167,7 @@ impl<'a> BorrowedSocket<'a> {
         match queue(link) {
             Ok(queued) => Ok(queued),
             Err(Violation::Lost) => {
-                self.link = None;
+                self.retire();
                 Err(self.home.closed_error(py))
             }
             Err(violation) => Err(errors::violation(py, &violation)),
@@ -191,7 +194,7 @@ impl<'a> BorrowedSocket<'a> {
             Err(WaitError::Raised(error)) => Err(error),
             Err(WaitError::Interrupted) => Err(errors::interrupted(py, Some(&self.home.address))),
             Err(WaitError::Lost(_) | WaitError::TimedOut) => {
-                self.link = None;
+                self.retire();
                 Err(self.home.closed_error(py))
             }
         }
@@ -206,7 +209,7 @@ impl<'a> BorrowedSocket<'a> {
         if alive {
             return Ok(());
         }
-        let link = self.link.take();
+        let link = self.retire();
         let reason = link.and_then(|mut link| closing_reason(link.session_mut().input()));
         self.home.state().close_reason = reason;
         Err(self.home.closed_error(py))
@@ -235,7 +238,8 @@ impl<'a> BorrowedSocket<'a> {
                     Step::Reply(response) => return call.finish(py, &response),
                     Step::Failed(error, after) => {
                         if after == SessionAfter::Lost {
-                            self.link = None;
+                            self.keep_doubt(&call, ticket);
+                            self.retire();
                         }
                         return Err(error);
                     }
@@ -290,6 +294,9 @@ impl<'a> BorrowedSocket<'a> {
     ) -> PyErr {
         let link = self.link.as_ref();
         let progress = link.and_then(|link| link.session().progress(ticket));
+        if why.leaves_question() {
+            self.keep_doubt(call, ticket);
+        }
         self.close(why);
         self.home
             .lose(py, call, progress.unwrap_or(Progress::Sent), why)
@@ -297,7 +304,21 @@ impl<'a> BorrowedSocket<'a> {
 
     /// Gives the socket up. It stays open only if closing it would crash the server.
     fn close(&mut self, why: &Loss) {
-        std::mem::forget(self.link.take().filter(|_| why.must_park()));
+        std::mem::forget(self.retire().filter(|_| why.must_park()));
+    }
+
+    /// Ends the session, and keeps what the next one inherits. Dropping the result closes the
+    /// socket.
+    fn retire(&mut self) -> Option<Box<Link>> {
+        let mut link = self.link.take()?;
+        self.home.state().retire(link.session_mut());
+        Some(link)
+    }
+
+    fn keep_doubt(&self, call: &PendingStatement, ticket: Ticket) {
+        let link = self.link.as_deref();
+        let doubt = link.and_then(|link| link.session().doubt(ticket));
+        self.home.state().keep_doubt(call, doubt);
     }
 
     /// Prepares a statement that has succeeded twice, and waits for the reply: a synchronous
@@ -318,7 +339,7 @@ impl<'a> BorrowedSocket<'a> {
         }
         match self.next_event(py, until, None) {
             Err(WaitError::Raised(error)) => return Err(error),
-            Err(WaitError::Lost(_)) => self.link = None,
+            Err(WaitError::Lost(_)) => drop(self.retire()),
             Ok(_) | Err(WaitError::TimedOut | WaitError::Interrupted) => {}
         }
         Ok(())
@@ -344,7 +365,7 @@ impl<'a> BorrowedSocket<'a> {
                 }
             }
             // The server waits for the rest of this request, which is never sent.
-            Abandoned::Cut => self.link = None,
+            Abandoned::Cut => drop(self.retire()),
             Abandoned::NotSent | Abandoned::Gone => {}
         }
         progress

@@ -62,7 +62,7 @@ pub(crate) fn staleness(
             return Err(errors::interrupted(py, Some(&connection.address)));
         }
         Ok(_) | Err(WaitError::Lost(_)) => {
-            borrowed.link = None;
+            borrowed.retire();
             return Err(connection.closed_error(py));
         }
     };

@@ -23,7 +23,7 @@ use crate::interpreter::wait::duration;
 use crate::session::connection::{PendingReply, PyConnection, SocketState, Step};
 use crate::session::functions;
 use crate::session::pending_statement::{PendingStatement, SendOptions};
-use crate::session::statement_batch::{is_skipped, statement_and_params};
+use crate::session::statement_batch::{must_send, statement_and_payload};
 use crate::session::statement_queue::StatementLockGuard;
 use crate::statement::Statement;
 use crate::values::result_shape::ResultShape;
@@ -67,7 +67,7 @@ pub(crate) fn submit<'py>(
 ) -> PyResult<Option<Bound<'py, PyAny>>> {
     let (py, connection) = (slf.py(), slf.get());
     connection.affinity.check_process(py)?;
-    let (statement, params) = statement_and_params(statement, args, projection.is_strict())?;
+    let (statement, payload) = statement_and_payload(statement, args, projection.is_strict())?;
     let event_loop = connection.affinity.check_loop(py)?;
 
     let trio = connection.affinity.is_trio();
@@ -78,13 +78,12 @@ pub(crate) fn submit<'py>(
     }
     .into_any();
 
-    if is_skipped(connection, &statement) {
+    if !must_send(py, connection, &statement, &payload)? {
         let nothing = PendingStatement::nothing(py, &statement, projection, 0, 0)?;
         release(py, held);
         resolve(py, future.as_unbound(), Ok(nothing));
         return Ok(Some(future));
     }
-    connection.circuit_breaker.check(py, &statement)?;
 
     let sent = Instant::now();
     let deadline = timeout.map(|seconds| sent + duration(seconds));
@@ -100,7 +99,7 @@ pub(crate) fn submit<'py>(
 
         let context = state.transaction.context(&statement);
         let mut call = PendingStatement::new(statement, projection, context);
-        let queued = call.queue(link.session_mut(), &mut state.prepared, &params, barrier);
+        let queued = call.queue(link.session_mut(), &mut state.prepared, &payload, barrier);
         let queued = queued.map(|ticket| {
             let row_id = call.queue_row_id(link.session_mut());
             let future = future.clone().unbind();
@@ -281,6 +280,9 @@ fn statement_event(slf: PyConnection<'_, '_>, mut waiting: PendingReply, event: 
         }
         Step::LastRows => {
             let Some(row_id) = waiting.row_id.take() else {
+                if let Some(link) = connection.state().link() {
+                    waiting.call.take_reported_row_id(link.session());
+                }
                 return waiting.answer_with_rows(py);
             };
             (waiting.ticket, waiting.is_complete) = (row_id, true);
@@ -293,6 +295,12 @@ fn statement_event(slf: PyConnection<'_, '_>, mut waiting: PendingReply, event: 
         Step::Failed(error, after) => {
             connection.state().discard(waiting.row_id);
             if after == SessionAfter::Lost {
+                let mut state = connection.state();
+                let doubt = state
+                    .link()
+                    .and_then(|it| it.session().doubt(waiting.ticket));
+                state.keep_doubt(&waiting.call, doubt);
+                drop(state);
                 close(slf);
             }
             waiting.refuse(py, error);

@@ -102,15 +102,28 @@ pub(crate) fn close_with(slf: PyConnection<'_, '_>, why: &Loss) {
     let (py, connection) = (slf.py(), slf.get());
     let (link, waiting, drained, timer, pending, streams) = {
         let mut state = connection.state();
-        let SocketState::Available(link) = std::mem::replace(&mut state.link, SocketState::Closed)
+        let SocketState::Available(mut link) =
+            std::mem::replace(&mut state.link, SocketState::Closed)
         else {
             return;
         };
+
+        // The end of the session forgets its requests, so these questions come first.
+        let mut waiting = Vec::new();
+        for pending in std::mem::take(&mut state.waiting) {
+            if why.leaves_question() && pending.ending.is_none() {
+                state.keep_doubt(&pending.call, link.session().doubt(pending.ticket));
+            }
+            let progress = link.session().progress(pending.ticket);
+            waiting.push((pending, progress.unwrap_or(Progress::Sent)));
+        }
+        state.retire(link.session_mut());
+
         state.drain_until = None;
         let drained = std::mem::take(&mut state.drained);
         (
             link,
-            std::mem::take(&mut state.waiting),
+            waiting,
             drained,
             state.timer.take(),
             state.many.take(),
@@ -128,9 +141,8 @@ pub(crate) fn close_with(slf: PyConnection<'_, '_>, why: &Loss) {
         let _ = timer.handle.call_method0(py, intern!(py, "cancel"));
     }
 
-    for waiting in waiting {
-        let progress = link.session().progress(waiting.ticket);
-        waiting.lose(py, connection, progress.unwrap_or(Progress::Sent), why);
+    for (pending, progress) in waiting {
+        pending.lose(py, connection, progress, why);
     }
     if let Some(mut pending) = pending {
         let error = connection.lose_many(py, &mut pending.many, why);

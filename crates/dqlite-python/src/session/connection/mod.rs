@@ -8,6 +8,7 @@ mod pending;
 mod prepared;
 mod statements;
 mod streams;
+mod succession;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::fd::{Closer, Link, interrupt};
 use dqlite_proto::reply_matching::closing_reason;
-use dqlite_proto::{Abandoned, Progress, Session, Ticket};
+use dqlite_proto::{Abandoned, Progress, Session, Successor, Ticket};
 use pyo3::prelude::*;
 
 use crate::errors::{self, Loss};
@@ -23,6 +24,7 @@ use crate::interpreter::affinity::Affinity;
 use crate::interpreter::interrupt::InterruptFlag;
 use crate::session::circuit_breaker::{CancelledStatements, CircuitBreaker};
 use crate::session::config::{Config, ConnectionLimits};
+use crate::session::lost_request::LostRequest;
 use crate::session::row_stream::OpenStream;
 use crate::session::transaction_state::TransactionState;
 use crate::statement::Statement;
@@ -44,6 +46,7 @@ pub(crate) struct Connection {
     pub(crate) address: String,
     pub(crate) has_barriers: bool,
     pub(crate) has_functions: bool,
+    pub(crate) has_receipts: bool,
     pub(crate) circuit_breaker: Arc<CircuitBreaker>,
     pub(crate) limits: ConnectionLimits,
     pub(crate) interrupt_flag: InterruptFlag,
@@ -70,6 +73,10 @@ pub(crate) struct ConnectionState {
     pub(crate) header: Option<CachedHeader>,
     /// The reason that the server sent before it closed the connection.
     pub(crate) close_reason: Option<String>,
+    /// What the next session inherits, once the socket is closed.
+    pub(crate) successor: Successor,
+    /// The write that was outstanding at that time, if a later leader can tell its outcome.
+    pub(crate) lost_request: Option<LostRequest>,
     /// The deadline for the replies to cancelled statements.
     pub(crate) drain_until: Option<Instant>,
     /// The statements that these replies belong to.
@@ -172,6 +179,7 @@ impl Connection {
         let address = link.address().leads_as().to_owned();
         let has_barriers = link.session().has_barriers();
         let has_functions = link.session().has_functions();
+        let has_receipts = link.session().has_receipts();
         let state = ConnectionState {
             link: SocketState::Available(Box::new(link)),
             waiting: VecDeque::new(),
@@ -182,6 +190,8 @@ impl Connection {
             prepared: Prepared::new(config.limits.statements),
             header: None,
             close_reason: None,
+            successor: Successor::default(),
+            lost_request: None,
             drain_until: None,
             cancelled: CancelledStatements::default(),
             drained: Vec::new(),
@@ -196,6 +206,7 @@ impl Connection {
             address,
             has_barriers,
             has_functions,
+            has_receipts,
             circuit_breaker: Arc::clone(&config.circuit_breaker),
             limits: config.limits,
             interrupt_flag: InterruptFlag::default(),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dqlite_proto::outcome::{FailureKind, SessionAfter};
-use dqlite_proto::{Event, Params, Progress, Response, RowsFrame, Session, Ticket, Violation};
+use dqlite_proto::{Event, Progress, Response, RowsFrame, Session, Ticket, Violation};
 use pyo3::prelude::*;
 
 use super::Connection;
@@ -11,6 +11,7 @@ use super::prepared::Prepared;
 use crate::errors::Loss;
 use crate::session::executemany::ExecuteMany;
 use crate::session::pending_statement::PendingStatement;
+use crate::session::statement_batch::Payload;
 use crate::statement::Statement;
 use crate::values::result_shape::ResultShape;
 
@@ -34,9 +35,17 @@ impl PendingStatement {
         &mut self,
         session: &mut Session,
         prepared: &mut Prepared,
-        params: &Params,
+        payload: &Payload,
         barrier: bool,
     ) -> Result<Ticket, Violation> {
+        let params = match payload {
+            Payload::Params(params) => params,
+            Payload::Question(doubt) => {
+                self.is_question = true;
+                return session.queue_question(doubt);
+            }
+        };
+
         let id = prepared.id(&self.statement);
         self.by_id = id.is_some();
         let request = self.statement.request(id, params);
@@ -70,7 +79,10 @@ impl Connection {
             Event::Reply { response, .. } => Step::Reply(response),
             Event::Failed { failure, .. } => {
                 let (verdict, statement) = (call.verdict(&failure), &call.statement);
-                self.circuit_breaker.record_success(statement);
+                // A statement that crashes each leader is absent each time, and must be stopped.
+                if !call.is_question {
+                    self.circuit_breaker.record_success(statement);
+                }
                 if let Some(why) = ending.filter(|_| verdict.kind == FailureKind::Interrupted) {
                     self.state().transaction.doubt();
                     return Step::Failed(
@@ -96,7 +108,9 @@ impl Connection {
         progress: Progress,
         why: &Loss,
     ) -> PyErr {
-        if let (Progress::Sent | Progress::Streaming, Loss::Connection(_)) = (progress, why) {
+        if let (Progress::Sent | Progress::Streaming, Loss::Connection(_)) = (progress, why)
+            && !call.is_question
+        {
             self.circuit_breaker
                 .record_crash(&call.statement, self.opened);
         }
