@@ -59,7 +59,7 @@ help-all:
 build: $(INSTALLED) ## the executable and the Python package, in .venv; PROFILE=release optimizes them
 
 .PHONY: demo
-demo: build ## three nodes, a killed leader, nothing lost: a scripted failover with a verdict
+demo: build ## a writer sees no error while three nodes restart and their leader is killed
 	$(BIN)/python examples/python/demo.py
 
 .PHONY: quick

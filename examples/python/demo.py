@@ -1,8 +1,8 @@
-"""Kill the leader of three nodes and check that no acknowledged row is lost: `make demo`.
+"""Write through a rolling restart and a killed leader, without an error: `make demo`.
 
-The program starts a cluster on this machine, writes through the synchronous and the asyncio API,
-kills the leader, continues to write, checks that every acknowledged row is there, and restarts the
-killed node. The last line is the result. The exit status is 0 if it is good.
+The program starts three nodes on this machine. Four tasks insert rows, with no code for retries.
+Meanwhile each node restarts, as in a deployment, and then the leader is killed. In the end, each
+row must be stored exactly once. The last line is the result. The exit status is 0 if it is good.
 """
 
 from __future__ import annotations
@@ -22,81 +22,89 @@ import dqlite.aio
 from dqlite.testing import free_addresses
 
 DATABASE = "demo"
-INSERT = "INSERT INTO events (n, text) VALUES (?, ?)"
+TASKS = 4
 TIMEOUT_S = 20
 START = time.monotonic()
 
 
 def main() -> int:
-    """Run all steps; return 0 if the result is good."""
+    """Run all steps; return 0 if the result is good. An error of a write ends the program."""
     with tempfile.TemporaryDirectory(prefix="dqlite-demo-") as directory:
-        cluster = Cluster(Path(directory))
+        cluster, writer = Cluster(Path(directory)), Writer()
         try:
             cluster.start()
-            acknowledged = write_through_a_node(cluster)
-            failover_ms, more = asyncio.run(write_during_failover(cluster))
-            acknowledged |= more
+            failover_ms = asyncio.run(write_during_failovers(cluster, writer))
             found = cluster.rows()
-            missing = acknowledged - found
-            cluster.say(f"{len(acknowledged)} rows acknowledged, {len(missing)} of them missing")
+            cluster.say(f"{len(writer.rows)} writes, no error, {len(found)} rows stored")
             caught_up = found == restart_killed_node(cluster)
         finally:
             left_over = cluster.stop()
 
-    checks = [not missing, caught_up, not left_over]
+    checks = [found == sorted(writer.rows), caught_up, not left_over]
     print(
         f"demo {'ok' if all(checks) else 'FAILED'}: {sum(checks)} of {len(checks)} checks passed "
         f"in {time.monotonic() - START:.1f} s; failover {failover_ms:.0f} ms, "
-        f"{len(acknowledged)} rows acknowledged, {len(found)} rows found"
+        f"{len(writer.rows)} rows acknowledged, {len(found)} rows found"
     )
     return 0 if all(checks) else 1
 
 
-def write_through_a_node(cluster: Cluster) -> set[int]:
-    """Use the synchronous API. Statements go to the leader, whichever node they start from."""
-    node = cluster.nodes[0]
-    node.open_db(DATABASE)
-    node.exec("CREATE TABLE events (n INTEGER PRIMARY KEY, text TEXT)")
-    for n in range(10):
-        node.exec(INSERT, (n, f"it's number {n}"))
-    rows = node.query("SELECT text FROM events WHERE n = ?", (7,))
-    cluster.say(f"10 rows written through node 1; row 7 reads {rows[0]['text']!r}")
-    return set(range(10))
+class Writer:
+    """The application. It knows nothing of leaders, and catches no error."""
+
+    def __init__(self) -> None:
+        """Start without rows."""
+        self.rows: dict[int, tuple[float, float]] = {}  # number: time sent, time acknowledged
+        self.is_done = False
+        self._numbers = itertools.count()
+
+    async def write(self, pool: dqlite.aio.Pool) -> None:
+        """Insert one row after the other. The table would take the same number twice."""
+        while not self.is_done:
+            n, sent = next(self._numbers), time.monotonic()
+            await pool.execute("INSERT INTO events (n) VALUES (?)", n)
+            self.rows[n] = sent, time.monotonic()
 
 
-async def write_during_failover(cluster: Cluster) -> tuple[float, set[int]]:
-    """Write through the asyncio API and kill the leader; return the failover in ms and the rows."""
-    async with dqlite.aio.connect(cluster.addresses, database=DATABASE) as conn:
-        first = await conn.fetchval("SELECT max(n) + 1 FROM events")
-        cluster.say(f"an asyncio connection finds row {first} the next to write")
+async def write_during_failovers(cluster: Cluster, writer: Writer) -> float:
+    """Run the writer beside `disturb`; return the pause after the kill, in ms."""
+    async with dqlite.create_pool(cluster.addresses, database=DATABASE, max_size=TASKS) as pool:
+        await pool.execute("CREATE TABLE events (n INTEGER)")
+        writing = [writer.write(pool) for _ in range(TASKS)]
+        killed_at, *_ = await asyncio.gather(asyncio.to_thread(disturb, cluster, writer), *writing)
 
-    numbers = itertools.count(first)
-    acknowledged: dict[int, tuple[float, float]] = {}  # row: time sent, time acknowledged
-    in_doubt: set[int] = set()
-
-    async def write_until(rows: int) -> None:
-        while len(acknowledged) < rows:
-            n, sent = next(numbers), time.monotonic()
-            try:
-                await pool.execute(INSERT, n, "written by asyncio")
-                acknowledged[n] = sent, time.monotonic()
-            except dqlite.OutcomeUnknownError:
-                in_doubt.add(n)  # the leader was killed before it answered: it may exist or not
-
-    async with dqlite.create_pool(cluster.addresses, database=DATABASE, max_size=4) as pool:
-        await asyncio.gather(*(write_until(200) for _ in range(4)))
-        cluster.say("4 tasks wrote 200 rows through a pool and continue")
-        writing = asyncio.gather(*(write_until(600) for _ in range(4)))
-        killed_at = await asyncio.to_thread(cluster.kill_leader)
-        await asyncio.wait_for(writing, TIMEOUT_S)
-    answered = min(done for sent, done in acknowledged.values() if sent > killed_at)
+    answered = min(done for sent, done in writer.rows.values() if sent > killed_at)
     failover_ms = (answered - killed_at) * 1000
-    cluster.say(f"400 more rows; the first of them {failover_ms:.0f} ms after the kill")
-    cluster.say(f"the outcome of {len(in_doubt)} writes is unknown; they are not acknowledged")
-    return failover_ms, set(acknowledged)
+    cluster.say(f"the writes went on {failover_ms:.0f} ms after the kill")
+    return failover_ms
 
 
-def restart_killed_node(cluster: Cluster) -> set[int]:
+def disturb(cluster: Cluster, writer: Writer) -> float:
+    """Restart each node, kill the leader, and stop the writer; return the time of the kill."""
+
+    def wait_for_rows() -> None:
+        wanted = len(writer.rows) + 100
+        cluster.wait_until("further rows", lambda: len(writer.rows) >= wanted)
+
+    try:
+        wait_for_rows()
+        cluster.say(f"{TASKS} tasks write through a pool, without code for retries")
+
+        for node in cluster.nodes:
+            node.stop()
+            cluster.start_node(node)
+            node.wait_ready(TIMEOUT_S, survives=1)
+            wait_for_rows()
+            cluster.say(f"{cluster.name(node)} has restarted; {len(writer.rows)} writes, no error")
+
+        killed_at = cluster.kill_leader()
+        wait_for_rows()
+    finally:
+        writer.is_done = True
+    return killed_at
+
+
+def restart_killed_node(cluster: Cluster) -> list[int]:
     """Start the node again on its old directory, let it lead, and return the rows it has."""
     node = cluster.killed
     node.stop()
@@ -160,10 +168,10 @@ class Cluster:
         """Return how many members have a vote."""
         return sum(member.role is dqlite.Role.VOTER for member in self.client.cluster())
 
-    def rows(self) -> set[int]:
-        """Return the numbers of all rows."""
+    def rows(self) -> list[int]:
+        """Return the numbers of all rows, in order."""
         with dqlite.connect(self.addresses, database=DATABASE) as conn:
-            return {row["n"] for row in conn.fetch("SELECT n FROM events")}
+            return [row["n"] for row in conn.fetch("SELECT n FROM events ORDER BY n")]
 
     def transfer_to(self, node: dqlite.Node) -> bool:
         """Transfer leadership to a node. The cluster refuses until that node has caught up."""

@@ -15,7 +15,6 @@ from pydantic import BaseModel
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-import dqlite
 from dqlite.sqlalchemy import run_async_transaction, url
 
 engine = create_async_engine(url(os.environ["DQLITE_URL"], sqlite=True))
@@ -89,4 +88,4 @@ async def restock(number: int, count: int) -> None:
     async def store(session: AsyncSession) -> None:
         await session.merge(Item(id=number, stock=count))
 
-    await run_async_transaction(sessions, store, token=dqlite.new_token())
+    await run_async_transaction(sessions, store)

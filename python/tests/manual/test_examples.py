@@ -65,6 +65,16 @@ def test_warehouse_ships_each_order_once_although_a_process_is_killed():
     assert done.stdout.endswith("40 orders, 40 shipments\n")
 
 
+@pytest.mark.long
+@pytest.mark.cluster
+def test_demo_writes_through_a_rolling_restart_and_a_kill():
+    command = [sys.executable, EXAMPLES / "demo.py"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.stdout.count("has restarted") == 3
+    assert done.stdout.splitlines()[-1].startswith("demo ok: 3 of 3 checks passed")
+
+
 @pytest.fixture
 def django_shop(cluster, until):
     """An HTTP client of the Django project, which runs on three nodes."""
