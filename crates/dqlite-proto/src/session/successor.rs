@@ -493,7 +493,12 @@ impl Succession {
             Transaction::None if may_have_run && *class == Class::Write => {
                 successor.counters = Some(successor.counters().after_unknown_write());
             }
-            Transaction::Begun(_) if was_seen => successor.transaction = Transaction::Open,
+            // After a cancelled ROLLBACK, the next write would run in a transaction that nobody ends.
+            Transaction::Begun(_)
+                if was_seen || matches!(class, Class::Commit | Class::Rollback) =>
+            {
+                successor.transaction = Transaction::Open;
+            }
             _ => {}
         }
     }
