@@ -3,6 +3,9 @@
 //! All servers are asked which node leads. A former leader that was cut off can still report that
 //! it leads for a moment, so its report alone is not enough: more servers must name it than name
 //! the silent one, and the silent one must not report that it leads.
+//!
+//! A silent server that names another leader is alive and connected. It finishes its queries, and
+//! fails its writes by itself. One that knows no leader may be cut off, and is left.
 
 mod monitor;
 
@@ -30,6 +33,10 @@ impl LeaderReport {
         leader.is_some_and(|leader| server.is_named(leader))
     }
 
+    fn is_from(&self, server: &Address) -> bool {
+        self.server == *server || server.is_named(&self.server)
+    }
+
     /// Returns true if the server names itself.
     fn is_own(&self) -> bool {
         self.names(&self.server)
@@ -39,7 +46,7 @@ impl LeaderReport {
 /// The meaning of a server's silence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Silence<'c> {
-    /// The server reports that it leads, so it only runs a long statement.
+    /// The server reports that it leads or has handed over, so it only runs a long statement.
     LongStatement,
     /// This server leads instead.
     Replaced(&'c Address),
@@ -55,6 +62,13 @@ fn assess<'c>(silent: &Address, reports: &'c [LeaderReport]) -> Silence<'c> {
     if own().any(|report| report.names(silent)) {
         return Silence::LongStatement;
     }
+
+    let follows_successor =
+        |report: &LeaderReport| report.is_from(silent) && report.leader.is_some();
+    if reports.iter().any(follows_successor) {
+        return Silence::LongStatement;
+    }
+
     let count = |leader: &Address| reports.iter().filter(|report| report.names(leader)).count();
     let followers = count(silent);
     let leaders = own().filter_map(|report| report.leader.as_ref());
@@ -69,9 +83,7 @@ fn assess<'c>(silent: &Address, reports: &'c [LeaderReport]) -> Silence<'c> {
 /// Decides what the silence of a node means that answers local reads. Any other node can replace
 /// it.
 fn assess_node<'c>(silent: &Address, reports: &'c [LeaderReport]) -> Silence<'c> {
-    let is_silent =
-        |report: &&LeaderReport| report.server == *silent || silent.is_named(&report.server);
-    if reports.iter().any(|report| is_silent(&report)) {
+    if reports.iter().any(|report| report.is_from(silent)) {
         return Silence::LongStatement;
     }
     let other = reports.first();
@@ -119,9 +131,15 @@ mod tests {
         assert_eq!(silence_of_a(&[("b", "b"), ("c", "b")]), "b:1");
         assert_eq!(silence_of_a(&[("b", "b")]), "b:1");
         assert_eq!(silence_of_a(&[("b", "b"), ("c", "")]), "b:1");
-        assert_eq!(silence_of_a(&[("a", "b"), ("b", "b")]), "b:1");
+        assert_eq!(silence_of_a(&[("a", ""), ("b", "b")]), "b:1");
         let stale_follower = [("b", "b"), ("c", "b"), ("d", "a")];
         assert_eq!(silence_of_a(&stale_follower), "b:1");
+    }
+
+    #[test]
+    fn former_leader_that_follows_its_successor_is_kept() {
+        let handed_over = [("a", "b"), ("b", "b"), ("c", "b")];
+        assert_eq!(silence_of_a(&handed_over), "LongStatement");
     }
 
     #[test]

@@ -23,7 +23,7 @@ use crate::transport::silence::{SilenceObserver, SilentConnection};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two rounds of questions during an election, and otherwise the first one.
 const MIN_PAUSE: Duration = Duration::from_millis(50);
-/// The shortest pause if the silent server answered that it leads.
+/// The shortest pause if the silent server runs a long statement.
 const MIN_PAUSE_OF_HEALTHY_LEADER: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(4);
 
