@@ -30,9 +30,9 @@
 //! ```
 //!
 //! A connection is one session with one database on the leader. The session ends when that node
-//! stops leading. [`Connection::is_lost`](blocking::Connection::is_lost) then returns true, and
-//! `reconnect` begins a new session. Clones of a [`Config`] share the known leader, the members and
-//! the abilities of each server.
+//! stops leading, and the connection [goes on](blocking::Connection#failovers) with the next
+//! leader. Clones of a [`Config`] share the known leader, the members and the abilities of each
+//! server.
 //!
 //! # Consistency of reads
 //!
@@ -45,8 +45,8 @@
 //!
 //! Every error has an [outcome](Error::outcome): `NotSent`, `Refused` (the statement had no effect)
 //! or `Unknown` (it may have taken effect). [`Error::is_retryable`] returns true only if a second
-//! attempt cannot apply a statement twice. Statements with an unknown outcome are never repeated
-//! automatically, and every call has a deadline.
+//! attempt cannot apply a statement twice. A connection sends a write again only after proof that
+//! it had no effect, and every call has a deadline.
 //!
 //! # Features
 //!

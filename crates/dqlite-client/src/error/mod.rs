@@ -6,7 +6,7 @@ use std::fmt;
 use std::time::Duration;
 
 use dqlite_proto::outcome::{self, Effect, FailureVerdict, RequestContext};
-use dqlite_proto::session::Progress;
+use dqlite_proto::session::{Doubt, Progress};
 use dqlite_proto::{Code, Failure, FailureKind, Outcome, ProtocolError, Retry, Violation};
 
 pub(crate) use dqlite_proto::internal::io_error::reason;
@@ -43,6 +43,7 @@ struct Inner {
     attempts: Vec<Attempt>,
     commit: bool,
     index: Option<u64>,
+    doubt: Option<Doubt>,
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
 }
 
@@ -130,6 +131,21 @@ impl Error {
     pub fn attempts(&self) -> &[Attempt] {
         &self.0.attempts
     }
+
+    /// Returns why the connection has found no new session, if the call had no effect. Otherwise
+    /// returns this error.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn or_failed_reconnection(mut self) -> Self {
+        let is_error = |source: &mut Box<dyn std::error::Error + Send + Sync>| source.is::<Self>();
+        if self.outcome() == Outcome::Unknown || self.retry() == Retry::Transaction {
+            return self;
+        }
+        match self.0.source.take_if(is_error).map(|it| it.downcast()) {
+            Some(Ok(why)) => Self::with_outcome(*why, self.outcome(), self.retry()),
+            _ => self,
+        }
+    }
 }
 
 /// Constructors and setters.
@@ -145,6 +161,7 @@ impl Error {
             attempts: Vec::new(),
             commit: false,
             index: None,
+            doubt: None,
             source: None,
         }))
     }
@@ -205,6 +222,49 @@ impl Error {
     pub(crate) fn without_effect(mut self, why: &str) -> Self {
         self.0.text = self.0.text.replace(WRITE_IN_DOUBT, why);
         self.with_outcome(Outcome::NotSent, Retry::Elsewhere)
+    }
+
+    /// What the next leader needs to tell the outcome of the request.
+    pub(crate) fn doubt(&self) -> Option<Doubt> {
+        self.0.doubt
+    }
+
+    pub(crate) fn with_doubt(mut self, doubt: Option<Doubt>) -> Self {
+        self.0.doubt = doubt;
+        self
+    }
+
+    /// Corrects an unknown outcome, after a leader has answered that the request has not committed.
+    pub(crate) fn after_absence(mut self, outcome: Outcome, retry: Retry) -> Self {
+        let text = self.0.text.replace(COMMIT_IN_DOUBT, ABSENT);
+        self.0.text = text.replace(WRITE_IN_DOUBT, ABSENT);
+
+        self.0.commit = false;
+        if self.kind() == ErrorKind::CommitUnknown {
+            self.0.kind = match self.failure() {
+                Some(_) => ErrorKind::Rejected,
+                None => ErrorKind::Lost,
+            };
+        }
+        self.with_outcome(outcome, retry)
+    }
+
+    /// Adds why there is no new session. Kind, outcome and advice stay those of the request.
+    pub(crate) fn with_failed_reconnection(self, why: Self) -> Self {
+        let (text, attempts) = (format!("; no new session: {why}"), why.attempts().to_vec());
+        self.with_suffix(&text)
+            .with_attempts(attempts)
+            .with_source(why)
+    }
+
+    /// Temporary objects have ended with their session. `statements` have made them.
+    pub(crate) fn lost_objects(statements: &[Box<str>]) -> Self {
+        let text = format!(
+            "the statement was not sent: the connection has a new session, which lacks the \
+             temporary objects and attached databases of the lost one; make them again ({})",
+            statements.join("; ")
+        );
+        Self::new(ErrorKind::Lost, text)
     }
 
     pub(crate) fn poison() -> Self {
@@ -386,10 +446,12 @@ impl Loss {
 }
 
 const WRITE_IN_DOUBT: &str = "; the write may have taken effect: read before repeating it";
+const COMMIT_IN_DOUBT: &str = "; the commit may have taken effect: read before repeating it";
+const ABSENT: &str = "; the new leader has confirmed that nothing was committed";
 
 const fn unknown_outcome_hint(call: RequestContext) -> &'static str {
     match call.effect {
-        Effect::Commit => "; the commit may have taken effect: read before repeating it",
+        Effect::Commit => COMMIT_IN_DOUBT,
         _ => WRITE_IN_DOUBT,
     }
 }

@@ -96,7 +96,7 @@ impl AsyncMigrate for Connection {
             let Kind::Connection(_, cause) = error.kind() else {
                 return Err(error);
             };
-            if self.is_lost() && self.reconnect().await.is_err() {
+            if self.is_lost() && self.core.resume().await.is_err() {
                 return Err(error);
             }
             if cause.downcast_ref().is_some_and(may_pass) {

@@ -1,7 +1,8 @@
 //! The transaction state of a connection. No I/O.
 //!
 //! It follows from the requests of this crate, not from the caller's SQL. If the caller sends BEGIN
-//! as SQL, losses are reported as for single statements.
+//! as SQL, losses are reported as for single statements. The session knows of both kinds, so no
+//! statement of a lost transaction runs on the next session.
 
 use std::time::{Duration, Instant};
 

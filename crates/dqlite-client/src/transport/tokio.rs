@@ -1,6 +1,6 @@
 //! A tokio stream with its session.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -107,6 +107,8 @@ pub(crate) struct TokioLink {
     functions: Option<Arc<Functions>>,
     /// Ends the running exchange as its deadline would.
     pub(crate) early_deadline: Option<Arc<Notify>>,
+    /// True once an exchange has taken the notification of `early_deadline`.
+    has_ended_early: bool,
 }
 
 impl TokioLink {
@@ -120,6 +122,20 @@ impl TokioLink {
             silence: SilenceReporter::default(),
             functions: None,
             early_deadline: None,
+            has_ended_early: false,
+        }
+    }
+
+    pub(crate) fn set_early_deadline(&mut self, signal: Option<Arc<Notify>>) {
+        (self.early_deadline, self.has_ended_early) = (signal, false);
+    }
+
+    /// Completes at the early deadline, also if that has passed.
+    pub(crate) async fn ended_early(&self) {
+        match &self.early_deadline {
+            _ if self.has_ended_early => {}
+            Some(signal) => signal.notified().await,
+            None => pending().await,
         }
     }
 
@@ -255,24 +271,31 @@ impl TokioLink {
         let started = clock::now();
         let early_deadline = self.early_deadline.clone();
         let mut notified = early_deadline.as_deref().map(|it| Box::pin(it.notified()));
-        let mut driven = pin!(tokio::time::timeout_at(
-            deadline.into(),
-            self.drive(exchange, deadline)
-        ));
+        let mut is_early = false;
 
-        poll_fn(|cx| {
-            let ended_at = match driven.as_mut().poll(cx) {
-                Poll::Ready(Ok(result)) => return Poll::Ready(result),
-                Poll::Ready(Err(_)) => deadline,
-                Poll::Pending => match notified.as_mut().map(|it| it.as_mut().poll(cx)) {
-                    Some(Poll::Ready(())) => clock::now(),
-                    _ => return Poll::Pending,
-                },
-            };
-            let after = ended_at.saturating_duration_since(started);
-            Poll::Ready(Err(StopReason::Late(after)))
-        })
-        .await
+        let result = {
+            let driven = self.drive(exchange, deadline);
+            let mut driven = pin!(tokio::time::timeout_at(deadline.into(), driven));
+            poll_fn(|cx| {
+                let ended_at = match driven.as_mut().poll(cx) {
+                    Poll::Ready(Ok(result)) => return Poll::Ready(result),
+                    Poll::Ready(Err(_)) => deadline,
+                    Poll::Pending => match notified.as_mut().map(|it| it.as_mut().poll(cx)) {
+                        Some(Poll::Ready(())) => {
+                            is_early = true;
+                            clock::now()
+                        }
+                        _ => return Poll::Pending,
+                    },
+                };
+                let after = ended_at.saturating_duration_since(started);
+                Poll::Ready(Err(StopReason::Late(after)))
+            })
+            .await
+        };
+
+        self.has_ended_early |= is_early;
+        result
     }
 
     async fn drive<X: Exchange>(

@@ -28,10 +28,6 @@ pub use watch::Watch;
 
 /// A connection to one database on the leader.
 ///
-/// The session ends when the node loses leadership or the network fails. Then
-/// [`is_lost`](Self::is_lost) returns true, and [`reconnect`](Self::reconnect) makes the connection
-/// usable again.
-///
 #[doc = example! {
     tokio:
     /// let done = connection.execute("INSERT INTO t (name) VALUES (?)", ("one",)).await?;
@@ -42,6 +38,20 @@ pub use watch::Watch;
     /// println!("row {:?}", done.last_insert_id);
     /// let people: Vec<(i64, String)> = connection.query_as("SELECT id, name FROM t", ())?;
 }]
+///
+/// # Failovers
+///
+/// The session ends when the node loses leadership or the network fails. Outside a transaction, a
+/// call then goes on with a new session, within its own timeout and `connect_timeout`. That session
+/// has the PRAGMAs and the `last_insert_rowid()` of the old one. If temporary tables or attached
+/// databases were lost, the next statement fails once.
+///
+/// If the reply to a write or a commit was lost, the call asks the new leader for it. A write is
+/// sent again only after proof that it had no effect. If no leader can tell, the outcome of the
+/// error is `Unknown`.
+///
+/// A transaction begins again if only its `BEGIN` has run. Otherwise its statements fail until the
+/// caller ends it, also if it was begun as SQL.
 ///
 /// # Deadlines and cancellation
 ///
@@ -86,7 +96,8 @@ impl Connection {
         ///
         /// Up to 512 executions are sent ahead. After an error
         /// [`Error::index`](crate::Error::index) is the index of the failed set. Nothing has taken
-        /// effect unless the outcome is Unknown; then the message explains why.
+        /// effect unless the outcome is Unknown; then the message explains why. The sets are read
+        /// only once, so a crash of the leader before the commit is an error.
         ///
         #[doc = example! {
             tokio:
@@ -163,7 +174,8 @@ impl Connection {
             self.core.forget_tokens(older_than).await
         }
 
-        /// Finds the leader again and starts a new session. An open transaction is lost.
+        /// Finds the leader again and starts a session like that of a new connection. An open
+        /// transaction, PRAGMAs and temporary tables are lost. A failover does not need this call.
         pub async fn reconnect(&mut self) -> Result<()> {
             self.core.reconnect().await
         }
@@ -182,7 +194,8 @@ impl Connection {
         self
     }
 
-    /// Returns true if the session has ended. Call [`reconnect`](Self::reconnect) to continue.
+    /// Returns true if the session has ended. The next statement outside a transaction opens a new
+    /// one, and so does [`reconnect`](Self::reconnect).
     pub fn is_lost(&self) -> bool {
         self.core.is_lost()
     }

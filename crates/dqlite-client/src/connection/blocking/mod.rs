@@ -36,9 +36,7 @@ impl Connection {
     }
 
     /// Like [`open`](Self::open), and runs a function on each new session: now, and whenever the
-    /// connection [reconnects](Self::reconnect), also by itself in
-    /// [`with_transaction`](Self::with_transaction). So PRAGMAs and temporary tables hold on all of
-    /// them.
+    /// connection reconnects. So its temporary tables and attached databases exist on all of them.
     ///
     /// The function shares `connect_timeout`. If it returns an error, the session is closed and the
     /// caller gets the error.
@@ -64,7 +62,7 @@ impl Connection {
     ///
     /// The function may run several times, so it should change only the database. If it returns an
     /// error, the transaction is rolled back and the error is returned. An error of kind
-    /// `CommitUnknown` means that the COMMIT got no reply;
+    /// `CommitUnknown` means that the COMMIT got no reply, and that no leader can tell its outcome;
     /// [`with_transaction_once`](Self::with_transaction_once) resolves this case. The limits are
     /// those of [`Policy::default`].
     ///

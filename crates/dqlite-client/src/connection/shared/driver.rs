@@ -55,6 +55,14 @@ pub(crate) trait Driver: Sized + Send {
     /// Sends queued requests without waiting. The next call sends the rest.
     fn flush(&mut self);
 
+    /// Completes when the caller has ended the running call before its deadline.
+    fn ended_early(&self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
+    }
+
+    /// Lets the caller end calls in the same way as on the `former` transport of the connection.
+    fn take_early_deadline(&mut self, _former: &mut Self) {}
+
     /// Waits.
     fn sleep(time: Duration) -> impl Future<Output = ()> + Send;
 }

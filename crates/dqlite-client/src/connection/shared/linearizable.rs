@@ -8,8 +8,8 @@ use std::time::Instant;
 use dqlite_proto::outcome::Effect;
 use dqlite_proto::{Outcome, Retry, fence};
 
-use super::ConnectionCore;
 use super::retry::DeadlineGuard;
+use super::{ConnectionCore, log_result};
 use crate::clock;
 use crate::connection::shared::driver::Driver;
 use crate::consistency::Consistency;
@@ -80,15 +80,20 @@ impl<D: Driver> ConnectionCore<D> {
 
     async fn try_query(&mut self, read: &Plan<'static>, level: Consistency) -> Result<Vec<Row>> {
         if self.is_lost() {
-            self.reconnect().await?;
+            self.resume().await?;
         }
+        self.report_lost_objects()?;
         let deadline = self.deadline();
         self.roll_back_dropped(deadline).await?;
         let mut read = read.clone();
         if level == Consistency::Linearizable {
             self.confirm(&mut read, deadline).await?;
         }
-        Ok(self.run_traced(read, deadline).await?.rows)
+
+        let started = clock::now();
+        let result = self.send(read, deadline).await;
+        log_result(&result, started);
+        Ok(result?.rows)
     }
 
     /// Lets a majority confirm the leader before a statement, if the configuration asks for that. A
@@ -134,10 +139,5 @@ impl<D: Driver> ConnectionCore<D> {
             (Outcome::Unknown, _) => error.with_outcome(Outcome::Refused, Retry::Elsewhere),
             _ => error,
         })
-    }
-
-    async fn send_internal(&mut self, sql: &str, deadline: Instant) -> Result<()> {
-        let plan = self.internal_plan(sql, ())?;
-        self.send(plan, deadline).await.map(drop)
     }
 }

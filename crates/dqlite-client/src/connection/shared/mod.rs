@@ -4,21 +4,24 @@ mod changes;
 mod connect_hook;
 pub(crate) mod driver;
 mod execute_many;
+mod failover;
 mod handle;
 mod linearizable;
 mod repeated_statement;
 mod retry;
 mod run_batch;
 mod staleness;
+mod stream;
 mod transaction;
 mod wait;
 
-use std::mem;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use dqlite_proto::function::FunctionKind;
 use dqlite_proto::outcome::Effect;
+use dqlite_proto::session::Successor;
+use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Outcome, Retry, Violation};
 use tracing::Instrument as _;
 
@@ -27,19 +30,19 @@ use crate::clock;
 use crate::config::Config;
 use crate::error::{Error, ErrorKind, Result};
 use crate::function::{Functions, Handler};
-use crate::statement::execution::{
-    Chunk, Plan, RunningStatement, StatementResult, StreamingStatement,
-};
+use crate::statement::execution::{Plan, RunningStatement, StatementResult};
 use crate::statement::params::Params;
 use crate::statement::prepared_cache::{Cache, MAX_PREPARED, finalize};
 use crate::statement::transaction_state::TransactionState;
-use crate::transport::exchange::SLOW_READER_HINT;
+use crate::transport::exchange::Exchange as _;
 use connect_hook::SessionSetup;
 use driver::Driver;
+use failover::{Attempts, LostTransaction};
 
 pub(crate) use connect_hook::{ConnectHook, PreparedConnection};
 pub(crate) use handle::{ConnectionHandle, OwnedConnection};
 pub(crate) use retry::TransactionAttempts;
+pub(crate) use stream::Stream;
 
 /// A session with one database, its transaction and its prepared statements.
 #[derive(Debug)]
@@ -75,6 +78,12 @@ pub(crate) struct ConnectionCore<D> {
     /// The last row id that the server reported; `None` if a statement without a report may have
     /// changed it.
     last_row_id: Option<i64>,
+    lost_transaction: LostTransaction,
+    /// The statements whose temporary objects have ended with an earlier session, until the caller
+    /// is told.
+    lost_objects: Vec<Box<str>>,
+    /// How long a call has waited for this session after the loss of the one before.
+    pub(crate) last_gap: Duration,
     setup: SessionSetup<D>,
     functions: Arc<Functions>,
 }
@@ -95,13 +104,21 @@ impl<D: Driver> ConnectionCore<D> {
         hook: Option<Arc<dyn ConnectHook<D>>>,
         deadline: Instant,
     ) -> Result<Self> {
-        Self::open_with(config, hook, Arc::default(), deadline).await
+        Self::open_with(
+            config,
+            hook,
+            Arc::default(),
+            &Successor::default(),
+            deadline,
+        )
+        .await
     }
 
     async fn open_with(
         config: &Config,
         hook: Option<Arc<dyn ConnectHook<D>>>,
         functions: Arc<Functions>,
+        successor: &Successor,
         deadline: Instant,
     ) -> Result<Self> {
         let mut core = Self::dial(config, functions, deadline).await?;
@@ -109,6 +126,15 @@ impl<D: Driver> ConnectionCore<D> {
             (core.setup, core.limit) = (SessionSetup::Running, Some(deadline));
             core = hook.prepare(core).await?;
             (core.setup, core.limit) = (SessionSetup::Hook(hook), None);
+        }
+
+        // The caller has made these settings after the hook, so they replace those of the hook.
+        core.driver
+            .session_mut()
+            .follow_leader(successor, clock::now);
+        let settings: Vec<&str> = successor.settings().collect();
+        for sql in settings {
+            core.send_internal(sql, deadline).await?;
         }
         Ok(core)
     }
@@ -135,32 +161,11 @@ impl<D: Driver> ConnectionCore<D> {
             rolls_back_if_dropped: false,
             sent_rollback: None,
             last_row_id: Some(0),
+            lost_transaction: LostTransaction::Unreported,
+            lost_objects: Vec::new(),
+            last_gap: Duration::ZERO,
             setup: SessionSetup::None,
         })
-    }
-
-    /// Starts a new session and prepares it. A transaction of the previous one is lost.
-    pub(crate) async fn reconnect(&mut self) -> Result<()> {
-        let hook = match &self.setup {
-            SessionSetup::None => None,
-            SessionSetup::Running => {
-                return Err(Error::ended(self.driver.address().as_str(), None));
-            }
-            SessionSetup::Hook(hook) => Some(Arc::clone(hook)),
-        };
-
-        let deadline = clock::after(self.config.connect_timeout);
-        let deadline = self.limit.map_or(deadline, |limit| limit.min(deadline));
-        let functions = Arc::clone(&self.functions);
-        let new = Self::open_with(&self.config, hook, functions, deadline).await?;
-
-        let old = mem::replace(self, new);
-        // These belong to the call that reconnects.
-        (self.within, self.limit) = (old.within, old.limit);
-        self.migration = old.migration;
-        self.last_error = old.last_error;
-        self.rolls_back_if_dropped = old.rolls_back_if_dropped;
-        Ok(())
     }
 
     pub(crate) fn is_lost(&self) -> bool {
@@ -204,63 +209,99 @@ impl<D: Driver> ConnectionCore<D> {
     }
 
     /// Runs a statement of the caller.
-    pub(crate) async fn run(&mut self, mut plan: Plan<'_>) -> Result<StatementResult> {
+    pub(crate) async fn run(&mut self, plan: Plan<'_>) -> Result<StatementResult> {
         let deadline = self.deadline();
         self.has_begun |= plan.begins();
         self.roll_back_dropped(deadline).await?;
-        self.confirm_before(&mut plan, deadline).await?;
+
         let span = tracing::debug_span!(
             target: "dqlite",
             "statement",
             sql = plan.sql(),
             server = self.driver.address().as_str()
         );
-        self.run_traced(plan, deadline).instrument(span).await
-    }
+        let (is_rollback, started) = (plan.kind() == StatementKind::Rollback, clock::now());
+        let sent = self.send_to_leader(plan, deadline);
+        let result = sent.instrument(span.clone()).await;
+        span.in_scope(|| log_result(&result, started));
 
-    /// Sends a statement and logs its duration and result.
-    async fn run_traced(&mut self, plan: Plan<'_>, deadline: Instant) -> Result<StatementResult> {
-        let started = clock::now();
-        let result = self.send(plan, deadline).await;
-        let elapsed = clock::now().saturating_duration_since(started);
-        match &result {
-            Ok(result) => tracing::debug!(
-                target: "dqlite",
-                ?elapsed,
-                rows_affected = result.done.rows_affected,
-                rows_returned = result.rows.len(),
-                "statement finished"
-            ),
-            Err(error) => {
-                tracing::debug!(target: "dqlite", ?elapsed, %error, "statement failed");
-            }
+        // The loss of the session has rolled the transaction back.
+        if is_rollback && self.lost_transaction == LostTransaction::Ended {
+            return Ok(StatementResult::default());
         }
         result
     }
 
-    /// Sends a statement and updates the transaction state.
+    /// Sends a statement, and goes on with a new session if this one ends.
+    async fn send_to_leader(
+        &mut self,
+        mut plan: Plan<'_>,
+        deadline: Instant,
+    ) -> Result<StatementResult> {
+        let mut attempts = Attempts::until(deadline);
+        loop {
+            self.report_lost_objects()?;
+            let before = self.state;
+            let error = match self.confirm_and_send(plan.clone(), deadline).await {
+                Err(error) => error,
+                reply => return reply,
+            };
+
+            let recovered = self.recover_statement(error, &mut plan, before, &mut attempts);
+            if let Some(reply) = recovered.await? {
+                return Ok(reply);
+            }
+        }
+    }
+
+    async fn confirm_and_send(
+        &mut self,
+        mut plan: Plan<'_>,
+        deadline: Instant,
+    ) -> Result<StatementResult> {
+        self.confirm_before(&mut plan, deadline).await?;
+        self.send(plan, deadline).await
+    }
+
+    /// Sends a statement on this session, and updates the transaction state.
     async fn send(&mut self, plan: Plan<'_>, deadline: Instant) -> Result<StatementResult> {
         let call = PendingStatement::of(self, &plan);
-        let (is_upsert, effect) = (plan.is_upsert(), plan.effect());
         let result = match self.start(plan, deadline).await {
             Ok(mut running) => {
                 let result = self.driver.run(&mut running, deadline).await;
                 self.keep_statement_of(&running);
-                result
+                match result {
+                    Ok(reply) => Ok(self.follow_row_id(running.plan(), reply)),
+                    Err(error) => Err(self.add_doubt(error, &running)),
+                }
             }
             Err(error) => Err(error),
         };
         self.settle(call, result.as_ref().err());
+        result
+    }
 
-        let mut result = result?;
-        if is_upsert && (self.last_row_id.is_none() || self.last_row_id == result.last_row_id) {
+    async fn send_internal(&mut self, sql: &str, deadline: Instant) -> Result<()> {
+        let plan = self.internal_plan(sql, ())?;
+        self.send(plan, deadline).await.map(drop)
+    }
+
+    fn follow_row_id(&mut self, plan: &Plan<'_>, mut reply: StatementResult) -> StatementResult {
+        let is_same = self.last_row_id.is_none() || self.last_row_id == reply.last_row_id;
+        if is_same && plan.is_upsert() {
             // The row id of the connection has not changed, so this may have been an update.
-            result.done.last_insert_id = None;
+            reply.done.last_insert_id = None;
         }
-        if effect != Effect::Read {
-            self.last_row_id = result.last_row_id;
+        if plan.effect() != Effect::Read {
+            self.last_row_id = reply.last_row_id;
         }
-        Ok(result)
+        reply
+    }
+
+    /// Adds what the next leader needs to tell the outcome of a failed statement.
+    fn add_doubt(&self, error: Error, running: &RunningStatement<'_>) -> Error {
+        let session = self.driver.session();
+        error.with_doubt(running.ticket().and_then(|ticket| session.doubt(ticket)))
     }
 
     /// Runs the statements of a script one by one.
@@ -274,73 +315,6 @@ impl<D: Driver> ConnectionCore<D> {
             self.run(plan).await.map_err(numbered)?;
         }
         Ok(())
-    }
-
-    /// Starts a statement whose rows are read one by one.
-    pub(crate) async fn stream(&mut self, mut plan: Plan<'_>) -> Result<Stream> {
-        let deadline = self.deadline();
-        self.has_begun |= plan.begins();
-        self.roll_back_dropped(deadline).await?;
-        self.confirm_before(&mut plan, deadline).await?;
-
-        let plan = plan.into_owned();
-        if plan.effect() != Effect::Read {
-            self.last_row_id = None;
-        }
-        let call = PendingStatement::of(self, &plan);
-        match self.start(plan, deadline).await {
-            Ok(running) => Ok(Stream {
-                statement: running.stream(),
-                call,
-                is_waiting: false,
-                ended: false,
-            }),
-            Err(error) => {
-                self.settle(call, Some(&error));
-                Err(error)
-            }
-        }
-    }
-
-    /// Returns the next rows of a stream. Reads only as much as necessary.
-    pub(crate) async fn next_chunk(&mut self, stream: &mut Stream) -> Result<Chunk> {
-        if stream.is_waiting {
-            stream.ended = true;
-            let text = "the query has ended, because a wait for its next row was cancelled";
-            return Err(Error::usage(text));
-        }
-        let deadline = self.deadline();
-        stream.is_waiting = true;
-        let result = self.driver.run(&mut stream.statement, deadline).await;
-        stream.is_waiting = false;
-
-        // The first rows are an answer. The caller may never read to the end, and a later loss is
-        // no crash: a server also closes the connection of a slow reader.
-        if stream.statement.has_rows() {
-            self.record_success(stream.call);
-            stream.call.statement = None;
-        }
-
-        let over = result.as_ref().map_or(true, |chunk| chunk.end.is_some());
-        if over {
-            stream.ended = true;
-            self.keep_statement_of(stream.statement.running());
-            self.settle(stream.call, result.as_ref().err());
-        }
-        result.map_err(|error| match error.kind() {
-            ErrorKind::Lost if stream.statement.has_rows() => error.with_suffix(SLOW_READER_HINT),
-            _ => error,
-        })
-    }
-
-    /// Ends a stream early. A read that was cut short has no effect on the transaction.
-    pub(crate) fn detach(&mut self, stream: &Stream) {
-        if !stream.ended {
-            self.driver.abandon();
-            if stream.call.effect == Effect::Read {
-                self.state = stream.call.before.after_part_of_read();
-            }
-        }
     }
 
     /// Checks that the statement can be sent, and queues it.
@@ -372,7 +346,7 @@ impl<D: Driver> ConnectionCore<D> {
     fn settle(&mut self, call: PendingStatement, error: Option<&Error>) {
         let Some(error) = error else {
             self.state = call.before;
-            self.record_success(call);
+            self.record_survival(call.statement);
             return;
         };
 
@@ -404,13 +378,13 @@ impl<D: Driver> ConnectionCore<D> {
         if self.is_lost() {
             self.config.forget(self.driver.address());
         } else if was_cancelled || error.failure().is_some() {
-            self.record_success(call);
+            self.record_survival(call.statement);
         }
     }
 
     /// Tells the circuit breaker that a server has survived the statement, even if that has failed.
-    fn record_success(&self, call: PendingStatement) {
-        if let Some(statement) = call.statement {
+    fn record_survival(&self, statement: Option<Fingerprint>) {
+        if let Some(statement) = statement {
             self.config.leader_cache.record_success(statement);
         }
     }
@@ -470,7 +444,7 @@ impl<D: Driver> ConnectionCore<D> {
 impl<D: Driver> ConnectionCore<D> {
     /// Returns true if the connection is open, idle and without a transaction. Sends nothing.
     pub(crate) fn is_fresh(&self) -> bool {
-        !self.may_be_in_transaction() && self.driver.is_idle()
+        !self.may_be_in_transaction() && self.lost_objects.is_empty() && self.driver.is_idle()
     }
 
     fn may_be_in_transaction(&self) -> bool {
@@ -484,13 +458,13 @@ impl<D: Driver> ConnectionCore<D> {
             self.has_begun = false;
         }
         (self.within, self.limit) = (None, None);
+        self.lost_objects.clear();
         self.driver.ready(deadline).await
     }
 
     /// Checks that the server answers. After an error the connection must be closed.
     pub(crate) async fn check(&mut self, deadline: Instant) -> Result<()> {
-        let plan = self.internal_plan("SELECT 1", ())?;
-        self.send(plan, deadline).await.map(drop)
+        self.send_internal("SELECT 1", deadline).await
     }
 }
 
@@ -515,19 +489,16 @@ impl PendingStatement {
     }
 }
 
-/// A statement whose rows are being read.
-#[derive(Debug)]
-pub(crate) struct Stream {
-    statement: StreamingStatement<'static>,
-    call: PendingStatement,
-    /// True while a call waits for rows, and after such a call was dropped.
-    is_waiting: bool,
-    ended: bool,
-}
-
-impl Stream {
-    /// Returns true if there are no more rows.
-    pub(crate) const fn has_ended(&self) -> bool {
-        self.ended
+fn log_result(result: &Result<StatementResult>, started: Instant) {
+    let elapsed = clock::now().saturating_duration_since(started);
+    match result {
+        Ok(result) => tracing::debug!(
+            target: "dqlite",
+            ?elapsed,
+            rows_affected = result.done.rows_affected,
+            rows_returned = result.rows.len(),
+            "statement finished"
+        ),
+        Err(error) => tracing::debug!(target: "dqlite", ?elapsed, %error, "statement failed"),
     }
 }

@@ -37,7 +37,7 @@ impl<D: Driver> ConnectionCore<D> {
         self.limit = Some(retries.deadline());
         let core = DeadlineGuard(self);
         loop {
-            let error = match core.0.reconnect_and_run(sql, params).await {
+            let error = match core.0.plan_and_run(sql, params).await {
                 Err(error) => error,
                 result => return result,
             };
@@ -69,17 +69,6 @@ impl<D: Driver> ConnectionCore<D> {
                 return result;
             }
         }
-    }
-
-    async fn reconnect_and_run(
-        &mut self,
-        sql: &str,
-        params: &EncodedParams,
-    ) -> Result<StatementResult> {
-        if self.is_lost() {
-            self.reconnect().await?;
-        }
-        self.plan_and_run(sql, params).await
     }
 
     async fn plan_and_run(&mut self, sql: &str, params: &EncodedParams) -> Result<StatementResult> {

@@ -138,7 +138,7 @@ impl<D: Driver> ConnectionCore<D> {
     ) -> Result<bool, (AttemptError, Error)> {
         // A session with an unanswered COMMIT is not used again.
         if self.is_lost() || !self.driver.session().is_idle() {
-            let connected = self.reconnect().await;
+            let connected = self.resume().await;
             connected.map_err(|error| (AttemptError::of(&error), error))?;
         }
         let begun = self.begin_with(policy.begin()).await;

@@ -10,7 +10,7 @@ use dqlite_proto::{ProtocolError, ResponseKind};
 
 use super::ConnectionCore;
 use crate::connection::shared::driver::Driver;
-use crate::error::{Error, Loss, Result};
+use crate::error::{Error, ErrorKind, Loss, Result};
 use crate::statement::transaction_state::TransactionState;
 use crate::transaction::batch::{Batch, BatchStatement, QueryResult};
 
@@ -48,7 +48,16 @@ impl<D: Driver> ConnectionCore<D> {
 
         let last_row_id = self.last_row_id;
         self.limit_next_call(deadline);
-        let reply = self.run(plan).await?;
+        let reply = match self.run(plan).await {
+            // After a failover, the leader may be of an older version.
+            Err(error)
+                if error.kind() == ErrorKind::Usage
+                    && !self.driver.session().capabilities().runs_batches() =>
+            {
+                return Ok(None);
+            }
+            reply => reply?,
+        };
         if reply.rows.is_empty() {
             self.last_row_id = last_row_id;
             return Ok(None);

@@ -1,12 +1,13 @@
 //! How old the answer to a read may be.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dqlite_proto::outcome::{self, Effect, RequestContext};
 use dqlite_proto::session::LONGEST_AGE_MS;
 use dqlite_proto::{Event, FailureKind, Session, Ticket};
 
 use super::ConnectionCore;
+use super::failover::Attempts;
 use crate::connection::shared::driver::Driver;
 use crate::error::{Error, Result};
 use crate::transport::exchange::{Exchange, unexpected};
@@ -21,6 +22,16 @@ impl<D: Driver> ConnectionCore<D> {
     /// Returns how old the next answer may be; `None` if the node does not know it.
     pub(crate) async fn staleness(&mut self) -> Result<Option<Duration>> {
         let deadline = self.deadline();
+        let mut attempts = Attempts::until(deadline);
+        loop {
+            match self.request_staleness(deadline).await {
+                Err(error) => self.recover_request(error, CALL, &mut attempts).await?,
+                staleness => return staleness,
+            }
+        }
+    }
+
+    async fn request_staleness(&mut self, deadline: Instant) -> Result<Option<Duration>> {
         self.driver.ready(deadline).await?;
         let address = self.driver.address().to_string();
         let session = self.driver.session_mut();

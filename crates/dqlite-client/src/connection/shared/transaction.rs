@@ -6,6 +6,7 @@ use dqlite_proto::outcome::Effect;
 use dqlite_proto::transaction_status::{PROBE, proves_open};
 
 use super::ConnectionCore;
+use super::failover::{Attempts, LostTransaction};
 use crate::clock;
 use crate::connection::shared::driver::Driver;
 use crate::error::{Error, Result};
@@ -26,6 +27,20 @@ impl<D: Driver> ConnectionCore<D> {
         let deadline = self.deadline();
         self.roll_back_dropped(deadline).await?;
         let mut plan = self.internal_plan(begin, ())?;
+
+        let mut attempts = Attempts::until(deadline);
+        loop {
+            self.report_lost_objects()?;
+            let before = self.state;
+            let Err(error) = self.send_begin(plan.clone(), deadline).await else {
+                return Ok(());
+            };
+            self.recover_statement(error, &mut plan, before, &mut attempts)
+                .await?;
+        }
+    }
+
+    async fn send_begin(&mut self, mut plan: Plan<'_>, deadline: Instant) -> Result<()> {
         self.confirm_before(&mut plan, deadline).await?;
         (self.last_error, self.rolls_back_if_dropped) = (None, false);
         self.first_error = None;
@@ -44,7 +59,7 @@ impl<D: Driver> ConnectionCore<D> {
         let mut pauses = commit_backoff();
         loop {
             let plan = self.internal_plan("COMMIT", ())?;
-            match self.send(plan, deadline).await {
+            match self.send_to_leader(plan, deadline).await {
                 Err(error) if must_retry_commit(&error, deadline) => {
                     D::sleep(pauses.next(Duration::MAX)).await;
                 }
@@ -87,7 +102,7 @@ impl<D: Driver> ConnectionCore<D> {
         let number = self.savepoints + 1;
         let sql = state::savepoint(number);
         let plan = self.internal_plan(&sql, ())?;
-        self.send(plan, deadline).await?;
+        self.send_to_leader(plan, deadline).await?;
         (self.savepoints, self.wanted_savepoints) = (number, number);
         Ok(number)
     }
@@ -259,6 +274,10 @@ impl<D: Driver> ConnectionCore<D> {
         {
             self.state = TransactionState::Dropped;
             return Err(error);
+        }
+
+        if self.is_lost() {
+            self.lost_transaction = LostTransaction::Ended;
         }
         self.clear_transaction();
         Ok(())

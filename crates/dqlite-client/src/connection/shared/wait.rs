@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dqlite_proto::outcome::{self, Effect, RequestContext};
+use dqlite_proto::session::Successor;
 use dqlite_proto::wait::{IN_TRANSACTION, NO_POSITIONS, Position, Wait, Waited};
 use dqlite_proto::{Event, Outcome, RequestKind, Retry, Session, Ticket};
 
+use super::failover::Attempts;
 use super::{ConnectionCore, SessionSetup};
 use crate::clock;
 use crate::config::Config;
@@ -29,7 +31,8 @@ impl<D: Driver> ConnectionCore<D> {
             SessionSetup::None | SessionSetup::Running => None,
         };
         let deadline = clock::after(config.connect_timeout);
-        Self::open_with(config, hook, Arc::clone(&self.functions), deadline).await
+        let functions = Arc::clone(&self.functions);
+        Self::open_with(config, hook, functions, &Successor::default(), deadline).await
     }
 
     /// Waits for a commit that may change the result of the last statement. Returns false if there
@@ -52,14 +55,14 @@ impl<D: Driver> ConnectionCore<D> {
     }
 
     pub(crate) async fn position(&mut self) -> Result<Position> {
-        let waited = self.wait(Wait::NONE).await?;
+        let waited = self.wait_on_leader(Wait::NONE).await?;
         Ok(waited.ok_or_else(|| Error::usage(NO_POSITIONS))?.position)
     }
 
     pub(crate) async fn wait_for_position(&mut self, position: Position) -> Result<()> {
         let timeout = self.deadline().saturating_duration_since(clock::now());
         let wait = Wait::for_position(position, timeout);
-        let waited = self.wait(wait).await?;
+        let waited = self.wait_on_leader(wait).await?;
         if waited
             .ok_or_else(|| Error::usage(NO_POSITIONS))?
             .has_happened
@@ -69,6 +72,17 @@ impl<D: Driver> ConnectionCore<D> {
         let address = self.driver.address().as_str();
         let error = Error::new(ErrorKind::Timeout, wait.not_reached(address));
         Err((error.with_address(address)).with_outcome(Outcome::Refused, Retry::No))
+    }
+
+    /// Like [`wait`](Self::wait), on a new session if this one ends.
+    async fn wait_on_leader(&mut self, wait: Wait) -> Result<Option<Waited>> {
+        let mut attempts = Attempts::until(clock::after(self.config.timeout));
+        loop {
+            match self.wait(wait).await {
+                Err(error) => self.recover_request(error, CALL, &mut attempts).await?,
+                waited => return waited,
+            }
+        }
     }
 
     /// Returns `None` if the server does not know WAIT.

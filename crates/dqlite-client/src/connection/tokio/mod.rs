@@ -39,9 +39,7 @@ pub async fn connect(config: &Config) -> Result<Connection> {
 }
 
 /// Like [`connect`], and runs a function on each new session: now, and whenever the connection
-/// [reconnects](Connection::reconnect), also by itself in
-/// [`with_transaction`](Connection::with_transaction). So PRAGMAs and temporary tables hold on all
-/// of them.
+/// reconnects. So its temporary tables and attached databases exist on all of them.
 ///
 /// The function shares `connect_timeout`. If it returns an error, the session is closed and the
 /// caller gets the error.
@@ -75,7 +73,19 @@ impl Connection {
     /// outcome, which a dropped future loses.
     #[doc(hidden)]
     pub fn set_early_deadline(&mut self, signal: Option<Arc<tokio::sync::Notify>>) {
-        self.core.driver.early_deadline = signal;
+        self.core.driver.set_early_deadline(signal);
+    }
+
+    /// Sets the `connect_timeout` of later sessions.
+    #[doc(hidden)]
+    pub const fn set_connect_timeout(&mut self, timeout: Duration) {
+        self.core.config.connect_timeout = timeout;
+    }
+
+    /// How long a call has waited for this session after the loss of the one before.
+    #[doc(hidden)]
+    pub const fn last_gap(&self) -> Duration {
+        self.core.last_gap
     }
 
     /// Runs a function in a transaction and commits it. Repeats it if that is safe: nothing was
@@ -83,7 +93,7 @@ impl Connection {
     ///
     /// The function may run several times, so it should change only the database. If it returns an
     /// error, the transaction is rolled back and the error is returned. An error of kind
-    /// `CommitUnknown` means that the COMMIT got no reply;
+    /// `CommitUnknown` means that the COMMIT got no reply, and that no leader can tell its outcome;
     /// [`with_transaction_once`](Self::with_transaction_once) resolves this case. The limits are
     /// those of [`Policy::default`].
     ///
@@ -194,6 +204,14 @@ impl Driver for Link {
 
     fn flush(&mut self) {
         self.flush();
+    }
+
+    async fn ended_early(&self) {
+        self.ended_early().await;
+    }
+
+    fn take_early_deadline(&mut self, former: &mut Self) {
+        self.set_early_deadline(former.early_deadline.take());
     }
 
     async fn sleep(time: Duration) {

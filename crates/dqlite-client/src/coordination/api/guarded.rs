@@ -44,7 +44,7 @@ pub(super) async fn begin<'c>(
 
 async fn try_begin(core: &mut ConnectionCore<Link>, holder: &Holder) -> Result<bool> {
     if core.is_lost() {
-        Box::pin(core.reconnect()).await?;
+        Box::pin(core.resume()).await?;
     }
     // Deferred, so that others wait for one round trip less.
     core.begin(Behavior::Deferred).await?;

@@ -10,8 +10,10 @@ use crate::statement::methods::statement_methods;
 use crate::statement::params::{EncodedParams, Params};
 use crate::transaction::retry_policy::{AttemptError, Policy, RetryState};
 
-/// Runs single statements of a [`Pool`] with retries, so that a leader change causes a delay but no
-/// error. Created by [`Pool::retrying`].
+/// Runs single statements of a [`Pool`] with retries. Created by [`Pool::retrying`].
+///
+/// A connection follows a failover by itself. This also covers a locked database, an older leader,
+/// and a connection that breaks while its leader stays.
 ///
 /// Reads are repeated after a lost connection, a leader change or a locked database. Writes, also
 /// those with `RETURNING`, run in a transaction with a random [`Token`](crate::Token), which makes

@@ -1,5 +1,7 @@
 //! The plan of a statement: its requests and its possible effect.
 
+use std::sync::Arc;
+
 use dqlite_proto::ServerClass;
 use dqlite_proto::outcome::{Effect, RequestContext};
 use dqlite_proto::session::Progress;
@@ -17,7 +19,8 @@ use crate::statement::transaction_state::TransactionState;
 #[derive(Clone, Debug)]
 pub(crate) struct Plan<'s> {
     pub(super) statement: Statement<'s>,
-    pub(super) params: dqlite_proto::Params,
+    /// Shared with the copy that a call keeps for another session.
+    pub(super) params: Arc<dqlite_proto::Params>,
     pub(super) route: Route,
     pub(super) call: RequestContext,
     /// `Linearizable` if a barrier precedes the first request.
@@ -79,7 +82,7 @@ impl<'s> Plan<'s> {
                 one_query: statement.is_query() && route == Route::Text,
             },
             statement,
-            params,
+            params: Arc::new(params),
             route,
             consistency: Consistency::Leader,
         }
@@ -97,6 +100,22 @@ impl<'s> Plan<'s> {
         };
         self.call.one_query &= self.route == Route::Text;
         self
+    }
+
+    /// Prepares the plan for a new session, whose server may be of another class.
+    pub(crate) fn move_to_session(
+        &mut self,
+        state: TransactionState,
+        class: Option<ServerClass>,
+    ) -> Result<()> {
+        if !matches!(self.statement.form, Form::Batch) {
+            let parsed = only_statement(self.sql())?;
+            check_server_support(&parsed, state, class.unwrap_or_default())?;
+        }
+        if let Route::Run(_) = self.route {
+            self.route = Route::Prepare { keep: true };
+        }
+        Ok(())
     }
 
     /// Sends a barrier in front of the first request, even a PREPARE, which reads the schema.
@@ -121,6 +140,14 @@ impl<'s> Plan<'s> {
     /// The possible effect of the statement.
     pub(crate) const fn effect(&self) -> Effect {
         self.call.effect
+    }
+
+    pub(crate) const fn call(&self) -> RequestContext {
+        self.call
+    }
+
+    pub(crate) const fn kind(&self) -> StatementKind {
+        self.statement.kind
     }
 
     /// The key for the circuit breaker; `None` for statements that cannot crash a server.

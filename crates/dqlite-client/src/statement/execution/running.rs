@@ -1,6 +1,7 @@
 //! A statement from its first request to its last reply.
 
 use dqlite_proto::outcome::{self, Effect, RequestContext};
+use dqlite_proto::session::Doubt;
 use dqlite_proto::{AnyRequest, Event, Response, RowsFrame, Session, Ticket};
 
 use super::plan::{Plan, Route};
@@ -29,8 +30,27 @@ impl<'s> Plan<'s> {
             _ => session.queue_any(&request),
         }?;
 
+        let preparing = matches!(self.route, Route::Prepare { .. });
         Ok(RunningStatement {
-            preparing: matches!(self.route, Route::Prepare { .. }),
+            preparing,
+            ..self.running(ticket, address)
+        })
+    }
+
+    /// Asks for the outcome of this statement on an earlier session. The answer is its reply.
+    pub(crate) fn ask(
+        self,
+        session: &mut Session,
+        address: &str,
+        doubt: &Doubt,
+    ) -> Result<RunningStatement<'s>> {
+        let ticket = session.queue_question(doubt)?;
+        Ok(self.running(ticket, address))
+    }
+
+    fn running(self, ticket: Ticket, address: &str) -> RunningStatement<'s> {
+        RunningStatement {
+            preparing: false,
             prepared: None,
             kept: None,
             plan: self,
@@ -38,7 +58,7 @@ impl<'s> Plan<'s> {
             address: address.to_owned(),
             last_row_id: None,
             rows: Pages::default(),
-        })
+        }
     }
 }
 
@@ -58,6 +78,10 @@ pub(crate) struct RunningStatement<'s> {
 }
 
 impl<'s> RunningStatement<'s> {
+    pub(crate) const fn plan(&self) -> &Plan<'s> {
+        &self.plan
+    }
+
     /// The id and text of a statement for the cache, after its end.
     pub(crate) fn kept(&self) -> Option<(u32, &str)> {
         Some((self.kept?, self.plan.sql()))

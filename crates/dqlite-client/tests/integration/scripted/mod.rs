@@ -4,6 +4,7 @@ mod admin;
 mod client;
 mod connections;
 mod everyday_use;
+mod failovers;
 mod local_reads;
 mod outcome_accuracy;
 mod outcomes;

@@ -71,12 +71,6 @@ fn partly_sent_write_is_dropped_at_deadline() {
             "half a request cannot be followed by another"
         );
         gate.open();
-        let next = client.execute("DELETE FROM u", &[]).unwrap_err();
-        assert_eq!(
-            (next.kind(), next.outcome()),
-            (ErrorKind::Lost, Outcome::NotSent)
-        );
-        client.reconnect().unwrap();
         client.execute("DELETE FROM u", &[]).unwrap();
         // Waits until all received requests have been handled.
         drop(server);

@@ -60,14 +60,10 @@ fn cut_reply_makes_write_unknown() {
                 assert!(!error.is_retryable());
                 assert_eq!(error.address(), Some(server.address()));
                 assert!(client.is_lost());
-                let next = client.execute(INSERT, SEVEN).unwrap_err();
-                assert_eq!(
-                    (next.kind(), next.outcome()),
-                    (ErrorKind::Lost, Outcome::NotSent)
-                );
                 client.reconnect().unwrap();
                 assert!(!client.is_lost());
             }
+            assert_eq!(server.count(RequestKind::EXEC_SQL), 2, "one for each API");
         }
     }
 }

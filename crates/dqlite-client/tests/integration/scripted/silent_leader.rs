@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dqlite_client::blocking::Connection;
 use dqlite_client::proto::{Request, RequestKind, Response, Value};
-use dqlite_client::{Config, ErrorKind, NodeInfo, Outcome, Retry, Role, connect};
+use dqlite_client::{Config, ErrorKind, NodeInfo, Outcome, Role, connect};
 use dqlite_testkit::fake_server::{Act, FakeServer};
 
 use super::client::clients;
@@ -90,18 +90,12 @@ impl Cluster {
 }
 
 #[test]
-fn replaced_leader_ends_calls() {
+fn replaced_leader_is_left() {
     let cluster = Cluster::start();
     let [read, write] = [(); 2].map(|()| clients(&cluster.config()));
     cluster.freeze();
     cluster.elect(1);
     for mut client in read {
-        let error = client.query(SELECT, &[]).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Lost, "{error}");
-        assert_eq!(error.retry(), Retry::Elsewhere);
-        assert!(error.is_retryable());
-        assert!(error.to_string().contains("leads now"), "{error}");
-        client.reconnect().unwrap();
         client.query(SELECT, &[]).unwrap();
     }
     for mut client in write {
@@ -111,6 +105,7 @@ fn replaced_leader_ends_calls() {
             (ErrorKind::Lost, Outcome::Unknown)
         );
         assert!(!error.is_retryable());
+        assert!(error.to_string().contains("leads now"), "{error}");
     }
     assert!(cluster.servers[1].count(RequestKind::OPEN) >= 2);
 }
@@ -128,6 +123,17 @@ fn slow_statement_on_leader_continues() {
         cluster.servers[1].connections() > connections,
         "no other server was asked"
     );
+}
+
+#[test]
+fn slow_query_finishes_on_former_leader() {
+    let cluster = Cluster::start();
+    let mut connection = Connection::open(&cluster.config()).unwrap();
+    cluster.view().delay = Duration::from_secs(2);
+    cluster.elect(1);
+
+    assert_eq!(connection.query(SELECT, ()).unwrap().len(), 1);
+    assert_eq!(connection.address(), cluster.address(0));
 }
 
 #[test]
@@ -151,10 +157,10 @@ fn short_calls_notice_replaced_leader() {
     cluster.elect(1);
     for mut client in clients {
         let client = std::cell::RefCell::new(&mut client);
-        until("the end of the connection", || {
+        until("an answer of the new leader", || {
             let mut client = client.borrow_mut();
             let limited = client.within(Duration::from_millis(200));
-            limited.query(SELECT, &[]).unwrap_err().kind() == ErrorKind::Lost
+            limited.query(SELECT, &[]).is_ok()
         });
     }
 }
@@ -168,11 +174,15 @@ fn stream_of_rows_notices_replaced_leader() {
     let mut tokio = runtime.block_on(connect(&config)).unwrap();
     cluster.freeze();
     cluster.elect(1);
-    let error = blocking.query_stream(SELECT, ()).unwrap().next().unwrap();
-    assert_eq!(error.unwrap_err().kind(), ErrorKind::Lost);
-    let error = runtime.block_on(async {
+    let row = blocking.query_stream(SELECT, ()).unwrap().next().unwrap();
+    row.unwrap();
+    let row = runtime.block_on(async {
         let mut rows = tokio.query_stream(SELECT, ()).await.unwrap();
-        rows.next().await.unwrap_err()
+        rows.next().await.unwrap()
     });
-    assert_eq!(error.kind(), ErrorKind::Lost);
+    assert!(row.is_some());
+    assert_eq!(
+        [blocking.address(), tokio.address()],
+        [cluster.address(1).as_str(); 2]
+    );
 }

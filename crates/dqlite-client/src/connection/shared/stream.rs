@@ -1,0 +1,159 @@
+//! Statements whose rows are read one by one.
+
+use std::time::Instant;
+
+use dqlite_proto::outcome::Effect;
+
+use super::driver::Driver;
+use super::failover::Attempts;
+use super::{ConnectionCore, PendingStatement};
+use crate::error::{Error, ErrorKind, Result};
+use crate::statement::execution::{Chunk, Plan, StatementResult, StreamingStatement};
+use crate::transport::exchange::SLOW_READER_HINT;
+
+/// A statement whose rows are being read.
+#[derive(Debug)]
+pub(crate) struct Stream {
+    statement: StreamingStatement<'static>,
+    call: PendingStatement,
+    /// True while a call waits for rows, and after such a call was dropped.
+    is_waiting: bool,
+    ended: bool,
+}
+
+impl Stream {
+    /// Returns true if there are no more rows.
+    pub(crate) const fn has_ended(&self) -> bool {
+        self.ended
+    }
+}
+
+impl<D: Driver> ConnectionCore<D> {
+    /// Starts a statement whose rows are read one by one.
+    pub(crate) async fn stream(&mut self, plan: Plan<'_>) -> Result<Stream> {
+        let deadline = self.deadline();
+        self.has_begun |= plan.begins();
+        self.roll_back_dropped(deadline).await?;
+
+        let mut attempts = Attempts::until(deadline);
+        self.stream_from_leader(plan.into_owned(), &mut attempts, deadline)
+            .await
+    }
+
+    /// Returns the next rows of a stream. Reads only as much as necessary.
+    pub(crate) async fn next_chunk(&mut self, stream: &mut Stream) -> Result<Chunk> {
+        if stream.is_waiting {
+            stream.ended = true;
+            let text = "the query has ended, because a wait for its next row was cancelled";
+            return Err(Error::usage(text));
+        }
+
+        // After a dropped wait, `ended` must be false. The caller would take the rows as complete.
+        let deadline = self.deadline();
+        stream.is_waiting = true;
+        let result = self.read_from_leader(stream, deadline).await;
+        stream.is_waiting = false;
+
+        stream.ended = is_last(&result);
+        result
+    }
+
+    /// Ends a stream early. A read that was cut short has no effect on the transaction.
+    pub(crate) fn detach(&mut self, stream: &Stream) {
+        if !stream.ended {
+            self.driver.abandon();
+            if stream.call.effect == Effect::Read {
+                self.state = stream.call.before.after_part_of_read();
+            }
+        }
+    }
+
+    /// Queues the statement, on a new session if this one has ended.
+    async fn stream_from_leader(
+        &mut self,
+        mut plan: Plan<'static>,
+        attempts: &mut Attempts,
+        deadline: Instant,
+    ) -> Result<Stream> {
+        loop {
+            self.report_lost_objects()?;
+            let before = self.state;
+            let error = match self.start_stream(plan.clone(), deadline).await {
+                Err(error) => error,
+                stream => return stream,
+            };
+
+            let recovered = self.recover_statement(error, &mut plan, before, attempts);
+            let reply = recovered.await?;
+            assert!(reply.is_none(), "a statement that was not sent has a reply");
+        }
+    }
+
+    async fn start_stream(&mut self, mut plan: Plan<'static>, deadline: Instant) -> Result<Stream> {
+        self.confirm_before(&mut plan, deadline).await?;
+        if plan.effect() != Effect::Read {
+            self.last_row_id = None;
+        }
+
+        let call = PendingStatement::of(self, &plan);
+        match self.start(plan, deadline).await {
+            Ok(running) => Ok(Stream {
+                statement: running.stream(),
+                call,
+                is_waiting: false,
+                ended: false,
+            }),
+            Err(error) => {
+                self.settle(call, Some(&error));
+                Err(error)
+            }
+        }
+    }
+
+    /// Reads rows. Until the first one, the stream goes on with a new session if this one ends.
+    async fn read_from_leader(&mut self, stream: &mut Stream, deadline: Instant) -> Result<Chunk> {
+        let mut attempts = Attempts::until(deadline);
+        loop {
+            let error = match self.read_chunk(stream, deadline).await {
+                Err(error) if !stream.statement.has_rows() => error,
+                Err(error) if error.kind() == ErrorKind::Lost => {
+                    return Err(error.with_suffix(SLOW_READER_HINT));
+                }
+                result => return result,
+            };
+
+            let (mut plan, before) = (
+                stream.statement.running().plan().clone(),
+                stream.call.before,
+            );
+            let recovered = self.recover_statement(error, &mut plan, before, &mut attempts);
+            if let Some(StatementResult { done, rows, .. }) = recovered.await? {
+                let end = Some(done);
+                return Ok(Chunk { rows, end });
+            }
+
+            let again = Box::pin(self.stream_from_leader(plan, &mut attempts, deadline)).await?;
+            (stream.statement, stream.call) = (again.statement, again.call);
+        }
+    }
+
+    async fn read_chunk(&mut self, stream: &mut Stream, deadline: Instant) -> Result<Chunk> {
+        let result = self.driver.run(&mut stream.statement, deadline).await;
+
+        // The first rows are an answer. The caller may never read to the end, and a later loss is
+        // no crash: a server also closes the connection of a slow reader.
+        if stream.statement.has_rows() {
+            self.record_survival(stream.call.statement.take());
+        }
+
+        if is_last(&result) {
+            self.keep_statement_of(stream.statement.running());
+            self.settle(stream.call, result.as_ref().err());
+        }
+        result.map_err(|error| self.add_doubt(error, stream.statement.running()))
+    }
+}
+
+fn is_last(result: &Result<Chunk>) -> bool {
+    result.as_ref().map_or(true, |chunk| chunk.end.is_some())
+}
