@@ -34,6 +34,7 @@ pub(crate) fn client_error(error: &Error) -> Option<&dqlite_client::Error> {
 }
 
 pub(crate) fn wrap(error: dqlite_client::Error) -> Error {
+    let error = error.or_failed_reconnection();
     let message = (error.failure()).map_or_else(|| error.to_string(), |it| it.message.clone());
     Error::database(DqliteError { error, message })
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use dqlite_client::Outcome;
 use dqlite_client::driver::Answer;
 use dqlite_client::proto::sql::{self, Statement, StatementKind};
 use futures_util::TryStreamExt as _;
@@ -14,7 +15,6 @@ use sqlx_core::sql_str::SqlStr;
 use sqlx_core::{Either, Error, Result};
 
 use crate::arguments::Bindings;
-use crate::connection::Attempts;
 use crate::error::wrap;
 use crate::{Dqlite, DqliteArguments, DqliteColumn, DqliteConnection, DqliteRow, DqliteTypeInfo};
 
@@ -95,34 +95,36 @@ impl DqliteConnection {
         row.and_then(|row| row.get(0)).ok()
     }
 
-    /// Runs a statement until its first rows, on a new session if that is safe.
+    /// Runs a statement until its first rows.
     async fn start(&mut self, statement: &Statement<'_>, bindings: Bindings<'_>) -> Result<Answer> {
-        let (sql, is_alone) = (statement.sql().unwrap_or_default(), !self.has_transaction());
-        let begins = matches!(
-            statement.kind,
-            StatementKind::Begin | StatementKind::Savepoint
-        );
-        let mut attempts = Attempts::default();
-        loop {
-            if is_alone {
-                self.reconnect_if_lost().await.map_err(wrap)?;
-                self.has_sql_transaction = begins;
-            }
-            let error = match self.session.start(sql, bindings).await {
-                Ok(answer) => {
-                    self.note_success(statement, sql);
-                    return Ok(answer);
-                }
-                Err(error) => error,
-            };
-            let has_ended = statement.kind == StatementKind::Rollback;
-            if has_ended || is_alone && error.failure().is_some() {
-                self.has_sql_transaction = false;
-            }
-            if !is_alone || !self.may_repeat(&error, &mut attempts) {
-                return Err(wrap(error));
-            }
+        let (sql, kind) = (statement.sql().unwrap_or_default(), statement.kind);
+        let is_alone = !self.has_transaction();
+        if is_alone {
+            self.has_sql_transaction =
+                matches!(kind, StatementKind::Begin | StatementKind::Savepoint);
         }
+
+        let error = match self.session.start(sql, bindings).await {
+            Ok(answer) => {
+                self.note_success(kind);
+                return Ok(answer);
+            }
+            Err(error) => error,
+        };
+
+        let is_lost = self.session.connection().is_lost();
+        let has_no_transaction = match kind {
+            StatementKind::Rollback => true,
+            StatementKind::Commit if is_lost => true,
+            _ => {
+                is_alone
+                    && (is_lost || error.failure().is_some() || error.outcome() == Outcome::NotSent)
+            }
+        };
+        if has_no_transaction {
+            self.has_sql_transaction = false;
+        }
+        Err(wrap(error))
     }
 }
 

@@ -4,8 +4,9 @@
 //! sqlx's own SQLite driver stores them. The `query!` macros are not supported. sqlx derives `Type`
 //! for an enum without `repr` only for its own drivers; use `sqlx::types::Text` instead.
 //!
-//! After a failover, a connection repeats a statement if it has not taken effect and is outside of
-//! a transaction. For any other error, [`outcome`] tells whether the statement has taken effect.
+//! Outside a transaction, a connection follows a failover, with its PRAGMAs. It asks the new leader
+//! for a reply that was lost, and sends a write again only after proof that it had no effect. After
+//! an error, [`outcome`] tells whether the statement has taken effect.
 //!
 //! If a program runs `BEGIN` as SQL and returns the connection without ending the transaction, the
 //! pool closes the connection.

@@ -6,7 +6,6 @@ use sqlx_core::sql_str::SqlStr;
 use sqlx_core::transaction::TransactionManager;
 use sqlx_core::{Error, Result};
 
-use crate::connection::Attempts;
 use crate::error::wrap;
 use crate::{Dqlite, DqliteConnection};
 
@@ -28,19 +27,13 @@ impl TransactionManager for DqliteTransactionManager {
             (None, _) => return connection.session.save().await.map_err(wrap),
             (Some(_), _) => return Err(Error::InvalidSavePointStatement),
         };
-        let mut attempts = Attempts::default();
-        loop {
-            connection.reconnect_if_lost().await.map_err(wrap)?;
-            let begun = if is_concurrent {
-                connection.session.begin_concurrent().await
-            } else {
-                connection.session.begin(behavior).await
-            };
-            match begun {
-                Err(error) if connection.may_repeat(&error, &mut attempts) => {}
-                begun => return begun.map_err(wrap),
-            }
-        }
+
+        let begun = if is_concurrent {
+            connection.session.begin_concurrent().await
+        } else {
+            connection.session.begin(behavior).await
+        };
+        begun.map_err(wrap)
     }
 
     async fn commit(connection: &mut DqliteConnection) -> Result<()> {

@@ -1,4 +1,4 @@
-//! The connection of the shell. It follows the leader and knows whether a transaction is open.
+//! The connection of the shell. It knows whether a transaction is open.
 
 use std::fmt;
 use std::io::{self, IsTerminal as _};
@@ -32,8 +32,8 @@ pub(crate) struct Session {
     interrupt: Interrupt,
     connection: Option<Connection>,
     transaction: Transaction,
-    /// The server of the last connection, and when it was lost.
-    last: Option<(String, Option<Instant>)>,
+    /// The server that has got the last statement.
+    last: Option<String>,
     options: SessionOptions,
     /// True if a long statement shows its progress.
     shows_progress: bool,
@@ -196,7 +196,7 @@ impl Session {
         rows
     }
 
-    /// Runs one statement. Repeats it only if it had no effect and returned no row.
+    /// Runs one statement. Repeats it while the database is locked, unless it has returned a row.
     pub(crate) fn run(
         &mut self,
         sql: &str,
@@ -236,7 +236,6 @@ impl Session {
                 Err(Stop::Client(error)) if rows == 0 && self.may_repeat(&error, started) => {
                     std::thread::sleep(RETRY_PAUSE);
                 }
-                Err(_) if self.is_lost_rollback(statement.kind) => return Ok(Done::default()),
                 Err(stop) => return Err(self.fail(stop, Some(statement.kind))),
             }
         }
@@ -335,15 +334,33 @@ impl Session {
             .runtime
             .block_on(call.run(connection, progress, rows, on_row));
 
-        let is_moved =
-            matches!(&result, Err(Stop::Client(error)) if error.retry() == Retry::Elsewhere);
-        if is_moved || self.connection.as_ref().is_some_and(Connection::is_lost) {
+        self.note_server();
+
+        // A server that has not answered may still run the statement, and the next would wait.
+        let is_unanswered = |error: &Error| {
+            error.kind() == ErrorKind::Timeout
+                && error.retry() == Retry::Elsewhere
+                && error.failure().is_none()
+        };
+        if matches!(&result, Err(Stop::Client(error)) if is_unanswered(error)) {
             self.connection = None;
-            if let Some((_, lost)) = &mut self.last {
-                *lost = Some(Instant::now());
-            }
         }
         result
+    }
+
+    /// Tells the user if the connection has moved to another server.
+    fn note_server(&mut self) {
+        let Some(connection) = &self.connection else {
+            return;
+        };
+        let address = connection.address();
+        let previous = self.last.replace(address.to_owned());
+
+        if previous.is_some_and(|it| it != address) && !self.options.is_quiet {
+            let gap = connection.last_gap().as_secs_f64();
+            let text = format!("leader is now {address} ({gap:.1} s without)");
+            eprintln!("{}", escaped_line(&text));
+        }
     }
 
     fn connect(&mut self, running: &Running<'_>) -> Result<(), Stop> {
@@ -361,46 +378,26 @@ impl Session {
                 () = running.pressed() => Err(Stop::Interrupted),
             }
         })?;
+        connection.set_connect_timeout(self.config.connect_timeout);
+
         if self.options.is_read_only {
             let lock = connection.execute("PRAGMA query_only = 1", ());
             self.runtime.block_on(lock).map_err(Stop::Client)?;
         }
-        let address = connection.address().to_owned();
-        if let Some((previous, lost)) = &self.last
-            && *previous != address
-            && !self.options.is_quiet
-        {
-            let gap = lost.map_or(0.0, |lost| lost.elapsed().as_secs_f64());
-            let text = format!("leader is now {address} ({gap:.1} s without)");
-            eprintln!("{}", escaped_line(&text));
-        }
-        self.last = Some((address, None));
+
         self.connection = Some(connection);
+        self.note_server();
         Ok(())
     }
 
-    /// Returns true if the statement had no effect and can be sent again.
+    /// Returns true if another writer was in the way. The connection follows the leader by itself.
     fn may_repeat(&self, error: &Error, started: Instant) -> bool {
         let limit = match error.retry() {
-            Retry::No => return false,
+            Retry::No | Retry::Elsewhere => return false,
             Retry::Here => self.busy_timeout,
-            Retry::Elsewhere | Retry::Transaction => self.config.connect_timeout,
+            Retry::Transaction => self.config.connect_timeout,
         };
-        self.transaction == Transaction::None
-            && error.is_retryable()
-            && error.kind() != ErrorKind::NoLeader
-            && started.elapsed() < limit
-    }
-
-    /// A lost connection rolls its transaction back, which is what the user wanted.
-    fn is_lost_rollback(&mut self, kind: StatementKind) -> bool {
-        let is_done = kind == StatementKind::Rollback
-            && self.transaction == Transaction::Open
-            && self.connection.is_none();
-        if is_done {
-            self.transaction = Transaction::None;
-        }
-        is_done
+        self.transaction == Transaction::None && error.is_retryable() && started.elapsed() < limit
     }
 
     /// Updates the transaction after a successful statement.
@@ -424,7 +421,7 @@ impl Session {
         let was_open = self.transaction == Transaction::Open;
         let may_commit =
             !was_open || matches!(kind, Some(StatementKind::Commit | StatementKind::Release));
-        let is_gone = was_open && (self.connection.is_none() || !self.is_in_transaction());
+        let is_gone = was_open && !self.is_in_transaction();
         if is_gone {
             self.transaction = if self.options.is_interactive {
                 Transaction::None
@@ -461,7 +458,7 @@ impl Session {
                     format!("{reason}; the transaction is lost: nothing of it was committed");
                 Failure::failed(text)
             }
-            Stop::Client(error) => error.into(),
+            Stop::Client(error) => error.or_failed_reconnection().into(),
         }
     }
 
@@ -471,14 +468,17 @@ impl Session {
             return false;
         };
         self.runtime.block_on(async {
-            match connection.execute(PROBE, ()).await {
-                Err(error) if error.failure().is_some_and(|it| proves_open(&it.message)) => true,
-                _ => {
-                    // After an error the connection is lost, and the transaction with it.
-                    let _ = connection.execute("ROLLBACK", ()).await;
-                    false
-                }
+            if !connection.is_lost()
+                && let Err(error) = connection.execute(PROBE, ()).await
+                && error.failure().is_some_and(|it| proves_open(&it.message))
+            {
+                return true;
             }
+
+            // This ends the transaction of the probe. A lost connection needs it, too, or it would
+            // refuse all later statements.
+            let _ = connection.execute("ROLLBACK", ()).await;
+            false
         })
     }
 }

@@ -208,6 +208,11 @@ async fn connections_follow_a_handover_with_their_pragmas() {
         });
     let pool = options.connect(&cluster.url("app")).await.unwrap();
     let mut connection = pool.acquire().await.unwrap();
+    let script = "CREATE TABLE t (id INTEGER PRIMARY KEY, name); PRAGMA foreign_keys = OFF; \
+                  PRAGMA temp.cache_size = 77; PRAGMA cache_size = 88";
+    connection.execute(script).await.unwrap();
+    let id = insert(&mut *connection, "before").await.unwrap();
+
     let leader = cluster.nodes().iter().find(|node| node.is_leader());
     leader
         .unwrap()
@@ -216,6 +221,16 @@ async fn connections_follow_a_handover_with_their_pragmas() {
     let pragma = query_scalar("PRAGMA recursive_triggers");
     let is_on: bool = pragma.fetch_one(&mut *connection).await.unwrap();
     assert!(is_on);
+
+    for (sql, expected) in [
+        ("PRAGMA foreign_keys", 0),
+        ("PRAGMA temp.cache_size", 77),
+        ("PRAGMA cache_size", 88),
+        ("SELECT last_insert_rowid()", id),
+    ] {
+        let value: i64 = query_scalar(sql).fetch_one(&mut *connection).await.unwrap();
+        assert_eq!(value, expected, "{sql}");
+    }
 }
 
 #[tokio::test]
@@ -228,7 +243,7 @@ async fn failover_ends_a_transaction_and_the_pool_goes_on() {
     let mut plain = DqliteConnection::connect(&cluster.url("app"))
         .await
         .unwrap();
-    plain.execute("BEGIN").await.unwrap();
+    plain.execute("BEGIN; SELECT * FROM t").await.unwrap();
     let mut transaction = pool.begin().await.unwrap();
     insert(&mut *transaction, "lost").await.unwrap();
 
@@ -240,7 +255,7 @@ async fn failover_ends_a_transaction_and_the_pool_goes_on() {
     }
     let error = transaction.commit().await.unwrap_err();
     assert_ne!(outcome(&error).unwrap(), Outcome::Unknown, "{error}");
-    plain.execute("ROLLBACK").await.unwrap_err();
+    plain.execute("ROLLBACK").await.unwrap();
     insert(&pool, "pool").await.unwrap();
     insert(&mut plain, "plain").await.unwrap();
     killed.start().unwrap();
