@@ -18,6 +18,10 @@ pub const WITHOUT_FOREIGN_KEYS: u32 = 2;
 /// The flag of a request in a read-only transaction. The session refuses its writes.
 pub const READ_ONLY: u32 = 4;
 
+/// The flag of a request that more statements follow. Once the session has begun to write, a
+/// handover waits for its next request without this flag, as for the end of a transaction.
+pub const DELAYS_HANDOVER: u32 = 8;
+
 /// A node. No method may block.
 pub trait Host: Debug + Send + Sync + 'static {
     /// The leader, as far as the node knows.
@@ -46,7 +50,8 @@ pub trait Host: Debug + Send + Sync + 'static {
     /// - PREPARE keeps no statement. Its reply is ROWS without rows, and a RESULT that counts one
     ///   row if the statement may write.
     /// - In place of the id of a statement, a request has the flags [`NEW_STREAM`],
-    ///   [`WITHOUT_FOREIGN_KEYS`] and [`READ_ONLY`].
+    ///   [`WITHOUT_FOREIGN_KEYS`], [`READ_ONLY`] and [`DELAYS_HANDOVER`].
+    /// - FINALIZE only replaces the flags.
     fn connect(
         &self,
         credential: Option<Peer>,

@@ -71,7 +71,8 @@ mod tokens;
 #[doc(hidden)]
 pub use fuzzing::check_body;
 pub use host::{
-    ClientAddress, Host, Leader, NEW_STREAM, READ_ONLY, Transport, WITHOUT_FOREIGN_KEYS,
+    ClientAddress, DELAYS_HANDOVER, Host, Leader, NEW_STREAM, READ_ONLY, Transport,
+    WITHOUT_FOREIGN_KEYS,
 };
 pub use limits::{LOCK_TIMEOUT, MAX_PIPELINE_BYTES};
 pub use link::mark_changed_session;

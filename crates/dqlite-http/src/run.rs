@@ -19,7 +19,7 @@ use crate::pool::Pool;
 use crate::reply::{Budget, Part, PartSender, Parts, Reply};
 use crate::request::{Body, Condition, Endpoint, Request, Sql, Step, Stmt};
 use crate::statement::Statement;
-use crate::stream::{Stream, Turn};
+use crate::stream::{RequestFacts, Stream, Turn};
 use crate::summary::{self, Reach, Summary};
 use crate::tokens::Client;
 
@@ -120,7 +120,7 @@ impl Streams {
         }
 
         let closes = call.body.closes();
-        let (stream, mut out) = turn.end(closes);
+        let (stream, mut out) = turn.end(closes).await;
         let baton = if closes {
             None
         } else {
@@ -162,7 +162,7 @@ impl Streams {
         }
 
         // The stream waits for its baton before the client learns that the cursor has ended.
-        let (stream, mut out) = turn.end(false);
+        let (stream, mut out) = turn.end(false).await;
         match out.head() {
             Head::Unsent => out.prepend_head(self.keep(call, stream).as_ref()),
             Head::Sent(Some(baton)) => self.parked.add(baton, &call.client.key, stream),
@@ -194,7 +194,14 @@ impl Streams {
     ) -> Turn<'a> {
         stream.drops_keep_rows |= self.drops_keep_rows || call.drops_keep_rows;
         let pool = unreachable.map_or(Ok(&self.pool), Err);
-        Turn::new(stream, out, &call.client, pool, &self.metrics)
+        Turn::new(
+            stream,
+            out,
+            call_facts(call),
+            &call.client,
+            pool,
+            &self.metrics,
+        )
     }
 
     /// Returns the next baton of a stream, if it needs one.
@@ -204,6 +211,19 @@ impl Streams {
             self.parked.add(baton.clone(), &call.client.key, stream);
         }
         Some(baton)
+    }
+}
+
+fn call_facts(call: &Call) -> RequestFacts {
+    let body = &call.body;
+    // Most requests have one statement, and need no second pass of the lexer.
+    let is_single = matches!(
+        body.requests.as_slice(),
+        [Request::Execute(_)] | [Request::Execute(_), Request::Close]
+    );
+    RequestFacts {
+        begins_stream: body.baton.is_none(),
+        continues_after_commit: !is_single && Summary::of(body).continues_after_commit,
     }
 }
 

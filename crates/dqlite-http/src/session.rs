@@ -153,8 +153,12 @@ impl From<io::Error> for Failed {
     }
 }
 
+pub(crate) fn ends_leadership(failure: &Failure) -> bool {
+    [Code::NOT_LEADER, Code::LEADERSHIP_LOST].contains(&failure.code)
+}
+
 fn ends_session(failure: &Failure) -> bool {
-    [Code::NOT_LEADER, Code::LEADERSHIP_LOST].contains(&failure.code) || failure.has_ended_session()
+    ends_leadership(failure) || failure.has_ended_session()
 }
 
 /// Splits the body of a ROWS into its declared types and its rows.

@@ -22,6 +22,8 @@ const LONE_BEGIN: &str = "the transaction would end with this request, and later
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) may_commit: bool,
+    /// A statement that needs the leader may follow a commit.
+    pub(crate) continues_after_commit: bool,
     /// The client may believe afterwards that a transaction is open.
     pub(crate) may_end_in_transaction: bool,
     /// The strongest kind of statement.
@@ -51,6 +53,7 @@ impl Summary {
         let mut walk = Walk {
             summary: Self {
                 may_commit: false,
+                continues_after_commit: false,
                 may_end_in_transaction: contents.is_some_and(Contents::may_have_transaction),
                 reach: Reach::Queries,
             },
@@ -64,6 +67,9 @@ impl Summary {
                     let mut all = facts(text);
                     let only = all.next().filter(|_| all.next().is_none());
                     walk.stored.insert(*id, only);
+                }
+                Request::Describe(_) => {
+                    walk.summary.continues_after_commit |= walk.summary.may_commit
                 }
                 // A sequence ends at its first error, so any of its statements may be skipped.
                 Request::Sequence(sql) => walk.text(sql, false),
@@ -96,6 +102,7 @@ impl Walk {
                     // Only the leader has the texts of earlier requests.
                     self.summary = Summary {
                         may_commit: true,
+                        continues_after_commit: self.summary.may_commit,
                         may_end_in_transaction: true,
                         reach: Reach::Transactions,
                     };
@@ -106,6 +113,7 @@ impl Walk {
 
     fn statement(&mut self, facts: Facts, is_certain: bool) {
         let (summary, effect) = (&mut self.summary, facts.effect);
+        summary.continues_after_commit |= summary.may_commit && effect != Effect::Rollback;
         summary.may_commit |= effect.may_commit(self.is_surely_in_transaction);
         summary.reach = summary.reach.max(match effect {
             Effect::Read if !facts.is_explain => Reach::Queries,

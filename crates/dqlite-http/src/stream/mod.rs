@@ -9,6 +9,8 @@
 //! | BEGIN fails | the same until the request ends, because its client has not seen the error |
 //! | a session with settings is gone | the next statement fails, and the rest of its request |
 //! | a session ends during a request | the rest of the request fails |
+//! | the leader changes before a new stream has committed | its request runs on the next leader |
+//! | a request goes on after a commit | a handover waits for its end |
 //! | the reply to a statement that may commit is missing | its outcome is unknown |
 //!
 //! ROLLBACK always succeeds. A driver would report its error in place of that of the COMMIT.
@@ -22,7 +24,7 @@ use std::sync::Arc;
 
 use dqlite_proto::TransactionStatus;
 
-pub(crate) use self::turn::Turn;
+pub(crate) use self::turn::{RequestFacts, Turn};
 use crate::baton::{Baton, Contents};
 use crate::error::Error;
 use crate::limits::{MAX_STORED_BYTES, MAX_STORED_TEXTS};

@@ -9,13 +9,13 @@ use tokio::task::yield_now;
 
 use super::{Settings, Stream, Transaction};
 use crate::error::{Error, Refusal};
-use crate::host::{NEW_STREAM, READ_ONLY, WITHOUT_FOREIGN_KEYS};
+use crate::host::{DELAYS_HANDOVER, NEW_STREAM, READ_ONLY, WITHOUT_FOREIGN_KEYS};
 use crate::json::{self, Counts, Description, Parameter};
 use crate::link;
 use crate::metrics::{Loss, Metrics};
 use crate::output::Output;
 use crate::pool::Pool;
-use crate::session::{Done, Failed, Session};
+use crate::session::{Done, Failed, Session, ends_leadership};
 use crate::statement::{Effect, Statement};
 use crate::tokens::Client;
 
@@ -23,17 +23,27 @@ const GONE: &str = "its stream has expired or was ended, or the leader has chang
 /// SQLite notices a changed schema only when a statement runs, and not when one is prepared.
 const READ_SCHEMA: &str = "SELECT 1 FROM sqlite_schema LIMIT 0";
 
+/// What is known of an HTTP request before it runs.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestFacts {
+    /// It has no baton, so it depends on nothing that this node has.
+    pub(crate) begins_stream: bool,
+    /// A handover between two of its statements would leave it done in part.
+    pub(crate) continues_after_commit: bool,
+}
+
 /// A stream during one HTTP request.
 pub(crate) struct Turn<'a> {
     pub(crate) stream: Stream,
     pub(crate) out: Output,
+    request: RequestFacts,
     client: &'a Client,
     /// The error says why the request gets no session.
     pool: Result<&'a Pool, Refusal>,
     pub(crate) metrics: &'a Metrics,
     /// The error of all further statements.
     halted: Option<Error>,
-    /// Why a statement has found no session.
+    /// Why a statement has found no session, or no leader.
     refusal: Option<Refusal>,
     may_have_committed: bool,
 }
@@ -42,6 +52,7 @@ impl<'a> Turn<'a> {
     pub(crate) const fn new(
         stream: Stream,
         out: Output,
+        request: RequestFacts,
         client: &'a Client,
         pool: Result<&'a Pool, Refusal>,
         metrics: &'a Metrics,
@@ -49,6 +60,7 @@ impl<'a> Turn<'a> {
         Self {
             stream,
             out,
+            request,
             client,
             pool,
             metrics,
@@ -65,7 +77,8 @@ impl<'a> Turn<'a> {
     }
 
     /// Ends the request. The session goes back to the pool, unless it has state of the stream.
-    pub(crate) fn end(mut self, closes: bool) -> (Stream, Output) {
+    pub(crate) async fn end(mut self, closes: bool) -> (Stream, Output) {
+        self.allow_handover().await;
         if self.stream.transaction == Transaction::NotBegun {
             self.stream.transaction = Transaction::None;
         }
@@ -79,6 +92,20 @@ impl<'a> Turn<'a> {
             pool.give_back(&self.client.key, session);
         }
         (self.stream, self.out)
+    }
+
+    /// Tells the session that no statement follows.
+    async fn allow_handover(&mut self) {
+        if !self.request.continues_after_commit || !self.stream.has_session() {
+            return;
+        }
+        let request = link::encode(&AnyRequest::Finalize { statement: 0 }, 0);
+        let request = request.expect("a FINALIZE has no text and no values");
+
+        // After a failure the stream has no session, which ends the delay, too.
+        if let Ok(result) = self.send(&request, true).await {
+            let _halted = self.conclude(result, false);
+        }
     }
 
     /// Lets all further statements fail, and rolls the transaction back. Returns the first error.
@@ -312,6 +339,9 @@ impl<'a> Turn<'a> {
         if is_first_use {
             link::set_flag(&mut request, NEW_STREAM);
         }
+        if self.request.continues_after_commit {
+            link::set_flag(&mut request, DELAYS_HANDOVER);
+        }
 
         let mut result = self.send(&request, true).await?;
         // An idle session ends with the leadership, or with its database. A new session tells
@@ -375,6 +405,9 @@ impl<'a> Turn<'a> {
                 return Err(Error::of(failure));
             }
             Err(Failed::Statement(failure, _) | Failed::Session(failure)) => {
+                if self.request.begins_stream && ends_leadership(&failure) {
+                    self.refusal = Some(Refusal::unavailable(&failure.message));
+                }
                 let is_unknown = is_unknown(&failure);
                 (failure.message, is_unknown)
             }

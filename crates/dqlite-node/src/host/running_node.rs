@@ -286,6 +286,13 @@ impl<'a> RunningNode<'a> {
         while begun.elapsed() < most && self.node.state.sessions.has_readers_from(begun) {
             tokio::time::sleep(READER_INTERVAL).await;
         }
+
+        // A request that this node has relayed to the leader has no session here.
+        if replica.known_leader().is_some() {
+            self.server
+                .drain_http(most.saturating_sub(begun.elapsed()))
+                .await;
+        }
     }
 
     /// Leaves the cluster if that is due, and otherwise hands over. Takes at most `most`.

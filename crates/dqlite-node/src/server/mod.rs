@@ -187,14 +187,19 @@ impl Server {
         self.shared.registry.clients() as u64
     }
 
+    /// Closes the port of SQL over HTTP, and waits at most for `limit` for its running requests.
+    pub(crate) async fn drain_http(&self, limit: Duration) {
+        if let Some(http) = &self.http {
+            http.drain(limit).await;
+        }
+    }
+
     /// Closes the listeners, and each client as soon as its requests are answered. Disconnects the
     /// rest after `timeout`. Returns the number of clients that ended before.
     pub(crate) async fn drain(&mut self, timeout: Duration) -> u64 {
         // The running requests of HTTP clients still need their sessions.
         let begun = Instant::now();
-        if let Some(http) = &self.http {
-            http.drain(timeout / 2).await;
-        }
+        self.drain_http(timeout / 2).await;
         let timeout = timeout.saturating_sub(begun.elapsed());
 
         if let Some(accepting) = self.accepting.take() {

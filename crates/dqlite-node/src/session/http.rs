@@ -2,7 +2,7 @@
 //!
 //! [`dqlite_http::Host::connect`] describes the additions. `rows` adds the declared types.
 
-use dqlite_http::{NEW_STREAM, READ_ONLY, WITHOUT_FOREIGN_KEYS};
+use dqlite_http::{DELAYS_HANDOVER, NEW_STREAM, READ_ONLY, WITHOUT_FOREIGN_KEYS};
 use dqlite_proto::session_state::Counters;
 use dqlite_proto::{Failure, RequestKind, Response};
 
@@ -19,6 +19,7 @@ impl Session<'_> {
         let skips_foreign_keys = flags & WITHOUT_FOREIGN_KEYS != 0;
         self.executor.skips_foreign_keys.set(skips_foreign_keys);
         self.executor.is_read_only.set(flags & READ_ONLY != 0);
+        self.executor.keeps_pass.set(flags & DELAYS_HANDOVER != 0);
     }
 
     /// Answers a PREPARE with the columns of the statement, and keeps no statement.

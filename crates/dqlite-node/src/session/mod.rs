@@ -282,6 +282,9 @@ impl<'a> Session<'a> {
                 self.executor.functions.define(self.params(schema, body)?)?;
                 self.reply(&Response::Empty)
             }
+            RequestKind::FINALIZE if self.executor.serves_http() => {
+                self.reply(&self.executor.result())
+            }
             RequestKind::FINALIZE => self.finalize(id),
             RequestKind::PREPARE if self.executor.serves_http() => {
                 self.describe(self.sql(&mut body)?)

@@ -66,6 +66,7 @@ impl Executor<'_> {
             Some(pass) if status == TransactionStatus::Open => {
                 pass.set_may_write(self.has_written() || self.connection.is_writing());
             }
+            Some(_) if self.keeps_pass.get() => {}
             _ => *pass = None,
         }
     }

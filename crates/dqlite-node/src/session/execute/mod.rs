@@ -95,6 +95,8 @@ pub(super) struct Executor<'a> {
     pub(super) skips_foreign_keys: Cell<bool>,
     /// Whether the running request has [`dqlite_http::READ_ONLY`].
     pub(super) is_read_only: Cell<bool>,
+    /// Whether the running request has [`dqlite_http::DELAYS_HANDOVER`].
+    pub(super) keeps_pass: Cell<bool>,
     /// True once the authorizer has seen a statement of the client that may change the session.
     is_marked: Cell<bool>,
     /// Borrowed for the whole of a statement, and passed down to what may change it.
@@ -130,6 +132,7 @@ impl<'a> Executor<'a> {
             functions: Functions::new(channel, connection, max_reply_bytes),
             skips_foreign_keys: Cell::new(false),
             is_read_only: Cell::new(false),
+            keeps_pass: Cell::new(false),
             is_marked: Cell::new(false),
             transaction: RefCell::default(),
             feed: Feed::new(connection, SystemTime::now).with_memory_limit(replica.memory.limit()),
