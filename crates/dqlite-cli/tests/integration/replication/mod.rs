@@ -7,6 +7,7 @@ mod drain;
 mod failover;
 mod failover_downtime;
 mod failover_large_transactions;
+mod following_clients;
 mod group_commit;
 mod local_copy;
 mod local_reads;
