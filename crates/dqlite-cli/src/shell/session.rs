@@ -161,13 +161,15 @@ impl Session {
         Ok(())
     }
 
-    /// Connects if there is no connection.
+    /// Connects if there is no connection, or if it is lost.
     pub(crate) fn open(&mut self) -> Result<()> {
         let interrupt = self.interrupt.clone();
-        match self.connect(&interrupt.start()) {
-            Ok(()) => Ok(()),
-            Err(stop) => Err(self.fail(stop, None)),
-        }
+        let running = interrupt.start();
+        let opened = match self.connection {
+            Some(_) => self.resume(&running),
+            None => self.connect(&running),
+        };
+        opened.map_err(|stop| self.fail(stop, None))
     }
 
     /// The same with a timeout.
@@ -367,8 +369,7 @@ impl Session {
         if self.connection.is_some() {
             return Ok(());
         }
-        let time = self.config.connect_timeout;
-        let time = self.limit.map_or(time, |limit| limit.min(time));
+        let time = self.connect_timeout();
         let config = self.config.clone().with_connect_timeout(time);
         let dial = connect(&config);
         let mut connection = self.runtime.block_on(async {
@@ -388,6 +389,35 @@ impl Session {
         self.connection = Some(connection);
         self.note_server();
         Ok(())
+    }
+
+    /// Replaces a lost session, unless its transaction must still be reported.
+    fn resume(&mut self, running: &Running<'_>) -> Result<(), Stop> {
+        let time = self.connect_timeout();
+        let Some(connection) = &mut self.connection else {
+            return Ok(());
+        };
+        if !connection.is_lost() || self.transaction == Transaction::Open {
+            return Ok(());
+        }
+
+        connection.set_connect_timeout(time);
+        let resumed = self.runtime.block_on(async {
+            tokio::select! {
+                biased;
+                resumed = connection.resume() => resumed.map_err(Stop::Client),
+                () = running.pressed() => Err(Stop::Interrupted),
+            }
+        });
+        connection.set_connect_timeout(self.config.connect_timeout);
+
+        self.note_server();
+        resumed
+    }
+
+    fn connect_timeout(&self) -> Duration {
+        let time = self.config.connect_timeout;
+        self.limit.map_or(time, |limit| limit.min(time))
     }
 
     /// Returns true if another writer was in the way. The connection follows the leader by itself.

@@ -82,6 +82,12 @@ impl Connection {
         self.core.config.connect_timeout = timeout;
     }
 
+    /// Replaces a lost session now, as the next statement would. A transaction is lost.
+    #[doc(hidden)]
+    pub async fn resume(&mut self) -> Result<()> {
+        self.core.resume().await
+    }
+
     /// How long a call has waited for this session after the loss of the one before.
     #[doc(hidden)]
     pub const fn last_gap(&self) -> Duration {

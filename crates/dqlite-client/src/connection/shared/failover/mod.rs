@@ -126,11 +126,11 @@ impl<D: Driver> ConnectionCore<D> {
     /// lost. This is for calls that have their own retries.
     pub(crate) async fn resume(&mut self) -> Result<()> {
         let mut successor = self.driver.session_mut().successor();
-        let deadline = self.reconnection_deadline();
+        let (begun, deadline) = (clock::now(), self.reconnection_deadline());
         let new = self.open_next(&successor, deadline).await?;
 
         let last_row_id = self.inherited_row_id(&new, &successor);
-        self.continue_on(new, successor.take_temporary_objects());
+        self.continue_on(new, successor.take_temporary_objects(), begun);
         self.last_row_id = last_row_id;
         Ok(())
     }
@@ -235,9 +235,8 @@ impl<D: Driver> ConnectionCore<D> {
             NextStep::Ask(_) => self.last_row_id,
             _ => self.inherited_row_id(&new, &successor),
         };
-        self.continue_on(new, objects);
+        self.continue_on(new, objects, begun);
         self.last_row_id = last_row_id;
-        self.last_gap = clock::now().saturating_duration_since(begun);
         if matches!(found, Found::NoEffect) {
             self.state = failed.before;
         }
@@ -417,8 +416,9 @@ impl<D: Driver> ConnectionCore<D> {
         inherited.filter(|_| inherited == self.last_row_id)
     }
 
-    fn continue_on(&mut self, new: Self, objects: Vec<Box<str>>) {
+    fn continue_on(&mut self, new: Self, objects: Vec<Box<str>>, lost_at: Instant) {
         let old = self.replace_session(new);
+        self.last_gap = clock::now().saturating_duration_since(lost_at);
         self.has_begun |= old.has_begun;
         self.lost_objects = old.lost_objects;
         self.lost_objects.extend(objects);
