@@ -108,12 +108,16 @@ impl Fixture {
             let plain = |sql| execute(&stmt(sql, &[]));
             let read = || plain("SELECT max(id) FROM numbers");
             match n % 4 {
-                0 => post(post(Value::Null, &[first])?, &[second])?,
+                0 => {
+                    post(Value::Null, &[first])?;
+                    post(Value::Null, &[second])?
+                }
                 1 => post(Value::Null, &[read(), first, second, read()])?,
                 2 => post(Value::Null, &[http_client::transaction(&inserts)])?,
                 _ => {
                     let baton = post(Value::Null, &[plain("BEGIN")])?;
-                    post(post(baton, &[first, second])?, &[plain("COMMIT")])?
+                    let baton = post(baton, &[first, second])?;
+                    post(baton, &[plain("COMMIT")])?
                 }
             };
             Ok(())

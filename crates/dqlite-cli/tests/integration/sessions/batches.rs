@@ -83,6 +83,8 @@ fn batch_has_the_same_results_with_every_server() {
                 .as_u64()
                 .unwrap()
         };
+        // The first statement of a session also asks for its position.
+        count(&mut connection, "orders");
         let before = requests();
         let results = connection.run_batch(&batch).unwrap();
         assert_eq!(requests() - before == 1, group_commit);

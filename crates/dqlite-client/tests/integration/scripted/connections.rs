@@ -159,9 +159,12 @@ fn cancelled_statement_is_interrupted() {
             assert!(tokio::time::timeout(TIMEOUT / 10, query).await.is_err());
             gate.open();
             // On an upstream server the session ends with that failure.
-            let next = connection.query("SELECT 1", ()).await;
-            assert_eq!(next.is_ok(), interrupts);
+            connection.query("SELECT 1", ()).await.unwrap();
         });
+        assert_eq!(
+            server.count(RequestKind::OPEN),
+            1 + usize::from(!interrupts)
+        );
         let sent = server.count(RequestKind::INTERRUPT);
         assert_eq!(sent, usize::from(interrupts));
     }
@@ -422,11 +425,12 @@ fn transaction_is_retried_only_if_safe() {
         ("BEGIN IMMEDIATE", Box::new(not_leader), 1, true),
         ("BEGIN IMMEDIATE", Box::new(busy), 1, true),
         ("BEGIN IMMEDIATE", Box::new(Act::close), 1, true),
-        ("DELETE FROM t", Box::new(not_leader), 2, true),
+        // The transaction has only begun, so it begins again without the function.
+        ("DELETE FROM t", Box::new(not_leader), 1, true),
         ("DELETE FROM t", Box::new(busy), 2, true),
         ("DELETE FROM t", Box::new(snapshot), 2, true),
-        ("DELETE FROM t", Box::new(lost), 2, true),
-        ("DELETE FROM t", Box::new(Act::close), 2, true),
+        ("DELETE FROM t", Box::new(lost), 1, true),
+        ("DELETE FROM t", Box::new(Act::close), 1, true),
         (
             "DELETE FROM t",
             Box::new(|| Act::failure(Code::CONSTRAINT_UNIQUE, "x")),
@@ -454,12 +458,6 @@ fn cut_reply_in_transaction_has_stable_outcome() {
     for at in 0..24 {
         for (sql, kind, outcome, retry) in [
             (
-                "BEGIN IMMEDIATE",
-                ErrorKind::Lost,
-                Outcome::Refused,
-                Retry::Elsewhere,
-            ),
-            (
                 "DELETE FROM t",
                 ErrorKind::Lost,
                 Outcome::Refused,
@@ -482,6 +480,7 @@ fn cut_reply_in_transaction_has_stable_outcome() {
             let mut connection = open(&server);
             let run = |connection: &mut Connection| {
                 let mut transaction = connection.transaction()?;
+                transaction.execute("DELETE FROM u", ())?;
                 transaction.execute("DELETE FROM t", ())?;
                 transaction.commit()
             };
@@ -753,10 +752,11 @@ fn half_read_stream_is_not_blocked_by_lost_sessions_around_it() {
         row.get(0)
     };
 
+    // Each query loses a session, and gets its row from the next one.
     for _ in 0..3 {
-        assert_eq!(first_row().unwrap_err().kind(), ErrorKind::Lost);
         assert_eq!(first_row().unwrap(), 1);
     }
+    assert_eq!(server.count(RequestKind::OPEN), 6);
 }
 
 #[test]

@@ -438,7 +438,10 @@ fn closed_connection_reports_reason_of_server() {
     let gate = Gate::default();
     let held = gate.clone();
     let server = server(move |call| match call.request {
-        Request::ExecSql { .. } => {
+        Request::ExecSql {
+            sql: "DELETE FROM t",
+            ..
+        } => {
             let closing = Act::failure(Code::ABORT, reason).then(Act::close());
             Some(call.usual().then(closing.behind(&held)))
         }
@@ -446,10 +449,12 @@ fn closed_connection_reports_reason_of_server() {
     });
     let config = config(&[server.address()]);
     let mut blocking = Connection::open(&config).unwrap();
-    blocking.execute("DELETE FROM t", ()).unwrap();
+    // Outside a transaction, the next statement would open another session.
+    let script = "BEGIN; DELETE FROM t";
+    blocking.execute_batch(script).unwrap();
     runtime().block_on(async {
         let mut tokio = connect(&config).await.unwrap();
-        tokio.execute("DELETE FROM t", ()).await.unwrap();
+        tokio.execute_batch(script).await.unwrap();
         gate.open();
         std::thread::sleep(TIMEOUT);
         for error in [

@@ -69,16 +69,18 @@ fn cut_reply_makes_write_unknown() {
 }
 
 #[test]
-fn cut_reply_makes_read_retryable() {
+fn read_with_cut_reply_is_repeated_once() {
     for at in 0..48 {
-        let server = server(move |call| call.usual().cut_at(at));
-        for mut client in clients(&config(&[server.address()])) {
+        for connect in [Client::blocking, Client::tokio] {
+            let server = server(move |call| call.usual().cut_at(at));
+            let mut client = connect(&config(&[server.address()])).unwrap();
             let error = client.query(SELECT, &[]).unwrap_err();
             assert_eq!(
                 (error.kind(), error.retry()),
                 (ErrorKind::Lost, Retry::Elsewhere)
             );
             assert!(error.is_retryable());
+            assert_eq!(server.count(RequestKind::OPEN), 2);
         }
     }
 }
@@ -173,7 +175,7 @@ fn late_reply_is_discarded() {
 }
 
 #[test]
-fn closed_idle_connection_sends_nothing() {
+fn closed_idle_connection_is_replaced() {
     let server = server(usual);
     let config = config(&[server.address()]);
     for connect in [Client::blocking, Client::tokio] {
@@ -181,13 +183,8 @@ fn closed_idle_connection_sends_nothing() {
         client.execute(INSERT, SEVEN).unwrap();
         let before = server.count(RequestKind::EXEC_SQL);
         server.hang_up();
-        let error = client.execute(INSERT, SEVEN).unwrap_err();
-        assert_eq!(
-            (error.kind(), error.outcome()),
-            (ErrorKind::Lost, Outcome::NotSent)
-        );
-        assert!(error.is_retryable());
-        assert_eq!(server.count(RequestKind::EXEC_SQL), before);
+        client.execute("DELETE FROM t", &[]).unwrap();
+        assert_eq!(server.count(RequestKind::EXEC_SQL), before + 1);
     }
 }
 
@@ -419,7 +416,8 @@ fn lost_connection_rolls_back_unless_committing() {
             _ => call.usual(),
         });
         for mut client in clients(&config(&[server.address()])) {
-            let error = client.transaction(&["DELETE FROM t"], true).unwrap_err();
+            let statements = ["DELETE FROM u", "DELETE FROM t"];
+            let error = client.transaction(&statements, true).unwrap_err();
             assert_eq!(
                 (error.outcome(), error.retry()),
                 (outcome, retry),

@@ -239,15 +239,11 @@ fn leader_change_replaces_idle_connections() {
     let all: Vec<_> = (0..4).map(|_| pool.get().unwrap()).collect();
     drop(all);
     deposed.store(true, Ordering::SeqCst);
-    let error = pool.execute("DELETE FROM t", ()).unwrap_err();
-    assert_eq!(error.outcome(), Outcome::Refused);
-    // After the first error all idle connections to the old leader are replaced.
-    for _ in 0..4 {
-        pool.execute("DELETE FROM t", ()).unwrap();
-    }
-    let connection = pool.get().unwrap();
-    assert_eq!(connection.address(), new.address());
-    assert_eq!(pool.status().retired_total, 2, "{:?}", pool.status());
+    // After the first refusal all idle connections to the old leader are replaced.
+    pool.execute("DELETE FROM t", ()).unwrap();
+    let all: Vec<_> = (0..4).map(|_| pool.get().unwrap()).collect();
+    assert!(all.iter().all(|it| it.address() == new.address()));
+    assert_eq!(pool.status().retired_total, 3, "{:?}", pool.status());
     drop(old);
 }
 
