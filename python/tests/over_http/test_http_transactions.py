@@ -8,6 +8,7 @@ import selectors
 import socket
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -330,6 +331,20 @@ def test_new_leader_fails_only_transactions(own_cluster):
     assert transaction.codes(TWO) == [LOST]
     assert transaction.codes("COMMIT", THREE) == [LOST, "ok"]
     assert transaction.column("SELECT x FROM t WHERE x < 10") == ["3"]
+
+
+def test_stopping_follower_answers_the_request_that_it_has_relayed(own_cluster, threads, until):
+    follower = own_cluster.follower()
+    holder = own_cluster.stream("app", own_cluster.leader())
+    holder.send("BEGIN", ONE)
+    codes = threads.submit(own_cluster.stream("app", follower).codes, TWO)
+    until(lambda: len(sessions(own_cluster, "app")) == 2)
+
+    stopped = threads.submit(follower.stop)
+    time.sleep(1.5)  # longer than a node waits for its clients after it has closed their sockets
+    assert holder.codes("COMMIT") == ["ok"]
+    assert codes.result() == ["ok"]
+    stopped.result()
 
 
 def test_follower_does_not_call_the_transaction_of_a_broken_cursor_lost(own_cluster):
