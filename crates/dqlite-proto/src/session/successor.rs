@@ -493,7 +493,7 @@ impl Succession {
             Transaction::None if may_have_run && *class == Class::Write => {
                 successor.counters = Some(successor.counters().after_unknown_write());
             }
-            // After a cancelled ROLLBACK, the next write would run in a transaction that nobody ends.
+            // After a cancelled ROLLBACK, nobody would end the transaction of the next write.
             Transaction::Begun(_)
                 if was_seen || matches!(class, Class::Commit | Class::Rollback) =>
             {
