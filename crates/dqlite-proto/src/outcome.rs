@@ -218,6 +218,10 @@ pub const ALREADY_OPEN: &str = "a database for this connection is already open";
 pub const TAIL: &str = "nonempty statement tail";
 /// How a refusal begins if the node has no place for another client. Its code is "not leader".
 pub const TOO_MANY_CONNECTIONS: &str = "too many connections";
+/// How the last failure of a connection begins that its node closes. Its code is "not leader".
+pub const CLOSED: &str = "closed by the node: ";
+/// How the reason after [`CLOSED`] begins if the node stops.
+pub const STOPPED: &str = "the node was stopped";
 /// How the failure of a statement begins that has exceeded the timeout of its node.
 pub const STATEMENT_TIMEOUT: &str = "interrupted: over statement_timeout";
 /// The failure of a statement that an administrator has ended.

@@ -76,6 +76,12 @@ pub enum Violation {
          it is an upstream server or an older node"
     )]
     NoFunctions,
+    /// The statement would read 0 instead of the id of an earlier session's insert.
+    #[error(
+        "last_insert_rowid() is not known, because the connection has lost its session, and the \
+         new leader is an upstream server or an older node; take the id from the insert's result"
+    )]
+    LostRowid,
     /// The connection accepts no more requests.
     #[error("the connection is lost")]
     Lost,

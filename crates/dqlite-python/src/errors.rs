@@ -338,7 +338,7 @@ fn as_interrupted(raise: ExceptionBuilder<'_>) -> ExceptionBuilder<'_> {
 /// The error for a request that must not be sent.
 pub(crate) fn violation(py: Python<'_>, violation: &Violation) -> PyErr {
     match violation {
-        Violation::NoFunctions => {
+        Violation::NoFunctions | Violation::LostRowid => {
             ExceptionBuilder::new(py, "NotSupportedError", violation.to_string())
                 .with("outcome", "not_sent")
                 .error()

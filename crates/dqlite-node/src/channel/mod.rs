@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_http::{ClientAddress, MAX_PIPELINE_BYTES};
 use dqlite_proto::session_state::SessionState;
-use dqlite_proto::{Code, Failure, RequestKind, Response, TransactionStatus};
+use dqlite_proto::{Code, Failure, RequestKind, Response, TransactionStatus, outcome};
 use parking_lot::Mutex;
 
 use self::busy_poll::{BusyPoll, LastActive};
@@ -387,7 +387,8 @@ impl State {
     /// leader, and are not told.
     fn stop(&mut self, client: ClientState) -> Closed {
         if client == ClientState::Database || client.has_transaction() {
-            return self.close_for("the node was stopped; connect again to find the new leader");
+            let reason = format!("{}; connect again to find the new leader", outcome::STOPPED);
+            return self.close_for(&reason);
         }
         self.flush().err().unwrap_or(Closed)
     }
@@ -395,7 +396,7 @@ impl State {
     /// A request that arrives from now on is not executed. This code makes clients repeat it on a
     /// new connection.
     fn close_for(&mut self, reason: &str) -> Closed {
-        self.close(Code::NOT_LEADER, format!("closed by the node: {reason}"))
+        self.close(Code::NOT_LEADER, format!("{}{reason}", outcome::CLOSED))
     }
 
     fn close(&mut self, code: Code, message: String) -> Closed {

@@ -90,7 +90,7 @@ fn serve(
     if introduced.is_err() && place.is(Origin::Dismissed) {
         // With this code, a client repeats an unanswered request on a new connection. No PIPELINE
         // has begun here, because a relay is never dismissed.
-        let reason = format!("closed by the node: {}", too_many_connections(shared));
+        let reason = format!("{}{}", outcome::CLOSED, too_many_connections(shared));
         client.fail(failure(Code::NOT_LEADER, reason));
     }
     let introduced = client.channel.flush().and(introduced).ok()?;

@@ -244,6 +244,7 @@ impl Session {
     /// Like [`queue`](Self::queue), also for extensions.
     pub fn queue_any(&mut self, request: &AnyRequest<'_>) -> Result<Ticket, Violation> {
         self.check(request)?;
+        self.check_rowid(request)?;
         let schema = request.schema(self.class.unwrap_or_default())?;
         let class = self.class_of(request);
         self.send_definitions(request.kind())?;

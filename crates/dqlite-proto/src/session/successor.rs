@@ -28,8 +28,10 @@ use crate::error::{DecodeError, Failure, ProtocolError, Violation};
 use crate::extensions::session_state::{ABSENT, Counters, Question, SessionState};
 use crate::extensions::transaction_status::TransactionStatus;
 use crate::message::{AnyRequest, RequestKind, Response, ResponseKind};
-use crate::outcome::{FailureKind, Outcome, RequestContext, Retry};
+use crate::outcome::{CLOSED, FailureKind, Outcome, RequestContext, Retry, STOPPED};
+use crate::reply_matching::closing_reason;
 use crate::result_code::Code;
+use crate::sql::Tokens;
 
 /// A write first asks for the position if the last one is older. Otherwise an idle connection of a
 /// pool would get "unknown" after each deployment, because a restart raises the floor of a node's
@@ -79,6 +81,8 @@ pub(super) struct Succession {
     successor: Successor,
     /// True if the node lacks these counters.
     must_send_counters: bool,
+    /// True while a server that takes no counters has 0 in place of the id of the last insert.
+    lacks_rowid: bool,
     /// The last state before a complete reply, and when it has arrived.
     state: Option<(SessionState, Instant)>,
     /// A state whose reply is not complete yet.
@@ -181,6 +185,7 @@ impl Session {
         self.succession = Some(Box::new(Succession {
             clock,
             must_send_counters: successor.counters.is_some(),
+            lacks_rowid: !self.has_receipts() && successor.counters().last_insert_id != Some(0),
             successor,
             state: None,
             announced: None,
@@ -201,8 +206,11 @@ impl Session {
 
         // A driver repeats one statement after the BEGIN. Of several, some may have been sent for
         // a later transaction.
+        let has_lost_several = succession.lost_statements > 1;
+        let was_closed = closing_reason(&self.inbox).is_some_and(|it| is_on_purpose(&it));
+
         let mut successor = succession.successor.clone();
-        if succession.lost_statements > 1 && successor.transaction.is_open() {
+        if (has_lost_several || was_closed) && successor.transaction.is_open() {
             successor.transaction = Transaction::Open;
         }
         successor
@@ -253,6 +261,26 @@ impl Session {
         self.classify_last(class);
         self.follow_statement(&request);
         Ok(ticket)
+    }
+
+    /// Refuses a statement that would silently read another `last_insert_rowid()`.
+    pub(super) fn check_rowid(&self, request: &AnyRequest<'_>) -> Result<(), Violation> {
+        if !self.succession.as_ref().is_some_and(|it| it.lacks_rowid) {
+            return Ok(());
+        }
+        let (AnyRequest::ExecSql { sql, .. }
+        | AnyRequest::QuerySql { sql, .. }
+        | AnyRequest::Prepare { sql }) = request
+        else {
+            return Ok(());
+        };
+
+        let reads_rowid = Tokens::new(sql.as_bytes()).any(|it| it.is("last_insert_rowid"));
+        let follows_write = self.queue.iter().any(|it| it.class == Class::Write);
+        if reads_rowid && !follows_write {
+            return Err(Violation::LostRowid);
+        }
+        Ok(())
     }
 
     pub(super) fn class_of(&self, request: &AnyRequest<'_>) -> Class {
@@ -375,6 +403,11 @@ impl Session {
                 let may_have_run = failure.kind() == FailureKind::LeadershipLost;
                 succession.announced = None;
                 succession.lost(&head.class, may_have_run, was_seen);
+
+                let transaction = &mut succession.successor.transaction;
+                if transaction.is_open() && is_on_purpose(&failure.message) {
+                    *transaction = Transaction::Open;
+                }
                 return;
             }
             Some(Response::Failure(failure)) => succession.failed(&head.class, failure, status),
@@ -514,9 +547,12 @@ impl Succession {
             // The server has not inherited an id, and reports 0 until its first insert.
             if last_insert_id != 0 {
                 counters.last_insert_id = Some(last_insert_id);
+                self.lacks_rowid = false;
             }
             counters.changes = Some(rows_affected);
         } else {
+            // Most writes that return rows are inserts.
+            self.lacks_rowid &= response.is_some();
             counters = counters.after_unknown_write();
         }
         self.successor.counters = Some(counters);
@@ -545,6 +581,13 @@ impl Pending {
     fn is_sent(&self, unsent: u64) -> bool {
         matches!(self.progress(unsent), Progress::Sent | Progress::Streaming)
     }
+}
+
+/// Returns true if a limit or an administrator has closed the session. Its transaction must not
+/// begin again, because the program should learn of that.
+fn is_on_purpose(message: &str) -> bool {
+    let reason = message.strip_prefix(CLOSED);
+    reason.is_some_and(|reason| !reason.starts_with(STOPPED))
 }
 
 fn ends_leadership(failure: &Failure) -> bool {

@@ -9,7 +9,7 @@ use dqlite_proto::session_state::{ABSENT, Counters, Leadership, SessionState, UN
 use dqlite_proto::{
     Answer, AnyRequest, Capabilities, Code, Columns, Event, Failure, Header, Limits, Outcome,
     ParamsRef, Progress, Request, RequestKind, Response, Retry, RowsFrame, Session, Successor,
-    Ticket, ValueRef,
+    Ticket, ValueRef, Violation,
 };
 
 const INSERT: &str = "INSERT INTO t VALUES (1)";
@@ -368,6 +368,7 @@ fn transaction_begins_again_only_if_nothing_else_has_run() {
     let begin = "BEGIN IMMEDIATE";
     assert_eq!(after(&[begin], &[INSERT]), (true, Some(begin.to_owned())));
     assert_eq!(after(&[begin], &[INSERT, "COMMIT"]), (true, None));
+    assert_eq!(after(&[begin], &["ROLLBACK"]), (true, None));
     assert_eq!(after(&[begin, "SELECT 1"], &[]), (true, None));
     assert_eq!(after(&[begin, INSERT, "END"], &[INSERT]), (false, None));
 

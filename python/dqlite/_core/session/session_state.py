@@ -74,7 +74,6 @@ class Projections:
 
 
 _REPEATED: Final = " (this earlier error has rolled back the transaction)"
-_STOPPED: Final = "the node was stopped"
 
 
 class SessionState:
@@ -137,9 +136,6 @@ class SessionState:
             return None
         # A server without barriers confirms its leadership by a write, before the BEGIN.
         if self.options.consistency == "linearizable" and not session.has_barriers:
-            return None
-        # A limit or an administrator has ended the transaction on purpose. The program must know.
-        if session.close_reason is not None and _STOPPED not in session.close_reason:
             return None
         return session.lost_begin
 
