@@ -30,11 +30,18 @@ simulate: build-tests ## 10,000 seeds of leader changes, partitions and crashes 
 	DQLITE_SIM_SEEDS=$${DQLITE_SIM_SEEDS:-10000} $(STAGE) simulation cargo nextest run $(TESTED) -E 'test(/^sim::/)'
 
 .PHONY: simulate-cluster
-SIMULATE_CLUSTER := cargo test $(TESTED) --lib -- --nocapture clusters_keep_their_promises
-simulate-cluster: build-tests ## whole clusters under simulated faults, for a minute; SEEDS= runs this many, SEED= prints the events of one
+SIMULATE := cargo test $(TESTED) --lib -- --nocapture
+SIMULATE_CLUSTER := $(SIMULATE) clusters_keep_their_promises
+simulate-cluster: build-tests ## whole clusters under simulated faults, for a minute, and short failovers; SEEDS= runs this many, SEED= prints the events of one
 	tools/plant-faults --check
 	DQLITE_SIM_SEED=$(SEED) DQLITE_SIM_SEEDS=$(or $(SEEDS),1000000) DQLITE_SIM_SECONDS=$(if $(SEEDS),,60) \
 	  $(if $(SEED),,$(STAGE) "simulated clusters") $(SIMULATE_CLUSTER)
+	$(if $(SEED),,$(MAKE) --assume-old=build-tests simulate-failovers)
+
+.PHONY: simulate-failovers
+simulate-failovers: build-tests ## only the short runs, whose clients ask for lost replies, for 20 s; SEEDS= and SEED= as above
+	DQLITE_SIM_SEED=$(SEED) DQLITE_SIM_SEEDS=$(or $(SEEDS),1000000) DQLITE_SIM_SECONDS=$(if $(SEEDS),,20) \
+	  $(if $(SEED),,$(STAGE) "simulated failovers") $(SIMULATE) failovers_keep_their_promises
 
 .PHONY: plant-faults
 plant-faults: build-tests ## puts faults into the source, one at a time, and shows the seed that finds each (slow)

@@ -315,12 +315,7 @@ impl World {
         {
             super::pages::assert_intact(&store.snapshot(), "a replica");
             for (database, table) in DATABASES.into_iter().zip(&self.history.tables) {
-                let connection = open(store, (database, Access::ReadOnly)).expect("it only reads");
-                let rows: Result<BTreeMap<i64, i64>, _> = query(&connection, |sqlite| {
-                    let mut statement = sqlite.prepare("SELECT number, value FROM log")?;
-                    statement.query_map([], as_row)?.collect()
-                });
-                table.check(&rows.expect("a replica can be read"));
+                table.check(&all_rows(store, database).expect("a replica can be read"));
             }
         }
     }
@@ -388,6 +383,14 @@ pub(super) fn query<T>(
         ended => ended,
     };
     Ok(ended??)
+}
+
+pub(super) fn all_rows(store: &Store, database: &str) -> Result<BTreeMap<i64, i64>, Error> {
+    let connection = open(store, (database, Access::ReadOnly)).expect("it only reads");
+    query(&connection, |sqlite| {
+        let mut statement = sqlite.prepare("SELECT number, value FROM log")?;
+        statement.query_map([], as_row)?.collect()
+    })
 }
 
 fn last_row(connection: &Connection) -> Result<Option<Row>, Error> {

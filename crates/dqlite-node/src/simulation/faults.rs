@@ -99,7 +99,9 @@ impl World {
             self.start_raft(number, id);
         }
         self.trace(format_args!("starts {:?}", self.servers[number]));
-        self.begin_membership(number);
+        if !self.scenario.is_short() {
+            self.begin_membership(number);
+        }
     }
 
     /// Cuts the power of a server for some time.
@@ -121,6 +123,7 @@ impl World {
         server.starts += 1;
         // No client learns the outcome of its request.
         std::mem::take(&mut self.sessions[number]);
+        self.end_sessions(number);
         self.plan(time, Event::TurnOn(number));
     }
 

@@ -19,10 +19,14 @@
 //! [`storage`] that lasts, and checks what must work meanwhile. In half of the runs without
 //! applications, most transactions spill, so faults strike between any two entries of a draft. In
 //! half of all runs the entries have differences, and a quarter has members of both [`Versions`].
+//!
+//! The runs of [`failover`] are much shorter. Their clients speak the protocol, ask for lost
+//! replies, and send writes again.
 
 mod applications;
 mod clients;
 mod disk;
+mod failover;
 mod faults;
 mod history;
 mod membership;
@@ -32,6 +36,7 @@ mod pages;
 mod process;
 mod raft;
 mod rare_orders;
+mod receipts;
 mod scenario;
 mod server;
 mod storage;
@@ -47,6 +52,7 @@ use fastrand::Rng;
 use self::applications::Program;
 use self::clients::{Request, Sessions};
 use self::disk::Disk;
+use self::failover::{ClientEvent, Failovers, Input};
 use self::history::History;
 use self::membership::Membership;
 use self::network::Network;
@@ -76,6 +82,7 @@ struct World {
     history: History,
     /// `None` in a run without lasting faults.
     storage: Option<Storage>,
+    failovers: Failovers,
     /// The number of applications that run.
     programs: usize,
     phase: Phase,
@@ -104,6 +111,9 @@ enum Event {
     Fault(Option<usize>),
     TurnOn(usize),
     FreeSpace(usize),
+    /// These two belong to the runs of [`failover`].
+    Client(usize, ClientEvent),
+    Mishap(usize),
 }
 
 #[derive(Debug)]
@@ -124,6 +134,9 @@ enum Step {
     /// The threads that look after the disk and the files make a round.
     Upkeep,
     Serve(Request),
+    /// These two belong to the runs of [`failover`].
+    Input(Input),
+    Sessions,
 }
 
 /// Runs the scenario of a seed.
@@ -191,6 +204,7 @@ impl World {
             network: Network::new(scenario.latency),
             history: History::default(),
             storage: None,
+            failovers: Failovers::default(),
             programs: 0,
             scenario,
             random,
@@ -253,6 +267,8 @@ impl World {
                 Event::Fault(server) => self.inject_fault(server),
                 Event::TurnOn(server) => self.turn_on(server),
                 Event::FreeSpace(server) => self.servers[server].disk.directory.heal(),
+                Event::Client(client, event) => self.run_client(client, event),
+                Event::Mishap(server) => self.inject_mishap(server),
             }
         }
         self.now = end;
@@ -282,6 +298,11 @@ impl World {
             Step::Membership => return self.maintain_membership(server),
             Step::Upkeep => self.keep_up(server),
             Step::Serve(request) => self.serve(server, request),
+            Step::Input(input) => {
+                self.take_input(server, input);
+                return self.run_sessions(server);
+            }
+            Step::Sessions => self.run_sessions(server),
         }
         self.settle(server);
     }

@@ -1,6 +1,6 @@
 //! Pads the entries of the store, so that they end at every boundary of sector, block and segment.
 //!
-//! The store ignores the bytes behind an entry.
+//! The store ignores the bytes behind an entry and its trailer.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -9,34 +9,62 @@ use dqlite_raft::{Compaction, Content, Differences, DiskRoom, Expansion, Snapsho
 use fastrand::Rng;
 use parking_lot::Mutex;
 
+use super::receipts::{EMPTY_TRAILER_BYTES, ProcessReceipts, without_trailer};
+use super::scenario::Scenario;
 use crate::replica::machine::Machine;
 
 const SECTOR_BYTES: usize = 512;
 
 /// Entries are never delayed, because the store measures that delay with the real clock.
-pub(super) struct PaddedMachine(pub(super) Arc<Machine>, pub(super) Mutex<Rng>);
+pub(super) struct PaddedMachine {
+    machine: Arc<Machine>,
+    random: Mutex<Rng>,
+    /// `None` in a run whose clients ask for no receipts.
+    pub(super) receipts: Option<ProcessReceipts>,
+}
+
+impl PaddedMachine {
+    pub(super) fn new(machine: &Arc<Machine>, scenario: &Scenario, mut random: Rng) -> Self {
+        let draw = |fault| ProcessReceipts::draw(fault, &mut random);
+        Self {
+            machine: Arc::clone(machine),
+            receipts: scenario.receipt_fault.map(draw),
+            random: Mutex::new(random),
+        }
+    }
+}
 
 impl StateMachine for PaddedMachine {
     fn prepare_to_lead(&self, term: u64) {
-        self.0.prepare_to_lead(term);
+        self.machine.prepare_to_lead(term);
+        if let Some(receipts) = &self.receipts {
+            receipts.lead(term);
+        }
     }
 
     fn lead(&self) {
-        self.0.lead();
+        self.machine.lead();
     }
 
     fn follow(&self) {
-        self.0.follow();
+        self.machine.follow();
     }
 
     fn next_entry(&self, members: Differences) -> Option<Box<dyn Content>> {
         let mut entry = self
-            .0
+            .machine
             .next_entry(members)?
             .to_bytes()
             .expect("an entry is in memory");
-        let mut random = self.1.lock();
-        let sectors = entry.len().div_ceil(SECTOR_BYTES) + usize::from(random.u8(1..3));
+
+        // An empty trailer is a part of the padding.
+        let bytes = entry.len() - EMPTY_TRAILER_BYTES;
+        if self.receipts.as_ref().is_some_and(|it| it.is_older) {
+            entry.truncate(without_trailer(&entry).len());
+        }
+
+        let mut random = self.random.lock();
+        let sectors = bytes.div_ceil(SECTOR_BYTES) + usize::from(random.u8(1..3));
         // The headers of a segment and a batch take five words.
         let size = sectors * SECTOR_BYTES - 8 * usize::from(random.u8(..10));
         entry.resize(size, random.u8(..2));
@@ -45,55 +73,62 @@ impl StateMachine for PaddedMachine {
 
     fn check(&self, entry: &[u8]) -> io::Result<()> {
         // An older version would refuse the message, and upstream would stop.
-        let is_refused = self.0.differences() == Differences::Refused;
+        let is_refused = self.machine.differences() == Differences::Refused;
         assert!(
-            !is_refused || self.0.expanded_bytes(entry).is_none(),
+            !is_refused || self.machine.expanded_bytes(entry).is_none(),
             "a member gets differences that it does not take"
         );
-        self.0.check(entry)
+        self.machine.check(entry)
     }
 
     fn apply(&self, entry: &[u8]) -> io::Result<Expansion> {
-        self.0.apply(entry)
+        self.machine.apply(entry)
     }
 
     fn record_entry(&self, index: u64, entry: &[u8]) {
-        self.0.record_entry(index, entry);
+        let entry = match &self.receipts {
+            Some(receipts) => receipts.record_entry(index, entry, &mut self.random.lock()),
+            None => entry,
+        };
+        self.machine.record_entry(index, entry);
     }
 
     fn record_snapshot(&self, index: u64) {
-        self.0.record_snapshot(index);
+        self.machine.record_snapshot(index);
+        if let Some(receipts) = &self.receipts {
+            receipts.record_snapshot(index);
+        }
     }
 
     fn differences(&self) -> Differences {
-        self.0.differences()
+        self.machine.differences()
     }
 
     fn expanded_bytes(&self, entry: &[u8]) -> Option<u64> {
-        self.0.expanded_bytes(entry)
+        self.machine.expanded_bytes(entry)
     }
 
     fn snapshot(&self) -> Arc<dyn Snapshot> {
-        self.0.snapshot()
+        self.machine.snapshot()
     }
 
     fn read_snapshot(&self, input: &mut dyn Read) -> io::Result<Arc<dyn Snapshot>> {
-        self.0.read_snapshot(input)
+        self.machine.read_snapshot(input)
     }
 
     fn load_snapshot(&self, input: &mut dyn Read) -> io::Result<Arc<dyn Snapshot>> {
-        self.0.load_snapshot(input)
+        self.machine.load_snapshot(input)
     }
 
     fn compaction(&self) -> Compaction {
-        self.0.compaction()
+        self.machine.compaction()
     }
 
     fn data_bytes(&self) -> u64 {
-        self.0.data_bytes()
+        self.machine.data_bytes()
     }
 
     fn disk_room(&self) -> DiskRoom {
-        self.0.disk_room()
+        self.machine.disk_room()
     }
 }

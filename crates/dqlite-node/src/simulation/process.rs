@@ -17,11 +17,13 @@ use parking_lot::{Mutex, MutexGuard};
 use super::disk::Disk;
 use super::padding::PaddedMachine;
 use super::pages::check_roots;
+use super::receipts::ProcessReceipts;
 use super::scenario::{Scenario, Versions, pick};
 use crate::failure_detector::detector::Detector;
 use crate::failure_detector::evidence::VoterEvidence;
 use crate::replica::clock::RaftClock;
 use crate::replica::machine::Machine;
+use crate::replica::outcomes::Outcomes;
 use crate::replica::raft_config;
 use crate::resources::disk_health::assessment::{Evidence, Problem};
 
@@ -43,6 +45,7 @@ pub(super) struct Process {
     pub(super) simulation: Simulation,
     pub(super) machine: Arc<Machine>,
     pub(super) host: Arc<SimulatedHost>,
+    padded: Arc<PaddedMachine>,
     /// True if it has a log, or has accepted a stream that brings one.
     pub(super) has_stream: bool,
     pub(super) detector: Detector,
@@ -152,9 +155,10 @@ impl Process {
             },
             ..raft_config(config, own.clone(), config.data_dir.clone(), false)
         };
-        let padded = Arc::new(PaddedMachine(Arc::clone(&machine), random.fork().into()));
+        let padded = Arc::new(PaddedMachine::new(&machine, scenario, random.fork()));
+        let directory = disk.directory.clone();
         let simulation = raft
-            .simulate(config, padded, host.clone(), disk.directory.clone(), random)
+            .simulate(config, padded.clone(), host.clone(), directory, random)
             .expect("a node starts on its own disk");
         machine.choose_differences(wants_differences);
         assert!(
@@ -168,6 +172,7 @@ impl Process {
             simulation,
             machine,
             host,
+            padded,
             detector: Detector::default(),
             looks: 0,
             is_writing: false,
@@ -176,6 +181,14 @@ impl Process {
             upkeep: Upkeep::default(),
             ticket: None,
         }
+    }
+
+    pub(super) fn receipts(&self) -> &ProcessReceipts {
+        (self.padded.receipts.as_ref()).expect("only a short run asks")
+    }
+
+    pub(super) fn outcomes(&self) -> &Outcomes {
+        self.receipts().outcomes(&self.machine)
     }
 }
 

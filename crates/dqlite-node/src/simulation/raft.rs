@@ -46,7 +46,7 @@ impl World {
 
     pub(super) fn tick(&mut self, server: usize) {
         self.servers[server].running().simulation.tick();
-        if self.storage.is_none() {
+        if self.storage.is_none() && !self.scenario.is_short() {
             self.maintain_pages(server);
         }
         let interval = self.servers[server].true_time(self.times().heartbeat);
@@ -135,10 +135,13 @@ impl World {
             let time = self.draw_time(self.times().election);
             self.plan_step(time, server, Step::Watchdog);
         }
-        self.history.check_replica(&mut process);
+        if !self.scenario.is_short() {
+            self.history.check_replica(&mut process);
+        }
         self.servers[server].process = Some(process);
         self.check_leases(server);
         self.answer_clients(server);
+        self.run_sessions(server);
     }
 
     /// No former leader may have a lease when its successor takes writes.

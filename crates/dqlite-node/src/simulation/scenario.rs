@@ -70,6 +70,25 @@ const FAULTS: [Fault; 20] = [
     Fault::Convert,
 ];
 
+/// What goes wrong with the receipts of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReceiptFault {
+    None,
+    SmallTables,
+    /// Some processes write no trailers, and answer no questions.
+    OlderMembers,
+    /// An entry reaches a member without its trailer, as after an older node has rewritten it.
+    LostTrailers,
+}
+
+const RECEIPT_FAULTS: [ReceiptFault; 5] = [
+    ReceiptFault::None,
+    ReceiptFault::None,
+    ReceiptFault::SmallTables,
+    ReceiptFault::OlderMembers,
+    ReceiptFault::LostTrailers,
+];
+
 /// The data begins with less than 20 KiB, and exceeds that in most runs.
 const THRESHOLDS: [&[u64]; 4] = [&[u64::MAX], &[0], &[20 << 10], &[0, 28 << 10, u64::MAX]];
 
@@ -129,6 +148,8 @@ pub(super) struct Scenario {
     pub(super) versions: Versions,
     /// Each message has one entry, so a member catches up only while the clients pause.
     pub(super) splits_messages: bool,
+    /// Only the short runs have receipts.
+    pub(super) receipt_fault: Option<ReceiptFault>,
     drift: f64,
 }
 
@@ -162,8 +183,29 @@ impl Scenario {
             has_applications,
             versions,
             splits_messages: !has_applications && random.bool(),
+            receipt_fault: None,
             drift: pick(random, &[0.0, TOLERATED_DRIFT, TOLERATED_DRIFT, 0.5]),
         }
+    }
+
+    /// Makes this the scenario of a short run about failovers.
+    pub(super) fn shorten(&mut self, random: &mut Rng) {
+        // Heartbeats take most of a run's time. Elections and drains should need only a few.
+        self.config.network_latency_ms = 100;
+        self.members = pick(random, &[1, 3, 3, 3]);
+        self.versions = pick(random, &[Versions::Current, Versions::Mixed]);
+        self.receipt_fault = Some(pick(random, &RECEIPT_FAULTS));
+
+        self.faults.clear();
+        self.has_applications = false;
+        self.splits_messages = false;
+        self.thresholds = &[u64::MAX];
+        self.segment_bytes = 11 << 10;
+        self.spill_pages = (random.u8(..8) == 0).then_some(1);
+    }
+
+    pub(super) const fn is_short(&self) -> bool {
+        self.receipt_fault.is_some()
     }
 
     /// The sizes of a process with the smallest cache.
@@ -208,6 +250,7 @@ impl std::fmt::Debug for Scenario {
             .field("versions", &self.versions)
             .field("ids", &self.ids)
             .field("faults", &self.faults)
+            .field("receipt_fault", &self.receipt_fault)
             .field("drift", &self.drift)
             .finish_non_exhaustive()
     }

@@ -3,6 +3,7 @@
 use std::env;
 use std::time::{Duration, Instant};
 
+use super::failover::{self, Cases};
 use super::history::Counts;
 use super::scenario::Versions;
 use super::{run, run_with};
@@ -13,6 +14,30 @@ fn setting(name: &str) -> Option<u64> {
 }
 
 /// Runs `DQLITE_SIM_SEEDS` seeds from `DQLITE_SIM_FIRST` on, but at most for `DQLITE_SIM_SECONDS`.
+/// Returns their number.
+fn run_seeds(default_count: u64, mut run_seed: impl FnMut(u64)) -> u64 {
+    let first = setting("DQLITE_SIM_FIRST").unwrap_or(0);
+    let step = setting("DQLITE_SIM_STEP").unwrap_or(1);
+    let seeds = (0..setting("DQLITE_SIM_SEEDS").unwrap_or(default_count)).map(|n| first + n * step);
+    let limit = setting("DQLITE_SIM_SECONDS").map_or(Duration::MAX, Duration::from_secs);
+
+    let (begun, mut passed) = (Instant::now(), 0);
+    for seed in seeds.take_while(|_| begun.elapsed() < limit) {
+        // A failed assertion of raft ends the process, so the seed is printed before.
+        print!("\rDQLITE_SIM_SEED={seed} ");
+        std::io::Write::flush(&mut std::io::stdout()).unwrap();
+        run_seed(seed);
+        passed += 1;
+    }
+    passed
+}
+
+fn add_cases(total: &mut Cases, cases: Cases) {
+    for (case, count) in cases {
+        *total.entry(case).or_default() += count;
+    }
+}
+
 /// `DQLITE_SIM_STEP=2` runs only the seeds with applications, or only the quicker ones without.
 /// `DQLITE_SIM_FIRST=2 DQLITE_SIM_STEP=4` runs only those with a lasting fault of the storage.
 #[test]
@@ -20,20 +45,58 @@ fn long_tier_clusters_keep_their_promises_under_faults() {
     if let Some(seed) = setting("DQLITE_SIM_SEED") {
         return println!("{:?}", run(seed, true).counts);
     }
-    let first = setting("DQLITE_SIM_FIRST").unwrap_or(0);
-    let step = setting("DQLITE_SIM_STEP").unwrap_or(1);
-    let seeds = (0..setting("DQLITE_SIM_SEEDS").unwrap_or(30)).map(|n| first + n * step);
-    let limit = setting("DQLITE_SIM_SECONDS").map_or(Duration::MAX, Duration::from_secs);
-    let (begun, mut total, mut passed) = (Instant::now(), Counts::default(), 0);
-    for seed in seeds.take_while(|_| begun.elapsed() < limit) {
-        // A failed assertion of raft ends the process, so the seed is printed before.
-        print!("\rDQLITE_SIM_SEED={seed} ");
-        std::io::Write::flush(&mut std::io::stdout()).unwrap();
-        total += run(seed, false).counts;
-        passed += 1;
-    }
+
+    let mut total = Counts::default();
+    let passed = run_seeds(30, |seed| total += run(seed, false).counts);
     println!("\n{passed} seeds have passed: {total:?}");
     assert!(total.writes > 0 && total.reads > 0 && total.faults > 0);
+}
+
+#[test]
+fn failovers_keep_their_promises() {
+    if let Some(seed) = setting("DQLITE_SIM_SEED") {
+        return println!("{:?}", failover::run(seed, true));
+    }
+
+    let mut total = Cases::new();
+    let passed = run_seeds(30, |seed| add_cases(&mut total, failover::run(seed, false)));
+    println!("\n{passed} seeds have passed: {total:#?}");
+    assert!(total.contains_key("write"));
+}
+
+#[test]
+fn long_tier_failovers_reach_each_case() {
+    let cases = [
+        "answer: absent, refused",
+        "answer: absent, sent again",
+        "answer: committed",
+        "drain",
+        "expired drain",
+        "failed transfer",
+        "question without an answer",
+        "read on a former leader",
+        "second loss",
+        "transaction begins again",
+        "transfer",
+        "unknown: gap",
+        "unknown: older leader",
+        "unknown: other cluster",
+        "unknown: same leader",
+        "unknown: timeout",
+    ];
+
+    let (mut total, mut seeds) = (Cases::new(), 0..2000);
+    while let Some(missing) = cases.iter().find(|case| !total.contains_key(*case)) {
+        let seed = seeds.next().expect(missing);
+        add_cases(&mut total, failover::run(seed, false));
+    }
+}
+
+#[test]
+fn seed_repeats_its_failovers() {
+    for seed in 0..5 {
+        assert_eq!(failover::run(seed, false), failover::run(seed, false));
+    }
 }
 
 /// The seeds 1 and 3 have applications, and the seed 2 has a lasting fault of the storage.
