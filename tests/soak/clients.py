@@ -114,6 +114,7 @@ def run_schedule(trial):
 
 def run_job(trial, conn, queue, work):
     """Run the next job, if one is due within a second. After an error, the job runs again."""
+    trial.begin_call()
     try:
         if job := queue.get(timeout=1):
             with job.transaction():

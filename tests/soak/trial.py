@@ -46,6 +46,10 @@ class Trial:
 
         self._lock = threading.Lock()
         self._last_order = None
+        self._call = threading.local()
+        # The program `soak` judges these, because it knows the faults and the nodes' answers.
+        self._unknown_outcomes = self.directory / "unknown-outcomes"
+        self._unknown_outcomes.touch()
 
     def connect(self, **options):
         options.setdefault("secret", self.secret)
@@ -70,7 +74,13 @@ class Trial:
 
     def rest(self, seconds):
         """Pause. Return False once the trial is over."""
-        return not self.is_over.wait(seconds)
+        is_over = self.is_over.wait(seconds)
+        self.begin_call()
+        return not is_over
+
+    def begin_call(self):
+        """Note when the next call of this thread begins, and whether all nodes can answer it."""
+        self._call.began = time.time() if self.is_upgraded.is_set() else None
 
     def count(self, what):
         with self._lock:
@@ -95,11 +105,23 @@ class Trial:
         if name := getattr(cause, "sqlite_errorname", None):
             kind += f" {name}"
         self.note_error(work, kind, str(error))
+        if told_by(error) == Told.UNKNOWN:
+            self._note_unknown_outcome(work, cause)
 
         if isinstance(
             cause, dqlite.IntegrityError | dqlite.ProgrammingError | dqlite.InterfaceError
         ):
             self.violate(f"{work}: {kind}: {error}")
+
+    def _note_unknown_outcome(self, work, error):
+        # An older leader keeps no receipts. The reader of the feed writes nothing.
+        began = getattr(self._call, "began", None)
+        if began is None or work == "feed":
+            return
+
+        text = " ".join(str(error).split())
+        with self._lock, self._unknown_outcomes.open("a", encoding="utf-8") as file:
+            file.write(f"{began} {time.time()} {type(error).__name__} {work}: {text}\n")
 
     def violate(self, text):
         with self._lock:

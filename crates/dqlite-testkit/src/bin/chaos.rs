@@ -6,9 +6,10 @@
 //!
 //! First it checks itself: clients that repeat writes with an unknown effect, read stale values, or
 //! split their transactions must be found. The exit status is 1 if something was lost, doubled,
-//! stale or not serializable, if a cluster with a majority stopped serving, or if a node ended and
-//! no fault explains it. Whatever it did ends with it, even if it is killed: the nodes are its
-//! children, their networks and disks belong to its process, and a frozen disk is thawed.
+//! stale or not serializable, if an outcome stayed unknown without a reason, if a cluster with a
+//! majority stopped serving, or if a node ended and no fault explains it. Whatever it did ends with
+//! it, even if it is killed: the nodes are its children, their networks and disks belong to its
+//! process, and a frozen disk is thawed.
 
 #![expect(
     clippy::print_stdout,

@@ -111,6 +111,19 @@ pub struct Step {
     pub rows: usize,
 }
 
+/// A fault that happened, from its beginning until the cluster was complete again.
+#[derive(Clone, Copy, Debug)]
+pub struct PastFault {
+    /// The kind.
+    pub fault: Fault,
+    /// True if the leader was its first victim.
+    pub hits_leader: bool,
+    /// When it began.
+    pub from: Duration,
+    /// When the cluster was complete again.
+    pub until: Duration,
+}
+
 /// The faults for this seed. Every kind comes once before any comes again.
 #[derive(Debug)]
 pub struct Schedule {

@@ -8,9 +8,8 @@ use dqlite::{Config, Node, blocking};
 use serde_json::Value;
 
 use super::disks::{Disk, Filling, Stall, flip_bits};
-use super::faults::{Fault, Step, node_id};
+use super::faults::{Fault, PastFault, Step, node_id};
 use super::network::Network;
-use super::report::PastFault;
 use crate::cluster::{Cluster, ClusterError, await_that};
 
 /// The time in which a cluster must be complete after a fault.
@@ -75,6 +74,7 @@ impl Injector<'_> {
         begun.and(ended)?;
         Ok(PastFault {
             fault: step.fault,
+            hits_leader: step.distance == 0,
             from,
             until,
         })

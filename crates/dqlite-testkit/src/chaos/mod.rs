@@ -25,6 +25,7 @@ pub mod read_levels;
 pub mod report;
 pub mod serializability;
 pub mod signals;
+pub mod unknown_outcomes;
 pub mod workloads;
 
 use std::cell::Cell;
@@ -41,13 +42,14 @@ use dqlite::{Config, LogLevel};
 use self::clients::ClientKind;
 use self::coordination::Role;
 use self::disks::Disks;
-use self::faults::{Fault, Schedule};
+use self::faults::{Fault, PastFault, Schedule};
 use self::feed::Follower;
 use self::injector::Injector;
 use self::network::Network;
 use self::read_levels::Reader;
-use self::report::{PastFault, Report};
-use self::workloads::{DATABASE, PythonClient, Shared, Worker, Workload};
+use self::report::Report;
+use self::unknown_outcomes::AnswerLog;
+use self::workloads::{DATABASE, Journal, PythonClient, Shared, Worker, Workload};
 use crate::cluster::{Cluster, ClusterError};
 use crate::ports;
 
@@ -95,6 +97,28 @@ pub struct Machines {
     pub network: Option<Network>,
     /// A disk for each node.
     pub disks: Option<Disks>,
+}
+
+/// What has happened to the nodes so far.
+#[derive(Default)]
+struct Past {
+    faults: Vec<PastFault>,
+    answers: AnswerLog,
+}
+
+impl Past {
+    fn judge_unknown_outcomes(
+        &mut self,
+        cluster: &Cluster,
+        journals: &[Journal],
+        report: &mut Report,
+    ) {
+        self.answers.observe(cluster.nodes());
+        let writes: Vec<_> = journals.iter().flat_map(|it| it.unknown.clone()).collect();
+
+        report.unknown = unknown_outcomes::judge(&writes, &self.faults, &self.answers);
+        report.violations.append(&mut report.unknown.violations);
+    }
 }
 
 /// Runs the workloads during the faults. The run ends early when the sender of `stop` is dropped.
@@ -189,7 +213,7 @@ fn run_clients(
     let runtime = tokio::runtime::Runtime::new()?;
     let mut python_clients = start_python_clients(settings, &addresses)?;
     (python_clients.iter_mut()).try_for_each(PythonClient::wait_ready)?;
-    let (mut violations, mut past) = (Vec::new(), Vec::new());
+    let (mut violations, mut past) = (Vec::new(), Past::default());
     let (journals, readers, attempts, random) = thread::scope(|scope| {
         let mut working = Vec::new();
         for client in ClientKind::RUST {
@@ -245,7 +269,8 @@ fn run_clients(
     violations.extend(violation);
     let random: Vec<_> = random?.into_iter().flatten().collect();
     violations.extend(concurrent::check(&concurrent_config()?, &random)?);
-    let mut report = Report::new(&past, &journals, summary, violations);
+    let mut report = Report::new(&past.faults, &journals, summary, violations);
+    past.judge_unknown_outcomes(injector.cluster, &journals, &mut report);
     report.concurrent = concurrent::Summary::of(&random);
     report.calls += readers.iter().map(|(_, seen)| seen.len()).sum::<usize>();
     Ok(report)
@@ -284,7 +309,7 @@ fn break_nodes(
     injector: &Injector<'_>,
     shared: &Shared,
     stop: &Receiver<()>,
-    past: &mut Vec<PastFault>,
+    past: &mut Past,
 ) -> Result<(), ClusterError> {
     let until = Instant::now() + settings.time;
     let rest = |time| stop.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
@@ -294,7 +319,9 @@ fn break_nodes(
             return Ok(());
         }
 
-        past.push(injector.carry_out(&step, shared.begun, rest)?);
+        past.answers.observe(injector.cluster.nodes());
+        let fault = injector.carry_out(&step, shared.begun, rest)?;
+        past.faults.push(fault);
     }
     rest(until.saturating_duration_since(Instant::now()));
     Ok(())

@@ -6,22 +6,12 @@ use std::time::Duration;
 
 use super::clients::ClientKind;
 use super::deferred::Summary;
-use super::faults::Fault;
+use super::faults::{Fault, PastFault};
+use super::unknown_outcomes::Verdict;
 use super::workloads::Journal;
 
 /// The limit for the time without a write while a majority runs.
 const MAX_OUTAGE: Duration = Duration::from_secs(20);
-
-/// A fault that happened, from its beginning until the cluster was complete again.
-#[derive(Clone, Copy, Debug)]
-pub struct PastFault {
-    /// The kind.
-    pub fault: Fault,
-    /// When it began.
-    pub from: Duration,
-    /// When the cluster was complete again.
-    pub until: Duration,
-}
 
 /// What happened in a run.
 #[derive(Debug, Default)]
@@ -36,6 +26,8 @@ pub struct Report {
     pub deferred: Summary,
     /// How the random concurrent transactions ended.
     pub concurrent: super::concurrent::Summary,
+    /// The writes whose outcome has stayed unknown.
+    pub unknown: Verdict,
     /// What a correct database does not do.
     pub violations: Vec<String>,
 }
@@ -80,6 +72,7 @@ impl Report {
             errors,
             deferred,
             concurrent: super::concurrent::Summary::default(),
+            unknown: Verdict::default(),
             violations,
         }
     }
@@ -128,7 +121,7 @@ impl fmt::Display for Report {
             let text = text.lines().next().unwrap_or_default();
             writeln!(f, "  {client:12}{count:5}  {kind}, such as: {text}")?;
         }
-        write!(f, "{}{}", self.deferred, self.concurrent)?;
+        write!(f, "{}{}{}", self.unknown, self.deferred, self.concurrent)?;
         for violation in &self.violations {
             writeln!(f, "VIOLATION: {violation}")?;
         }

@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dqlite::{Config, Result, blocking};
+use dqlite::{Config, ErrorKind, Result, blocking};
 use tokio::runtime::Handle;
 
 use super::checks::{self, Effect, RegisterAction, RegisterCall};
 use super::clients::{Client, ClientKind, Mistake, Statement, WrongClient};
+use super::unknown_outcomes::UnknownWrite;
 
 /// The database of all workloads.
 pub const DATABASE: &str = "chaos";
@@ -23,6 +24,8 @@ const BALANCE: i64 = 100;
 const REGISTERS: i64 = 3;
 /// Each Python process has this many items for itself.
 const PYTHON_ITEMS: i64 = 1 << 40;
+/// The class of Python's error after a timeout.
+pub(crate) const PYTHON_TIMEOUT: &str = "StatementTimeoutError";
 const PYTHON_CLIENT: &str = include_str!("python_client.py");
 
 /// What the clients do.
@@ -109,6 +112,7 @@ pub struct Journal {
     pub acknowledged: Vec<Duration>,
     /// The number of failed calls and the text of the first, by kind of error.
     pub errors: BTreeMap<String, (usize, String)>,
+    pub(super) unknown: Vec<UnknownWrite>,
     increments: Vec<Effect>,
     items: Vec<(i64, Effect)>,
     sums: Vec<i64>,
@@ -122,6 +126,7 @@ impl Journal {
             calls: 0,
             acknowledged: Vec::new(),
             errors: BTreeMap::new(),
+            unknown: Vec::new(),
             increments: Vec::new(),
             items: Vec::new(),
             sums: Vec::new(),
@@ -146,6 +151,9 @@ impl Journal {
         if effect == Effect::Applied {
             self.acknowledged.push(now);
         }
+        if effect == Effect::Unknown {
+            self.note_unknown("no outcome", false, now);
+        }
         self.items.extend(items.iter().map(|item| (*item, effect)));
     }
 
@@ -167,7 +175,23 @@ impl Journal {
         if result.is_ok() {
             self.acknowledged.push(now);
         }
-        Effect::of(result)
+
+        let effect = Effect::of(result);
+        if let (Effect::Unknown, Err(error)) = (effect, result) {
+            let is_timeout = error.kind() == ErrorKind::Timeout;
+            self.note_unknown(&error.to_string(), is_timeout, now);
+        }
+        effect
+    }
+
+    fn note_unknown(&mut self, error: &str, is_timeout: bool, now: Duration) {
+        self.unknown.push(UnknownWrite {
+            began: self.acknowledged.last().copied().unwrap_or_default(),
+            ended: now,
+            client_asks: !matches!(self.client, ClientKind::Cancelling | ClientKind::Http),
+            is_timeout,
+            text: format!("{}: {error}", self.client),
+        });
     }
 }
 
@@ -348,7 +372,11 @@ impl PythonClient {
                 _ => Effect::None,
             };
             if let Some(kind) = words.next() {
-                journal.note_error(kind.to_owned(), words.next().unwrap_or_default());
+                let text = words.next().unwrap_or_default();
+                journal.note_error(kind.to_owned(), text);
+                if effect == Effect::Unknown {
+                    journal.note_unknown(text, kind == PYTHON_TIMEOUT, shared.now());
+                }
             }
             journal.items.push((item, effect));
         }

@@ -18,7 +18,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use dqlite::{Config, Event, Node, NodeBuilder};
 
@@ -26,9 +26,10 @@ use self::application::Application;
 use self::usage::Usage;
 use crate::chaos::Error;
 use crate::chaos::disks::{Disk, Disks};
-use crate::chaos::faults::{self, Fault, Schedule};
+use crate::chaos::faults::{self, Fault, PastFault, Schedule};
 use crate::chaos::injector::Injector;
 use crate::chaos::network::Network;
+use crate::chaos::unknown_outcomes::{self, AnswerLog};
 use crate::cluster::Cluster;
 
 /// The number of nodes.
@@ -88,6 +89,7 @@ pub fn run(
         directory: directory.path(),
         begun: Instant::now(),
     };
+    let origin = SystemTime::now();
     trial.create_secret()?;
 
     let addresses: Vec<_> = (0..NODES).map(|index| network.address(index)).collect();
@@ -109,18 +111,27 @@ pub fn run(
 
     let injector = trial.injector(&cluster, &disks)?;
     let mut faults = Fault::ALL.to_vec();
-    trial.break_nodes(&injector, faults.clone(), half_time, || ())?;
+    let mut answers = AnswerLog::default();
+    let observe = || answers.observe(cluster.nodes());
+    let mut past = trial.break_nodes(&injector, faults.clone(), half_time, observe)?;
 
     let mut usage = Usage::default();
     faults.retain(|fault| !fault.ends_process());
-    let sample = || usage.sample(cluster.nodes(), application.pid());
-    trial.break_nodes(&injector, faults, end, sample)?;
+    let sample = || {
+        usage.sample(cluster.nodes(), application.pid());
+        answers.observe(cluster.nodes());
+    };
+    past.extend(trial.break_nodes(&injector, faults, end, sample)?);
 
     let is_data_correct = application.finish()?;
     injector.check_processes()?;
 
-    print!("{usage}");
-    let mut violations = usage.violations();
+    answers.observe(cluster.nodes());
+    let writes = application::unknown_writes(trial.directory, origin)?;
+    let unknown = unknown_outcomes::judge(&writes, &past, &answers);
+
+    print!("{unknown}{usage}");
+    let mut violations = [unknown.violations, usage.violations()].concat();
     for node in cluster.nodes() {
         if !node.data_dir().join("pages").exists() {
             violations.push(format!("{} has no page file", node.address()));
@@ -260,7 +271,8 @@ impl Trial<'_> {
         faults: Vec<Fault>,
         deadline: Instant,
         mut sample: impl FnMut(),
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<PastFault>, Error> {
+        let mut past = Vec::new();
         for step in Schedule::new(self.settings.seed, NODES, faults) {
             if !self.rest(step.quiet * PAUSE_FACTOR) {
                 break;
@@ -270,8 +282,8 @@ impl Trial<'_> {
                 break;
             }
 
-            injector.carry_out(&step, self.begun, |time| self.rest(time))?;
+            past.push(injector.carry_out(&step, self.begun, |time| self.rest(time))?);
         }
-        Ok(())
+        Ok(past)
     }
 }
