@@ -14,6 +14,7 @@ test-all: test-tools build-tests build $(EMBEDDED) ## every test and check of al
 	$(MAKE) test-sqlalchemy test-sqlite3 test-applications test-lowest test-hrana ALL=1
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
 	$(MAKE) test-valgrind test-io-errors chaos drill-exact poison simulate simulate-cluster plant-faults
+	$(MAKE) simulate-failovers SEEDS=20000
 	$(MAKE) test-install test-systems test-arm64 $(if $(MUSL_ROOT),test-musl) test-wine
 	$(MAKE) soak
 	$(MAKE) test-wheel
