@@ -390,3 +390,41 @@ fn older_server_gets_no_new_request_and_its_counters_are_known_from_results() {
     assert_eq!(story.session.doubt(ticket), None);
     assert_eq!(story.session.successor().counters().last_insert_id, None);
 }
+
+#[test]
+fn transaction_that_a_limit_has_ended_does_not_begin_again() {
+    for (reason, begins_again) in [("the node was stopped; go", true), ("idle for 1 s", false)] {
+        let closed = failure(Code::NOT_LEADER, &format!("closed by the node: {reason}"));
+        let [mut idle, mut busy] = [Story::new(), Story::new()];
+
+        idle.run(&["BEGIN"]);
+        let mut message = Vec::new();
+        Response::Failure(closed.clone()).encode(&mut message);
+        idle.session.input().extend_from_slice(&message);
+
+        busy.run(&["BEGIN"]);
+        busy.lose(INSERT);
+        busy.reply(&Response::Failure(closed));
+
+        for mut story in [idle, busy] {
+            let successor = story.session.successor();
+            assert_eq!(successor.begin().is_some(), begins_again, "{reason}");
+        }
+    }
+}
+
+#[test]
+fn older_server_gets_no_statement_that_would_read_another_rowid() {
+    let mut old = Story::new();
+    old.run_with(INSERT, |state| state.counters = counters(7));
+    let mut new = Story::after(&old.session.successor(), Capabilities::default());
+    let read = Request::QuerySql {
+        sql: "SELECT LAST_INSERT_ROWID()",
+        params: ParamsRef::NONE,
+    };
+
+    new.run(&["DELETE FROM t", "SELECT 'last_insert_rowid()'"]);
+    assert_eq!(new.session.queue(&read), Err(Violation::LostRowid));
+    new.run_with(INSERT, |state| state.counters = counters(8));
+    assert!(new.session.queue(&read).is_ok());
+}
