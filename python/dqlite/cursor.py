@@ -65,8 +65,8 @@ class Cursor(StreamedCursor):
     def lastrowid(self) -> int | None:
         """The row id of the last INSERT or REPLACE on this cursor, or None.
 
-        The answer to a statement with RETURNING does not contain it. The server is then asked,
-        unless the connection has run other statements since.
+        Upstream and older nodes do not report it after a statement with RETURNING. They are then
+        asked, unless the connection has run other statements since.
         """
         returning, self._returning = self._returning, None
         if returning is not None and classify(returning[0])[0] in {"insert", "replace"}:

@@ -38,8 +38,7 @@ checks, and keep their PRAGMAs through a failover.
   - a ``WITHOUT ROWID`` table with a custom collation in its key.
 
 - A crash of the leader can fail a commit, which some libraries do not expect. The transaction is
-  not run again, because the program may have relied on its write lock for other work. Only one
-  that has run nothing but ``BEGIN`` begins again.
+  not run again, because the program may have relied on its write lock for other work.
 - ``setconfig`` sets foreign keys, trusted schema and legacy ``ALTER TABLE``. It ignores harmless
   options, and refuses the others.
 - Another thread calls a progress handler every 50 ms, or less often above 500,000 instructions. The

@@ -69,7 +69,7 @@ impl Summary {
                     walk.stored.insert(*id, only);
                 }
                 Request::Describe(_) => {
-                    walk.summary.continues_after_commit |= walk.summary.may_commit
+                    walk.summary.continues_after_commit |= walk.summary.may_commit;
                 }
                 // A sequence ends at its first error, so any of its statements may be skipped.
                 Request::Sequence(sql) => walk.text(sql, false),

@@ -115,6 +115,7 @@ class Lender(SessionPool):
                 init(connection)
             finally:
                 connection.detach()
+            member.connection.keep_objects_of_pool()
 
     def _prepare(
         self, connection: PooledConnection, member: SessionMember, deadline: float | None

@@ -26,6 +26,7 @@ class PoolHooks(NamedTuple):
     async def started(self, core: Executor) -> None:
         """Call `init` with a connection that has a new session."""
         await self._call(self.init, core)
+        core.keep_objects_of_pool()
 
     async def borrowed(self, core: Executor) -> bool:
         """Call `check` and `setup` with a connection; return False if `check` fails."""

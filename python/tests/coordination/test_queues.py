@@ -117,8 +117,8 @@ def test_completion_is_lost_with_its_implicit_transaction(conn, relay, database)
     job = conn.queue("q").get()
     with closing(dqlite.connect(relay, database=database, autocommit=False)) as other:
         relay.swallows_after = b"result = ?4"
-        job.complete(connection=other)  # the transaction begins again
-        assert (other.session_number, other.in_transaction) == (2, True)
+        with pytest.raises(dqlite.OperationalError):
+            job.complete(connection=other)
     assert conn.queue("q").find(job_id).state == "running"
 
 

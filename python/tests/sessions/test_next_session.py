@@ -86,7 +86,7 @@ def test_renewed_session_of_a_pool_inherits_nothing(relayed):
 
 
 def test_transaction_begins_again_if_nothing_else_has_run(relay, any_node, conn):
-    with dqlite.connect(any_node) as writer, writer.transaction():
+    with dqlite.connect(any_node) as writer, writer.transaction(mode="deferred"):
         relay.lose(b"marked", arrives=True)
         writer.execute("INSERT INTO t (x) VALUES ('marked')")
         assert (writer.in_transaction, writer.session_number) == (True, 2)
@@ -95,17 +95,19 @@ def test_transaction_begins_again_if_nothing_else_has_run(relay, any_node, conn)
 
 
 async def test_transaction_of_a_task_begins_again_for_returning(relay, relayed, conn):
-    async with dqlite.aio.connect(relayed) as writer, writer.transaction(force_rollback=True):
+    options = {"mode": "concurrent", "force_rollback": True}
+    async with dqlite.aio.connect(relayed) as writer, writer.transaction(**options):
         relay.lose(b"marked", arrives=True)
         cursor = await writer.execute("INSERT INTO t (x) VALUES ('marked') RETURNING x")
         assert (cursor.lastrowid, writer.session_number) == (1, 2)
     assert conn.fetchval("SELECT count(*) FROM t") == 0
 
 
-def test_transaction_that_has_read_does_not_begin_again(relay, relayed):
+@pytest.mark.parametrize("statements", [["BEGIN", "SELECT * FROM t"], ["BEGIN IMMEDIATE"]])
+def test_transaction_that_has_read_or_locked_does_not_begin_again(relay, relayed, statements):
     with dqlite.connect(relayed) as conn:
-        conn.execute("BEGIN")
-        conn.fetch("SELECT * FROM t")
+        for sql in statements:
+            conn.execute(sql).fetchall()
         relay.cut()
         with pytest.raises(dqlite.ConnectionFailedError):
             conn.execute("INSERT INTO t (x) VALUES (1)")
@@ -121,3 +123,32 @@ def test_transaction_is_broken_if_its_second_beginning_fails_too(relay, relayed,
         with pytest.raises(dqlite.OperationalError, match="must be rolled back"):
             writer.execute("INSERT INTO t (x) VALUES ('the rest')")
     assert conn.fetchval("SELECT count(*) FROM t") == 0
+
+
+VIEW = "CREATE TEMP VIEW own AS SELECT 1"
+
+
+def test_temporary_objects_of_a_pool_make_no_statement_fail(relay, relayed):
+    with dqlite.ConnectionPool(relayed, max_size=1, init=lambda it: it.execute(VIEW)) as pool:
+        with pool.connection() as borrowed:
+            relay.cut()
+            assert borrowed.fetchval("SELECT count(*) FROM t") == 0
+        assert pool.fetchval("SELECT * FROM own") == 1
+
+
+async def test_temporary_objects_of_an_asyncio_pool_make_no_statement_fail(relay, relayed):
+    async with dqlite.create_pool(relayed, max_size=1, init=lambda it: it.execute(VIEW)) as pool:
+        async with pool.acquire() as borrowed:
+            relay.cut()
+            assert await borrowed.fetchval("SELECT count(*) FROM t") == 0
+        assert await pool.fetchval("SELECT * FROM own") == 1
+
+
+def test_lastrowid_after_returning_needs_no_statement(relay, relayed):
+    with dqlite.connect(relayed) as conn:
+        conn.execute(VIEW)
+        cursor = conn.execute("INSERT INTO t (x) VALUES (1) RETURNING x")
+        relay.cut()
+        assert cursor.lastrowid == 1
+        with pytest.raises(dqlite.ConnectionFailedError, match="temporary objects"):
+            conn.fetchval("SELECT 1")

@@ -141,7 +141,12 @@ impl Error {
         if self.outcome() == Outcome::Unknown || self.retry() == Retry::Transaction {
             return self;
         }
-        match self.0.source.take_if(is_error).map(|it| it.downcast()) {
+        match self
+            .0
+            .source
+            .take_if(is_error)
+            .map(<dyn std::error::Error + Send + Sync>::downcast)
+        {
             Some(Ok(why)) => Self::with_outcome(*why, self.outcome(), self.retry()),
             _ => self,
         }

@@ -22,7 +22,10 @@ pub(super) enum Class {
     /// The statement makes a temporary object, or attaches a database. The text is its beginning.
     Temporary(Box<str>),
     Setting(Box<Setting>),
+    /// A BEGIN that takes no lock, with its text.
     Begin(Box<str>),
+    /// A BEGIN that takes the write lock.
+    Lock,
     Commit,
     Rollback,
     /// These three have the name of their savepoint.
@@ -60,6 +63,7 @@ impl Class {
     fn of_statement(statement: &Statement<'_>) -> Self {
         let text = statement.sql().unwrap_or_default();
         match statement.kind {
+            StatementKind::Begin if takes_lock(text) => Self::Lock,
             StatementKind::Begin => Self::Begin(text.into()),
             StatementKind::Commit => Self::Commit,
             StatementKind::Rollback => Self::Rollback,
@@ -85,9 +89,12 @@ impl Class {
     pub(super) const fn may_commit(&self, in_transaction: bool) -> bool {
         match self {
             Self::Commit | Self::Release(_) => true,
-            Self::Untracked | Self::Question(_) | Self::Read | Self::Begin(_) | Self::Rollback => {
-                false
-            }
+            Self::Untracked
+            | Self::Question(_)
+            | Self::Read
+            | Self::Begin(_)
+            | Self::Lock
+            | Self::Rollback => false,
             _ => !in_transaction,
         }
     }
@@ -119,6 +126,12 @@ impl Setting {
             sql: format!("PRAGMA {prefix}{}", text.get(name_start..)?),
         })
     }
+}
+
+fn takes_lock(begin: &str) -> bool {
+    let mode = words(begin).nth(1);
+    mode.is_some_and(|it| it.is("immediate") || it.is("exclusive"))
+        && !sql::is_begin_concurrent(begin)
 }
 
 /// Returns true if a CREATE makes something that ends with its session.

@@ -56,8 +56,10 @@ pub struct Doubt {
     /// `None` if an earlier write is in doubt, too.
     counters_before: Option<Counters>,
     in_transaction: bool,
-    /// False if the request has called a function or sent rows, or may need temporary objects.
-    is_repeatable: bool,
+    was_seen: bool,
+    /// True if the session had temporary objects. Those of `on_connect` count, too: the program may
+    /// have filled a table, and `DELETE … NOT IN (SELECT …)` must not run on the empty one.
+    has_objects: bool,
 }
 
 /// The meaning of a failure that ends a question.
@@ -121,7 +123,7 @@ impl Successor {
         self.transaction.is_open()
     }
 
-    /// The BEGIN of a transaction in which nothing else has run. That transaction can begin again.
+    /// The BEGIN of a transaction that has run nothing else and has no lock. It can begin again.
     pub fn begin(&self) -> Option<&str> {
         match &self.transaction {
             Transaction::Begun(sql) if self.temporary_objects.is_empty() => Some(sql),
@@ -145,14 +147,19 @@ impl Doubt {
         self.question
     }
 
+    /// Returns true if the request has sent rows, or has called a function of the program.
+    pub const fn was_seen(&self) -> bool {
+        self.was_seen
+    }
+
     /// The outcome and the advice that replace those of the first error after [`Answer::Absent`].
     pub const fn after_absence(&self, call: RequestContext) -> (Outcome, Retry) {
         let retry = if call.in_transaction || self.in_transaction {
             Retry::Transaction
-        } else if self.is_repeatable {
-            Retry::Elsewhere
-        } else {
+        } else if self.was_seen || self.has_objects {
             Retry::No
+        } else {
+            Retry::Elsewhere
         };
         (Outcome::Refused, retry)
     }
@@ -234,11 +241,12 @@ impl Session {
         succession.is_some_and(|it| !it.successor.temporary_objects.is_empty())
     }
 
-    /// Records that a query outside a transaction has found no temporary object. A server without
-    /// [receipts](Self::has_receipts) does not report that by itself.
+    /// Records that the next session need not report the present temporary objects. Either a pool
+    /// has made them, or a query has found none on a server without [receipts](Self::has_receipts).
     pub fn forget_temporary_objects(&mut self) {
         if let Some(succession) = &mut self.succession {
             succession.successor.temporary_objects.clear();
+            succession.own_temporary_objects = succession.state.map(|(it, _)| it.temporary_objects);
         }
     }
 
@@ -387,7 +395,7 @@ impl Session {
             .class
             .may_commit(succession.successor.transaction.is_open())
         {
-            let doubt = succession.doubt(1, !was_seen, true);
+            let doubt = succession.doubt(1, was_seen, true);
             succession.doubts.clear();
             succession.doubts.extend(doubt.map(|it| (head.ticket, it)));
         }
@@ -448,7 +456,7 @@ impl Session {
             }
             let is_first = mem::take(&mut is_first_write);
             let succession = self.succession.as_ref()?;
-            let doubt = succession.doubt(nth, !self.was_seen(pending), is_first)?;
+            let doubt = succession.doubt(nth, self.was_seen(pending), is_first)?;
             Some((pending.ticket, doubt))
         })
     }
@@ -468,7 +476,7 @@ impl Succession {
     }
 
     /// The doubt of the `nth` statement without a reply, counted from 1.
-    fn doubt(&self, nth: u64, is_unseen: bool, is_first_write: bool) -> Option<Doubt> {
+    fn doubt(&self, nth: u64, was_seen: bool, is_first_write: bool) -> Option<Doubt> {
         let (state, _) = self.state?;
         let question = Question {
             leadership: state.leadership,
@@ -482,7 +490,8 @@ impl Succession {
             question,
             counters_before: is_first.then(|| self.successor.counters()),
             in_transaction: self.successor.transaction.is_open(),
-            is_repeatable: is_unseen && self.successor.temporary_objects.is_empty(),
+            was_seen,
+            has_objects: state.temporary_objects > 0,
         })
     }
 

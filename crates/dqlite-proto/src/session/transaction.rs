@@ -10,7 +10,10 @@ use crate::extensions::transaction_status::TransactionStatus;
 pub(super) enum Transaction {
     #[default]
     None,
-    /// Only this BEGIN has run.
+    /// Only this BEGIN has run, and it has taken no lock.
+    ///
+    /// A lock is an effect. After `BEGIN IMMEDIATE`, a program may read a counter on another
+    /// connection. If another writer came between the two sessions, its increment would be lost.
     Begun(Box<str>),
     Open,
     /// A savepoint has begun the transaction. These are the savepoints, the outermost first.
@@ -40,7 +43,7 @@ impl Transaction {
                     names.truncate(at.saturating_add(1));
                 }
             }
-            (Self::Begun(_), _) | (_, Class::Begin(_)) => *self = Self::Open,
+            (Self::Begun(_), _) | (_, Class::Begin(_) | Class::Lock) => *self = Self::Open,
             _ => {}
         }
     }

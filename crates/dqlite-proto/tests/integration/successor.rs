@@ -1,5 +1,10 @@
 //! What a connection takes from a lost session to the next one.
 
+#![expect(
+    clippy::unwrap_used,
+    reason = "helpers of tests fail by panicking, too"
+)]
+
 use std::cell::Cell;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -241,7 +246,7 @@ fn state_with_another_number_breaks_the_session() {
 fn counters_are_unknown_during_a_doubt_and_return_if_the_write_is_absent() {
     let mut old = Story::new();
     old.run_with("INSERT INTO t VALUES (7) RETURNING id", |it| {
-        it.counters = counters(7)
+        it.counters = counters(7);
     });
     let ticket = old.lose(INSERT);
     old.reply(&Response::Failure(failure(Code::LEADERSHIP_LOST, "lost")));
@@ -267,7 +272,7 @@ fn absent_write_is_not_repeated_if_it_was_seen_or_belongs_to_more() {
         let mut story = Story::new();
         for sql in before {
             story.run_with(sql, |it| {
-                it.temporary_objects += u64::from(sql.contains("TEMP"))
+                it.temporary_objects += u64::from(sql.contains("TEMP"));
             });
         }
         let ticket = story.lose(sql);
@@ -288,6 +293,16 @@ fn absent_write_is_not_repeated_if_it_was_seen_or_belongs_to_more() {
         advice(&["BEGIN", INSERT], "COMMIT", false),
         Retry::Transaction
     );
+}
+
+#[test]
+fn absent_write_is_not_repeated_on_the_emptied_tables_of_the_hook() {
+    let mut story = Story::new();
+    story.state.temporary_objects = 1;
+    let ticket = story.lose("DELETE FROM t WHERE a NOT IN (SELECT a FROM temp.kept)");
+
+    let doubt = story.session.doubt(ticket).unwrap();
+    assert_eq!(doubt.after_absence(WRITE), (Outcome::Refused, Retry::No));
 }
 
 #[test]
@@ -365,7 +380,9 @@ fn transaction_begins_again_only_if_nothing_else_has_run() {
         )
     };
 
-    let begin = "BEGIN IMMEDIATE";
+    let begin = dqlite_proto::sql::BEGIN_CONCURRENT;
+    assert_eq!(after(&["BEGIN IMMEDIATE"], &[INSERT]), (true, None));
+    assert_eq!(after(&["begin exclusive"], &[]), (true, None));
     assert_eq!(after(&[begin], &[INSERT]), (true, Some(begin.to_owned())));
     assert_eq!(after(&[begin], &[INSERT, "COMMIT"]), (true, None));
     assert_eq!(after(&[begin], &["ROLLBACK"]), (true, None));

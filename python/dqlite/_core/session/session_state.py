@@ -296,6 +296,11 @@ class SessionState:
             self.settings_changed()
             raise error
 
+    def keep_objects_of_pool(self) -> None:
+        """Report no loss of the present temporary objects. A pool's `init` makes them again."""
+        if self.session is not None:
+            self.session.forget_temporary_objects()
+
     def forget_lost_session(self) -> None:
         """Let the next session inherit nothing. For pools, whose next borrower has set nothing."""
         self._lost_objects = None

@@ -50,8 +50,8 @@ pub use watch::Watch;
 /// sent again only after proof that it had no effect. If no leader can tell, the outcome of the
 /// error is `Unknown`.
 ///
-/// A transaction begins again if only its `BEGIN` has run. Otherwise its statements fail until the
-/// caller ends it, also if it was begun as SQL.
+/// A deferred transaction begins again if only its `BEGIN` has run. The statements of any other
+/// transaction fail until the caller ends it, also if it was begun as SQL.
 ///
 /// # Deadlines and cancellation
 ///

@@ -425,12 +425,11 @@ fn transaction_is_retried_only_if_safe() {
         ("BEGIN IMMEDIATE", Box::new(not_leader), 1, true),
         ("BEGIN IMMEDIATE", Box::new(busy), 1, true),
         ("BEGIN IMMEDIATE", Box::new(Act::close), 1, true),
-        // The transaction has only begun, so it begins again without the function.
-        ("DELETE FROM t", Box::new(not_leader), 1, true),
+        ("DELETE FROM t", Box::new(not_leader), 2, true),
         ("DELETE FROM t", Box::new(busy), 2, true),
         ("DELETE FROM t", Box::new(snapshot), 2, true),
-        ("DELETE FROM t", Box::new(lost), 1, true),
-        ("DELETE FROM t", Box::new(Act::close), 1, true),
+        ("DELETE FROM t", Box::new(lost), 2, true),
+        ("DELETE FROM t", Box::new(Act::close), 2, true),
         (
             "DELETE FROM t",
             Box::new(|| Act::failure(Code::CONSTRAINT_UNIQUE, "x")),

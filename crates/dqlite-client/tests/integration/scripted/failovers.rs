@@ -194,20 +194,26 @@ fn retried_transaction_needs_no_token() {
 }
 
 #[test]
-fn transaction_begins_again_only_after_a_bare_begin() {
-    const BEGIN: &str = "BEGIN IMMEDIATE";
+fn transaction_begins_again_only_after_a_begin_without_a_lock() {
     with_each_api(
         || node(INSERT, Act::close(), Vec::new()),
         |server, mut client| {
-            client.transaction(&[INSERT], true).unwrap();
-            assert_eq!(statements(server), [BEGIN, INSERT, BEGIN, INSERT, "COMMIT"]);
+            for sql in ["BEGIN", INSERT, "COMMIT"] {
+                client.execute(sql, &[]).unwrap();
+            }
+            assert_eq!(
+                statements(server),
+                ["BEGIN", INSERT, "BEGIN", INSERT, "COMMIT"]
+            );
         },
     );
+
+    // The program may have relied on the write lock.
     with_each_api(
         || node(INSERT, not_leader(), Vec::new()),
         |_, mut client| {
-            let both = client.transaction(&["DELETE FROM t", INSERT], true);
-            assert_eq!(both.unwrap_err().retry(), Retry::Transaction);
+            let locked = client.transaction(&[INSERT], true);
+            assert_eq!(locked.unwrap_err().retry(), Retry::Transaction);
         },
     );
 }

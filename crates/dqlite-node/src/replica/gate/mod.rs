@@ -116,7 +116,9 @@ impl Gate {
         let deadline = drain.deadline.into();
         if tokio::time::timeout_at(deadline, drained).await.is_err() {
             self.expired_drains.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!("a transaction is still open after the drain, and may be rolled back");
+            tracing::warn!(
+                "a transaction is still open after the drain, and is rolled back if it writes"
+            );
         }
 
         closed.drained = Instant::now();

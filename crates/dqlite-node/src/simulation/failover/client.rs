@@ -303,7 +303,7 @@ impl World {
                 self.set_timer(client, SEARCH_INTERVAL);
             }
             (Err(failure), Some(lost)) => {
-                self.take_answer(client, Answer::of(&failure), lost, reply)
+                self.take_answer(client, Answer::of(&failure), lost, reply);
             }
             (Err(failure), None) => {
                 let verdict = outcome::of_failure(&failure, client.call().context());

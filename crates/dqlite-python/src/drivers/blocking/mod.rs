@@ -234,7 +234,12 @@ impl<'a> BorrowedSocket<'a> {
                         return Ok(self.home.open_stream(py, ticket, &mut call)?.into_any());
                     }
                     Step::MoreRows => {}
-                    Step::LastRows => return call.finish_rows(py),
+                    Step::LastRows => {
+                        if let Some(link) = &self.link {
+                            call.take_reported_row_id(link.session());
+                        }
+                        return call.finish_rows(py);
+                    }
                     Step::Reply(response) => return call.finish(py, &response),
                     Step::Failed(error, after) => {
                         if after == SessionAfter::Lost {

@@ -45,7 +45,7 @@ impl<'s> NextStep<'s> {
             (Ended::Transaction, _) => Self::Fail,
             _ if is_unknown => Self::Fail,
             // The refused write has called a function of the program.
-            (Ended::Nothing, Some(doubt)) if doubt.after_absence(call).1 == Retry::No => Self::Fail,
+            (Ended::Nothing, Some(doubt)) if doubt.was_seen() => Self::Fail,
             // With temporary objects, the next attempt reports their loss and sends nothing.
             (Ended::Nothing | Ended::TemporaryObjects, _) => Self::Repeat,
         }
