@@ -6,8 +6,8 @@ use dqlite_client::fd::Form;
 use dqlite_proto::outcome::{self, FailureKind, FailureVerdict, Retry};
 use dqlite_proto::wait::Waited;
 use dqlite_proto::{
-    DecodeError, Failure, ParamsRef, Progress, Request, Response, RowsFrame, Session, Ticket,
-    ValueRef,
+    DecodeError, Doubt, Failure, Params, ParamsRef, Progress, Request, Response, RowsFrame,
+    Session, Ticket, ValueRef,
 };
 use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
@@ -34,6 +34,14 @@ pub(crate) struct PendingStatement {
     /// The id of the last inserted row, which a reply with rows does not contain. Only asyncio
     /// asks for it in advance.
     row_id: Option<i64>,
+}
+
+/// What a call sends for its statement.
+pub(crate) enum Payload {
+    /// The statement itself, with these parameters.
+    Params(Params),
+    /// The question for the reply that an earlier session has lost.
+    Question(Doubt),
 }
 
 /// How a statement is sent.

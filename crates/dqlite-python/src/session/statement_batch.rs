@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dqlite_client::fd::{self, Form};
 use dqlite_proto::batch::StatementReply;
-use dqlite_proto::{Doubt, Params, RequestKind, RowsFrame};
+use dqlite_proto::{Params, RequestKind, RowsFrame};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
 
@@ -13,6 +13,7 @@ use crate::errors;
 use crate::session::commit_wait::CommitWait;
 use crate::session::connection::Connection;
 use crate::session::lost_request::LostRequest;
+use crate::session::pending_statement::Payload;
 use crate::statement::{self, Statement};
 use crate::values::decode::{Collector, Rowcount};
 use crate::values::encode;
@@ -32,14 +33,6 @@ pub(crate) struct StatementBatch {
     /// The number of parameters of all statements.
     #[pyo3(get)]
     params_count: usize,
-}
-
-/// What a call sends for its statement.
-pub(crate) enum Payload {
-    /// The statement itself, with these parameters.
-    Params(Params),
-    /// The question for the reply that an earlier session has lost.
-    Question(Doubt),
 }
 
 /// Returns the statement for the arguments of a call, and what to send for it.

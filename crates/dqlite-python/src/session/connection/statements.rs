@@ -10,8 +10,7 @@ use super::Connection;
 use super::prepared::Prepared;
 use crate::errors::Loss;
 use crate::session::executemany::ExecuteMany;
-use crate::session::pending_statement::PendingStatement;
-use crate::session::statement_batch::Payload;
+use crate::session::pending_statement::{Payload, PendingStatement};
 use crate::statement::Statement;
 use crate::values::result_shape::ResultShape;
 
