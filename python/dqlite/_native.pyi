@@ -689,6 +689,8 @@ class Connection:
     @property
     def lost_begin(self) -> str | None:
         """The BEGIN of a lost transaction in which nothing else has run."""
+    def settings(self) -> list[str]:
+        """Return the PRAGMAs that the program has set since `follow_leader`, and the inherited."""
     def take_doubt(self) -> Doubt | None:
         """Return the write that the end of the session has hit, once."""
     @property

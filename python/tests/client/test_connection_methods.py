@@ -193,17 +193,17 @@ def test_lastrowid_after_returning(conn):
     assert cursor.execute("select a from t").lastrowid == 2
     other = conn.execute("insert into t(a) values (3) returning a")
     conn.execute("insert into t(a) values (4)")
-    assert other.lastrowid is None
+    assert other.lastrowid == 3
 
 
-def test_row_id_after_returning_is_requested_when_it_is_read(relay, database):
+def test_row_id_after_returning_needs_no_request(relay, database):
     with dqlite.connect(relay, database=database) as conn:
         conn.execute("create table t(a)")
         cursor = conn.execute("insert into t values ('x') returning a")
         assert cursor.fetchall() == [("x",)]
         before = len(relay.requests())
         assert cursor.lastrowid == 1
-        assert len(relay.requests()) == before + 1
+        assert len(relay.requests()) == before
 
 
 def test_cursor_repr(conn):

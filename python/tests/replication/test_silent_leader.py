@@ -42,8 +42,8 @@ def test_read_continues_at_next_leader(cluster):
         assert connection.fetchval("SELECT count(*) FROM t") == 0
 
 
-def test_write_has_unknown_outcome(cluster):
-    with dqlite.connect(cluster.url("app"), timeout=None) as connection:
+def test_write_has_unknown_outcome_without_reconnection(cluster):
+    with dqlite.connect(cluster.url("app"), timeout=None, reconnect=False) as connection:
         freeze(cluster)
         with pytest.raises(dqlite.OutcomeUnknownError, match="leads now"):
             connection.execute("INSERT INTO t VALUES (1)")
@@ -59,7 +59,7 @@ def test_asyncio_calls_notice_next_leader(cluster):
             assert await reader.fetchval(SLOW_QUERY) == 5_000_000
             await asyncio.to_thread(freeze, cluster)
             assert await reader.fetchval("SELECT count(*) FROM t") == 0
-            with pytest.raises(dqlite.OutcomeUnknownError, match="leads now"):
-                await writer.execute("INSERT INTO t VALUES (1)")
+            await writer.execute("INSERT INTO t VALUES (1)")
+            assert await reader.fetchval("SELECT count(*) FROM t") == 1
 
     asyncio.run(use())

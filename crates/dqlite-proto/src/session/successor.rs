@@ -228,6 +228,13 @@ impl Session {
         self.capabilities.supports(RequestKind::OUTCOME) && !self.is_local()
     }
 
+    /// The [settings](Successor::settings) that the next session would get.
+    pub fn settings(&self) -> impl Iterator<Item = &str> {
+        self.succession
+            .iter()
+            .flat_map(|it| it.successor.settings())
+    }
+
     /// The counters after the last complete reply; `None` unless the server reports them.
     pub fn reported_counters(&self) -> Option<Counters> {
         let succession = self.succession.as_ref().filter(|_| self.has_receipts())?;

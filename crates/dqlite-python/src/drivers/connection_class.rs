@@ -71,6 +71,10 @@ impl Connection {
         self.state().lost_begin().map(str::to_owned)
     }
 
+    fn settings(&self) -> Vec<String> {
+        self.state().settings()
+    }
+
     fn take_doubt(&self) -> Option<LostRequest> {
         self.state().lost_request.take()
     }

@@ -25,6 +25,14 @@ impl ConnectionState {
         });
     }
 
+    /// The PRAGMAs that the program has set, also after the end of the session.
+    pub(crate) fn settings(&mut self) -> Vec<String> {
+        match self.link() {
+            Some(link) => link.session().settings().map(str::to_owned).collect(),
+            None => self.successor.settings().map(str::to_owned).collect(),
+        }
+    }
+
     /// The BEGIN of a lost transaction in which nothing else has run.
     pub(crate) fn lost_begin(&mut self) -> Option<&str> {
         match &mut self.link {
