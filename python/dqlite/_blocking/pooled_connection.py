@@ -5,7 +5,8 @@ from __future__ import annotations
 import selectors
 import threading
 import warnings
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from time import monotonic
 from types import TracebackType
 from typing import Any, NamedTuple, TypeAlias
@@ -107,15 +108,18 @@ class Lender(SessionPool):
         self.take_back(member)
 
     def _initialise(self, member: SessionMember) -> None:
-        """Call `init` if the session is new."""
-        init = self.settings.init
-        if self.note_session(member) and init is not None:
-            connection = PooledConnection(self, member, None)
-            try:
+        """Call `init` if the session is new. A reconnection has called it already."""
+        init, core = self.settings.init, member.connection
+        is_new = self.note_session(member)
+        if init is None or not is_new or core.has_reconnected:
+            return
+
+        connection = PooledConnection(self, member, None)
+        try:
+            with core.running_init(connection.as_hook(init)):
                 init(connection)
-            finally:
-                connection.detach()
-            member.connection.keep_objects_of_pool()
+        finally:
+            connection.detach()
 
     def _prepare(
         self, connection: PooledConnection, member: SessionMember, deadline: float | None
@@ -165,6 +169,16 @@ class PooledConnection(Connection):
         if self._lent is None:  # few connections are used after their return
             self._lent = _ReleasedExecutor(self._member.connection.options)
         return self._lent
+
+    def as_hook(self, init: Hook) -> Callable[[BlockingExecutor], Awaitable[None]]:
+        """Return a function that calls `init` with a temporary connection on a new session."""
+        row_factory = self._row_factory
+
+        def call(guest: Any) -> None:
+            guest.row_factory = row_factory
+            init(guest)
+
+        return partial(Connection._greet, call)  # noqa: SLF001 - this class derives from it
 
     def belongs_to(self, lender: Lender) -> bool:
         """Return whether `lender` lent this connection; True also after its return."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple, TypeAlias
 
 from dqlite import exceptions
@@ -24,9 +25,10 @@ class PoolHooks(NamedTuple):
     row_factory: RowFactory | None
 
     async def started(self, core: Executor) -> None:
-        """Call `init` with a connection that has a new session."""
-        await self._call(self.init, core)
-        core.keep_objects_of_pool()
+        """Call `init` with a connection that has a new session, unless its reconnection has."""
+        if not core.has_reconnected:
+            with core.running_init(partial(self._call, self.init)):
+                await self._call(self.init, core)
 
     async def borrowed(self, core: Executor) -> bool:
         """Call `check` and `setup` with a connection; return False if `check` fails."""

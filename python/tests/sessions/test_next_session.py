@@ -128,19 +128,19 @@ def test_transaction_is_broken_if_its_second_beginning_fails_too(relay, relayed,
 VIEW = "CREATE TEMP VIEW own AS SELECT 1"
 
 
-def test_temporary_objects_of_a_pool_make_no_statement_fail(relay, relayed):
+def test_next_session_of_a_borrowed_connection_gets_init_once(relay, relayed):
     with dqlite.ConnectionPool(relayed, max_size=1, init=lambda it: it.execute(VIEW)) as pool:
         with pool.connection() as borrowed:
             relay.cut()
-            assert borrowed.fetchval("SELECT count(*) FROM t") == 0
+            assert borrowed.fetchval("SELECT * FROM own") == 1
         assert pool.fetchval("SELECT * FROM own") == 1
 
 
-async def test_temporary_objects_of_an_asyncio_pool_make_no_statement_fail(relay, relayed):
+async def test_next_session_of_an_asyncio_pool_gets_init_once(relay, relayed):
     async with dqlite.create_pool(relayed, max_size=1, init=lambda it: it.execute(VIEW)) as pool:
         async with pool.acquire() as borrowed:
             relay.cut()
-            assert await borrowed.fetchval("SELECT count(*) FROM t") == 0
+            assert await borrowed.fetchval("SELECT * FROM own") == 1
         assert await pool.fetchval("SELECT * FROM own") == 1
 
 
@@ -152,3 +152,17 @@ def test_lastrowid_after_returning_needs_no_statement(relay, relayed):
         assert cursor.lastrowid == 1
         with pytest.raises(dqlite.ConnectionFailedError, match="temporary objects"):
             conn.fetchval("SELECT 1")
+
+
+def test_init_that_reconnects_at_its_first_statement_runs_once(relay, relayed):
+    calls = []
+
+    def init(conn):
+        calls.append(conn)
+        relay.cut()
+        conn.fetchval("SELECT 1")
+        conn.execute(VIEW)
+
+    with dqlite.ConnectionPool(relayed, max_size=1, init=init) as pool:
+        assert [pool.fetchval("SELECT * FROM own") for _ in range(2)] == [1, 1]
+    assert len(calls) == 1

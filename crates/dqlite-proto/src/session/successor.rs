@@ -241,11 +241,15 @@ impl Session {
         Some(succession.successor.counters())
     }
 
-    /// Returns true if the next session would lack [temporary
-    /// objects](Successor::take_temporary_objects).
+    /// Returns true if the session has temporary objects, whose rows the next session would lack.
     pub fn has_temporary_objects(&self) -> bool {
-        let succession = self.succession.as_ref();
-        succession.is_some_and(|it| !it.successor.temporary_objects.is_empty())
+        let Some(succession) = &self.succession else {
+            return false;
+        };
+        match succession.state {
+            Some((state, _)) => state.temporary_objects > 0,
+            None => !succession.successor.temporary_objects.is_empty(),
+        }
     }
 
     /// Records that the next session need not report the present temporary objects. Either a pool

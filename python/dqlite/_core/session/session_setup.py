@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Generator
+from contextlib import contextmanager
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
@@ -27,6 +28,8 @@ class SessionSetup(Waiting):
         super().__init__(options, callee)
         self.on_connect: Callable[[Any], Awaitable[None]] | None = None
         """Called with a temporary executor for each new session."""
+        self.on_reconnect: Callable[[Any], Awaitable[None]] | None = None
+        """The same for a session that replaces a lost one. A pool's `init` runs here."""
         self._max_reply_bytes: int | None = None
 
     def limit_replies(self, size: int) -> None:
@@ -60,18 +63,36 @@ class SessionSetup(Waiting):
         session.use_functions(self.callee.table.definitions, self.callee)
 
         if self.on_connect is not None:
-            guest = self._guest()
-            guest.adopt(session)
-            try:
-                await self.on_connect(guest)
-            except BaseException:
-                session.terminate()
-                raise
+            await self._greet(self.on_connect, session)
+        if self.on_reconnect is not None and self.session is not None:
+            await self._greet(self.on_reconnect, session)
 
         # This comes last, so that a later PRAGMA of the program overrides one of `on_connect`.
         if self.options.reconnect:
             for setting in session.follow_leader(self.session):
                 await self._apply(session, setting, deadline)
+
+    @contextmanager
+    def running_init(self, again: Callable[[Any], Awaitable[None]]) -> Generator[None]:
+        """Return the block in which a pool calls its `init`. Later sessions get `again`."""
+        # If the first statement of `init` reconnects, `init` must not also run inside it.
+        self.on_reconnect = None
+        yield
+        self.on_reconnect = again
+
+        if self.session is not None:
+            self.session.forget_temporary_objects()
+
+    async def _greet(
+        self, hook: Callable[[Any], Awaitable[None]], session: _native.Connection
+    ) -> None:
+        guest = self._guest()
+        guest.adopt(session)
+        try:
+            await hook(guest)
+        except BaseException:
+            session.terminate()
+            raise
 
     async def _apply(self, session: _native.Connection, sql: str, deadline: float | None) -> None:
         """Run a setting on a new session."""

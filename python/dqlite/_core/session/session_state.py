@@ -90,6 +90,8 @@ class SessionState:
         self.projections = Projections(options.types)
         self.session: _native.Connection | None = None
         self.session_number = 0
+        self.has_reconnected = False
+        """Whether the session has replaced a lost one, and has inherited from it."""
         self.server_version: tuple[int, ...] | None = None
         """The SQLite version of the server, once this session has asked for it."""
         self.closed = False
@@ -169,6 +171,7 @@ class SessionState:
 
     def adopt(self, session: _native.Connection) -> None:
         """Use a new session."""
+        self.has_reconnected = self.session is not None
         self.session = session
         self.session_number += 1
         self.server_version = None
@@ -295,11 +298,6 @@ class SessionState:
         if error is not None:
             self.settings_changed()
             raise error
-
-    def keep_objects_of_pool(self) -> None:
-        """Report no loss of the present temporary objects. A pool's `init` makes them again."""
-        if self.session is not None:
-            self.session.forget_temporary_objects()
 
     def forget_lost_session(self) -> None:
         """Let the next session inherit nothing. For pools, whose next borrower has set nothing."""
