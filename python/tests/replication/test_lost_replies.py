@@ -281,3 +281,18 @@ class TestOneNode:
             with pytest.raises(dqlite.ConnectionLostError) as caught:
                 conn.execute(INSERT)
         assert caught.value.outcome == "unknown"
+
+
+@pytest.mark.parametrize("is_many", [False, True], ids=["execute", "executemany"])
+def test_absent_write_does_not_run_on_the_emptied_table_of_on_connect(relay, url, is_many):
+    delete = "DELETE FROM t WHERE id > ? AND id NOT IN kept"
+
+    def set_up(new):
+        new.execute("CREATE TEMP TABLE kept (id)")
+
+    with dqlite.connect(url, on_connect=set_up) as conn:
+        conn.execute("INSERT INTO kept VALUES (6)")
+        relay.lose(b"DELETE", arrives=False)
+        with pytest.raises(dqlite.OperationalError):
+            conn.executemany(delete, [[0]]) if is_many else conn.execute(delete, [0])
+        assert conn.fetchval("SELECT count(*) FROM t") == 1

@@ -63,6 +63,15 @@ pub(crate) enum Transaction {
     Aborted,
 }
 
+/// What the server says about the transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Probe {
+    Open,
+    Ended,
+    /// The session is lost. If it had a transaction, that one is rolled back.
+    Unanswered,
+}
+
 /// The result of a statement.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Done {
@@ -436,9 +445,12 @@ impl Session {
             StatementKind::Begin | StatementKind::Savepoint => self.transaction = Transaction::Open,
             StatementKind::Commit | StatementKind::Rollback => self.transaction = Transaction::None,
             // The outermost savepoint may have begun the transaction.
-            StatementKind::Release if !self.is_in_transaction() => {
-                self.transaction = Transaction::None;
-            }
+            StatementKind::Release => match self.probe() {
+                Probe::Open => {}
+                Probe::Ended => self.transaction = Transaction::None,
+                // The rest of an outer transaction must not run on its own.
+                Probe::Unanswered => self.transaction = Transaction::Aborted,
+            },
             _ => {}
         }
     }
@@ -451,8 +463,12 @@ impl Session {
         let was_open = self.transaction == Transaction::Open;
         let may_commit =
             !was_open || matches!(kind, Some(StatementKind::Commit | StatementKind::Release));
-        let is_gone = was_open && !self.is_in_transaction();
-        if is_gone {
+        let is_gone = was_open && self.probe() != Probe::Open;
+        // A failover can fail a BEGIN, for example to report lost temporary tables.
+        let has_not_begun = !was_open
+            && matches!(kind, Some(StatementKind::Begin | StatementKind::Savepoint))
+            && matches!(&stop, Stop::Client(error) if error.kind() == ErrorKind::Lost);
+        if is_gone || has_not_begun {
             self.transaction = if self.options.is_interactive {
                 Transaction::None
             } else {
@@ -476,6 +492,9 @@ impl Session {
                 Failure::new(ExitStatus::Interrupted, "interrupted")
             }
             Stop::Output(error) => error,
+            Stop::Client(error) if may_commit && error.outcome() == Outcome::Unknown => {
+                error.or_failed_reconnection().into()
+            }
             // The client does not know about the transaction, and takes writes in it for lost ones.
             Stop::Client(error) if is_gone && kind != Some(StatementKind::Commit) => {
                 let reason = if error.outcome() == Outcome::Unknown {
@@ -493,22 +512,26 @@ impl Session {
     }
 
     /// Asks the server: only outside of a transaction another one can begin.
-    fn is_in_transaction(&mut self) -> bool {
+    fn probe(&mut self) -> Probe {
         let Some(connection) = &mut self.connection else {
-            return false;
+            return Probe::Unanswered;
         };
         self.runtime.block_on(async {
-            if !connection.is_lost()
-                && let Err(error) = connection.execute(PROBE, ()).await
-                && error.failure().is_some_and(|it| proves_open(&it.message))
-            {
-                return true;
+            let mut found = Probe::Unanswered;
+            if !connection.is_lost() {
+                match connection.execute(PROBE, ()).await {
+                    Ok(_) => found = Probe::Ended,
+                    Err(error) if error.failure().is_some_and(|it| proves_open(&it.message)) => {
+                        return Probe::Open;
+                    }
+                    Err(_) => {}
+                }
             }
 
             // This ends the transaction of the probe. A lost connection needs it, too, or it would
             // refuse all later statements.
             let _ = connection.execute("ROLLBACK", ()).await;
-            false
+            found
         })
     }
 }

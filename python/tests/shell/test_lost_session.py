@@ -1,0 +1,34 @@
+"""A script whose session ends never runs a part of a transaction on its own."""
+
+import pytest
+
+
+@pytest.fixture
+def script(run, relay, conn, database):
+    """Runs a script behind the relay, on a database with the table `t`."""
+    conn.execute("CREATE TABLE t (a)")
+    return lambda text: run("shell", relay.url(database), "--keep-going", "-i", "-", stdin=text)
+
+
+def test_transaction_does_not_run_after_its_begin_has_failed(script, relay, conn):
+    relay.lose(b"BEGIN", arrives=False)
+    done = script("CREATE TEMP TABLE own (a); BEGIN; INSERT INTO t VALUES (1); ROLLBACK;")
+    assert (done.returncode, "not run" in done.stderr) == (1, True), done.stderr
+    assert conn.fetch("SELECT * FROM t") == []
+
+
+def test_loss_after_an_inner_release_does_not_end_the_transaction(script, relay, conn):
+    # Only the shell's own question after RELEASE has capital letters.
+    relay.lose(b"BEGIN", arrives=False)
+    done = script("begin; savepoint s; release s; insert into t values (1); commit;")
+    assert (done.returncode, "nothing was committed" in done.stderr) == (1, True), done.stderr
+    assert conn.fetch("SELECT * FROM t") == []
+
+
+def test_release_without_an_answer_may_have_committed(script, relay, conn, until):
+    relay.hides_capabilities = True
+    relay.lose(b"RELEASE", arrives=True)
+    done = script("SAVEPOINT s; INSERT INTO t VALUES (1); RELEASE s;")
+    until(lambda: conn.fetch("SELECT * FROM t"))
+    assert done.returncode != 0
+    assert "nothing of it was committed" not in done.stderr
