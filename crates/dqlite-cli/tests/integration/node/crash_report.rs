@@ -177,11 +177,13 @@ fn clients_continue_after_node_crash() {
     times.sort_unstable();
     let (written, lost) = (written.into_inner(), lost.into_inner());
     println!("killed to SQL again: {times:?}; {written} writes, {lost} losses");
-    // Four connections are lost with each of five processes, and perhaps one that was being opened.
-    assert!((1..=40).contains(&lost), "{lost}");
+    // The next process answers for the writes that were running. A client reports a loss only if
+    // the machine is so slow that one write meets two of the five kills.
+    assert!(lost < 5, "{lost}");
     let mut client = Connection::open(&config).unwrap();
     let row = client.query_one("SELECT count(*) FROM t", ()).unwrap();
-    assert!(row.get::<u64>(0).unwrap() >= written);
+    let stored = row.get::<u64>(0).unwrap();
+    assert!((written..=written + lost).contains(&stored), "{stored}");
     node.stop().unwrap();
 }
 

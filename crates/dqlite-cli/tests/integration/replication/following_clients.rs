@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
 use dqlite::blocking::{Connection, Pool};
-use dqlite::{Batch, Config, ErrorKind, Outcome, pool};
+use dqlite::{Batch, Behavior, Config, ErrorKind, Outcome, pool};
 use dqlite_testkit::cluster::{CLUSTER_TIMEOUT, await_that};
 use dqlite_testkit::http_client::{self, HttpClient, execute, stmt};
 use dqlite_testkit::{Cluster, ports};
@@ -232,7 +232,7 @@ fn new_session_has_settings_and_counters_but_no_temporary_tables() {
     plain.execute_batch(script).unwrap();
     let shadow = "CREATE TEMP TABLE numbers (n)";
     temporary.execute(shadow, ()).unwrap();
-    let mut transaction = begun.transaction().unwrap();
+    let mut transaction = begun.transaction_with(Behavior::Deferred).unwrap();
 
     // The transaction outlasts the drain.
     fixture.cluster.flip_leader().unwrap();
