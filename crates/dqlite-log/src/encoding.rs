@@ -1,5 +1,6 @@
 //! What all formats share: little-endian words of 8 bytes, and the checksum. PURE.
 
+use crc::{CRC_32_MPEG_2, Crc, Table};
 use crc_fast::{CrcAlgorithm, Digest};
 
 /// The first word of each file.
@@ -9,13 +10,30 @@ pub(crate) const WORD: usize = 8;
 /// sum of such numbers overflows.
 pub(crate) const MAX_NUMBER: u64 = 9_999_999_999_999_998;
 
+/// A shorter part gets its checksum from tables, in at most 10 µs.
+///
+/// `crc_fast` is quicker, but it uses AVX-512 for 128 bytes or more. Intel's Skylake then lowers its
+/// clock for about a millisecond. With one such entry in each commit, a cluster was 12 % slower.
+const MIN_VECTOR_BYTES: usize = 16 << 10;
+
 /// CRC-32 with the highest bit first, and without inversion.
 pub(crate) fn checksum<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u32 {
-    let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Mpeg2, 0);
+    static TABLES: Crc<u32, Table<16>> = Crc::<u32, Table<16>>::new(&CRC_32_MPEG_2);
+
+    // Without inversion, the checksum of the earlier parts is the state for the next one.
+    let mut sum = 0;
     for part in parts {
-        digest.update(part);
+        if part.len() < MIN_VECTOR_BYTES {
+            let mut digest = TABLES.digest_with_initial(sum);
+            digest.update(part);
+            sum = digest.finalize();
+        } else {
+            let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Mpeg2, sum.into());
+            digest.update(part);
+            sum = u32::try_from(digest.finalize()).expect("the checksum has 32 bits");
+        }
     }
-    u32::try_from(digest.finalize()).expect("the checksum has 32 bits")
+    sum
 }
 
 /// Removes the first `N` words from the input, if it has this many.
@@ -48,4 +66,35 @@ pub(crate) fn is_zero(bytes: &[u8]) -> bool {
 /// A size or an offset as an index into memory.
 pub(crate) fn to_usize(number: u64) -> usize {
     usize::try_from(number).expect("nodes run on 64-bit systems")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn checksum_bit_by_bit(bytes: &[u8]) -> u32 {
+        let mut sum = 0_u32;
+        for byte in bytes {
+            sum ^= u32::from(*byte) << 24;
+            for _ in 0..8 {
+                sum = (sum << 1) ^ ((sum >> 31) * 0x04c1_1db7);
+            }
+        }
+        sum
+    }
+
+    #[test]
+    fn checksum_does_not_depend_on_the_sizes_of_the_parts() {
+        let mut bytes = vec![0; 3 * MIN_VECTOR_BYTES];
+        fastrand::Rng::with_seed(1).fill(&mut bytes);
+        let expected = checksum_bit_by_bit(&bytes);
+
+        for first in [0, 1, 200, MIN_VECTOR_BYTES - 1, MIN_VECTOR_BYTES] {
+            for last in [0, 7, MIN_VECTOR_BYTES + 1] {
+                let (head, rest) = bytes.split_at(first);
+                let (middle, tail) = rest.split_at(rest.len() - last);
+                assert_eq!(checksum([head, middle, tail]), expected, "{first}, {last}");
+            }
+        }
+    }
 }
