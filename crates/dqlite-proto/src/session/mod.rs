@@ -22,11 +22,13 @@
 //! then it would take effect after it was reported as not sent.
 
 mod calls;
+mod following;
 mod positions;
 mod receive;
 mod send;
 mod send_buffer;
 mod statement_class;
+mod succession;
 mod successor;
 mod transaction;
 
@@ -37,7 +39,7 @@ use bytes::BytesMut;
 
 use self::send_buffer::SendBuffer;
 use self::statement_class::Class;
-use self::successor::Succession;
+use self::succession::Succession;
 use crate::error::{Failure, ProtocolError, Violation};
 use crate::extensions::capability::Capabilities;
 use crate::extensions::log_position::LogPosition;
