@@ -144,7 +144,8 @@ fn prompt(shell: &Shell) -> String {
     };
     let mark = match shell.session.transaction() {
         Transaction::Open => "*",
-        Transaction::None | Transaction::Aborted => "",
+        Transaction::Aborted => "!",
+        Transaction::None => "",
     };
     escaped_line(&format!("{}@{server}{mark}> ", config.database)).into_owned()
 }
