@@ -580,10 +580,14 @@ def test_archiver_is_a_session_that_can_be_killed(node, issue, tmp_path, until):
     words = [sys.executable, "-m", "dqlite", "archive", target, "-o", tmp_path / "copy"]
     with (
         dqlite.Client([node.address], secret=SECRET) as admin,
-        subprocess.Popen(words) as archiver,
+        subprocess.Popen(words, stderr=subprocess.PIPE, text=True) as archiver,
     ):
         try:
-            (session,) = until(admin.sessions)
+            # Before that, the archiver checks its rights in a short session.
+            assert any("up to date" in line for line in archiver.stderr)
+            until(lambda: len(admin.sessions()) == 1)
+
+            (session,) = admin.sessions()
             assert (session.credential, session.database) == (f"CN={copier.name}", "*")
             assert command("kill", url(node), session.id).returncode == 0
             assert session.id not in [it.id for it in admin.sessions()]
