@@ -13,7 +13,7 @@ from dqlite import _native, exceptions
 from dqlite._blocking.callback_savepoints import CallbackSavepoints
 from dqlite._blocking.connection_lock import ConnectionLock, refuse_nested_call
 from dqlite._connect_options import Options, Timeout, seconds_left
-from dqlite._core.executor import DELAYED_COMMITS, Executor
+from dqlite._core.executor import DELAYED_COMMITS, RUN, Executor
 from dqlite._core.functions import Callee
 from dqlite._core.session.waiting import Allowed
 from dqlite._core.transaction import all_or_nothing
@@ -133,6 +133,13 @@ class BlockingExecutor(Executor):
                 lock.restore(threading.get_ident(), before)
             raise
         return answer
+
+    async def perform_for_block(self, sql: str, timeout: Timeout) -> None:
+        """Take the fast path, unless the block may be a step of a call, which `run` refuses."""
+        if self.lock.has_call or self._calls:
+            await self.perform(RUN, sql, (), timeout)
+        else:
+            self.run(RUN, sql, (), timeout, None)
 
     def _run_directly(
         self,

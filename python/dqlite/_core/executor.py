@@ -70,6 +70,8 @@ class Executor(Attempts):
         """Identifies the current borrower; each return to a pool increments the number."""
         self.loggers: list[Logger] = []
         self.trace: Callable[[str], object] | None = None
+        self.shares_settings = False
+        """Whether `another` passes the PRAGMAs on. For libraries that do not use `on_connect`."""
         self.on_success: Callable[[str, Executor], None] | None = None
         """Called with each statement that `perform` has run, under the lock."""
         self.fate = Fate()
@@ -131,6 +133,10 @@ class Executor(Attempts):
                 self.give_turn(turn)
         return answer
 
+    async def perform_for_block(self, sql: str, timeout: Timeout) -> None:
+        """Run a statement that begins or ends a transaction block."""
+        await self.perform(RUN, sql, (), timeout)
+
     async def end_delayed_commits(self, sql: str = "") -> None:
         """Commit what a migration has delayed, before a statement or a look at `in_transaction`."""
         for delayed in tuple(DELAYED_COMMITS):
@@ -187,6 +193,8 @@ class Executor(Attempts):
         """Return an executor without a session that has the same functions and `on_connect`."""
         other = type(self)(options._replace(reconnect=True))
         other.on_connect, other.callee.table = self.on_connect, self.callee.table
+        if self.shares_settings and self.session is not None:
+            other.first_settings = self.session.settings()
         return other
 
     def discard(self) -> None:

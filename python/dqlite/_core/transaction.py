@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, get_args
 from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout, deadline_after
 from dqlite._core import enclosing
-from dqlite._core.executor import DELAYED_COMMITS, RUN, Executor
+from dqlite._core.executor import DELAYED_COMMITS, Executor
 from dqlite._core.session.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl, begin_statement, check_readonly
 
@@ -103,7 +103,7 @@ class Block:
             self._savepoint = (self._name or savepoint()) if inside else None
             try:
                 first = f"SAVEPOINT {self._savepoint}" if inside else self._begin
-                await self._core.perform(RUN, first, (), self._begin_timeout)
+                await self._core.perform_for_block(first, self._begin_timeout)
             except BaseException:
                 self._leave()
                 raise
@@ -182,7 +182,7 @@ class Block:
 
     async def _send(self, sql: str) -> None:
         self._check_borrower()
-        await self._core.perform(RUN, sql, (), self._timeout)
+        await self._core.perform_for_block(sql, self._timeout)
 
     def _in_transaction(self) -> bool:
         return self._borrower == self._core.borrower and self._core.in_transaction

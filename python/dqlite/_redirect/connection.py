@@ -11,7 +11,7 @@ from dqlite import _native, exceptions
 from dqlite._backup.database_files import DatabaseFiles
 from dqlite._blocking.executor import finish
 from dqlite._connect_options import Timeout
-from dqlite._core.executor import RUN, Executor
+from dqlite._core.executor import Executor
 from dqlite._redirect.backup import backup, functions_for_copy, replace_content
 from dqlite._redirect.served import Served, served_by
 from dqlite._redirect.subclasses import describe, new_cursor
@@ -106,14 +106,10 @@ class Connection(_standard.Connection, Served):
             raise exceptions.OperationalError(text, outcome="not_sent")
 
         # In this session, a temporary table would take the rows of its namesake in the file.
+        # The other session has the same settings, so `query_only` refuses the copy.
         other = self._core.another(self._core.options)
         try:
             other.callee.table = functions_for_copy(other.callee.table, file)
-
-            # The settings of the target hold for the copy. `query_only` refuses it, for example.
-            session = self._core.session
-            for setting in [] if session is None else session.settings():
-                finish(other.perform(RUN, setting, ()))
             finish(replace_content(other, file))
         finally:
             other.close()

@@ -38,6 +38,9 @@ def converted(convert: Callable[[Any], Any], sets: Iterable[Any]) -> Iterable[An
 def arguments(params: Any, more: tuple[Any, ...]) -> tuple[Any, ...]:
     """Return parameters as arguments of a native call: one set, or separate values."""
     values: tuple[Any, ...] = (params, *more)
+    if isinstance(params, (tuple, list, dict)):  # the check of an abstract class is slow
+        return values
+
     is_value = isinstance(params, _VALUES) or not isinstance(params, Iterable)
     return values if more or is_value else one_set(cast("Any", params))
 

@@ -176,7 +176,9 @@ class Connection(connection.Connection):
         return True
 
     def _executor(self, checked: Options) -> StandardExecutor:
-        return StandardExecutor(checked)
+        executor = StandardExecutor(checked)
+        executor.shares_settings = True
+        return executor
 
 
 def connect(  # noqa: PLR0917 - sqlite3's signature

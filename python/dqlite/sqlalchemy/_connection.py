@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from dqlite._blocking.executor import BlockingExecutor
+from dqlite._connect_options import Options
 from dqlite._core.executor import Executor
 from dqlite._discovery.dial_bridge import DialBridgeThread
 from dqlite.dbapi.connection import Connection
@@ -41,6 +43,12 @@ class EngineConnection(Connection):
 
     bridge: DialBridgeThread | None = None
     """Forwards the traffic to the streams of a `dial_func`."""
+
+    def _executor(self, checked: Options) -> BlockingExecutor:
+        """Let live queries have the PRAGMAs of the engine's ``connect`` event."""
+        executor = super()._executor(checked)
+        executor.shares_settings = True
+        return executor
 
     def close(self) -> None:
         """Close the connection and the bridge; idempotent."""

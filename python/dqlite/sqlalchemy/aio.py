@@ -10,6 +10,7 @@ from sqlalchemy.connectors.asyncio import AsyncAdapt_dbapi_cursor, AsyncAdapt_db
 from sqlalchemy.engine import URL
 
 from dqlite import dbapi
+from dqlite._connect_options import Options
 from dqlite._discovery.dial_bridge import DialBridge, reject_all
 from dqlite._discovery.leader_request import DialFunc
 from dqlite.aio._executor import Executor
@@ -209,6 +210,13 @@ class DqliteDialect_aio(AsyncioDriver, DqliteDialect):  # noqa: N801 - SQLAlchem
     supports_statement_cache = True
 
 
+def _executor(options: Options) -> Executor:
+    """Return an executor whose live queries have the PRAGMAs of the engine's ``connect`` event."""
+    executor = Executor(options)
+    executor.shares_settings = True
+    return executor
+
+
 class _BridgedConnection(Connection):
     """A connection whose traffic goes through the streams of a `dial_func`."""
 
@@ -239,7 +247,7 @@ async def _open(
 ) -> Connection:
     checked = session_options(target, reconnect=True, **opts)
     if dial_func is None:
-        executor = Executor(checked)
+        executor = _executor(checked)
         if not is_lazy:
             await executor.open()
         return Connection(executor, control)
@@ -248,7 +256,7 @@ async def _open(
     bridge = await DialBridge.open(dial_func, config.connect_timeout, config.hosts)
     checked = session_options(bridge, redirect_policy=reject_all, reconnect=True, **opts)
 
-    executor = Executor(checked)
+    executor = _executor(checked)
     try:
         await executor.open()
     except BaseException:

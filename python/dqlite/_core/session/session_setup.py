@@ -30,6 +30,8 @@ class SessionSetup(Waiting):
         """Called with a temporary executor for each new session."""
         self.on_reconnect: Callable[[Any], Awaitable[None]] | None = None
         """The same for a session that replaces a lost one. A pool's `init` runs here."""
+        self.first_settings: list[str] = []
+        """The PRAGMAs for the first session. Later sessions inherit them."""
         self._max_reply_bytes: int | None = None
 
     def limit_replies(self, size: int) -> None:
@@ -69,7 +71,8 @@ class SessionSetup(Waiting):
 
         # This comes last, so that a later PRAGMA of the program overrides one of `on_connect`.
         if self.options.reconnect:
-            for setting in session.follow_leader(self.session):
+            inherited = session.follow_leader(self.session)
+            for setting in self.first_settings if self.session is None else inherited:
                 await self._apply(session, setting, deadline)
 
     @contextmanager
