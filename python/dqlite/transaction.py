@@ -105,7 +105,14 @@ class Transaction:
 
     def __enter__(self) -> Transaction:
         """Begin the transaction."""
-        finish(self._block.__aenter__())
+        was_started = self._block.is_started
+        try:
+            finish(self._block.__aenter__())
+        except BaseException:
+            # A signal handler can raise after BEGIN. Python does not call `__exit__` then.
+            if not was_started:
+                self._block.abandon()
+            raise
         return self
 
     def __exit__(
@@ -115,4 +122,8 @@ class Transaction:
         tb: TracebackType | None,
     ) -> None:
         """Commit; after an exception, roll back and let the exception pass."""
-        finish(self._block.__aexit__(exc_type, exc, tb))
+        try:
+            finish(self._block.__aexit__(exc_type, exc, tb))
+        except BaseException:
+            self._block.abandon()
+            raise

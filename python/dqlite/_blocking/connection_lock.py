@@ -197,10 +197,11 @@ class ConnectionLock:
 
     def leave_block(self) -> None:
         """Unlock after a transaction block; any thread may call this."""
-        self.block = None
-        self._depth -= 1
-        if not self._depth:
+        # `block` stays until the lock is free, so a caller can try again after a signal.
+        if self._depth == 1:
             self.give()
+        else:
+            self.block, self._depth = None, self._depth - 1
 
     def _enter(self, timeout: float | None) -> None:
         self.take(timeout)

@@ -15,6 +15,8 @@ FunctionKind: TypeAlias = Literal[
     "scalar", "deterministic", "aggregate", "window", "collation", "authorizer"
 ]
 
+Functions: TypeAlias = "dict[int, tuple[FunctionKind, Callable[..., Any]]]"
+
 FunctionKey: TypeAlias = tuple[str, str]
 """The word ``function`` or ``collation``, and a name in lower case."""
 
@@ -47,7 +49,7 @@ class FunctionTable:
     def __init__(self) -> None:
         """Start without functions."""
         self.definitions = _native.Definitions()
-        self.by_id: dict[int, tuple[FunctionKind, Callable[..., Any]]] = {}
+        self.by_id: Functions = {}
         self._signatures: dict[int, tuple[str, int]] = {}
 
     def set(
@@ -71,6 +73,12 @@ class FunctionTable:
         else:
             self._signatures[number] = name, count
             self.by_id[number] = kind, function
+
+    def restore(self, earlier: Functions) -> None:
+        """Define these functions again, which were once in `by_id`."""
+        for number, (kind, function) in earlier.items():
+            if self.by_id.get(number) != (kind, function):
+                self.set(kind, *self._signatures[number], function)
 
     def keys(self) -> list[FunctionKey]:
         """Return the keys of the functions and collations."""

@@ -85,6 +85,11 @@ class Block:
         """Whether the transaction is a savepoint inside another block."""
         return self._savepoint is not None
 
+    @property
+    def is_started(self) -> bool:
+        """Whether the block has begun, and not ended."""
+        return self._open
+
     async def start(self) -> None:
         """Send BEGIN, or SAVEPOINT inside an open transaction, whoever has begun it."""
         if self._open:
@@ -104,14 +109,15 @@ class Block:
             try:
                 first = f"SAVEPOINT {self._savepoint}" if inside else self._begin
                 await self._core.perform_for_block(first, self._begin_timeout)
+                if not inside:
+                    self._core.fate.is_of_block = True
+                self._count_readers(1)
+                self._open = True
             except BaseException:
+                if not inside:
+                    self._abort()  # a signal handler may have raised after the reply to BEGIN
                 self._leave()
                 raise
-
-            if not inside:
-                self._core.fate.is_of_block = True
-            self._open = True
-            self._count_readers(1)
 
     async def commit(self) -> None:
         """Send COMMIT, or RELEASE for a savepoint; roll back and raise if that fails."""
@@ -122,6 +128,9 @@ class Block:
             if self._savepoint is None and self._in_transaction():
                 with self._core.shielded():
                     await self._send("ROLLBACK")
+            raise
+        except BaseException:
+            self._abort()
             raise
         finally:
             self._leave()
@@ -137,9 +146,9 @@ class Block:
                 elif not self._core.broken:
                     await self._send(f"ROLLBACK TO {self._savepoint}")
                     await self._send(f"RELEASE {self._savepoint}")
-        except BaseException:
-            if self.is_savepoint and self._in_transaction():
-                self._core.mark(broken=True)  # a commit could keep changes of this block
+        except BaseException as error:
+            if self.is_savepoint or not isinstance(error, exceptions.Error):
+                self._abort()
             raise
         finally:
             self._leave()
@@ -150,6 +159,12 @@ class Block:
         with suppress(exceptions.Error):
             self._check_last_chance()
             await self.rollback()
+
+    def abandon(self) -> None:
+        """End the block after an exception that has skipped its end; idempotent."""
+        if self._open:
+            self._abort()
+        self._leave()
 
     async def __aenter__(self) -> Self:
         """Begin the transaction."""
@@ -183,6 +198,15 @@ class Block:
     async def _send(self, sql: str) -> None:
         self._check_borrower()
         await self._core.perform_for_block(sql, self._timeout)
+
+    def _abort(self) -> None:
+        """Make sure that nothing of the block commits, and that no later statement joins it."""
+        if not self._in_transaction():
+            return
+        if self.is_savepoint:
+            self._core.mark(broken=True)
+        else:
+            self._core.terminate()
 
     def _in_transaction(self) -> bool:
         return self._borrower == self._core.borrower and self._core.in_transaction
@@ -230,9 +254,9 @@ class Block:
         if self._open:
             self._count_readers(-1)
         self._open = False
-        block, self._block = self._block, None
-        if block is not None:
-            self._core.leave_block(block)
+        if self._block is not None:
+            self._core.leave_block(self._block)
+            self._block = None
 
         entered, self._enclosing = self._enclosing, None
         if entered is not None:

@@ -588,6 +588,40 @@ def test_exception_at_any_step_of_the_lock_leaves_it_free(conn, is_many):
     assert step > 3
 
 
+@pytest.mark.parametrize("fails", [False, True], ids=["commit", "rollback"])
+def test_exception_at_any_step_of_a_block_leaves_no_transaction(conn, fails):
+    """Later writes would join that transaction, and never be committed."""
+
+    def is_interrupted_at(step):
+        steps = iter(range(step, -1, -1))
+
+        def profile(frame, event, _argument):
+            # No code can guard the first instruction of `__exit__`.
+            is_exit = event == "call" and frame.f_code is dqlite.Transaction.__exit__.__code__
+            is_own = frame.f_globals["__name__"].startswith("dqlite.")
+            if is_own and not is_exit and event in {"call", "c_return"} and next(steps) == 0:
+                raise KeyboardInterrupt
+
+        block = conn.transaction(force_rollback=fails)
+        sys.setprofile(profile)
+        try:
+            with block:
+                pass
+        except KeyboardInterrupt:
+            return True
+        finally:
+            sys.setprofile(None)
+        return False
+
+    step = 0
+    with ThreadPoolExecutor(1) as other:
+        while is_interrupted_at(step):
+            assert not conn.in_transaction, step
+            assert other.submit(conn.fetchval, "select 1", timeout=10).result() == 1, step
+            step += 1
+    assert step > 50
+
+
 def test_connection_that_another_thread_has_not_used_yet_survives_close(url, idle_thread):
     pool = dqlite.ConnectionPool(url)
     passed_on = pool.acquire()

@@ -52,6 +52,22 @@ def test_write_takes_effect_once_and_has_its_numbers(relay, conn, stored, arrive
     assert stored() == ["marked"]
 
 
+def test_exception_of_init_does_not_hide_an_unknown_outcome(relay, url, stored):
+    failures = [OSError("the settings cannot be read"), None]
+
+    def init(_new):
+        if failure := failures.pop():
+            raise failure
+
+    with dqlite.ConnectionPool(url, max_size=1, init=init) as pool:
+        relay.lose(b"marked", arrives=True)
+        with pytest.raises(dqlite.OutcomeUnknownError) as caught:
+            pool.execute(INSERT)
+
+    assert isinstance(caught.value.__cause__, OSError)
+    assert stored() == ["marked"]
+
+
 @either_way
 def test_returning_gives_its_rows(relay, conn, stored, arrives):
     relay.lose(b"marked", arrives=arrives)

@@ -144,6 +144,33 @@ async def test_next_session_of_an_asyncio_pool_gets_init_once(relay, relayed):
         assert await pool.fetchval("SELECT * FROM own") == 1
 
 
+def test_init_of_the_next_session_ends_with_the_call(relay, relayed, conn):
+    def init(new):
+        new.execute("INSERT INTO t (x) VALUES (1)")
+
+    with (
+        dqlite.ConnectionPool(relayed, max_size=1, init=init, busy_timeout=20) as pool,
+        pool.connection() as borrowed,
+    ):
+        relay.cut()
+        with conn.transaction(), pytest.raises(dqlite.StatementTimeoutError):
+            borrowed.fetchval("SELECT 1", timeout=1)
+        assert borrowed.fetchval("SELECT count(*) FROM t") == 2
+
+
+def test_init_of_the_next_session_keeps_the_function_of_the_borrower(relay, relayed):
+    def init(new):
+        new.create_function("tenant", 0, lambda: "default")
+
+    with (
+        dqlite.ConnectionPool(relayed, max_size=1, init=init) as pool,
+        pool.connection() as borrowed,
+    ):
+        borrowed.create_function("tenant", 0, lambda: "own")
+        relay.cut()
+        assert borrowed.fetchval("SELECT tenant()") == "own"
+
+
 def test_lastrowid_after_returning_needs_no_statement(relay, relayed):
     with dqlite.connect(relayed) as conn:
         conn.execute(VIEW)

@@ -1,5 +1,7 @@
 """A script whose session ends never runs a part of a transaction on its own."""
 
+import threading
+
 import pytest
 
 
@@ -32,3 +34,23 @@ def test_release_without_an_answer_may_have_committed(script, relay, conn, until
     until(lambda: conn.fetch("SELECT * FROM t"))
     assert done.returncode != 0
     assert "nothing of it was committed" not in done.stderr
+
+
+def test_transaction_does_not_run_after_its_begin_has_found_the_database_locked(script, conn):
+    with conn.transaction():
+        done = script("PRAGMA busy_timeout = 0; BEGIN IMMEDIATE; SELECT 'inside'; ROLLBACK;")
+    assert (done.returncode, "inside" in done.stdout) == (1, False), done.stderr
+
+
+def test_session_after_an_unanswered_query_has_the_pragmas(run, relay, database):
+    ended = threading.Event()
+    relay.before_loss = lambda: ended.wait(60)
+    relay.lose(b"stalled", arrives=False)
+
+    text = "PRAGMA foreign_keys = OFF; SELECT 'stalled'; PRAGMA foreign_keys;"
+    words = ("--keep-going", "--timeout", "2s", "-i", "-")
+    try:
+        done = run("shell", relay.url(database), *words, stdin=text)
+    finally:
+        ended.set()
+    assert (done.returncode != 0, done.stdout) == (True, "0\n"), done.stderr

@@ -345,8 +345,6 @@ impl Session {
             .runtime
             .block_on(call.run(connection, progress, rows, on_row));
 
-        self.note_server();
-
         // A server that has not answered may still run the statement, and the next would wait.
         let is_unanswered = |error: &Error| {
             error.kind() == ErrorKind::Timeout
@@ -354,8 +352,10 @@ impl Session {
                 && error.failure().is_none()
         };
         if matches!(&result, Err(Stop::Client(error)) if is_unanswered(error)) {
-            self.connection = None;
+            connection.end_session();
         }
+
+        self.note_server();
         result
     }
 
@@ -464,10 +464,10 @@ impl Session {
         let may_commit =
             !was_open || matches!(kind, Some(StatementKind::Commit | StatementKind::Release));
         let is_gone = was_open && self.probe() != Probe::Open;
-        // A failover can fail a BEGIN, for example to report lost temporary tables.
+        // After a failed BEGIN, the DELETE of `BEGIN; DELETE …; ROLLBACK` would commit.
         let has_not_begun = !was_open
             && matches!(kind, Some(StatementKind::Begin | StatementKind::Savepoint))
-            && matches!(&stop, Stop::Client(error) if error.kind() == ErrorKind::Lost);
+            && matches!(stop, Stop::Client(_));
         if is_gone || has_not_begun {
             self.transaction = if self.options.is_interactive {
                 Transaction::None

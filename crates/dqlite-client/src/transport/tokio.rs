@@ -258,9 +258,13 @@ impl TokioLink {
     /// reported as not sent.
     fn close_if_cut(&mut self) {
         if self.session.is_cut() {
-            self.silence.stop();
-            self.stream = Box::new(tokio::io::empty());
+            self.close_stream();
         }
+    }
+
+    pub(crate) fn close_stream(&mut self) {
+        self.silence.stop();
+        self.stream = Box::new(tokio::io::empty());
     }
 
     async fn bounded<X: Exchange>(

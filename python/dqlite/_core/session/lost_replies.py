@@ -68,7 +68,7 @@ class LostReplies(Recovery):
         deadline: float,
     ) -> Any:
         """Ask one leader. Its session is kept only if the connection can go on as if not lost."""
-        session = await self._new_session(deadline)
+        session = await self._new_session(deadline, first)
         try:
             found = await self._send(session, projection, sql, (doubt,), deadline)
         except exceptions.Error as failure:

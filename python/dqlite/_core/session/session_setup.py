@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
@@ -13,7 +13,7 @@ from dqlite._core.session.session_state import applying_settings
 from dqlite._core.session.waiting import RUN, UNSENT, Waiting
 
 if TYPE_CHECKING:
-    from dqlite._core.functions import Callee
+    from dqlite._core.functions import Callee, Functions
 
 _SET_UP_TRIES: Final = 3
 """A session that is lost while it is set up is replaced, because the next leader can serve."""
@@ -33,6 +33,7 @@ class SessionSetup(Waiting):
         self.first_settings: list[str] = []
         """The PRAGMAs for the first session. Later sessions inherit them."""
         self._max_reply_bytes: int | None = None
+        self._functions_after_init: Functions = {}
 
     def limit_replies(self, size: int) -> None:
         """Let this session and all later ones reject a message above `size` bytes."""
@@ -56,8 +57,16 @@ class SessionSetup(Waiting):
             await self._send_busy_timeout(session, deadline)
         return session
 
-    async def set_up(self, session: _native.Connection, deadline: float | None) -> None:
-        """Apply the options to a new session, call `on_connect`, and continue the last session."""
+    async def set_up(
+        self,
+        session: _native.Connection,
+        deadline: float | None,
+        in_doubt: exceptions.Error | None = None,
+    ) -> None:
+        """Apply the options to a new session, call `on_connect`, and continue the last session.
+
+        `in_doubt` is the error of a write for whose outcome the session will ask.
+        """
         if self._max_reply_bytes is not None:
             session.limit_replies(self._max_reply_bytes)
         for setting in self.options.session_settings():
@@ -65,9 +74,10 @@ class SessionSetup(Waiting):
         session.use_functions(self.callee.table.definitions, self.callee)
 
         if self.on_connect is not None:
-            await self._greet(self.on_connect, session)
+            await self._greet(self.on_connect, session, None, in_doubt)
         if self.on_reconnect is not None and self.session is not None:
-            await self._greet(self.on_reconnect, session)
+            with self._keeping_functions_of_borrower():
+                await self._greet(self.on_reconnect, session, deadline, in_doubt)
 
         # This comes last, so that a later PRAGMA of the program overrides one of `on_connect`.
         if self.options.reconnect:
@@ -82,19 +92,41 @@ class SessionSetup(Waiting):
         self.on_reconnect = None
         yield
         self.on_reconnect = again
+        self._functions_after_init = dict(self.callee.table.by_id)
 
         if self.session is not None:
             self.session.forget_temporary_objects()
 
+    @contextmanager
+    def _keeping_functions_of_borrower(self) -> Generator[None]:
+        """Return a block for `init`, which must not replace what was defined since its last run."""
+        table, earlier = self.callee.table, self._functions_after_init
+        later = {key: it for key, it in dict(table.by_id).items() if earlier.get(key) != it}
+        try:
+            yield
+            self._functions_after_init = dict(table.by_id)
+        finally:
+            table.restore(later)
+
     async def _greet(
-        self, hook: Callable[[Any], Awaitable[None]], session: _native.Connection
+        self,
+        hook: Callable[[Any], Awaitable[None]],
+        session: _native.Connection,
+        deadline: float | None,
+        in_doubt: exceptions.Error | None,
     ) -> None:
         guest = self._guest()
         guest.adopt(session)
         try:
-            await hook(guest)
-        except BaseException:
+            with nullcontext() if deadline is None else guest.one_call(deadline):
+                await hook(guest)
+        except BaseException as error:
             session.terminate()
+
+            # An exception without an outcome would hide that the write may have committed.
+            is_foreign = isinstance(error, Exception) and not isinstance(error, exceptions.Error)
+            if in_doubt is not None and is_foreign:
+                raise in_doubt from error
             raise
 
     async def _apply(self, session: _native.Connection, sql: str, deadline: float | None) -> None:
@@ -165,18 +197,21 @@ class SessionSetup(Waiting):
                 raise
 
     async def _new_session(
-        self, deadline: float | None, tries: int = _SET_UP_TRIES
+        self,
+        deadline: float | None,
+        in_doubt: exceptions.Error | None = None,
+        tries: int = _SET_UP_TRIES,
     ) -> _native.Connection:
         """Open a session with the leader, and set it up."""
         session = await self._dial(self._connect_seconds(deadline))
         try:
-            await self.set_up(session, deadline)
+            await self.set_up(session, deadline, in_doubt)
         except BaseException as error:
             session.terminate()
             is_lost = isinstance(error, _LOST_IN_SET_UP) and error.retryable
             if tries == 1 or not is_lost:
                 raise
-            return await self._new_session(deadline, tries - 1)
+            return await self._new_session(deadline, in_doubt, tries - 1)
         return session
 
     def _connect_seconds(self, deadline: float | None) -> float:

@@ -88,6 +88,13 @@ impl Connection {
         self.core.resume().await
     }
 
+    /// Closes the session as if it were lost. The next one inherits its settings.
+    #[doc(hidden)]
+    pub fn end_session(&mut self) {
+        self.core.driver.session_mut().lose();
+        self.core.driver.close_stream();
+    }
+
     /// How long a call has waited for this session after the loss of the one before.
     #[doc(hidden)]
     pub const fn last_gap(&self) -> Duration {
