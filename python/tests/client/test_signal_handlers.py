@@ -588,6 +588,7 @@ def test_exception_at_any_step_of_the_lock_leaves_it_free(conn, is_many):
     assert step > 3
 
 
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("fails", [False, True], ids=["commit", "rollback"])
 def test_exception_at_any_step_of_a_block_leaves_no_transaction(conn, fails):
     """Later writes would join that transaction, and never be committed."""

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::Shutdown;
 use std::ops::Range;
+use std::os::fd::AsFd as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use dqlite_http::ClientAddress;
 use dqlite_proto::activity::SessionInfo;
 use dqlite_store::{LockProbe, ProgressProbe};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::{Condvar, Mutex};
 
 use super::statement_totals::{Known, RequestStatistics, StatementTotals, Totals};
@@ -151,12 +153,16 @@ impl Sessions {
 
     /// Returns true while a statement or a transaction goes on that has begun before `time`. A
     /// transaction does not count once its client has been silent for a moment.
+    ///
+    /// A result also goes on while its end is in the socket. After the close, Linux would answer
+    /// the client's next statement with a reset, and discard those rows.
     pub(crate) fn has_readers_from(&self, time: Instant) -> bool {
         self.snapshot().iter().any(|session| {
             let work = session.work.lock();
             let begun = work.transaction_since.unwrap_or(work.since);
             let may_go_on = work.transaction_since.is_some() && work.since.elapsed() < READER_PAUSE;
-            begun <= time && (work.is_active || may_go_on)
+            let has_rows_left = !work.is_active && has_unsent_bytes(&session.handles.socket);
+            has_rows_left || (begun <= time && (work.is_active || may_go_on))
         })
     }
 
@@ -197,6 +203,21 @@ impl Sessions {
     fn snapshot(&self) -> Vec<Arc<Session>> {
         self.all.lock().values().cloned().collect()
     }
+}
+
+/// Returns true if a TCP socket has bytes for which the client has no room yet.
+fn has_unsent_bytes(socket: &socket2::Socket) -> bool {
+    // With this limit, a socket is writable only if all is sent. A Unix socket refuses the option,
+    // and has no queue of its own.
+    if socket.set_tcp_notsent_lowat(1).is_err() {
+        return false;
+    }
+    let mut writable = [PollFd::new(socket.as_fd(), PollFlags::POLLOUT)];
+    let ready = poll(&mut writable, PollTimeout::ZERO);
+
+    // 0 means the system's default.
+    let _ = socket.set_tcp_notsent_lowat(0);
+    ready == Ok(0)
 }
 
 impl Orders {

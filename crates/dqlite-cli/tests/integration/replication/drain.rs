@@ -6,6 +6,7 @@
 )]
 
 use std::path::Path;
+use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
@@ -164,6 +165,31 @@ fn stopping_leader_sends_the_rest_of_a_result_after_its_handover() {
         let answer = reader.answer();
         assert!(
             matches!(&answer, Answer::Rows(rows) if rows.len() == 4000),
+            "{answer}"
+        );
+    });
+}
+
+#[test]
+fn stopping_leader_waits_for_a_result_whose_end_is_in_its_socket() {
+    let (cluster, leader) = start(3);
+    let mut reader = open(&cluster.address(leader));
+    // 500 kB fit into the node's buffer, but not into the client's.
+    reader.start_query(&LARGE_QUERY.replace("4000", "50"));
+    reader.wait_until_settled();
+
+    thread::scope(|scope| {
+        let (stopped, has_stopped) = mpsc::channel();
+        let cluster = &cluster;
+        scope.spawn(move || stopped.send(cluster.stop_node(leader)));
+        cluster.wait_for_leader_but(Some(leader)).unwrap();
+
+        // A node that does not wait ends in this time.
+        let _ = has_stopped.recv_timeout(Duration::from_secs(1));
+        reader.send(&[exec("DELETE FROM t")]).unwrap();
+        let answer = reader.answer();
+        assert!(
+            matches!(&answer, Answer::Rows(rows) if rows.len() == 50),
             "{answer}"
         );
     });
