@@ -125,5 +125,5 @@ class Transaction:
         try:
             finish(self._block.__aexit__(exc_type, exc, tb))
         except BaseException:
-            self._block.abandon()
+            self._block.abandon()  # a signal handler can raise before `__aexit__` runs
             raise

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import operator
 import threading
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
+from collections.abc import Callable, Container, Iterable
+from typing import Any, Final, Literal, TypeAlias
 
 from dqlite import _native, exceptions
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container
 
 FunctionKind: TypeAlias = Literal[
     "scalar", "deterministic", "aggregate", "window", "collation", "authorizer"
 ]
 
-Functions: TypeAlias = "dict[int, tuple[FunctionKind, Callable[..., Any]]]"
+Functions: TypeAlias = dict[int, tuple[FunctionKind, Callable[..., Any]]]
 
 FunctionKey: TypeAlias = tuple[str, str]
 """The word ``function`` or ``collation``, and a name in lower case."""
@@ -74,11 +72,14 @@ class FunctionTable:
             self._signatures[number] = name, count
             self.by_id[number] = kind, function
 
-    def restore(self, earlier: Functions) -> None:
-        """Define these functions again, which were once in `by_id`."""
-        for number, (kind, function) in earlier.items():
-            if self.by_id.get(number) != (kind, function):
-                self.set(kind, *self._signatures[number], function)
+    def restore(self, earlier: Functions, numbers: Iterable[int]) -> None:
+        """Define or remove the functions with these numbers, as in an earlier copy of `by_id`."""
+        for number in numbers:
+            wanted, present = earlier.get(number), self.by_id.get(number)
+            if wanted is not None and wanted != present:
+                self.set(wanted[0], *self._signatures[number], wanted[1])
+            elif wanted is None and present is not None:
+                self.set(present[0], *self._signatures[number], None)
 
     def keys(self) -> list[FunctionKey]:
         """Return the keys of the functions and collations."""

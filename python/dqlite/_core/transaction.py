@@ -78,6 +78,7 @@ class Block:
         self._block: object | None = None
         self._savepoint: str | None = None
         self._open = False
+        self._is_counted = False
         self._enclosing: enclosing.Enclosing | None = None
 
     @property
@@ -100,24 +101,29 @@ class Block:
         if DELAYED_COMMITS:
             await self._core.end_delayed_commits()
 
-        with self._core.guard():
-            self._block = await self._core.enter_block(self._begin_timeout)
+        # A signal handler can raise at any step, also after the reply to BEGIN.
+        begins = False
+        try:
+            with self._core.guard():
+                self._block = await self._core.enter_block(self._begin_timeout)
+
             # A transaction has no owner: a program may begin it in one thread or task, and go on
             # in another. A block that waited for its end would then wait for itself.
             inside = self._core.in_transaction
             self._savepoint = (self._name or savepoint()) if inside else None
-            try:
-                first = f"SAVEPOINT {self._savepoint}" if inside else self._begin
-                await self._core.perform_for_block(first, self._begin_timeout)
-                if not inside:
-                    self._core.fate.is_of_block = True
-                self._count_readers(1)
-                self._open = True
-            except BaseException:
-                if not inside:
-                    self._abort()  # a signal handler may have raised after the reply to BEGIN
-                self._leave()
-                raise
+            begins = not inside
+            first = self._begin if begins else f"SAVEPOINT {self._savepoint}"
+            await self._core.perform_for_block(first, self._begin_timeout)
+
+            if begins:
+                self._core.fate.is_of_block = True
+            self._count_as_reader(counts=True)
+            self._open = True
+        except BaseException:
+            if begins:
+                self._abort()
+            self._leave()
+            raise
 
     async def commit(self) -> None:
         """Send COMMIT, or RELEASE for a savepoint; roll back and raise if that fails."""
@@ -182,17 +188,23 @@ class Block:
         tb: TracebackType | None,
     ) -> None:
         """Commit; after an exception, roll back and let the exception pass."""
-        if not self._open:
-            return
-        self._check_last_chance()
+        try:
+            if self._open:
+                await self._finish(has_failed=exc is not None)
+        except BaseException:
+            self.abandon()
+            raise
 
-        if exc is None and not self._force_rollback:
+    async def _finish(self, *, has_failed: bool) -> None:
+        self._check_last_chance()
+        if not has_failed and not self._force_rollback:
             await self.commit()
             return
+
         try:
             await self.rollback()
         except exceptions.Error:
-            if exc is None:
+            if not has_failed:
                 raise
 
     async def _send(self, sql: str) -> None:
@@ -214,9 +226,12 @@ class Block:
     def _is_open(self) -> bool:
         return self._open and self._in_transaction()
 
-    def _count_readers(self, more: int) -> None:
-        if self._readonly and self._borrower == self._core.borrower:
-            self._core.readonly += more
+    def _count_as_reader(self, *, counts: bool) -> None:
+        """Add a read-only block to those of the connection, or remove it; idempotent."""
+        is_change = self._readonly and counts != self._is_counted
+        if is_change and self._borrower == self._core.borrower:
+            self._is_counted = counts
+            self._core.readonly += 1 if counts else -1
             self._core.settings_changed()
 
     def _check_borrower(self) -> None:
@@ -251,8 +266,7 @@ class Block:
             raise
 
     def _leave(self) -> None:
-        if self._open:
-            self._count_readers(-1)
+        self._count_as_reader(counts=False)
         self._open = False
         if self._block is not None:
             self._core.leave_block(self._block)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import inspect
 import signal
 import sys
 import threading
@@ -588,26 +589,41 @@ def test_exception_at_any_step_of_the_lock_leaves_it_free(conn, is_many):
     assert step > 3
 
 
+def empty_block(conn, **options):
+    with conn.transaction(**options):
+        pass
+
+
+BLOCKS = {
+    "commit": empty_block,
+    "rollback": lambda conn: empty_block(conn, force_rollback=True),
+    "readonly": lambda conn: empty_block(conn, readonly=True),
+    "run_transaction": lambda conn: conn.run_transaction(lambda _: None),
+}
+
+
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
-@pytest.mark.parametrize("fails", [False, True], ids=["commit", "rollback"])
-def test_exception_at_any_step_of_a_block_leaves_no_transaction(conn, fails):
+@pytest.mark.parametrize("name", BLOCKS)
+def test_exception_at_any_step_of_a_block_leaves_no_transaction(conn, name):
     """Later writes would join that transaction, and never be committed."""
+    # No code can guard the first instruction of the exit of a `with` statement.
+    exit_name = "__aexit__" if name == "run_transaction" else "__exit__"
+    files = ("transaction.py", "executor.py", "_lock.py", "enclosing.py", "session_state.py")
 
     def is_interrupted_at(step):
         steps = iter(range(step, -1, -1))
 
         def profile(frame, event, _argument):
-            # No code can guard the first instruction of `__exit__`.
-            is_exit = event == "call" and frame.f_code is dqlite.Transaction.__exit__.__code__
-            is_own = frame.f_globals["__name__"].startswith("dqlite.")
-            if is_own and not is_exit and event in {"call", "c_return"} and next(steps) == 0:
+            code = frame.f_code
+            is_exit = code.co_name == exit_name and code.co_filename.endswith("transaction.py")
+            is_generator = code.co_flags & inspect.CO_GENERATOR
+            is_step = code.co_filename.endswith(files) and not is_exit and not is_generator
+            if is_step and event in {"call", "c_return"} and next(steps) == 0:
                 raise KeyboardInterrupt
 
-        block = conn.transaction(force_rollback=fails)
         sys.setprofile(profile)
         try:
-            with block:
-                pass
+            BLOCKS[name](conn)
         except KeyboardInterrupt:
             return True
         finally:
@@ -617,7 +633,7 @@ def test_exception_at_any_step_of_a_block_leaves_no_transaction(conn, fails):
     step = 0
     with ThreadPoolExecutor(1) as other:
         while is_interrupted_at(step):
-            assert not conn.in_transaction, step
+            assert (conn.in_transaction, conn.readonly) == (False, 0), step
             assert other.submit(conn.fetchval, "select 1", timeout=10).result() == 1, step
             step += 1
     assert step > 50

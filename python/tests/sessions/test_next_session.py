@@ -1,5 +1,9 @@
 """A new session continues the lost one: its settings, its counters, and a bare BEGIN."""
 
+import contextlib
+import sqlite3
+import time
+
 import pytest
 
 import dqlite
@@ -144,31 +148,39 @@ async def test_next_session_of_an_asyncio_pool_gets_init_once(relay, relayed):
         assert await pool.fetchval("SELECT * FROM own") == 1
 
 
-def test_init_of_the_next_session_ends_with_the_call(relay, relayed, conn):
+def test_init_that_outlasts_the_call_runs_once_for_the_next_session(relay, relayed):
+    calls = []
+
     def init(new):
-        new.execute("INSERT INTO t (x) VALUES (1)")
+        calls.append(new)
+        time.sleep(0 if len(calls) == 1 else 1.1)
+        new.execute("PRAGMA recursive_triggers = ON")
 
     with (
-        dqlite.ConnectionPool(relayed, max_size=1, init=init, busy_timeout=20) as pool,
+        dqlite.ConnectionPool(relayed, max_size=1, init=init) as pool,
         pool.connection() as borrowed,
     ):
         relay.cut()
-        with conn.transaction(), pytest.raises(dqlite.StatementTimeoutError):
+        with contextlib.suppress(dqlite.StatementTimeoutError):
             borrowed.fetchval("SELECT 1", timeout=1)
-        assert borrowed.fetchval("SELECT count(*) FROM t") == 2
+        assert (borrowed.fetchval("PRAGMA recursive_triggers"), len(calls)) == (1, 2)
 
 
-def test_init_of_the_next_session_keeps_the_function_of_the_borrower(relay, relayed):
+def test_init_of_the_next_session_keeps_the_functions_of_the_borrower(relay, relayed):
     def init(new):
         new.create_function("tenant", 0, lambda: "default")
+        new.set_authorizer(lambda action, *_: int(action == sqlite3.SQLITE_DELETE))
 
     with (
         dqlite.ConnectionPool(relayed, max_size=1, init=init) as pool,
         pool.connection() as borrowed,
     ):
         borrowed.create_function("tenant", 0, lambda: "own")
-        relay.cut()
-        assert borrowed.fetchval("SELECT tenant()") == "own"
+        borrowed.set_authorizer(None)
+        for _ in range(2):
+            relay.cut()
+            assert borrowed.fetchval("SELECT tenant()") == "own"
+            assert borrowed.execute("DELETE FROM t").rowcount == 0
 
 
 def test_lastrowid_after_returning_needs_no_statement(relay, relayed):

@@ -465,9 +465,14 @@ impl Session {
             !was_open || matches!(kind, Some(StatementKind::Commit | StatementKind::Release));
         let is_gone = was_open && self.probe() != Probe::Open;
         // After a failed BEGIN, the DELETE of `BEGIN; DELETE …; ROLLBACK` would commit.
-        let has_not_begun = !was_open
-            && matches!(kind, Some(StatementKind::Begin | StatementKind::Savepoint))
-            && matches!(stop, Stop::Client(_));
+        let has_not_begun = match (kind, &stop) {
+            _ if was_open => false,
+            (Some(StatementKind::Begin), Stop::Client(_)) => true,
+            (Some(StatementKind::Savepoint), Stop::Client(error)) => {
+                matches!(error.kind(), ErrorKind::Lost | ErrorKind::Timeout)
+            }
+            _ => false,
+        };
         if is_gone || has_not_begun {
             self.transaction = if self.options.is_interactive {
                 Transaction::None

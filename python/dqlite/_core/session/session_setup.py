@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
@@ -73,11 +73,17 @@ class SessionSetup(Waiting):
             await self._apply(session, setting, deadline)
         session.use_functions(self.callee.table.definitions, self.callee)
 
+        begun = monotonic()
         if self.on_connect is not None:
-            await self._greet(self.on_connect, session, None, in_doubt)
+            await self._greet(self.on_connect, session, in_doubt)
         if self.on_reconnect is not None and self.session is not None:
             with self._keeping_functions_of_borrower():
-                await self._greet(self.on_reconnect, session, deadline, in_doubt)
+                await self._greet(self.on_reconnect, session, in_doubt)
+
+        # The time of the callbacks does not count. If they took longer than a call may, each call
+        # would otherwise discard its new session.
+        if deadline is not None:
+            deadline += monotonic() - begun
 
         # This comes last, so that a later PRAGMA of the program overrides one of `on_connect`.
         if self.options.reconnect:
@@ -99,27 +105,26 @@ class SessionSetup(Waiting):
 
     @contextmanager
     def _keeping_functions_of_borrower(self) -> Generator[None]:
-        """Return a block for `init`, which must not replace what was defined since its last run."""
+        """Return a block for `init`, which must not undo the changes since its last run."""
         table, earlier = self.callee.table, self._functions_after_init
-        later = {key: it for key, it in dict(table.by_id).items() if earlier.get(key) != it}
+        present = dict(table.by_id)
+        changed = {key for key in earlier | present if earlier.get(key) != present.get(key)}
         try:
             yield
             self._functions_after_init = dict(table.by_id)
         finally:
-            table.restore(later)
+            table.restore(present, changed)
 
     async def _greet(
         self,
         hook: Callable[[Any], Awaitable[None]],
         session: _native.Connection,
-        deadline: float | None,
         in_doubt: exceptions.Error | None,
     ) -> None:
         guest = self._guest()
         guest.adopt(session)
         try:
-            with nullcontext() if deadline is None else guest.one_call(deadline):
-                await hook(guest)
+            await hook(guest)
         except BaseException as error:
             session.terminate()
 
