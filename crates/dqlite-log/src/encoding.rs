@@ -12,8 +12,8 @@ pub(crate) const MAX_NUMBER: u64 = 9_999_999_999_999_998;
 
 /// A shorter part gets its checksum from tables, in at most 10 µs.
 ///
-/// `crc_fast` is quicker, but it uses AVX-512 for 128 bytes or more. Intel's Skylake then lowers its
-/// clock for about a millisecond. With one such entry in each commit, a cluster was 12 % slower.
+/// `crc_fast` is quicker, but it uses AVX-512 for 128 bytes or more. Intel's Skylake then lowers
+/// its clock for a moment. One such entry in each commit makes a cluster about 12 % slower.
 const MIN_VECTOR_BYTES: usize = 16 << 10;
 
 /// CRC-32 with the highest bit first, and without inversion.
