@@ -41,23 +41,23 @@ async def test_asynchronous_session_has_jobs_leases_watches_and_positions(conn, 
     assert payloads(conn) == ["commit"]
 
 
-LIKE = "SELECT 'a' LIKE 'A'"
+SETTING = "SELECT * FROM pragma_recursive_triggers"
 
 
 def test_live_query_has_the_pragmas_of_its_connection(url):
     engine = sa.create_engine(f"sqlite+{url}", poolclass=sa.NullPool)
     with Session(engine) as session:
-        session.execute(sa.text("PRAGMA case_sensitive_like = 1"))
-        with driver_connection(session).watch(LIKE) as watch:
-            assert watch.next()[0][0] == 0
+        session.execute(sa.text("PRAGMA recursive_triggers = 1"))
+        with driver_connection(session).watch(SETTING) as watch:
+            assert watch.next()[0][0] == 1
 
 
 async def test_asynchronous_live_query_has_the_pragmas_of_its_connection(url):
     engine = create_async_engine(f"sqlite+{url}", poolclass=sa.NullPool)
     async with AsyncSession(engine) as session:
-        await session.execute(sa.text("PRAGMA case_sensitive_like = 1"))
-        async with (await async_driver_connection(session)).watch(LIKE) as watch:
-            assert (await watch.next())[0][0] == 0
+        await session.execute(sa.text("PRAGMA recursive_triggers = 1"))
+        async with (await async_driver_connection(session)).watch(SETTING) as watch:
+            assert (await watch.next())[0][0] == 1
 
 
 def test_alembic_does_not_see_our_tables(conn, url):
