@@ -36,7 +36,7 @@ def damage(node):
     file.write_bytes(content.replace(LOST, LOST.upper()))
 
 
-def test_member_with_data_in_memory_completes_the_majority_of_a_damaged_leader(tmp_path):
+def test_member_with_data_in_memory_completes_the_majority_of_a_damaged_leader(tmp_path, until):
     with Cluster(tmp_path, **OPTIONS) as cluster:
         lost = cluster.leader()
         damaged, away = (node for node in cluster.nodes if node is not lost)
@@ -52,6 +52,10 @@ def test_member_with_data_in_memory_completes_the_majority_of_a_damaged_leader(t
             orders.execute("VACUUM")
             update(orders, 50)
 
+            # After a slow checkpoint, the log or an older snapshot would still restore the row.
+            until(lambda: update(orders, 5) or has_row_only_in_page_file(damaged))
+            count = orders.fetchval("SELECT n FROM t")
+
         cluster.kill(damaged)
         cluster.kill(lost)
         damage(damaged)
@@ -61,12 +65,20 @@ def test_member_with_data_in_memory_completes_the_majority_of_a_damaged_leader(t
         addresses = [damaged.address, away.address]
         with dqlite.connect(addresses, database="orders", connect_timeout=90) as orders:
             update(orders, 1)
-            assert orders.fetchval("SELECT n FROM t") == 101
+            assert orders.fetchval("SELECT n FROM t") == count + 1
         with (
             dqlite.connect(addresses, database="idle") as idle,
             pytest.raises(dqlite.DatabaseError, match="damaged"),
         ):
-            idle.fetchval("SELECT v FROM t")
+            pytest.fail(f"the query has returned {idle.fetchval('SELECT v FROM t')!r}")
+
+
+def has_row_only_in_page_file(node):
+    with contextlib.suppress(FileNotFoundError):
+        files = [file for file in Path(node.data_dir).iterdir() if file.is_file()]
+        holders = [file.name for file in files if LOST in file.read_bytes()]
+        return has_two_roots(node) and holders == ["pages"]
+    return False
 
 
 def damage_tables(node):
