@@ -53,8 +53,9 @@ def test_member_with_data_in_memory_completes_the_majority_of_a_damaged_leader(t
             update(orders, 50)
 
             # After a slow checkpoint, the log or an older snapshot would still restore the row.
-            until(lambda: update(orders, 5) or has_row_only_in_page_file(damaged))
-            count = orders.fetchval("SELECT n FROM t")
+            orders.execute("CREATE TABLE filler (v)")
+            more = "INSERT INTO filler VALUES (1)"
+            until(lambda: orders.execute(more).rowcount and has_row_only_in_page_file(damaged))
 
         cluster.kill(damaged)
         cluster.kill(lost)
@@ -65,7 +66,7 @@ def test_member_with_data_in_memory_completes_the_majority_of_a_damaged_leader(t
         addresses = [damaged.address, away.address]
         with dqlite.connect(addresses, database="orders", connect_timeout=90) as orders:
             update(orders, 1)
-            assert orders.fetchval("SELECT n FROM t") == count + 1
+            assert orders.fetchval("SELECT n FROM t") == 101
         with (
             dqlite.connect(addresses, database="idle") as idle,
             pytest.raises(dqlite.DatabaseError, match="damaged"),
