@@ -197,7 +197,7 @@ def test_clean_stop_leaves_no_mark_and_no_differences(
 
 
 def store_balance(conn, node, until):
-    """Bring a table with one row into both checkpoints of a node. No third one is due then."""
+    """Bring a table with one row into both checkpoints of a node."""
     conn.execute("CREATE TABLE t AS SELECT 'the balance' AS name, 1000 AS n")
     conn.execute("CREATE TABLE large AS SELECT NULL AS v")
 
@@ -217,6 +217,18 @@ def store_balance(conn, node, until):
     until(has_moved)
 
 
+def rule_out_checkpoints(node, until):
+    """Restart a lone node, so that its next entries stay in the log.
+
+    A sweep during the second checkpoint still finds the snapshot of format 1, and asks for a third
+    checkpoint. That one would store the next update.
+    """
+    until(lambda: len(snapshot_indexes(node)) == 2)
+    node.stop()
+    node.start()
+    node.wait_ready()
+
+
 def replace_in_page_file(node, old, new):
     path = Path(node.data_dir) / "pages"
     copies = list(re.finditer(old, path.read_bytes()))
@@ -232,6 +244,7 @@ def test_clean_stop_keeps_a_page_whose_old_content_is_damaged(tmp_path, until):
         (node,) = cluster.nodes
         with node.connect("app") as conn:
             store_balance(conn, node, until)
+            rule_out_checkpoints(node, until)
             update(conn, 2)
             # Other pages take the place of the old one in the cache.
             for _ in range(4):
@@ -250,6 +263,7 @@ def test_refused_conversion_keeps_a_page_whose_damage_passes(tmp_path, until):
         (node,) = cluster.nodes
         with node.connect("app") as conn:
             store_balance(conn, node, until)
+            rule_out_checkpoints(node, until)
             update(conn, 3)
         cluster.kill(node)
 
