@@ -25,6 +25,8 @@ HIQLITE_IMMEDIATE = "hiqlite, `LogSync::Immediate`"
 FLOOR = "floor"
 START_TIMEOUT_S = 60.0
 POLL_EVERY_S = 0.02
+DELAY_US = 1000
+"""What a relay adds in each direction."""
 
 
 class Cluster:
@@ -53,6 +55,7 @@ class Nodes(Cluster):
         executable: Path,
         *,
         delayed: bool,
+        delay_us: int = DELAY_US,
         serves_http: bool = False,
     ) -> None:
         super().__init__(free_addresses(3))
@@ -64,7 +67,7 @@ class Nodes(Cluster):
                 options["http_address"] = self.http_addresses[address] = free_addresses(1)[0]
             if delayed:
                 options["bind_address"] = free_addresses(1)[0]
-                relay(stack, bench, address, options["bind_address"])
+                relay(stack, bench, address, options["bind_address"], delay_us)
             node = dqlite.Node(address, directory(stack), **options)
             stack.callback(node.stop)
             node.start()
@@ -173,7 +176,9 @@ def echo_server(stack: ExitStack, bench: Bench) -> str:
     return json.loads(read(child(stack, [bench.workload, "echo"]), START_TIMEOUT_S))
 
 
-def relay(stack: ExitStack, bench: Bench, address: object, to: str, delay_us: int = 1000) -> None:
+def relay(
+    stack: ExitStack, bench: Bench, address: object, to: str, delay_us: int = DELAY_US
+) -> None:
     """Forwards the connections of an address or a Unix socket, with a delay in each direction."""
     command = [bench.workload, "relay", address, to, "--microseconds", delay_us]
     read(child(stack, command), START_TIMEOUT_S)

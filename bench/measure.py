@@ -75,7 +75,7 @@ class Bench:
     headlines: dict[str, str] = field(default_factory=dict)
     """What the README shows, by the first cell of its row."""
     charted: dict[Side, float] = field(default_factory=dict)
-    """The commits per second of the shop that the chart shows."""
+    """The milliseconds on the three machines, which the chart shows."""
 
     @property
     def versions(self) -> dict[str, Path]:

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from clusters import START_TIMEOUT_S, child, directory, relay, wait_for
+from clusters import DELAY_US, START_TIMEOUT_S, child, directory, relay, wait_for
 from measure import Bench, Results
 from memory_group import MemoryGroup, evict
 
@@ -48,6 +48,7 @@ class Postgres:
         bench: Bench,
         *,
         delayed: bool,
+        delay_us: int = DELAY_US,
         load: Sequence[str] = (),
         groups: Sequence[MemoryGroup] = (),
     ) -> None:
@@ -60,7 +61,7 @@ class Postgres:
         self.pids: dict[str, int] = {}
         """The main process of each server, by its port."""
         if delayed:
-            relay(stack, bench, relayed, primary)
+            relay(stack, bench, relayed, primary, delay_us)
         source = f"host=127.0.0.1 port={port_of(relayed if delayed else primary)} user=postgres"
         self.as_server(bench.postgres / "initdb", "-U", "postgres", "-A", "trust", "-N", self.port)
         if load:

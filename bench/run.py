@@ -19,9 +19,21 @@ from pathlib import Path
 
 import postgres
 from measure import OURS, ROOT, Bench, markdown
-from parts import applications, chart, distant, large, over_http, reads, scale, shop, writes
+from parts import (
+    applications,
+    chart,
+    distant,
+    large,
+    machines,
+    over_http,
+    reads,
+    scale,
+    shop,
+    writes,
+)
 
 PARTS = {
+    "machines": machines.machines,
     "shop": shop.shop,
     "large-shop": shop.large_shop,
     "writers": writes.writers,
@@ -160,8 +172,7 @@ def update(page: Path, bench: Bench) -> None:
     page.write_text(text)
     image = re.search(r"<!-- make bench: chart -->\n!\[.*\]\((.*)\)", text)
     if image and bench.charted:
-        title = f"Commits per second: a shop with {bench.orders:,} orders, three nodes"
-        (page.parent / image[1]).write_text(chart.bars(title, bench.charted))
+        (page.parent / image[1]).write_text(chart.bars(machines.TITLE, bench.charted))
 
 
 if __name__ == "__main__":

@@ -47,7 +47,6 @@ LOADS = [Load(work, clients) for work in (UPDATE, ORDER) for clients in (1, 16)]
 BUSIEST = Load(ORDER, 16)
 RATE_LIMITS = {Load(UPDATE, 1): 1.3, Load(UPDATE, 16): 1.7, Load(ORDER, 1): 1.2, BUSIEST: 1.1}
 """The least rates over those of PostgreSQL, for the shop in memory."""
-CHARTED = [*(load.on(LOOPBACK) for load in LOADS), BUSIEST.on(SLOW_LINK)]
 
 
 @dataclass(frozen=True)
@@ -74,9 +73,6 @@ def shop(bench: Bench) -> None:
     # gets new shops.
     rates = measure(bench, "shop", partial(new_shops, bench, bench.orders), RATE_LIMITS)
 
-    for label in CHARTED:
-        for system in (OURS, POSTGRES):
-            bench.charted[system, label] = rates[system, label]["per_second"]
     for load, label in (
         (Load(UPDATE, 16), "updates of one row in a grown shop, from 16 clients"),
         (BUSIEST, "orders in a grown shop, from 16 clients"),

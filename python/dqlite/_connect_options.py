@@ -28,7 +28,7 @@ BYTES_MAX: Final = 64 << 20
 """Default for the largest message, and for the unread part of a result that is buffered."""
 
 Host: TypeAlias = str | tuple[str, str]
-"""``host:port``, or the path of a Unix socket with the address of its node."""
+"""``host:port``, or the path of a Unix socket, alone or with the address of its node."""
 
 
 @runtime_checkable
@@ -120,6 +120,11 @@ class Options(NamedTuple):
         config = level.applied(self.config)
         return self._replace(config=config, consistency=config.consistency, reconnect=True)
 
+    def for_guest(self) -> Options:
+        """Return the options of `on_connect`, all of whose statements run on one session."""
+        level = "leader" if self.consistency == "fresh" else self.consistency
+        return self._replace(reconnect=False, consistency=level)
+
     def without_busy_retries(self) -> Options:
         """Return options with which a statement waits only in the node's queue."""
         return self._replace(busy_timeout=0.0, sends_busy_timeout=False)
@@ -207,6 +212,25 @@ def options(
         max_frame_bytes=max_frame_bytes,
         has_default_timeout=timeout is ... and config.has_default_timeout,
     )
+
+
+class SharedOptions:
+    """Lets the connections that a framework opens in a process know the same leader."""
+
+    def __init__(self) -> None:
+        """Start without any options."""
+        self._last: tuple[object, Options] | None = None
+
+    def get(self, arguments: object, make: Callable[[], Options]) -> Options:
+        """Return the options that `make` returns for these arguments."""
+        # A child process must not use the locks of its parent.
+        variables = {name: os.environ[name] for name in os.environ if name.startswith("DQLITE_")}
+        key = (arguments, variables, os.getpid())
+
+        last = self._last
+        if last is None or last[0] != key:
+            last = self._last = (key, make())
+        return last[1]._replace(config=last[1].config.for_another_connection())
 
 
 def options_among(arguments: Mapping[str, Any], target: Target | None, **renamed: Any) -> Options:

@@ -254,6 +254,22 @@ def statement_kind(sql: str) -> _Kind:
 def statement_verb(sql: str) -> str:
     """Its verb in lower case: ``"insert"``, ``"rollback to"``, ``"other"``, ``"empty"``."""
 
+@final
+class NearTransaction:
+    """What a transaction has done on the near node."""
+
+def route(
+    sql: str, leader: Connection | None, in_transaction: Connection | None
+) -> Literal["near", "leader", "nowhere"]:
+    """Where a statement runs at the level ``fresh``.
+
+    `in_transaction` is the near session if it has a transaction. ``"nowhere"``: the statement ends
+    that transaction, whose session is gone.
+    """
+
+def refusal(code: int, message: str) -> Literal["statement", "node"] | None:
+    """Why the leader must run a statement with this failure; None if the program gets it."""
+
 def proves_open(message: str) -> bool:
     """Return whether this text of a failed BEGIN proves that a transaction is open."""
 
@@ -441,8 +457,20 @@ class Config:
         """Return the same with another consistency level. Both share the log position."""
     def for_watch(self) -> Config:
         """Return the same for a live query, which must not stay with a node that is cut off."""
+    def for_another_connection(self) -> Config:
+        """Return the same for another connection of a framework. Both share the known leader."""
+    def for_near_node(self) -> Config:
+        """Return the same for a session with the node of this machine, at the level ``fresh``."""
     @property
-    def consistency(self) -> Literal["leader", "linearizable", "local"]: ...
+    def is_beside_leader(self) -> bool:
+        """Whether the near node is known to lead."""
+    @property
+    def wants_near_node(self) -> bool:
+        """False if the near node leads, or has failed a moment ago."""
+    def avoid_near_node(self) -> None:
+        """Send the reads of all connections with this configuration to the leader for a while."""
+    @property
+    def consistency(self) -> Literal["leader", "linearizable", "local", "fresh"]: ...
     @property
     def hosts(self) -> list[str]: ...
     @property
@@ -689,6 +717,15 @@ class Connection:
     @property
     def lost_begin(self) -> str | None:
         """The BEGIN of a lost transaction in which nothing else has run."""
+    def set_scope(self, is_open: bool) -> None:
+        """Make the near node ask the leader again. With `is_open`, later reads share the answer."""
+    @property
+    def has_replies(self) -> bool:
+        """Whether a result is unfinished, or the reply to a cancelled statement is missing."""
+    def near_transaction(self) -> NearTransaction | None:
+        """Return the transaction of a near session, or the one that a lost session carried."""
+    def carry(self, transaction: NearTransaction) -> bool:
+        """Continue a transaction with the next statement. Return False if the session has ended."""
     def settings(self) -> list[str]:
         """Return the PRAGMAs that the program has set since `follow_leader`, and the inherited."""
     def take_doubt(self) -> Doubt | None:

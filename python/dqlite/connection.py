@@ -853,8 +853,8 @@ def connect(
     (5). `row_factory` sets the type of rows. Without `reconnect`, the connection ends with its
     first session. `on_connect` is called with a temporary connection for each new session, before
     other statements. Foreign keys are enforced, unless `foreign_keys` is off. `consistency` is
-    ``"leader"``, ``"linearizable"`` or ``"local"``; `max_staleness` and `leader_fallback` are
-    options of ``"local"``.
+    ``"leader"``, ``"fresh"``, ``"linearizable"`` or ``"local"``; `max_staleness` and
+    `leader_fallback` are options of ``"local"``.
 
     `autocommit` and `isolation_level` are those of `dqlite.dbapi.connect`. With asyncio or trio
     they accept only their defaults here, and `on_connect` may be a coroutine function.

@@ -32,16 +32,25 @@ pub enum Consistency {
     /// confirmation fails, the statement has not run. A transaction needs only one confirmation,
     /// unless it starts with the SQL statement `BEGIN`.
     Linearizable,
-    /// Any node answers from its own memory, also without a leader: the one behind a Unix socket if
-    /// the configuration has one, else the first that answers. The read sees the writes that were
-    /// made with clones of the same configuration, and may miss newer ones of others. Writes are
-    /// refused.
+    /// Any node answers from its own memory, also without a leader: the one of this machine if it
+    /// is available, else the first that answers. The read sees the writes that were made with
+    /// clones of the same configuration, and may miss newer ones of others. Writes are refused.
     Local,
+    /// The node of this machine answers reads, and the leader runs writes. A read sees every write
+    /// that was acknowledged before its scope began, and the writes that were made with clones of
+    /// the same configuration.
+    ///
+    /// A scope is one loan of a pool's connection, or a `read_scope` of a connection. Elsewhere
+    /// each read is a scope, and waits for the leader's confirmation. A deferred or concurrent
+    /// transaction stays on this machine until its first write. The leader answers whenever the
+    /// node of this machine cannot.
+    Fresh,
 }
 
 impl Consistency {
-    /// All levels.
+    /// All levels but [`Fresh`](Self::Fresh). Programs may rely on the length of this array.
     pub const ALL: [Self; 3] = [Self::Leader, Self::Linearizable, Self::Local];
+    const NAMED: [Self; 4] = [Self::Leader, Self::Linearizable, Self::Local, Self::Fresh];
 
     /// The name in URLs and environment variables.
     pub const fn name(self) -> &'static str {
@@ -49,6 +58,7 @@ impl Consistency {
             Self::Leader => "leader",
             Self::Linearizable => "linearizable",
             Self::Local => "local",
+            Self::Fresh => "fresh",
         }
     }
 }
@@ -63,9 +73,9 @@ impl FromStr for Consistency {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|level| level.name() == text);
+        let found = Self::NAMED.into_iter().find(|level| level.name() == text);
         found.ok_or_else(|| {
-            let known = Self::ALL.map(Self::name).join(", ");
+            let known = Self::NAMED.map(Self::name).join(", ");
             format!("consistency must be one of {known}, got {text:?}")
         })
     }
@@ -81,6 +91,8 @@ pub(crate) struct ReadLevel {
     pub(crate) leader_fallback: bool,
     /// True for sessions with the leader that stand in for local ones.
     pub(crate) is_read_only: bool,
+    /// True for the sessions with the near node of a connection at the level `fresh`.
+    pub(crate) is_near: bool,
     /// The known leader, while the configuration itself remembers a node for local reads.
     pub(crate) leader_cache: Option<Arc<LeaderCache>>,
 }

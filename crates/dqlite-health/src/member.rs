@@ -82,6 +82,27 @@ impl<'s> MemberHealth<'s> {
         self.report()?.process.memory_limit
     }
 
+    /// Its part of the reads that the members have answered since their starts, from 0 to 1.
+    pub fn read_share(&self) -> Option<f64> {
+        let own = self.reads()?;
+        let all = Self::all(self.survey)
+            .into_iter()
+            .filter_map(|it| it.reads());
+        Some(ratio(own, all.fold(0, u64::saturating_add)).unwrap_or(0.0))
+    }
+
+    /// How long its reads at the level `fresh` have waited for the leader, on average.
+    pub fn read_wait_ms(&self) -> Option<f64> {
+        let reads = self.report()?.reads?;
+        Some(ratio(reads.wait_us, reads.waits)? / 1e3)
+    }
+
+    fn reads(&self) -> Option<u64> {
+        let reads = self.report()?.reads?;
+        let on_any_node = reads.local.saturating_add(reads.fresh);
+        Some(reads.leader.saturating_add(on_any_node))
+    }
+
     /// The version of its executable.
     pub fn version(&self) -> Option<&'s str> {
         self.report()?.node.version.as_deref()
@@ -105,6 +126,8 @@ impl<'s> MemberHealth<'s> {
             ("raft", json!(report.and_then(|report| report.raft))),
             ("disk", json!(report.and_then(|it| it.disk.as_ref()))),
             ("memory", json!(report.map(|it| memory(it.process)))),
+            ("read_share", json!(self.read_share())),
+            ("read_wait_ms", json!(self.read_wait_ms())),
             ("problem", json!(self.problem().map(|it| it.to_string()))),
         ];
         let named = |(name, value): (&str, Value)| (name.to_owned(), value);
@@ -185,6 +208,11 @@ impl fmt::Display for Problem {
         let separator = if self.detail.is_empty() { "" } else { ": " };
         write!(f, "{}{separator}{}", self.name, self.detail)
     }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "people read a few digits")]
+fn ratio(part: u64, whole: u64) -> Option<f64> {
+    (whole > 0).then(|| part as f64 / whole as f64)
 }
 
 fn silence_problem(Silence { kind, reason }: &Silence) -> Problem {

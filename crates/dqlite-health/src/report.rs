@@ -16,6 +16,8 @@ pub struct Report {
     pub(super) raft: Option<Raft>,
     pub(super) disk: Option<Disk>,
     pub(super) process: Memory,
+    /// `None` for a version that does not count them.
+    pub(super) reads: Option<Reads>,
     /// `None` unless it leads and was asked to commit.
     pub(super) commit: Option<Attempt>,
     /// The sessions that keep writers waiting.
@@ -101,6 +103,17 @@ pub(super) struct Disk {
 pub(super) struct Memory {
     pub(super) rss: Option<u64>,
     pub(super) memory_limit: Option<u64>,
+}
+
+/// What a node has counted since its start.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Reads {
+    pub(super) leader: u64,
+    pub(super) local: u64,
+    pub(super) fresh: u64,
+    pub(super) waits: u64,
+    pub(super) wait_us: u64,
 }
 
 #[derive(Clone, Debug, Deserialize)]

@@ -119,14 +119,16 @@ mod violation;
 
 pub use bytes::{Bytes, BytesMut};
 
-pub use capability::{Capabilities, LOCAL_SESSION, NAME_LOCK_HOLDER, SIZED_TEXT_CLIENT};
+pub use capability::{
+    Capabilities, FRESH_SESSION, LOCAL_SESSION, NAME_LOCK_HOLDER, SIZED_TEXT_CLIENT,
+};
 #[doc(hidden)]
 pub use compat::*;
 pub use error::{DecodeError, Failure, ProtocolError, Violation};
 pub use extensions::log_position::LogPosition;
 pub use extensions::{
-    activity, batch, capability, databases_reply, function, keepalive, session_state, status_reply,
-    transaction_status, wait,
+    activity, batch, capability, databases_reply, fresh, function, keepalive, session_state,
+    status_reply, transaction_status, wait,
 };
 pub use framing::{Header, Limits};
 pub use membership::{File, Metadata, NodeInfo, Role};

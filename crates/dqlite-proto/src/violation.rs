@@ -82,6 +82,12 @@ pub enum Violation {
          new leader is an upstream server or an older node; take the id from the insert's result"
     )]
     LostRowid,
+    /// A transaction has begun on the near node, and the server cannot continue it.
+    #[error(
+        "the transaction has begun on the node of this machine, and the new leader is too old to \
+         continue it; nothing was committed, so run it again"
+    )]
+    NoRepeat,
     /// The connection accepts no more requests.
     #[error("the connection is lost")]
     Lost,

@@ -56,6 +56,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<changes::ChangeLog>()?;
     module.add_class::<config::Config>()?;
     module.add_class::<connection::Connection>()?;
+    module.add_class::<connection::NearTransaction>()?;
     module.add_class::<commit_wait::CommitWait>()?;
     module.add_class::<connect::Dial>()?;
     module.add_class::<functions::Definitions>()?;
@@ -72,6 +73,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<row_stream::Stream>()?;
 
     module.add_function(wrap_pyfunction!(connect::dial_blocking, module)?)?;
+    module.add_function(wrap_pyfunction!(connection::refusal, module)?)?;
+    module.add_function(wrap_pyfunction!(connection::route, module)?)?;
     module.add_function(wrap_pyfunction!(cluster_yaml::parse_cluster_yaml, module)?)?;
     module.add_function(wrap_pyfunction!(config::parse_duration, module)?)?;
     module.add_function(wrap_pyfunction!(errors::code_name, module)?)?;

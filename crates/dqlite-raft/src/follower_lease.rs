@@ -91,6 +91,7 @@ impl FollowerLease {
         LeaseRequest {
             stamp: stamp::of(sent.lease_end()),
             promise: Some(promise),
+            answers_questions: true,
         }
     }
 

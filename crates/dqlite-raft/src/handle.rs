@@ -163,6 +163,18 @@ impl Raft {
         self.shared.post(driver::Call::Barrier(done));
     }
 
+    /// Waits until this follower has applied all that was committed before this call. `done` gets
+    /// false if the leader does not confirm that within an election timeout.
+    pub fn confirm_read(&self, done: Done<bool>) {
+        self.shared.post(driver::Call::Read(done));
+    }
+
+    /// Returns false if [`confirm_read`](Self::confirm_read) would fail at once: this node follows
+    /// no leader, follows an older one, or waits for a snapshot.
+    pub fn can_ask_leader(&self) -> bool {
+        self.shared.can_ask_leader.load(Ordering::Relaxed)
+    }
+
     /// Changes the members or the leader.
     pub fn change(&self, change: Change, done: Done<Result<(), Error>>) {
         self.shared.post(driver::Call::Change(change, done));

@@ -37,6 +37,7 @@ mod offer_cost;
 #[expect(unsafe_code, reason = "two calls of the C library")]
 mod process;
 mod promise;
+mod read_index;
 mod simulation;
 mod stamp;
 mod status;

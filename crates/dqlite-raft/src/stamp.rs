@@ -13,6 +13,8 @@ use dqlite_log::message::AppendResult;
 const LEASE_REQUEST_TERM: u64 = 0;
 /// The bits of an answer's features below the stamp.
 const SHIFT: u32 = 40;
+/// A flag beside the stamp of a request. Older followers ignore the bits below the stamp.
+const ANSWERS_QUESTIONS: u64 = 1;
 /// The number of milliseconds after which stamps repeat: 4.6 hours. 0 means that there is none.
 const PERIOD_MS: u128 = (1 << (u64::BITS - SHIFT)) - 1;
 
@@ -24,23 +26,30 @@ const PERIOD_MS: u128 = (1 << (u64::BITS - SHIFT)) - 1;
 /// |---|---|
 /// | `term` | [`LEASE_REQUEST_TERM`] |
 /// | `rejected` | the term of the leader |
-/// | `last_index` | the stamp |
+/// | `last_index` | the stamp, and [`ANSWERS_QUESTIONS`] |
 /// | `features` | the length of the promise in milliseconds, or 0 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaseRequest {
     pub(crate) stamp: u64,
     /// How long the follower must support no candidate. An older leader does not tell.
     pub(crate) promise: Option<Duration>,
+    /// True if the leader answers the questions of [`read_index`](crate::read_index).
+    pub(crate) answers_questions: bool,
 }
 
 impl LeaseRequest {
     /// The message with which the leader of this term asks.
     pub(crate) fn encode(self, term: u64) -> AppendResult {
         let promise_ms = self.promise.unwrap_or_default().as_millis();
+        let flags = if self.answers_questions {
+            ANSWERS_QUESTIONS
+        } else {
+            0
+        };
         AppendResult {
             term: LEASE_REQUEST_TERM,
             rejected: term,
-            last_index: self.stamp,
+            last_index: self.stamp | flags,
             features: u32::try_from(promise_ms).unwrap_or(u32::MAX).into(),
         }
     }
@@ -56,8 +65,12 @@ impl LeaseRequest {
             Ok(promise_ms) => Some(Duration::from_millis(promise_ms.into())),
         };
         // The follower returns the stamp among its flags, so no other bit may be set.
-        let stamp = message.last_index >> SHIFT << SHIFT;
-        Some((message.rejected, Self { stamp, promise }))
+        let request = Self {
+            stamp: message.last_index >> SHIFT << SHIFT,
+            promise,
+            answers_questions: message.last_index & ANSWERS_QUESTIONS != 0,
+        };
+        Some((message.rejected, request))
     }
 }
 
@@ -97,11 +110,12 @@ mod tests {
         let request = LeaseRequest {
             stamp: 7 << SHIFT,
             promise: Some(Duration::from_millis(45)),
+            answers_questions: true,
         };
         let message = AppendResult {
             term: 0,
             rejected: 5,
-            last_index: 7 << SHIFT,
+            last_index: 7 << SHIFT | 1,
             features: 45,
         };
         assert_eq!(request.encode(5), message);

@@ -42,6 +42,9 @@ pub enum Access {
     LeaderReadOnly,
     /// The consistency level `local`: reads on any node, whoever leads.
     ReadOnly,
+    /// The consistency level `fresh`: like `ReadOnly`, with transactions. It refuses each query
+    /// about the connection itself, because its client writes on another connection.
+    Fresh,
 }
 
 /// How a store works.
@@ -514,7 +517,9 @@ impl Shared {
     ) -> Result<(Arc<Database>, Option<Arc<WriteLock>>), Error> {
         let mut catalog = lock(&self.catalog);
         let presence = match access {
-            Access::ReadOnly => return Ok((catalog.database(name.as_bytes()), None)),
+            Access::ReadOnly | Access::Fresh => {
+                return Ok((catalog.database(name.as_bytes()), None));
+            }
             Access::ReadWrite => Presence::Opened,
             // Such a connection never takes the write lock. The lock tells it when leadership ends.
             Access::LeaderReadOnly => Presence::Absent,

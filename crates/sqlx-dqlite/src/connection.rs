@@ -1,5 +1,6 @@
 //! A connection, and what it tells its pool.
 
+use std::ops::{Deref, DerefMut};
 use std::time::{Duration, Instant};
 
 use dqlite_client::driver::Session;
@@ -28,7 +29,22 @@ pub struct DqliteConnection {
     answered: Instant,
 }
 
+/// A connection whose reads share one question to the leader; see
+/// [`DqliteConnection::read_scope`].
+#[derive(Debug)]
+pub struct DqliteReadScope<'c>(&'c mut DqliteConnection);
+
 impl DqliteConnection {
+    /// Begins a scope, which lasts until the result is dropped.
+    ///
+    /// With `consistency=fresh`, the reads of a scope see every write that was acknowledged before
+    /// this call. Only the first of them waits for the leader. A loan of a pool's connection is no
+    /// scope, because sqlx does not tell its driver of a loan.
+    pub const fn read_scope(&mut self) -> DqliteReadScope<'_> {
+        self.session.begin_scope();
+        DqliteReadScope(self)
+    }
+
     pub(crate) async fn open(options: &DqliteConnectOptions) -> Result<Self> {
         Ok(Self {
             session: Session::open(&options.config).await.map_err(wrap)?,
@@ -49,6 +65,26 @@ impl DqliteConnection {
         if matches!(kind, StatementKind::Commit | StatementKind::Rollback) {
             self.has_sql_transaction = false;
         }
+    }
+}
+
+impl Deref for DqliteReadScope<'_> {
+    type Target = DqliteConnection;
+
+    fn deref(&self) -> &DqliteConnection {
+        self.0
+    }
+}
+
+impl DerefMut for DqliteReadScope<'_> {
+    fn deref_mut(&mut self) -> &mut DqliteConnection {
+        self.0
+    }
+}
+
+impl Drop for DqliteReadScope<'_> {
+    fn drop(&mut self) {
+        self.0.session.end_scope();
     }
 }
 

@@ -7,9 +7,9 @@ DATABASES = {
         "ENGINE": "dqlite.django",
         "NAME": "shop",
         "HOST": os.environ.get("DQLITE_HOSTS", "127.0.0.1:9001"),
-        "CONN_HEALTH_CHECKS": True,
-        # Writers take the write lock only for their commit.
-        "OPTIONS": {"transaction_mode": "CONCURRENT"},
+        "CONN_MAX_AGE": None,
+        # The node of this machine answers reads. Writers take the write lock only for their commit.
+        "OPTIONS": {"consistency": "fresh", "transaction_mode": "CONCURRENT"},
     }
 }
 # Runs a request again after a conflict or a failover.

@@ -150,7 +150,8 @@ class BlockingExecutor(Executor):
         begun: float,
     ) -> Any:
         session = self.session
-        if session is None or not self.usable() or self._interrupts != self._interrupts_before:
+        is_interrupted = self._interrupts != self._interrupts_before
+        if session is None or self.is_routed or is_interrupted or not self.usable():
             return finish(self._attempt(projection, sql, args, deadline))
         if self.writes is not None:
             self._count_write(sql)
@@ -371,8 +372,8 @@ class BlockingExecutor(Executor):
         self._end_interrupted_calls()
         super().abandoned(sql)
 
-    async def _dial(self, seconds: float) -> _native.Connection:
-        return _native.dial(self.options.config, seconds, self._is_interrupted)
+    async def _dial(self, config: _native.Config, seconds: float) -> _native.Connection:
+        return _native.dial(config, seconds, self._is_interrupted)
 
     async def _send(
         self,
@@ -459,8 +460,8 @@ class BlockingExecutor(Executor):
         self._interrupts_before = self._interrupts if call is None else call.before
         if asked != self._cleared_interrupts and not self._is_interrupted():
             self._cleared_interrupts = asked
-            if self.session is not None:
-                self.session.forgive()
+            for session in self.sessions():
+                session.forgive()
 
     def _is_interrupted(self) -> bool:
         return self._interrupts != self._interrupts_before

@@ -9,13 +9,14 @@ from typing import Any, Final, Literal, NamedTuple, TypeAlias
 from dqlite import _native, exceptions
 from dqlite._sql.text import words
 
-Consistency: TypeAlias = Literal["leader", "linearizable", "local"]
+Consistency: TypeAlias = Literal["leader", "linearizable", "local", "fresh"]
 """Who answers a read.
 
 ``leader``: the leader; after a failover, a replaced leader can answer with older data for a moment.
 ``linearizable``: the leader, after a majority has confirmed that it leads, so that a statement
 sees every write that was acknowledged before the call, or before its transaction began. ``local``:
-any node, from its own memory.
+any node, from its own memory. ``fresh``: the node of this machine, which sees every write that was
+acknowledged before the request, the loan of a pool's connection or the ``read_scope()`` began.
 """
 
 
@@ -39,15 +40,23 @@ _OF_SESSION: Final = {(name, "(") for name in ("changes", "last_insert_rowid", "
 """The tokens of calls that ask about the session itself."""
 
 
+def can_switch(own: Consistency, wanted: Consistency) -> bool:
+    """Return whether an ORM's connection at the level `own` runs a statement of another level."""
+    if wanted == own or wanted == "local":
+        return False
+    return wanted == "linearizable" or (own != "local" and "fresh" in {own, wanted})
+
+
 def connection_for(connection: Any, level: ReadLevel | None, sql: str) -> Any:
     """Return the connection that runs `sql` if reads have this level: for the ORMs.
 
     Writes, transactions and statements about the session itself stay on `connection`. So does
-    everything at level ``linearizable``; see `session_state.confirming`.
+    everything at a level to which it can switch; see `session_state.confirming`.
     """
     if level is None or connection.in_transaction:
         return connection
-    if level.consistency in {connection.consistency, "linearizable"}:
+    own = connection.consistency
+    if level.consistency == own or can_switch(own, level.consistency):
         return connection
     if _native.statement_verb(sql) not in {"select", "values"}:
         return connection

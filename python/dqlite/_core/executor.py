@@ -9,6 +9,7 @@ An executor is built in layers. Each class derives from the one before it:
 | `SessionSetup` | new sessions |
 | `Recovery` | broken transactions |
 | `LostReplies` | writes whose reply was lost with their session |
+| `NearReads` | the second session of the level ``fresh`` |
 | `Attempts` | retries of one statement |
 | `Executor` | the order of statements, implicit transactions, commits |
 """
@@ -193,8 +194,8 @@ class Executor(Attempts):
         """Return an executor without a session that has the same functions and `on_connect`."""
         other = type(self)(options._replace(reconnect=True))
         other.on_connect, other.callee.table = self.on_connect, self.callee.table
-        if self.shares_settings and self.session is not None:
-            other.first_settings = self.session.settings()
+        if self.shares_settings and self.leader_session is not None:
+            other.first_settings = self.leader_session.settings()
         return other
 
     def discard(self) -> None:

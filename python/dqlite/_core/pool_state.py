@@ -139,6 +139,7 @@ class PoolState(Generic[C, W]):
     def borrow(self, member: Member[C]) -> Member[C]:
         """Record that a connection is borrowed."""
         self.borrowed[member.connection] = member
+        member.connection.begin_loan()
         self.counters.acquired += 1
         return member
 
@@ -194,6 +195,7 @@ class PoolState(Generic[C, W]):
             self.remove(member)
             return
         self.borrowed.pop(member.connection, None)
+        member.connection.park_near()  # the pool looks after the session with the leader
         self.idle[id(member)] = member
         self._act(self._places.give_back(id(member)))
 

@@ -85,7 +85,7 @@ class Executor(executor.Executor):
         must_fail = self.broken or self._lost_objects is not None
         is_unready = must_fail or self._has_failed_commit or self._has_new_busy_timeout
         # The fast path has the timeout of the options.
-        is_special = is_limited or looks or confirms or self._is_migrating
+        is_special = is_limited or looks or confirms or self.is_routed or self._is_migrating
         self.lane.shut(is_unready or self.closed or is_special)
 
     @contextmanager
@@ -206,7 +206,8 @@ class Executor(executor.Executor):
 
     async def open(self, timeout: float | None = None) -> None:
         """Find the leader and open the database, unless there is a session."""
-        await self.ready(deadline_after(timeout))
+        if not (self.is_near and self.in_transaction):
+            await self.ready(deadline_after(timeout))
 
     def close(self) -> None:
         """Close the session and refuse further use; idempotent."""
@@ -313,7 +314,7 @@ class Executor(executor.Executor):
                 timer.cancel()
 
     def _guest(self) -> Executor:
-        guest = Executor(self.options._replace(reconnect=False), self.callee)
+        guest = Executor(self.options.for_guest(), self.callee)
         guest._loop = self._loop
         return guest
 
@@ -324,7 +325,7 @@ class Executor(executor.Executor):
             text = "the reply of a cancelled statement did not end in time"
             raise exceptions.StatementTimeoutError(text, outcome="not_sent", retry="here")
 
-    async def _dial(self, seconds: float) -> _native.Connection:
+    async def _dial(self, config: _native.Config, seconds: float) -> _native.Connection:
         """Connect in a native thread, which reports the end through a descriptor."""
         loop = _event_loop.running()
         if self._loop not in {None, loop}:
@@ -334,7 +335,7 @@ class Executor(executor.Executor):
             )
             raise exceptions.InterfaceError(text)
         self._loop = loop
-        dial = _native.Dial(self.options.config, seconds)
+        dial = _native.Dial(config, seconds)
         done: _event_loop.Pending = loop.create_future()
         selector = _event_loop.selector(loop)
         selector.add_reader(dial.fileno(), _resolve, done)

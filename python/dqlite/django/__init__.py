@@ -7,12 +7,15 @@
             "ENGINE": "dqlite.django",
             "NAME": "app",
             "HOST": "h1:9001,h2:9001,h3:9001",
-            "OPTIONS": {"timeout": 30, "busy_timeout": 5},
+            "CONN_MAX_AGE": None,
+            "OPTIONS": {"consistency": "fresh"},
         }
     }
 
-Without HOST the address of the cluster comes from the environment (``DQLITE_URL``,
-``DQLITE_HOSTS``). OPTIONS accepts the options of `dqlite.connect` and ``transaction_mode``. Its
+HOST may also list the path of a node's socket. Without HOST the address of the cluster comes from
+the environment (``DQLITE_URL``, ``DQLITE_HOSTS``).
+
+OPTIONS accepts the options of `dqlite.connect` and ``transaction_mode``. Its
 default is ``"IMMEDIATE"``: `atomic` takes the write lock at its beginning, so nobody changes what
 the block has read. ``manage.py dbshell`` passes the arguments after ``--`` to the shell.
 

@@ -8,7 +8,7 @@ import os
 import sys
 from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import tee
 from typing import Any, ClassVar, Final, cast
 
@@ -20,7 +20,7 @@ from django.utils.asyncio import async_unsafe
 
 from dqlite import codes, dbapi
 from dqlite._blocking.executor import finish
-from dqlite._connect_options import options
+from dqlite._connect_options import Options, SharedOptions, options
 from dqlite._core.consistency import ReadLevel, connection_for
 from dqlite._core.coordination.migration_lease import ON_LEADER, MigrationLease, Say
 from dqlite._core.session.session_state import confirming
@@ -32,7 +32,7 @@ from dqlite._core.transaction_control import (
 )
 from dqlite._query_log import LoggedQuery
 from dqlite._sql.parameters import converted, is_repeatable
-from dqlite.django import _migrate, _private
+from dqlite.django import _migrate, _private, _scopes
 from dqlite.django._attempt import (
     CommitMarker,
     ReportingErrorWrapper,
@@ -41,7 +41,7 @@ from dqlite.django._attempt import (
     note_writer,
     refuse_if_abandoned,
 )
-from dqlite.django.client import DatabaseClient, security_in
+from dqlite.django.client import DatabaseClient, hosts_in, security_in
 from dqlite.django.creation import DatabaseCreation
 from dqlite.django.features import DatabaseFeatures
 from dqlite.django.introspection import DatabaseIntrospection
@@ -77,6 +77,8 @@ saves it overwrites their change without an error.
 """
 
 _NO_GUARD: Final = nullcontext()
+_SHARED_OPTIONS: Final[dict[str, SharedOptions]] = {}
+"""By alias. Each thread has its own wrapper, and each request may open a connection."""
 
 _private.check_overrides()
 _migrate.install()
@@ -292,6 +294,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if level and self.read_level is None:
             defaults = {"consistency": "leader", "max_staleness": None, "leader_fallback": False}
             self.read_level = ReadLevel(**{**defaults, **level})
+        if level.get("consistency") == "fresh":
+            params["consistency"] = "fresh"
 
         if params.keys() & {"secret", "secret_file"}:
             params["tls"] = security_in(params)
@@ -316,10 +320,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     @staticmethod
     def _target(host: str, port: str | int) -> list[str] | None:
-        hosts = [part.strip() for part in host.split(",") if part.strip()]
-        if port:
-            hosts = [part if part.rpartition(":")[1] else f"{part}:{port}" for part in hosts]
-        return hosts or None
+        return hosts_in(host, port) or None
 
     def ensure_connection(self) -> None:
         """Open a connection unless there is one that this process has opened.
@@ -336,10 +337,26 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     @async_unsafe
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:
         """Connect to the leader."""
+        shared = _SHARED_OPTIONS.setdefault(self.alias, SharedOptions())
+        arguments = (dict(conn_params), self.enforces_foreign_keys)
+        checked = shared.get(arguments, partial(self._options, conn_params))
+
+        control = WriteTransactionControl(LEGACY_TRANSACTION_CONTROL, None)
+        connection = dbapi.Connection(checked, control)
+        connection._core.is_managed = True  # noqa: SLF001 - of this package
+        connection._core.set_migrating(migrating=self._is_migrating)  # noqa: SLF001 - as above
+        self._set_up_sessions(connection)
+        _scopes.follow_request(connection._core)  # noqa: SLF001 - as above
+
+        if not self._reads_locally():  # else the first write searches the leader
+            connection.open()
+        self._process = os.getpid()
+        return connection
+
+    def _options(self, conn_params: dict[str, Any]) -> Options:
         params = dict(conn_params)
-        target = params.pop("target", None)
-        checked = options(
-            target,
+        return options(
+            params.pop("target", None),
             database=params.pop("database"),
             timeout=params.pop("timeout", ...),
             connect_timeout=params.pop("connect_timeout", ...),
@@ -350,17 +367,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             foreign_keys=self.enforces_foreign_keys,
             **params,
         )
-
-        control = WriteTransactionControl(LEGACY_TRANSACTION_CONTROL, None)
-        connection = dbapi.Connection(checked, control)
-        connection._core.is_managed = True  # noqa: SLF001 - of this package
-        connection._core.set_migrating(migrating=self._is_migrating)  # noqa: SLF001 - as above
-        self._set_up_sessions(connection)
-
-        if not self._reads_locally():  # else the first write searches the leader
-            connection.open()
-        self._process = os.getpid()
-        return connection
 
     def _set_up_sessions(self, connection: dbapi.Connection) -> None:
         """Let each new session run the initial commands, also after a failover."""
@@ -543,7 +549,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             super()._savepoint_commit(sid)
 
     def _reads_locally(self) -> bool:
-        return self.read_level is not None and self.read_level.consistency == "local"
+        return self.read_level is not None and self.read_level.consistency in {"local", "fresh"}
 
     @property
     def _driver(self) -> dbapi.Connection:

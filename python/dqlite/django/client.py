@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 import sys
 from typing import Any
+from urllib.parse import quote
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.base.client import BaseDatabaseClient
@@ -25,9 +26,12 @@ class DatabaseClient(BaseDatabaseClient):
         """Return the command line. `parameters` are further arguments of ``dqlite shell``."""
         args = [sys.executable, "-m", "dqlite", "shell"]
         tls = security_in(settings_dict["OPTIONS"])
-        if hosts := _hosts(settings_dict["HOST"], settings_dict["PORT"]):
+        hosts = hosts_in(settings_dict["HOST"], settings_dict["PORT"])
+        if addresses := ",".join(host for host in hosts if not _is_socket(host)):
             # With `True`, the certificates come from the environment or the system.
-            args.append(f"{'dqlites' if tls is True else 'dqlite'}://{hosts}")
+            args.append(f"{'dqlites' if tls is True else 'dqlite'}://{addresses}")
+        elif hosts:
+            args.append(f"dqlite+unix://{quote(hosts[0])}")
         args.append(str(settings_dict["NAME"]))
         if isinstance(tls, SecretTLS):
             secret, file = tls
@@ -51,9 +55,16 @@ def security_in(options: dict[str, Any]) -> Security:
     return tls
 
 
-def _hosts(host: str, port: str | int) -> str:
+def hosts_in(host: str, port: str | int) -> list[str]:
+    """Return the addresses and Unix sockets that HOST and PORT of a database name."""
     hosts = [part.strip() for part in host.split(",") if part.strip()]
-    return ",".join(f"{part}:{port}" if port and ":" not in part else part for part in hosts)
+    if not port:
+        return hosts
+    return [part if ":" in part or _is_socket(part) else f"{part}:{port}" for part in hosts]
+
+
+def _is_socket(host: str) -> bool:
+    return host.startswith("/")
 
 
 def _tls(tls: Any) -> list[str]:

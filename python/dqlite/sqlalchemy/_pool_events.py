@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from sqlalchemy import event, exc
 
+from dqlite._core.executor import Executor
 from dqlite.sqlalchemy import _foreign_keys, _migrations
 
 _PROCESS: Final = "dqlite_process"
@@ -23,6 +24,7 @@ def register(pool: Any, *, is_async: bool) -> None:
     """Register the handlers for a pool; they also apply to pools that replace it."""
     event.listen(pool, "connect", _store_process)
     event.listen(pool, "checkout", _check_process)
+    event.listen(pool, "checkout", _begin_scope)
     event.listen(pool, "checkin", _migrations.end)
     event.listen(pool, "checkin", _resume_foreign_keys)
     if is_async:
@@ -38,6 +40,13 @@ def _check_process(_connection: Any, record: Any, _proxy: Any) -> None:
     if record.info.get(_PROCESS) not in {None, os.getpid()}:
         text = "the connection belongs to the parent process"
         raise exc.DisconnectionError(text)
+
+
+def _begin_scope(connection: Any, _record: Any, _proxy: Any) -> None:
+    """Make the loan a scope of the level ``fresh``. A ``creator`` may return another driver."""
+    core = getattr(getattr(connection, "driver_connection", connection), "_core", None)
+    if isinstance(core, Executor):
+        core.begin_loan()
 
 
 def _store_loop(_connection: Any, record: Any) -> None:

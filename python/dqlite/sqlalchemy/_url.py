@@ -193,7 +193,7 @@ _KNOWN: Final[Mapping[str, Callable[[str], Any]]] = {
     "detect_types": int,
     "ddl_types": _choice("safe", "native"),
     "foreign_keys": _boolean,
-    "consistency": _choice("leader", "linearizable", "local"),
+    "consistency": _choice("leader", "linearizable", "local", "fresh"),
     "max_staleness": _seconds,
     "leader_fallback": _boolean,
     "statement_cache_size": int,

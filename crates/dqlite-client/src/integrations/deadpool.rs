@@ -48,7 +48,9 @@ impl managed::Manager for Manager {
     type Error = Error;
 
     async fn create(&self) -> Result<Connection, Error> {
-        connect(&self.config).await
+        let mut connection = connect(&self.config).await?;
+        connection.core.begin_loan();
+        Ok(connection)
     }
 
     async fn recycle(
@@ -57,11 +59,16 @@ impl managed::Manager for Manager {
         _: &managed::Metrics,
     ) -> managed::RecycleResult<Error> {
         let leader = self.config.leader();
-        if leader.is_some_and(|leader| leader != *connection.core.driver.address()) {
+        if leader.is_some_and(|leader| leader != *connection.core.leader().address()) {
             return Err(managed::RecycleError::message("the leader has changed"));
         }
         let deadline = clock::after(self.config.connect_timeout.min(self.config.timeout));
         connection.core.reset(deadline).await?;
+        connection.core.begin_loan();
         Ok(connection.core.check(deadline).await?)
+    }
+
+    fn detach(&self, connection: &mut Connection) {
+        connection.core.end_scope();
     }
 }

@@ -89,6 +89,14 @@ impl Session {
         Reading { session, answer }
     }
 
+    pub const fn begin_scope(&mut self) {
+        self.0.core.begin_scope();
+    }
+
+    pub const fn end_scope(&mut self) {
+        self.0.core.end_scope();
+    }
+
     pub async fn begin(&mut self, behavior: Behavior) -> Result<()> {
         self.0.core.begin(behavior).await
     }

@@ -7,14 +7,17 @@
 //!
 //! local reads: CLIENT, OPEN  ->  POSITION, which waits for what the reads need, then ready
 //! ```
+//!
+//! The near node, and a known leader that is one of our nodes, get all requests together with
+//! LEADER. If that node names another leader, the replies after that one are not read.
 
 use std::fmt::Display;
 
 use dqlite_proto::activity;
 use dqlite_proto::outcome::{self, Effect, RequestContext};
 use dqlite_proto::{
-    Code, Event, Failure, LOCAL_SESSION, NAME_LOCK_HOLDER, NodeInfo, ParamsRef, Request, Response,
-    ServerClass, Session, Ticket,
+    Code, Event, FRESH_SESSION, Failure, LOCAL_SESSION, NAME_LOCK_HOLDER, NodeInfo, ParamsRef,
+    Request, RequestKind, Response, ServerClass, Session, Ticket,
 };
 
 use super::probe_error::{ProbeError, ProbeResult};
@@ -23,6 +26,7 @@ use crate::config::Config;
 use crate::discovery::search::ProbeAnswer;
 use crate::error::{AttemptKind, Error, Result};
 use crate::transport::exchange::{Exchange, unexpected};
+use crate::transport::socket::Targets;
 
 /// The purpose of a connection.
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
@@ -40,6 +44,8 @@ pub(crate) struct HandshakeGoal {
     pub(crate) read_only: bool,
     /// How old the first answer of a local session may be.
     pub(crate) max_age_ms: Option<u64>,
+    /// Connect only to an address of this machine.
+    pub(crate) stays_on_machine: bool,
 }
 
 impl HandshakeGoal {
@@ -51,7 +57,14 @@ impl HandshakeGoal {
         any: true,
         read_only: false,
         max_age_ms: None,
+        stays_on_machine: false,
     };
+
+    /// The socket addresses of a host to which a probe may connect.
+    pub(super) fn permitted(&self, mut targets: Targets) -> Targets {
+        targets.retain(|target| !self.stays_on_machine || target.is_on_this_machine());
+        targets
+    }
 }
 
 /// `None` while the handshake goes on.
@@ -71,6 +84,8 @@ pub(crate) struct Handshake {
     prepare: Option<Ticket>,
     known_members: Option<Vec<NodeInfo>>,
     confirmed: bool,
+    /// True once the requests after LEADER are queued.
+    has_asked: bool,
     /// True if the session reads the memory of the server, leader or not.
     is_local: bool,
 }
@@ -94,7 +109,7 @@ impl Handshake {
         goal: HandshakeGoal,
     ) -> Result<(Self, Session)> {
         let mut session = config.session(address);
-        let handshake = Self {
+        let mut handshake = Self {
             is_local: session.is_local() && goal.database.is_some(),
             config: config.clone(),
             address: address.clone(),
@@ -106,7 +121,15 @@ impl Handshake {
             prepare: None,
             known_members: None,
             confirmed: false,
+            has_asked: false,
         };
+
+        // An upstream server that does not lead may create the database of an OPEN.
+        let is_known =
+            session.capabilities().has_status() && config.leader().as_ref() == Some(address);
+        if handshake.goal.database.is_some() && (is_known || session.is_near()) {
+            handshake.queue_requests(&mut session)?;
+        }
         Ok((handshake, session))
     }
 
@@ -119,7 +142,7 @@ impl Handshake {
             let answer = ProbeAnswer::Redirect(leader.to_owned());
             return Ok(Some(Err(ProbeError::Answered(answer))));
         }
-        if self.goal.ask_members {
+        if self.goal.ask_members && !self.has_asked {
             self.members = Some(session.queue(&Request::cluster())?);
             return Ok(None);
         }
@@ -127,7 +150,7 @@ impl Handshake {
         Ok(Some(Err(ProbeError::Answered(answer))))
     }
 
-    /// Sends all missing requests to the leader at once.
+    /// Goes on with a server that suits the goal.
     fn open_database(&mut self, session: &mut Session) -> Progress {
         self.confirmed = true;
         if !self.goal.any && !self.is_local {
@@ -135,6 +158,15 @@ impl Handshake {
             self.config.leader_cache.found(&self.address);
         }
 
+        if !self.has_asked {
+            self.queue_requests(session)?;
+        }
+        Ok(self.ready(session))
+    }
+
+    /// Queues all missing requests at once.
+    fn queue_requests(&mut self, session: &mut Session) -> Result<()> {
+        self.has_asked = true;
         if self.is_local {
             // All servers that read locally are of this class.
             session.assume(ServerClass::D);
@@ -157,21 +189,21 @@ impl Handshake {
                 .application_name
                 .as_deref()
                 .map(activity::vfs_of);
+            let flags = match (session.is_near(), self.is_local) {
+                (true, _) => FRESH_SESSION,
+                (false, true) => LOCAL_SESSION,
+                (false, false) => NAME_LOCK_HOLDER,
+            };
             self.open = Some(session.queue(&Request::Open {
                 name,
-                flags: if self.is_local {
-                    LOCAL_SESSION
-                } else {
-                    NAME_LOCK_HOLDER
-                },
+                flags,
                 vfs: vfs.as_deref().unwrap_or_default(),
             })?);
         }
         if self.goal.read_only {
             self.prepare = Some(session.queue(&READ_ONLY)?);
         }
-
-        Ok(self.ready(session))
+        Ok(())
     }
 
     /// Ends the handshake if no reply is missing, and stores what the server has told.
@@ -198,7 +230,11 @@ impl Handshake {
             Response::Welcome { .. } if self.welcome == Some(ticket) => return Ok(None),
             Response::Db { .. } if self.open == Some(ticket) => {
                 self.open = None;
-                if self.is_local {
+                if session.is_near() {
+                    if !session.capabilities().supports(RequestKind::SCOPE) {
+                        return Ok(Some(no_local_reads()));
+                    }
+                } else if self.is_local {
                     if !session.capabilities().reads_locally() {
                         return Ok(Some(no_local_reads()));
                     }

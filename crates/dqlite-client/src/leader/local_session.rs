@@ -69,6 +69,18 @@ impl Config {
         self
     }
 
+    /// A clone for a connection that a framework opens. It knows the leader. Its `local` reads do
+    /// not wait for the writes of other clones, because no node could confirm those without a leader.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_another_connection(&self) -> Self {
+        let mut other = self.clone();
+        if self.consistency() != Consistency::Fresh {
+            other.positions = Arc::default();
+        }
+        other
+    }
+
     pub(crate) fn is_local(&self) -> bool {
         self.reads.consistency == Consistency::Local
     }
@@ -99,7 +111,7 @@ impl Config {
         known.or_else(|| self.socket().cloned())
     }
 
-    fn socket(&self) -> Option<&Address> {
+    pub(super) fn socket(&self) -> Option<&Address> {
         self.hosts.iter().find(|host| host.path().is_some())
     }
 
@@ -114,7 +126,9 @@ impl Config {
     /// Prepares a session for the read level.
     pub(crate) fn set_level(&self, session: &mut Session) {
         session.share_positions(Arc::clone(&self.positions));
-        if self.is_local() {
+        if self.reads.is_near {
+            session.read_near();
+        } else if self.is_local() {
             session.read_locally(LocalNeeds {
                 max_age_ms: self.reads.max_staleness.map_or(0, milliseconds),
                 timeout_ms: milliseconds(NODE_TIMEOUT),

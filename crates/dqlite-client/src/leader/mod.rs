@@ -7,6 +7,7 @@
 pub(crate) mod blocking;
 pub(crate) mod handshake;
 mod local_session;
+mod near_node;
 mod nonblocking_probe;
 mod probe_error;
 mod search_run;

@@ -47,7 +47,7 @@ struct Handshaking {
 impl ProbeAttempt {
     pub(super) fn start(config: &Config, probe: &Probe, goal: HandshakeGoal) -> ProbeResult<Self> {
         let state = match socket::targets(&probe.address)? {
-            Some(targets) => connect(&probe.address, targets, None)?,
+            Some(targets) => connect(&probe.address, goal.permitted(targets), None)?,
             None => resolve(&probe.address)?,
         };
         Ok(Self {
@@ -91,7 +91,7 @@ impl ProbeAttempt {
         let is_readable = ready.readable && matches!(self.state, State::Handshaking(_));
         self.state = match self.state {
             State::Resolving(results, wake) => match results.try_recv() {
-                Ok(Ok(targets)) => connect(address, targets, None)?,
+                Ok(Ok(targets)) => connect(address, self.goal.permitted(targets), None)?,
                 Ok(Err(error)) => return Err(ProbeError::unresolved(address, Some(&error))),
                 Err(TryRecvError::Empty) => State::Resolving(results, wake),
                 Err(_) => return Err(ProbeError::unresolved(address, None)),

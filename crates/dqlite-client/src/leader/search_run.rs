@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use super::handshake::HandshakeGoal;
+use super::near_node;
 use super::probe_error::{ProbeError, ProbeResult};
 use crate::address::Address;
 use crate::config::Config;
@@ -42,6 +43,20 @@ pub(super) async fn dial<P: Probes>(
     config: &Config,
     deadline: Instant,
 ) -> Result<P::Link> {
+    if config.reads.is_near {
+        let link = near_node::search(probes, config, deadline).await?;
+        return link
+            .ok_or_else(|| Error::connect("this machine", "no node has accepted a session"));
+    }
+
+    // The search below begins with a Unix socket anyway.
+    let tries_near = config.is_local()
+        && config.socket().is_none()
+        && !config.leader_cache.near.is_avoided(P::now());
+    if tries_near && let Some(link) = near_node::search(probes, config, deadline).await? {
+        return Ok(link);
+    }
+
     let database = Some(config.database.as_str());
     let stand_in = match search(probes, config, database, deadline).await {
         Ok(link) => return Ok(link),

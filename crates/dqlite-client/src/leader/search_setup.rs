@@ -100,6 +100,7 @@ impl Config {
             any: false,
             read_only: self.reads.is_read_only,
             max_age_ms: self.first_max_age_ms(now),
+            stays_on_machine: false,
         }
     }
 

@@ -90,7 +90,7 @@ impl Probes for Tasks {
 }
 
 async fn attempt(config: &Config, probe: &Probe, goal: HandshakeGoal) -> ProbeResult<TokioLink> {
-    let stream = timeout_at(probe.until.into(), open(config, &probe.address)).await;
+    let stream = timeout_at(probe.until.into(), open(config, &probe.address, &goal)).await;
     let stream = stream.map_err(|_| ProbeError::failed(AttemptKind::Timeout, UNREACHED))??;
     let observes_silence = goal.database.is_some() && config.dialer.is_none();
     let (mut handshake, session) = Handshake::start(config, &probe.address, goal)?;
@@ -104,8 +104,16 @@ async fn attempt(config: &Config, probe: &Probe, goal: HandshakeGoal) -> ProbeRe
 }
 
 /// Connects to the first reachable address of a host.
-async fn open(config: &Config, address: &Address) -> ProbeResult<Box<dyn Stream>> {
+async fn open(
+    config: &Config,
+    address: &Address,
+    goal: &HandshakeGoal,
+) -> ProbeResult<Box<dyn Stream>> {
     if let Some(dialer) = &config.dialer {
+        // Only the dialer knows where an address leads.
+        if goal.stays_on_machine {
+            return Err(ProbeError::unresolved(address, None));
+        }
         let socket = dialer.dial(address).await?;
         let socket = config.security.socket(address, socket).await?;
         return Ok(Box::new(Dialled::new(socket)));
@@ -117,7 +125,7 @@ async fn open(config: &Config, address: &Address) -> ProbeResult<Box<dyn Stream>
     };
 
     let mut error = ProbeError::unresolved(address, None);
-    for target in targets {
+    for target in goal.permitted(targets) {
         let limit = (clock::now() + socket::CONNECT_TIMEOUT).into();
         match timeout_at(limit, open_one(&target)).await {
             Ok(Ok(Socket::Unix(stream))) => return Ok(Box::new(stream)),

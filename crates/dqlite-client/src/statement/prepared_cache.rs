@@ -72,16 +72,23 @@ impl Cache {
         entry.id
     }
 
+    /// Like [`advise`](Self::advise), but a new text is not recorded.
+    pub fn look_up(&mut self, sql: &str) -> Advice {
+        self.clock += 1;
+        let Some(entry) = self.texts.get_mut(sql) else {
+            return Advice::Text;
+        };
+        entry.used = self.clock;
+        entry.id.map_or(Advice::Prepare, Advice::Run)
+    }
+
     /// Records the use of a text and returns the way to send it.
     pub fn advise(&mut self, sql: &str) -> Advice {
-        self.clock += 1;
-        if let Some(entry) = self.texts.get_mut(sql) {
-            entry.used = self.clock;
-            return entry.id.map_or(Advice::Prepare, Advice::Run);
+        let advice = self.look_up(sql);
+        if advice != Advice::Text || sql.len() > MAX_TEXT_BYTES || self.max == 0 {
+            return advice;
         }
-        if sql.len() > MAX_TEXT_BYTES || self.max == 0 {
-            return Advice::Text;
-        }
+
         if self.texts.len() >= self.max * TEXTS_PER_ID {
             self.drop_oldest(false);
         }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::mem::MaybeUninit;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::time::Duration;
 
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
@@ -41,6 +41,28 @@ impl Target {
     /// Returns true for a Unix socket.
     pub(crate) fn is_unix(&self) -> bool {
         self.address.domain() == Domain::UNIX
+    }
+
+    /// Returns true for a Unix socket, and for an address of this machine.
+    pub(crate) fn is_on_this_machine(&self) -> bool {
+        let Some(target) = self.address.as_socket() else {
+            return true;
+        };
+        if target.ip().is_loopback() {
+            return true;
+        }
+
+        // The system chooses an own address as the source for that same address, and sends nothing.
+        // A successful `bind` would prove less: `ip_nonlocal_bind` allows each address.
+        let any: IpAddr = match target {
+            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+        };
+        let source = UdpSocket::bind((any, 0)).and_then(|socket| {
+            socket.connect(target)?;
+            socket.local_addr()
+        });
+        source.is_ok_and(|source| source.ip() == target.ip())
     }
 }
 

@@ -30,6 +30,9 @@ dqlite_http_streams | gauge | /http/streams | HTTP streams that wait for their n
 dqlite_http_unknown_outcomes_total | counter | /http/unknown_outcomes | Writes without an outcome.
 dqlite_conflicts_total | counter | /totals/conflicts | Concurrent transactions with a conflict.
 dqlite_early_locks_total | counter | /totals/early_locks | Those that took the lock before COMMIT.
+dqlite_fresh_waits_total | counter | /reads/waits | Waits of fresh reads for the leader.
+dqlite_fresh_wait_seconds_total | counter | /reads/wait_us | Time of these waits.
+dqlite_fresh_refusals_total | counter | /reads/refusals | Fresh reads left to the leader.
 dqlite_drains_total | counter | /totals/drains | Waits for transactions before a handover or a stop.
 dqlite_expired_drains_total | counter | /totals/expired_drains | Those that left a transaction open.
 dqlite_group_commits_total | counter | /totals/groups | Commits for writes of several clients.
@@ -68,7 +71,14 @@ dqlite_queue_oldest_due_seconds | oldest_due_s | For how long the oldest due job
 dqlite_queue_last_dead_timestamp_seconds | last_dead_s | When a job last failed for good.";
 
 /// Counters with one label: name, place of an object or its fields, label, description.
-const COUNTED: [(&str, &str, &[&str], &str, &str); 5] = [
+const COUNTED: [(&str, &str, &[&str], &str, &str); 6] = [
+    (
+        "dqlite_reads_total",
+        "/reads",
+        &["leader", "fresh", "local"],
+        "level",
+        "Queries without a write that this node has answered.",
+    ),
     (
         "dqlite_bytes_total",
         "/totals",
@@ -129,6 +139,7 @@ pub(super) fn render(document: &Value) -> String {
     for line in SINGLE.lines() {
         let [name, kind, place, help] = columns(line);
         let value = document.pointer(place).and_then(number);
+        let value = value.map(|value| in_base_unit(value, place));
         text.add(name, kind, help, value.map(|value| (String::new(), value)));
     }
     add_identity(&mut text, document);
@@ -280,8 +291,7 @@ fn add_members(text: &mut Text, document: &Value) {
         let samples = list(&document["members"]).iter().filter_map(|member| {
             let value = match member.pointer(place)? {
                 Value::String(state) => truth(state == "ok"),
-                milliseconds if place.ends_with("_ms") => number(milliseconds)? / 1000.0,
-                other => number(other)?,
+                other => in_base_unit(number(other)?, place),
             };
             let address = ("address", word(&member["address"]));
             Some((labels(&[address, ("role", word(&member["role"]))]), value))
@@ -417,6 +427,15 @@ fn labels(all: &[(&str, &str)]) -> String {
 /// `in` for the counter `bytes_in`.
 fn short(counter: &str) -> &str {
     counter.strip_prefix("bytes_").unwrap_or(counter)
+}
+
+/// Prometheus has all times in seconds. The place of a value ends with its unit.
+fn in_base_unit(value: f64, place: &str) -> f64 {
+    match place.rsplit_once('_') {
+        Some((_, "ms")) => value / 1e3,
+        Some((_, "us")) => value / 1e6,
+        _ => value,
+    }
 }
 
 fn truth(is: bool) -> f64 {

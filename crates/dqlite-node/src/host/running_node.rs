@@ -227,6 +227,7 @@ impl<'a> RunningNode<'a> {
         let state = Arc::clone(&self.node.state);
         state.enter(State::Draining, "a stop was asked for", Vec::new());
         self.node.dir.draining();
+        self.node.replica.freshness.stop();
         self.membership.abort();
         let given = match stop.handover {
             Some(most) if state.members().len() > 1 => {

@@ -1,6 +1,6 @@
 //! Knows how old the databases of this node may be. The module `freshness` keeps it up to date.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use dqlite_raft::boot_time;
@@ -21,6 +21,7 @@ pub(crate) struct Freshness {
     wanted: AtomicU64,
     pub(crate) ask: Notify,
     pub(crate) answered: Notify,
+    is_stopping: AtomicBool,
 }
 
 impl Freshness {
@@ -53,6 +54,16 @@ impl Freshness {
     pub(crate) fn is_wanted(&self) -> bool {
         let wanted = Duration::from_micros(self.wanted.load(Ordering::Relaxed));
         !wanted.is_zero() && boot_time().saturating_sub(wanted) < INTEREST
+    }
+
+    /// Sends all later reads at the level `fresh` to the leader. A transaction that has its state
+    /// goes on, and the stop waits for it.
+    pub(crate) fn stop(&self) {
+        self.is_stopping.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::SeqCst)
     }
 
     pub(crate) fn confirm(&self, at: Duration) {

@@ -13,6 +13,7 @@ pub(crate) mod freshness;
 pub(crate) mod gate;
 pub(crate) mod machine;
 pub(crate) mod outcomes;
+mod read_counters;
 pub(crate) mod records;
 pub(crate) mod repairs;
 pub(crate) mod sizes;
@@ -42,6 +43,7 @@ use self::environment::Environment;
 use self::freshness::Freshness;
 use self::machine::{Machine, StoreHost};
 use self::outcomes::Fate;
+use self::read_counters::ReadCounters;
 use self::records::archive_times::ArchiveTimes;
 use self::records::cluster_id_file;
 use self::records::last_backups::LastBackups;
@@ -99,6 +101,7 @@ pub(crate) struct Replica {
     pub(crate) store: Arc<Store>,
     pub(crate) signals: Arc<Signals>,
     pub(crate) freshness: Freshness,
+    pub(crate) reads: ReadCounters,
     pub(crate) disk: Arc<DiskHealth>,
     pub(crate) memory: Arc<MemoryBudget>,
     pub(crate) resources: Arc<StoreHost>,
@@ -177,6 +180,7 @@ impl Replica {
             store: Arc::clone(&machine.store),
             signals: Arc::default(),
             freshness: Freshness::default(),
+            reads: ReadCounters::default(),
             memory,
             times,
             failure_domain: config.failure_domain.0,

@@ -11,8 +11,8 @@ use dqlite_proto::activity::{SessionInfo, application_in};
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::framing::{HANDSHAKE, HANDSHAKE_LEGACY};
 use dqlite_proto::{
-    Code, Failure, LOCAL_SESSION, NAME_LOCK_HOLDER, RequestKind, Response, SIZED_TEXT_CLIENT,
-    TransactionStatus, outcome,
+    Code, FRESH_SESSION, Failure, LOCAL_SESSION, NAME_LOCK_HOLDER, RequestKind, Response,
+    SIZED_TEXT_CLIENT, TransactionStatus, outcome,
 };
 use dqlite_store::Access;
 use dqlite_tls::stream::is_handshake;
@@ -304,6 +304,7 @@ fn opening_of(body: &[u8], permission: &Permission) -> Result<Opening, (RefusalR
     permitted.map_err(|why| (RefusalReason::Denied, why))?;
     let access = match flags {
         LOCAL_SESSION => Access::ReadOnly,
+        FRESH_SESSION => Access::Fresh,
         _ if permission.may_write() => Access::ReadWrite,
         _ => Access::LeaderReadOnly,
     };

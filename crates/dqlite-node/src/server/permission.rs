@@ -127,6 +127,8 @@ const fn class(kind: RequestKind) -> Option<Class> {
         | Kind::DEFINE
         | Kind::RESUME
         | Kind::OUTCOME
+        | Kind::SCOPE
+        | Kind::REPEAT
         | Kind::RETURN => Class::Session,
         Kind::DUMP
         | Kind::SALVAGE

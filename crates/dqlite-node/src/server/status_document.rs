@@ -38,7 +38,7 @@ const MAX_NAMES: usize = 256;
 const DISK_USAGE_INTERVAL: Duration = Duration::from_secs(5);
 /// What a client without administration rights sees, besides [`PUBLIC_FIELDS`]. Other requests tell
 /// it most of this. It gets no paths, no certificates, and no texts that may name them.
-const PUBLIC_PARTS: [&str; 5] = ["schema", "now_ms", "leader", "members", "raft"];
+const PUBLIC_PARTS: [&str; 6] = ["schema", "now_ms", "leader", "members", "raft", "reads"];
 const PUBLIC_FIELDS: [(&str, &[&str]); 4] = [
     (
         "node",
@@ -94,6 +94,8 @@ pub(crate) fn document(
     all.insert("http".to_owned(), state.http.to_json());
     all.insert("process".to_owned(), process(replica));
     all.insert("raft".to_owned(), replica.map(raft).into());
+    let reads = replica.map(|replica| replica.reads.to_json());
+    all.insert("reads".to_owned(), reads.into());
     all.insert("blocked".to_owned(), blocked_writers::describe(state));
     all.insert("disk".to_owned(), disk(state, replica));
     add_archive_times(&mut all, replica);
@@ -208,7 +210,8 @@ pub(crate) fn traffic(counters: &Counters, clients: u64, replica: &Replica) -> M
         numbers.collect()
     }
     let commits = replica.store.statistics();
-    let groups = [
+    let of_replica = [
+        ("local_reads", replica.reads.local.load(Ordering::Relaxed)),
         ("groups", commits.groups),
         ("grouped_statements", commits.grouped_transactions),
         ("largest_group", commits.largest_group),
@@ -220,7 +223,13 @@ pub(crate) fn traffic(counters: &Counters, clients: u64, replica: &Replica) -> M
         ("answers", object(counters.answers().into_iter())),
         (
             "totals",
-            object(counters.totals().into_iter().chain(groups).chain(drains)),
+            object(
+                counters
+                    .totals()
+                    .into_iter()
+                    .chain(of_replica)
+                    .chain(drains),
+            ),
         ),
         (
             "connections",

@@ -1,15 +1,20 @@
 //! Decides whether this node may answer a statement now, by the consistency level of the session.
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use dqlite_proto::encoding::Reader;
+use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Code, DecodeError, Failure, LogPosition};
 use dqlite_raft::{State, Status};
 use dqlite_store::rusqlite::{MAIN_DB, TransactionState};
 use dqlite_store::{Access, Connection};
 use tokio::runtime::Handle;
 
-use super::failures::{dropped, failure, not_leader};
+use super::failures::{dropped, failure, not_leader, read_only};
+use super::fresh::{self, Scope};
+use super::statements::{first_statement, is_blank};
+use super::verbs::kind;
 use crate::replica::Replica;
 
 /// A new leader applies the entries of its predecessor within this time, unless they are huge.
@@ -24,6 +29,19 @@ pub(super) enum Consistency {
     Leader,
     /// Any node answers that meets the needs of the client.
     Local(Needs),
+    /// Any node answers once the leader has confirmed its data.
+    Fresh(Cell<Scope>),
+}
+
+/// What a request is about. At the level `fresh`, only data is worth a question to the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Subject {
+    Data,
+    /// A PREPARE. The statement is confirmed when it runs, and is prepared again if necessary.
+    Preparation,
+    Begin,
+    /// A savepoint, or the end of a transaction.
+    OpenTransaction,
 }
 
 /// What a node must have applied before it answers at level `local`.
@@ -39,12 +57,35 @@ impl Consistency {
         match access {
             Access::ReadWrite | Access::LeaderReadOnly => Self::Leader,
             Access::ReadOnly => Self::Local(Needs::default()),
+            Access::Fresh => Self::Fresh(Cell::default()),
+        }
+    }
+
+    /// Takes a SCOPE. It has no meaning at the other levels.
+    pub(super) fn set_scope(&self, is_open: bool) {
+        if let Self::Fresh(scope) = self {
+            scope.set(if is_open { Scope::Open } else { Scope::Closed });
+        }
+    }
+
+    /// Refuses a text without results that this level does not run.
+    pub(super) fn subject_of_exec(&self, sql: &str) -> Result<Subject, Failure> {
+        match self {
+            Self::Leader => Ok(Subject::Data),
+            Self::Local(_) => Err(read_only()),
+            Self::Fresh(_) => match kind(sql) {
+                _ if !is_blank(first_statement(sql).1) => Err(read_only()),
+                StatementKind::Begin => Ok(Subject::Begin),
+                kind if kind.controls_transaction() => Ok(Subject::OpenTransaction),
+                _ => Err(read_only()),
+            },
         }
     }
 
     /// Waits until the node may answer.
     pub(super) fn confirm(
         &self,
+        subject: Subject,
         replica: &Replica,
         connection: &Connection,
         runtime: &Handle,
@@ -55,7 +96,7 @@ impl Consistency {
         {
             return Err(match self {
                 Self::Leader => failure(Code::NOT_LEADER, format!("not leader: {why}")),
-                Self::Local(_) => failure(Code::BUSY_STALE, why),
+                Self::Local(_) | Self::Fresh(_) => failure(Code::BUSY_STALE, why),
             });
         }
         if connection.is_dropped() {
@@ -65,6 +106,11 @@ impl Consistency {
         match self {
             Self::Leader => confirm_leader(replica, connection),
             Self::Local(needs) => needs.meet(replica, runtime),
+            Self::Fresh(scope) => match subject {
+                Subject::Data => fresh::confirm_read(scope, replica, connection),
+                Subject::Begin => fresh::check_available(replica),
+                Subject::Preparation | Subject::OpenTransaction => Ok(()),
+            },
         }
     }
 

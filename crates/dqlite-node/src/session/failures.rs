@@ -46,7 +46,7 @@ pub(super) fn ends_session(failure: &Failure) -> bool {
     ends_leadership(failure) || failure.has_ended_session()
 }
 
-fn ends_leadership(failure: &Failure) -> bool {
+pub(super) fn ends_leadership(failure: &Failure) -> bool {
     [Code::NOT_LEADER, Code::LEADERSHIP_LOST].contains(&failure.code)
 }
 

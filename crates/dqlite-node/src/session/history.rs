@@ -1,8 +1,8 @@
 //! What a transaction has done without the write lock, so that it can be repeated. PURE.
 
-use std::hash::{BuildHasher as _, DefaultHasher, Hasher as _, RandomState};
 use std::time::Duration;
 
+use dqlite_proto::fresh::{self, DigestKey};
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Failure, Params, ParamsRef, Response};
 use dqlite_store::{Inputs, ReservedRowids};
@@ -105,7 +105,7 @@ pub(super) struct Observed {
 
 /// Hashes the messages of a result, with its columns and the order of its rows.
 pub(super) struct Digest {
-    hasher: DefaultHasher,
+    hasher: fresh::Digest,
     bytes: usize,
 }
 
@@ -270,10 +270,9 @@ impl Cost {
 }
 
 impl Digest {
-    /// The key is secret, so nobody can choose two results with the same digest.
-    pub(super) fn new(key: &RandomState) -> Self {
+    pub(super) fn new(key: DigestKey) -> Self {
         Self {
-            hasher: key.build_hasher(),
+            hasher: fresh::Digest::new(key),
             bytes: 0,
         }
     }
@@ -282,7 +281,7 @@ impl Digest {
         self.bytes += messages.len();
         // A larger result is never compared.
         if self.bytes <= MAX_RESULT_BYTES {
-            self.hasher.write(messages);
+            self.hasher.add(messages);
         }
     }
 

@@ -11,12 +11,14 @@ mod consistency;
 mod execute;
 pub(crate) mod failures;
 pub(crate) mod feed;
+pub(crate) mod fresh;
 mod functions;
 mod history;
 mod http;
 mod lock_holder;
 mod open_tokens;
 mod plans;
+mod repeat;
 mod resume;
 mod rows;
 mod statement_log;
@@ -35,7 +37,7 @@ use dqlite_proto::{Code, Failure, ParamsRef, RequestKind, Response, TransactionS
 use dqlite_store::{Access, Connection};
 use tokio::runtime::Handle;
 
-use self::consistency::Consistency;
+use self::consistency::{Consistency, Subject};
 use self::execute::{Executor, ExpectedReply, LearnedLocks, Learning, Output};
 use self::failures::{failure, malformed, not_leader, refused};
 use self::open_tokens::{OpenTokens, SessionTokens};
@@ -97,12 +99,10 @@ impl SessionSettings {
         name: &str,
         access: Access,
     ) -> Result<Connection, Failure> {
-        if access == Access::ReadOnly {
-            channel.limit_statements(Some(LOCAL_QUERY_TIMEOUT));
-        } else {
+        if matches!(access, Access::ReadWrite | Access::LeaderReadOnly) {
             wait_until_leading(replica).map_err(|it| failures::blame_disk(it, replica))?;
-            channel.limit_statements(None);
         }
+        channel.limit_statements((access == Access::ReadOnly).then_some(LOCAL_QUERY_TIMEOUT));
 
         let busy_timeout = match channel.http_client() {
             Some(_) => self.busy_timeout.max(dqlite_http::LOCK_TIMEOUT),
@@ -132,6 +132,8 @@ pub(crate) struct Session<'a> {
     statements: Statements<'a>,
     log: StatementLog<'a>,
     holder_detail: HolderDetail,
+    /// Why the last REPEAT has failed, until a statement has reported it.
+    failed_repeat: Option<Failure>,
 }
 
 impl<'a> Session<'a> {
@@ -160,6 +162,7 @@ impl<'a> Session<'a> {
             statements: Statements::default(),
             log: StatementLog::new(&settings.live, settings.in_flight.as_deref(), listed),
             holder_detail,
+            failed_repeat: None,
         }
     }
 
@@ -181,6 +184,8 @@ impl<'a> Session<'a> {
                 | Kind::WAIT
                 | Kind::RESUME
                 | Kind::OUTCOME
+                | Kind::SCOPE
+                | Kind::REPEAT
         )
     }
 
@@ -278,6 +283,11 @@ impl<'a> Session<'a> {
             RequestKind::BARRIER => self.barrier(),
             RequestKind::RESUME | RequestKind::OUTCOME => self.resume(request),
             RequestKind::WAIT => self.wait(&mut body),
+            RequestKind::REPEAT => self.repeat(request),
+            RequestKind::SCOPE => {
+                self.consistency.set_scope(self.checked(body.u64())? != 0);
+                self.reply(&Response::Empty)
+            }
             RequestKind::DEFINE => {
                 self.executor.functions.define(self.params(schema, body)?)?;
                 self.reply(&Response::Empty)
@@ -333,11 +343,15 @@ impl<'a> Session<'a> {
 
     fn prepare(&mut self, sql: &str, schema: u8) -> Result<(), Failure> {
         self.log.begin(RequestKind::PREPARE, sql);
+        // The statement itself may follow, and must get the same failure.
+        if let Some(failure) = &self.failed_repeat {
+            return Err(failure.clone());
+        }
         if self.statements.is_full() {
             return Err(self.refusal(RefusalReason::Sql, refused("too many prepared statements")));
         }
         // Preparing reads the schema. A deposed leader could say "no such table" of a new table.
-        self.confirm()?;
+        self.confirm_for(Subject::Preparation)?;
 
         let (first, tail) = first_statement(sql);
         let Some(statement) = self.executor.prepare(first)? else {
@@ -366,6 +380,7 @@ impl<'a> Session<'a> {
         if kind == RequestKind::EXEC {
             self.refuse_if_local()?;
         }
+        self.report_failed_repeat("")?;
         self.confirm()?;
 
         let Some(prepared) = self.statements.get(id) else {
@@ -374,8 +389,9 @@ impl<'a> Session<'a> {
         self.log.begin(kind, prepared.sql);
 
         if kind == RequestKind::QUERY {
+            let only_reads = prepared.statement.readonly();
             self.executor.run(prepared, params, Output::Client)?;
-            self.count_query();
+            self.count_query(only_reads);
             Ok(())
         } else {
             self.executor.run(prepared, params, Output::None)?;
@@ -385,9 +401,10 @@ impl<'a> Session<'a> {
 
     /// Runs each statement of a text, with as many of the parameters as it has.
     fn exec_sql(&mut self, mut sql: &str, mut params: ParamsRef<'_>) -> Result<(), Failure> {
-        self.refuse_if_local()?;
+        let subject = self.consistency.subject_of_exec(sql)?;
         self.log.begin(RequestKind::EXEC_SQL, sql);
-        self.confirm()?;
+        self.report_failed_repeat(sql)?;
+        self.confirm_for(subject)?;
 
         // Each statement is prepared after the one before it has run, which may create its table.
         let executor = &self.executor;
@@ -416,22 +433,24 @@ impl<'a> Session<'a> {
 
     fn query_sql(&mut self, sql: &str, params: ParamsRef<'_>) -> Result<(), Failure> {
         self.log.begin(RequestKind::QUERY_SQL, sql);
+        self.report_failed_repeat(sql)?;
         self.confirm()?;
 
-        let executor = &self.executor;
+        let (executor, mut only_reads) = (&self.executor, false);
         let tail = self
             .statements
             .with_first(executor, sql, |prepared, tail| {
                 if !is_blank(tail) {
                     return Err(failure(Code::ERROR, outcome::TAIL));
                 }
+                only_reads = prepared.statement.readonly();
                 executor.run(prepared, params, Output::Client)
             })?;
         if tail.is_none() {
             return Err(failures::empty_statement());
         }
 
-        self.count_query();
+        self.count_query(only_reads);
         if executor.serves_http() {
             return self.reply(&executor.result());
         }
@@ -464,13 +483,17 @@ impl<'a> Session<'a> {
 
     /// Waits until this node may answer at the consistency level of the session.
     fn confirm(&self) -> Result<(), Failure> {
+        self.confirm_for(Subject::Data)
+    }
+
+    fn confirm_for(&self, subject: Subject) -> Result<(), Failure> {
         let Executor {
             replica,
             connection,
             ..
         } = self.executor;
         self.consistency
-            .confirm(replica, connection, &self.settings.runtime)
+            .confirm(subject, replica, connection, &self.settings.runtime)
     }
 
     fn refuse_if_local(&self) -> Result<(), Failure> {
@@ -481,10 +504,14 @@ impl<'a> Session<'a> {
         }
     }
 
-    fn count_query(&self) {
-        if self.executor.is_local() {
-            add(&self.settings.channels.counters.local_reads, 1);
-        }
+    fn count_query(&self, only_reads: bool) {
+        let reads = &self.executor.replica.reads;
+        let counter = match self.consistency {
+            Consistency::Leader => &reads.leader,
+            Consistency::Local(_) => &reads.local,
+            Consistency::Fresh(_) => &reads.fresh,
+        };
+        add(counter, only_reads.into());
     }
 
     #[expect(clippy::unnecessary_wraps, reason = "it ends functions that can fail")]

@@ -1,4 +1,4 @@
-//! Clients that write, and read at all consistency levels.
+//! Clients that write, and read at all consistency levels but [`fresh`](super::fresh).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, mpsc};
@@ -393,7 +393,7 @@ pub(super) fn all_rows(store: &Store, database: &str) -> Result<BTreeMap<i64, i6
     })
 }
 
-fn last_row(connection: &Connection) -> Result<Option<Row>, Error> {
+pub(super) fn last_row(connection: &Connection) -> Result<Option<Row>, Error> {
     query(connection, |sqlite| {
         sqlite.query_row(LAST_ROW, [], as_row).optional()
     })

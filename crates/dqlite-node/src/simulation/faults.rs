@@ -123,6 +123,7 @@ impl World {
         server.starts += 1;
         // No client learns the outcome of its request.
         std::mem::take(&mut self.sessions[number]);
+        std::mem::take(&mut self.fresh_sessions[number]);
         self.end_sessions(number);
         self.plan(time, Event::TurnOn(number));
     }

@@ -83,6 +83,8 @@ pub(super) struct Counts {
     pub(super) drops: u64,
     pub(super) writes: u64,
     pub(super) reads: u64,
+    pub(super) fresh_reads: u64,
+    pub(super) fresh_refusals: u64,
     /// The leases that were taken from a holder.
     pub(super) takeovers: u64,
     pub(super) jobs: u64,
@@ -278,6 +280,8 @@ impl std::ops::AddAssign for Counts {
         self.drops += other.drops;
         self.writes += other.writes;
         self.reads += other.reads;
+        self.fresh_reads += other.fresh_reads;
+        self.fresh_refusals += other.fresh_refusals;
         self.takeovers += other.takeovers;
         self.jobs += other.jobs;
         self.lost_jobs += other.lost_jobs;

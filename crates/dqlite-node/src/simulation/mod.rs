@@ -16,9 +16,10 @@
 //! A run forms a cluster, injects [`faults`] while [`clients`] work, and repairs everything.
 //! [`history`] checks each result, and panics at the first wrong one. Runs with an odd seed also
 //! have [`applications`], which check their own results. Each fourth run has a fault of its
-//! [`storage`] that lasts, and checks what must work meanwhile. In half of the runs without
-//! applications, most transactions spill, so faults strike between any two entries of a draft. In
-//! half of all runs the entries have differences, and a quarter has members of both [`Versions`].
+//! [`storage`] that lasts, and checks what must work meanwhile. The others have [`fresh`] reads. In
+//! half of the runs without applications, most transactions spill, so faults strike between any two
+//! entries of a draft. In half of all runs the entries have differences, and a quarter has members
+//! of both [`Versions`].
 //!
 //! The runs of [`failover`] are much shorter. Their clients speak the protocol, ask for lost
 //! replies, and send writes again.
@@ -28,6 +29,7 @@ mod clients;
 mod disk;
 mod failover;
 mod faults;
+mod fresh;
 mod history;
 mod membership;
 mod network;
@@ -53,6 +55,7 @@ use self::applications::Program;
 use self::clients::{Request, Sessions};
 use self::disk::Disk;
 use self::failover::{ClientEvent, Failovers, Input};
+use self::fresh::{FreshRead, FreshSessions};
 use self::history::History;
 use self::membership::Membership;
 use self::network::Network;
@@ -75,8 +78,9 @@ struct World {
     events: BTreeMap<(Duration, u64), Event>,
     planned: u64,
     servers: Vec<Server>,
-    /// These two belong to the process of the server with the same number.
+    /// These three belong to the process of the server with the same number.
     sessions: [Sessions; SERVERS],
+    fresh_sessions: [FreshSessions; SERVERS],
     memberships: [Option<Membership>; SERVERS],
     network: Network,
     history: History,
@@ -106,6 +110,7 @@ enum Event {
     /// A step of a server. It is dropped if the process with this number has ended.
     Step(usize, u64, Step),
     Request,
+    FreshScope,
     Resume(Program),
     /// The next fault, on this server or on any.
     Fault(Option<usize>),
@@ -134,6 +139,7 @@ enum Step {
     /// The threads that look after the disk and the files make a round.
     Upkeep,
     Serve(Request),
+    FreshRead(FreshRead),
     /// These two belong to the runs of [`failover`].
     Input(Input),
     Sessions,
@@ -146,7 +152,8 @@ fn run(seed: u64, is_traced: bool) -> History {
 
 fn run_with(seed: u64, versions: Versions, is_traced: bool) -> History {
     let mut world = World::new(seed, versions, is_traced);
-    if seed % 4 == 2 {
+    let has_lasting_fault = seed % 4 == 2;
+    if has_lasting_fault {
         // Each seventh group of 32 seeds has waits. They would change the runs of the rare seeds in
         // `tests`, which lie in the other groups.
         world.scenario.waits_for_room = (seed / 32).is_multiple_of(7);
@@ -156,6 +163,7 @@ fn run_with(seed: u64, versions: Versions, is_traced: bool) -> History {
         if world.scenario.has_applications {
             world.start_applications();
         }
+        world.plan(Duration::ZERO, Event::FreshScope);
 
         world.begin_faults();
         world.run_for(FAULTS_DURATION);
@@ -164,6 +172,12 @@ fn run_with(seed: u64, versions: Versions, is_traced: bool) -> History {
 
     world.history.expect_new_writes();
     world.run_until("the cluster has not recovered", World::is_complete);
+    if !has_lasting_fault {
+        world.run_until(
+            "a member confirms no read",
+            World::has_fresh_reads_everywhere,
+        );
+    }
 
     world.phase = Phase::Quiet;
     world.run_until("an application has not ended", |world| world.programs == 0);
@@ -200,6 +214,7 @@ impl World {
         Self {
             servers: (0..SERVERS).map(server).collect(),
             sessions: Default::default(),
+            fresh_sessions: Default::default(),
             memberships: Default::default(),
             network: Network::new(scenario.latency),
             history: History::default(),
@@ -263,6 +278,7 @@ impl World {
                 }
                 Event::Step(..) => {}
                 Event::Request => self.send_request(),
+                Event::FreshScope => self.begin_fresh_scope(),
                 Event::Resume(program) => self.resume(program),
                 Event::Fault(server) => self.inject_fault(server),
                 Event::TurnOn(server) => self.turn_on(server),
@@ -298,6 +314,7 @@ impl World {
             Step::Membership => return self.maintain_membership(server),
             Step::Upkeep => self.keep_up(server),
             Step::Serve(request) => self.serve(server, request),
+            Step::FreshRead(read) => self.serve_fresh(server, read),
             Step::Input(input) => {
                 self.take_input(server, input);
                 return self.run_sessions(server);

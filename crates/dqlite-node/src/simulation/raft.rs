@@ -141,6 +141,7 @@ impl World {
         self.servers[server].process = Some(process);
         self.check_leases(server);
         self.answer_clients(server);
+        self.answer_fresh_reads(server);
         self.run_sessions(server);
     }
 

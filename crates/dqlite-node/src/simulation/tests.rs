@@ -109,6 +109,7 @@ fn first_seeds_pass() {
     }
 
     assert!(total.writes > 0 && total.reads > 0 && total.faults > 0);
+    assert!(total.fresh_reads > 0);
 }
 
 #[test]

@@ -72,7 +72,6 @@ pub(crate) struct Counters {
     pub(crate) interrupts: AtomicU64,
     pub(crate) timeouts: AtomicU64,
     pub(crate) abandoned: AtomicU64,
-    pub(crate) local_reads: AtomicU64,
     pub(crate) conflicts: AtomicU64,
     pub(crate) early_locks: AtomicU64,
     /// The answers to clients that have lost a reply with an earlier leader.
@@ -84,7 +83,7 @@ pub(crate) struct Counters {
 
 impl Counters {
     /// The totals with their names in the status document.
-    pub(crate) fn totals(&self) -> [(&'static str, u64); 10] {
+    pub(crate) fn totals(&self) -> [(&'static str, u64); 9] {
         let totals = [
             ("requests", &self.requests),
             ("replies", &self.replies),
@@ -93,7 +92,6 @@ impl Counters {
             ("interrupts", &self.interrupts),
             ("timeouts", &self.timeouts),
             ("abandoned", &self.abandoned),
-            ("local_reads", &self.local_reads),
             ("conflicts", &self.conflicts),
             ("early_locks", &self.early_locks),
         ];

@@ -197,6 +197,10 @@ pub const LOCAL_SESSION: u64 = mark(8, 0);
 /// [`LOCKED`](crate::outcome::LOCKED). Programs on other clients may compare the whole message.
 pub const NAME_LOCK_HOLDER: u64 = mark(8, 1);
 
+/// The flags of an OPEN on the near node, for the level [`fresh`](crate::fresh). A node that does
+/// not announce SCOPE takes them for an ordinary OPEN.
+pub const FRESH_SESSION: u64 = mark(8, 2);
+
 impl<'a> Request<'a> {
     /// OPEN for local reads.
     pub const fn open_locally(name: &'a str) -> Self {

@@ -186,6 +186,11 @@ impl Definitions {
         !self.entries().iter().any(|entry| entry.is_defined)
     }
 
+    pub(crate) fn has_authorizer(&self) -> bool {
+        let is_authorizer = |entry: &Entry| entry.signature.kind == FunctionKind::Authorizer;
+        (self.entries().iter()).any(|entry| entry.is_defined && is_authorizer(entry))
+    }
+
     /// The tuple of a DEFINE with all changes after a version.
     pub(crate) fn changes_since(&self, version: u64) -> Result<Params, Violation> {
         let mut tuple = Params::new();

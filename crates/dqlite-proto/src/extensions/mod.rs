@@ -11,11 +11,14 @@
 //!
 //! A client asks for the position after a write, and waits for it before a local read. It also asks
 //! after each local query, so that the next node cannot serve an older state.
+//!
+//! [`fresh`] describes the requests of that level.
 
 pub mod activity;
 pub mod batch;
 pub mod capability;
 pub mod databases_reply;
+pub mod fresh;
 pub mod function;
 pub mod keepalive;
 pub(crate) mod log_position;

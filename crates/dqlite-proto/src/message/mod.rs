@@ -55,7 +55,7 @@ requests! {
         3 OPEN Open -> DB, Read {
             /// Name of the database.
             name: &'a str,
-            /// 0, [`LOCAL_SESSION`](crate::LOCAL_SESSION) or
+            /// 0, [`LOCAL_SESSION`](crate::LOCAL_SESSION), [`FRESH_SESSION`](crate::FRESH_SESSION) or
             /// [`NAME_LOCK_HOLDER`](crate::NAME_LOCK_HOLDER). Upstream servers ignore it.
             flags: u64 = 0,
             /// Upstream servers ignore it. Ours read [the application](crate::activity) from it.
@@ -311,6 +311,22 @@ requests! {
             /// A position that the session has reported before it ran the request.
             position: u64,
         }
+        /// Makes the next read of a [`fresh`](crate::fresh) session ask the leader. A session sends
+        /// it by itself.
+        43 SCOPE Scope [Database] -> EMPTY, Read {
+            /// 0: each later read asks, too. 1: later reads share the answer for a while.
+            is_open: u64,
+        }
+        /// Continues a transaction that has begun on another node; see [`fresh`](crate::fresh). If
+        /// that is not possible, the next statement fails.
+        44 REPEAT Repeat [Database] -> EMPTY, Read {
+            /// The first half of the key of the digests.
+            first_key: u64 = 0,
+            /// The second half.
+            second_key: u64 = 0,
+            /// The statements of the transaction, from its BEGIN on. None cause a conflict.
+            steps: ParamsRef<'a> = ParamsRef::NONE,
+        }
     }
     also {
         /// The short form of ASSIGN that means voter.
@@ -392,7 +408,8 @@ impl<'a> AnyRequest<'a> {
             | Self::Query { params, .. }
             | Self::ExecSql { params, .. }
             | Self::QuerySql { params, .. }
-            | Self::Batch { statements: params } => *params,
+            | Self::Batch { statements: params }
+            | Self::Repeat { steps: params, .. } => *params,
             _ => ParamsRef::NONE,
         }
     }

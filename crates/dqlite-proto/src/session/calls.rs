@@ -94,6 +94,11 @@ impl Session {
         self.calls.last_request == Some(ticket)
     }
 
+    pub(super) fn has_authorizer(&self) -> bool {
+        let definitions = self.calls.definitions.as_ref();
+        definitions.is_some_and(|all| all.version() > 0 && all.has_authorizer())
+    }
+
     /// Returns true if the server may send calls.
     pub(super) const fn expects_calls(&self) -> bool {
         self.calls.sent_version > 0

@@ -29,7 +29,8 @@ impl Session {
     pub fn successor(&mut self) -> Successor {
         self.lose();
         let Some(succession) = &self.succession else {
-            return Successor::default();
+            let transaction = self.near_transaction();
+            return transaction.map(Successor::of_near).unwrap_or_default();
         };
 
         // A driver repeats one statement after the BEGIN. Of several, some may have been sent for
@@ -37,8 +38,10 @@ impl Session {
         let has_lost_several = succession.lost_statements > 1;
         let was_closed = closing_reason(&self.inbox).is_some_and(|it| is_on_purpose(&it));
 
+        // The leader may have closed an idle session while the transaction ran on the near node.
         let mut successor = succession.successor.clone();
-        if (has_lost_several || was_closed) && successor.transaction.is_open() {
+        let is_ended = was_closed && successor.near_transaction.is_none();
+        if (has_lost_several || is_ended) && successor.transaction.is_open() {
             successor.transaction = Transaction::Open;
         }
         successor
@@ -244,8 +247,9 @@ impl Session {
                 succession.announced = None;
                 succession.lost(&head.class, may_have_run, was_seen);
 
+                let is_from_near_node = succession.successor.near_transaction.is_some();
                 let transaction = &mut succession.successor.transaction;
-                if transaction.is_open() && is_on_purpose(&failure.message) {
+                if transaction.is_open() && is_on_purpose(&failure.message) && !is_from_near_node {
                     *transaction = Transaction::Open;
                 }
                 return;

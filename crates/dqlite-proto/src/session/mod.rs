@@ -23,6 +23,8 @@
 
 mod calls;
 mod following;
+mod near;
+mod near_transaction;
 mod positions;
 mod receive;
 mod send;
@@ -37,6 +39,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 
+use self::near::{Attachment, NearReads};
 use self::send_buffer::SendBuffer;
 use self::statement_class::Class;
 use self::succession::Succession;
@@ -55,6 +58,8 @@ pub use crate::outcome::Progress;
 use calls::Calls;
 use positions::LocalReads;
 
+pub use near::{Place, Route};
+pub use near_transaction::NearTransaction;
 pub use positions::{LONGEST_AGE_MS, LocalNeeds, Positions};
 pub use successor::{Answer, Doubt, Successor};
 
@@ -142,6 +147,9 @@ pub struct Session {
     positions: Arc<Positions>,
     /// `None` if this is not a local session.
     local: Option<LocalReads>,
+    /// `None` if this is not a session with the near node.
+    near: Option<Box<NearReads>>,
+    attachment: Attachment,
     /// The reply to a statement whose position is not known yet.
     held: Option<Event>,
     last_position: Option<LogPosition>,
@@ -197,7 +205,7 @@ enum Purpose {
     ProbeQuery(Code),
     /// Requests the position of the statement before it.
     PositionOfStatement,
-    /// The request after it must not run without it: a BARRIER, a DEFINE or a RESUME.
+    /// The request after it must not run without it: a BARRIER, DEFINE, RESUME or REPEAT.
     Precondition,
 }
 
@@ -227,6 +235,8 @@ impl Session {
             lacks_position: false,
             positions: Arc::default(),
             local: None,
+            near: None,
+            attachment: Attachment::default(),
             held: None,
             last_position: None,
             calls: Calls::default(),
@@ -252,8 +262,10 @@ impl Session {
         self.send_definitions(request.kind())?;
         self.resume_before(&class)?;
         self.tell_needs(request);
+        self.tell_scope(request.kind())?;
 
         let ticket = self.enqueue(request, schema, Purpose::Wanted)?;
+        self.note_for_near(ticket, request, &class);
         self.classify_last(class);
         match *request {
             AnyRequest::Open { .. } => self.database = Database::Opening,

@@ -30,6 +30,8 @@ pub struct Positions {
     last_write: AtomicU64,
     /// The last position that a local session has reported.
     last_seen: AtomicU64,
+    /// The number of requests that may have committed.
+    commits: AtomicU64,
     /// True if positions are requested.
     is_followed: AtomicBool,
     /// True if there were writes whose positions are unknown.
@@ -71,6 +73,15 @@ impl Positions {
         if until.is_some() {
             self.has_unknown_writes.store(false, Ordering::SeqCst);
         }
+    }
+
+    /// A number that grows with each commit of the client, before the program learns of it.
+    pub(super) fn commits(&self) -> u64 {
+        self.commits.load(Ordering::Acquire)
+    }
+
+    pub(super) fn count_commit(&self) {
+        self.commits.fetch_add(1, Ordering::AcqRel);
     }
 
     fn record(&self, index: u64) {
@@ -135,9 +146,9 @@ impl Session {
         self.local = Some(LocalReads { needs, told });
     }
 
-    /// Returns true if this is a local session.
+    /// Returns true if this is a local session, or one with the near node.
     pub const fn is_local(&self) -> bool {
-        self.local.is_some()
+        self.local.is_some() || self.is_near()
     }
 
     /// Requests the position of the server. On a local session, the request waits for what the
@@ -202,7 +213,9 @@ impl Session {
 
     /// Requests the position of a write or of a local query, after it.
     pub(super) fn follow_statement(&mut self, request: &AnyRequest<'_>) {
-        if self.is_local() {
+        if self.is_near() {
+            // The near node confirms its reads, and the next one does so again.
+        } else if self.is_local() {
             if let AnyRequest::Query { .. } | AnyRequest::QuerySql { .. } = request {
                 self.request_statement_position();
             }

@@ -156,7 +156,11 @@ impl Session {
             head.columns = Some(Arc::clone(frame.columns()));
             head.has_sent_part |= !done;
             self.columns = Some(Arc::clone(frame.columns()));
+            if let Some(near) = &mut self.near {
+                near.recorder.rows(ticket, header.encode(), body);
+            }
             if done && let Some(head) = self.settle() {
+                self.note_reply_for_near(&head, None);
                 self.follow_reply(&head, None);
             }
             return Ok(wanted.then_some(Event::Rows {
@@ -201,6 +205,7 @@ impl Session {
             | Purpose::PositionOfStatement
             | Purpose::Precondition => {
                 self.follow(&head, &response);
+                self.note_reply_for_near(&head, Some(&response));
                 self.follow_reply(&head, Some(&response));
             }
         }

@@ -58,6 +58,8 @@ impl Session {
             | AnyRequest::Batch { .. }
             | AnyRequest::Wait { .. }
             | AnyRequest::Outcome { .. }
+            | AnyRequest::Scope { .. }
+            | AnyRequest::Repeat { .. }
             | AnyRequest::Barrier => self.check_open(),
             AnyRequest::Return { .. } => Err(Violation::Harmful("RETURN without a call")),
             AnyRequest::Resume { .. } => Err(Violation::Harmful("RESUME")),

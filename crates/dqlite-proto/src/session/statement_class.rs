@@ -128,7 +128,7 @@ impl Setting {
     }
 }
 
-fn takes_lock(begin: &str) -> bool {
+pub(super) fn takes_lock(begin: &str) -> bool {
     let mode = words(begin).nth(1);
     mode.is_some_and(|it| it.is("immediate") || it.is("exclusive"))
         && !sql::is_begin_concurrent(begin)

@@ -105,6 +105,7 @@ impl Succession {
             _ => {}
         }
         successor.transaction.succeeded(class);
+        successor.near_transaction = None;
     }
 
     pub(super) fn failed(

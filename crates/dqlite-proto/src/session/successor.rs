@@ -22,9 +22,11 @@
 //!   counts only once the reply after it is complete.
 
 use std::mem;
+use std::sync::Arc;
 
 #[cfg(doc)]
 use super::Session;
+use super::near_transaction::NearTransaction;
 use super::statement_class::Setting;
 use super::transaction::Transaction;
 use crate::error::Failure;
@@ -39,6 +41,8 @@ pub struct Successor {
     pub(super) counters: Option<Counters>,
     pub(super) temporary_objects: Vec<Box<str>>,
     pub(super) transaction: Transaction,
+    /// What belongs to the BEGIN of a transaction that has run nothing else on the leader.
+    pub(super) near_transaction: Option<Arc<NearTransaction>>,
 }
 
 /// A request that was sent, may have committed, and has no reply.
@@ -95,6 +99,21 @@ impl Successor {
         match &self.transaction {
             Transaction::Begun(sql) if self.temporary_objects.is_empty() => Some(sql),
             _ => None,
+        }
+    }
+
+    /// The transaction of the near node that the next session must [carry](Session::carry), in
+    /// place of its [`begin`](Self::begin).
+    pub fn near_transaction(&self) -> Option<Arc<NearTransaction>> {
+        self.begin().and(self.near_transaction.clone())
+    }
+
+    /// What remains of a session with the near node.
+    pub(super) fn of_near(transaction: Arc<NearTransaction>) -> Self {
+        Self {
+            transaction: Transaction::Begun(transaction.begin.clone()),
+            near_transaction: Some(transaction),
+            ..Self::default()
         }
     }
 

@@ -12,7 +12,7 @@ use pyo3::types::{PyString, PyTuple};
 use crate::drivers::blocking;
 use crate::drivers::event_loop::{self, backpressure, cancellation, executemany};
 use crate::errors;
-use crate::session::connection::{Connection, SocketState};
+use crate::session::connection::{Connection, NearTransaction, SocketState};
 use crate::session::functions::Definitions;
 use crate::session::lost_request::LostRequest;
 use crate::session::pending_statement::SendOptions;
@@ -69,6 +69,26 @@ impl Connection {
     #[getter]
     fn lost_begin(&self) -> Option<String> {
         self.state().lost_begin().map(str::to_owned)
+    }
+
+    fn set_scope(&self, is_open: bool) {
+        if let Some(link) = self.state().link() {
+            link.session_mut().set_scope(is_open);
+        }
+    }
+
+    #[getter]
+    fn has_replies(&self) -> bool {
+        let state = self.state();
+        !state.streams.is_empty() || state.drain_until.is_some()
+    }
+
+    fn near_transaction(&self) -> Option<NearTransaction> {
+        self.state().near_transaction()
+    }
+
+    fn carry(&self, py: Python<'_>, transaction: &NearTransaction) -> PyResult<bool> {
+        self.continue_transaction(py, transaction)
     }
 
     fn settings(&self) -> Vec<String> {

@@ -157,6 +157,34 @@ impl Config {
         }
     }
 
+    fn for_another_connection(&self) -> Self {
+        Self {
+            client: self.client.for_another_connection(),
+            ..self.clone()
+        }
+    }
+
+    fn for_near_node(&self) -> Self {
+        Self {
+            client: self.client.for_near_node(),
+            ..self.clone()
+        }
+    }
+
+    #[getter]
+    fn is_beside_leader(&self) -> bool {
+        self.client.is_beside_leader()
+    }
+
+    #[getter]
+    fn wants_near_node(&self) -> bool {
+        self.client.wants_near_node()
+    }
+
+    fn avoid_near_node(&self) {
+        self.client.avoid_near_node();
+    }
+
     #[getter]
     fn consistency(&self) -> &'static str {
         self.client.consistency().name()
@@ -287,7 +315,8 @@ pub(crate) fn parse_duration(text: &str) -> PyResult<f64> {
     Ok(duration.as_secs_f64())
 }
 
-/// Parses a list of hosts. A pair is a Unix socket and the address of its node.
+/// Parses a list of hosts. An absolute path is a Unix socket, and so is a pair of a path and the
+/// address of its node.
 pub(crate) fn hosts(list: &Bound<'_, PyAny>) -> PyResult<Vec<Address>> {
     let py = list.py();
     let parse = |text: &str| Address::parse(text).map_err(|error| errors::client(py, &error));
@@ -296,7 +325,10 @@ pub(crate) fn hosts(list: &Bound<'_, PyAny>) -> PyResult<Vec<Address>> {
         let host = host?;
         hosts.push(match host.extract::<(String, String)>() {
             Ok((path, address)) => Address::unix(path, Some(parse(&address)?)),
-            Err(_) => parse(&host.extract::<String>()?)?,
+            Err(_) => match host.extract::<String>()? {
+                path if path.starts_with('/') => Address::unix(path, None),
+                address => parse(&address)?,
+            },
         });
     }
     Ok(hosts)

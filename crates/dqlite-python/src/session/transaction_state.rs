@@ -31,6 +31,14 @@ enum Status {
 }
 
 impl TransactionState {
+    /// The state after a BEGIN.
+    pub(crate) fn begun() -> Self {
+        Self {
+            status: Status::Open,
+            ..Self::default()
+        }
+    }
+
     /// Returns true if a transaction is open or may be open.
     pub(crate) fn is_open(&self) -> bool {
         self.status != Status::Closed
@@ -59,12 +67,7 @@ impl TransactionState {
     /// Records that a statement succeeded.
     pub(crate) fn succeeded(&mut self, statement: &Statement) {
         match statement.kind {
-            StatementKind::Begin => {
-                *self = Self {
-                    status: Status::Open,
-                    ..Self::default()
-                };
-            }
+            StatementKind::Begin => *self = Self::begun(),
             StatementKind::Commit | StatementKind::Rollback => *self = Self::default(),
             StatementKind::Savepoint => {
                 if !self.is_open() {

@@ -14,6 +14,7 @@ use super::incoming_snapshot::IncomingSnapshots;
 use super::leader::Leadership;
 use super::lease::Lease;
 use super::publish::Published;
+use super::read_index::Reads;
 use super::receive::Following;
 use super::snapshots::Snapshots;
 use super::write_queue::WriteQueue;
@@ -89,6 +90,7 @@ impl Driver {
             leadership: Leadership::new(host.instant()),
             followers: RefCell::default(),
             lease: Lease::new(host.boot_time()),
+            reads: Reads::default(),
             snapshots: Snapshots::new(machine.compaction(), host.instant()),
             incoming: IncomingSnapshots::default(),
             substitutes: Substitutes::default(),

@@ -33,6 +33,7 @@ mod lost_log;
 mod offers;
 mod promotion;
 mod publish;
+mod read_index;
 mod receive;
 pub(crate) mod rules;
 mod send;
@@ -57,6 +58,7 @@ use self::incoming_snapshot::IncomingSnapshots;
 use self::leader::Leadership;
 use self::lease::Lease;
 use self::publish::Published;
+use self::read_index::Reads;
 use self::receive::Following;
 use self::send_queue::Outgoing;
 use self::snapshots::Snapshots;
@@ -93,6 +95,7 @@ pub(crate) struct Driver {
     /// What this node knows about each node to which it has sent a message, by id.
     followers: RefCell<HashMap<u64, Follower>>,
     lease: Lease,
+    reads: Reads,
     snapshots: Snapshots,
     incoming: IncomingSnapshots,
     substitutes: Substitutes,
@@ -144,6 +147,7 @@ impl Driver {
             self.schedule_snapshot();
             self.lead();
             self.renew_lease();
+            self.answer_questions();
             self.send_commit_notices();
             self.limit_promotion();
             self.expire_offers();
@@ -152,6 +156,7 @@ impl Driver {
             self.publish_blocking_voters();
             self.create_both_metadata();
         }
+        self.serve_readers();
         self.run_deferred();
 
         // The topology comes first, because the lease in the status is counted from its voters.
@@ -188,6 +193,7 @@ impl Driver {
                 self.published.forget_topology();
             }
             Call::Barrier(done) => self.queue_barrier(done),
+            Call::Read(done) => self.reads.add_reader(done),
             Call::Change(change, done) => self.change(change, done),
             Call::SnapshotWritten(result) => self.snapshot_written(&result),
             Call::Received(snapshot) => self.snapshot_received(snapshot),

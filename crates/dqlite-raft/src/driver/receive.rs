@@ -9,6 +9,7 @@ use dqlite_log::{EntryKind, Position};
 
 use super::Driver;
 use crate::followers::features;
+use crate::read_index::ReadMessage;
 use crate::stamp::LeaseRequest;
 use crate::status::Peer;
 
@@ -48,10 +49,7 @@ impl Driver {
 
         match message {
             Message::AppendEntries(message) => self.receive_entries(sender, message),
-            Message::AppendResult(answer) => match LeaseRequest::decode(&answer) {
-                Some((term, request)) => self.lease.receive_request(term, request),
-                None => self.receive_answer(sender, answer),
-            },
+            Message::AppendResult(answer) => self.receive_result(sender, answer),
             Message::InstallSnapshot(header, _) => {
                 self.hold_snapshot(sender, header, frame.into_data());
             }
@@ -149,6 +147,20 @@ impl Driver {
             }
         }
         Ok(())
+    }
+
+    /// The messages that the driver adds to raft travel as answers.
+    fn receive_result(&self, sender: &Peer, result: AppendResult) {
+        if let Some(message) = ReadMessage::decode(&result) {
+            self.receive_read_message(sender, message);
+        } else if let Some((term, request)) = LeaseRequest::decode(&result) {
+            self.lease.receive_request(term, request);
+            if request.answers_questions {
+                self.reads.note_answering_leader(term);
+            }
+        } else {
+            self.receive_answer(sender, result);
+        }
     }
 
     /// Takes the answer of a follower.

@@ -25,6 +25,8 @@ pub(crate) enum Call {
     /// Another thread has told the state machine that this node does not lead.
     Resigned,
     Barrier(Done<Result<(), Error>>),
+    /// A read waits until this follower has all that was committed before.
+    Read(Done<bool>),
     Change(Change, Done<Result<(), Error>>),
     /// The write of this node's own snapshot has ended.
     SnapshotWritten(io::Result<()>),
@@ -46,8 +48,10 @@ pub(crate) enum NewStream {
 impl Call {
     /// Answers a call for which there is no raft.
     pub(super) fn refuse(self) {
-        if let Self::Barrier(done) | Self::Change(_, done) = self {
-            done(Err(Error::NotLeader));
+        match self {
+            Self::Barrier(done) | Self::Change(_, done) => done(Err(Error::NotLeader)),
+            Self::Read(done) => done(false),
+            _ => {}
         }
     }
 }
@@ -66,6 +70,8 @@ pub(crate) struct Shared {
     pub(crate) wants_commits: AtomicBool,
     /// A read has asked for a renewal of the lease.
     pub(crate) wants_lease: AtomicBool,
+    /// This node follows a leader that confirms its reads.
+    pub(crate) can_ask_leader: AtomicBool,
     /// The snapshots that members may fetch, by their ids.
     pub(super) offers: Mutex<HashMap<u64, Offer>>,
 }

@@ -49,6 +49,11 @@ impl Rules {
         if self.access == Access::ReadOnly && !action.only_reads(self.pragmas) {
             return ffi::SQLITE_DENY;
         }
+        if self.access == Access::Fresh && !action.is_same_on_each_node(self.pragmas) {
+            // SQLite reports a denied function as an ordinary error.
+            limits::record(Violation::Forbidden("only the leader runs this statement"));
+            return ffi::SQLITE_DENY;
+        }
 
         if action.changes_connection(self.pragmas) {
             self.has_seen_change.store(true, Relaxed);
@@ -95,6 +100,23 @@ impl Action<'_> {
             // Virtual tables prepare these also when they are only read. The view refuses them.
             | ffi::SQLITE_INSERT | ffi::SQLITE_UPDATE | ffi::SQLITE_DELETE => true,
             _ => false,
+        }
+    }
+
+    /// Returns true for a step of a transaction that only reads, unless it reads the counters or
+    /// the settings of its connection.
+    fn is_same_on_each_node(&self, pragmas: PragmaRule) -> bool {
+        const COUNTERS: [&str; 3] = ["changes", "last_insert_rowid", "total_changes"];
+        const PRAGMA_TABLE: &str = "pragma_";
+
+        match self.code {
+            ffi::SQLITE_TRANSACTION | ffi::SQLITE_SAVEPOINT => true,
+            ffi::SQLITE_FUNCTION => !COUNTERS.iter().any(|name| is_named(self.second, name)),
+            ffi::SQLITE_READ => {
+                let beginning = self.first.and_then(|table| table.get(..PRAGMA_TABLE.len()));
+                !is_named(beginning, PRAGMA_TABLE)
+            }
+            _ => self.only_reads(pragmas),
         }
     }
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options
 from dqlite._core import consistency
-from dqlite._core.session.lost_replies import LostReplies
+from dqlite._core.session.near_reads import NearReads
 from dqlite._core.session.waiting import RUN, UNSENT
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ _TEMPORARY_OBJECTS: Final = """SELECT name FROM sqlite_temp_master WHERE name NO
     UNION ALL SELECT name FROM pragma_database_list WHERE seq > 1"""
 
 
-class Attempts(LostReplies):
+class Attempts(NearReads):
     """Runs the attempts of a statement, on new sessions if necessary. The caller has the lock."""
 
     def __init__(self, options: Options, callee: Callee | None = None) -> None:
@@ -76,8 +76,13 @@ class Attempts(LostReplies):
         begun = monotonic()
         while True:
             try:
+                if self.is_routed and not self.statement_checks:
+                    answer = await self._try_near(projection, sql, args, deadline)
+                    if answer is not UNSENT:
+                        return answer
+
                 session = self.session
-                if session is None or not self.usable():
+                if session is None or self.is_near or not self.usable():
                     if await self._rolls_back_ended(sql, deadline):
                         return None
                     session = await self.ready(deadline)

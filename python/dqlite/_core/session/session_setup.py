@@ -38,8 +38,8 @@ class SessionSetup(Waiting):
     def limit_replies(self, size: int) -> None:
         """Let this session and all later ones reject a message above `size` bytes."""
         self._max_reply_bytes = size
-        if self.session is not None:
-            self.session.limit_replies(size)
+        for session in self.sessions():
+            session.limit_replies(size)
 
     async def ready(self, deadline: float | None) -> _native.Connection:
         """Return a session that can run a statement, or raise."""
@@ -100,8 +100,8 @@ class SessionSetup(Waiting):
         self.on_reconnect = again
         self._functions_after_init = dict(self.callee.table.by_id)
 
-        if self.session is not None:
-            self.session.forget_temporary_objects()
+        if self.leader_session is not None:
+            self.leader_session.forget_temporary_objects()
 
     @contextmanager
     def _keeping_functions_of_borrower(self) -> Generator[None]:
@@ -157,8 +157,7 @@ class SessionSetup(Waiting):
     ) -> None:
         """Run a statement without which a new session must not be used."""
         if await self._send(session, RUN, sql, (), deadline, barrier=barrier) is UNSENT:
-            text = f"the connection to {session.address} was lost before it was set up"
-            raise exceptions.ConnectionFailedError(text, address=session.address, stage="lost")
+            raise _lost_in_set_up(session)
 
     async def _reconnect(self, deadline: float | None) -> _native.Connection:
         """Replace a closed session, and repeat its BEGIN if nothing else has run after it."""
@@ -172,17 +171,31 @@ class SessionSetup(Waiting):
         self.report_lost_objects()
 
         session = await self._new_session(deadline)
-        if begin is not None:
-            barrier = self.options.consistency == "linearizable"
+        if lost is not None and begin is not None:
             try:
                 with applying_settings():
-                    await self._send_first(session, begin, deadline, barrier=barrier)
+                    await self._begin_again(session, lost, begin, deadline)
             except BaseException:
                 session.terminate()
                 raise
 
         self.adopt(session)
         return session
+
+    async def _begin_again(
+        self,
+        session: _native.Connection,
+        lost: _native.Connection,
+        begin: str,
+        deadline: float | None,
+    ) -> None:
+        """Repeat a BEGIN, with all that its transaction has done on the near node."""
+        transaction = lost.near_transaction()
+        if transaction is None:
+            barrier = self.options.consistency == "linearizable"
+            await self._send_first(session, begin, deadline, barrier=barrier)
+        elif not session.carry(transaction):
+            raise _lost_in_set_up(session)
 
     def _replace_session(self, session: _native.Connection) -> None:
         """Use the session that has answered for a write of the lost one."""
@@ -208,7 +221,7 @@ class SessionSetup(Waiting):
         tries: int = _SET_UP_TRIES,
     ) -> _native.Connection:
         """Open a session with the leader, and set it up."""
-        session = await self._dial(self._connect_seconds(deadline))
+        session = await self._dial(self.options.config, self._connect_seconds(deadline))
         try:
             await self.set_up(session, deadline, in_doubt)
         except BaseException as error:
@@ -225,4 +238,9 @@ class SessionSetup(Waiting):
 
     def _guest(self) -> SessionSetup:
         """Return an executor for `on_connect`."""
-        return type(self)(self.options._replace(reconnect=False), self.callee)
+        return type(self)(self.options.for_guest(), self.callee)
+
+
+def _lost_in_set_up(session: _native.Connection) -> exceptions.Error:
+    text = f"the connection to {session.address} was lost before it was set up"
+    return exceptions.ConnectionFailedError(text, address=session.address, stage="lost")

@@ -10,7 +10,7 @@ from typing import Any, Final, NoReturn
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, Types
-from dqlite._core.consistency import Consistency, ReadLevel
+from dqlite._core.consistency import Consistency, ReadLevel, can_switch
 from dqlite._core.cursor import Shape
 from dqlite._core.functions import Callee, FunctionKind
 from dqlite._core.session.statement_retry import StatementAttempts
@@ -73,6 +73,7 @@ class Projections:
         return _native.Projection("value", types=self._types, column=column)
 
 
+_SAME_LEVEL: Final = contextlib.nullcontext()
 _REPEATED: Final = " (this earlier error has rolled back the transaction)"
 
 
@@ -107,12 +108,32 @@ class SessionState:
         self._ended: _native.Connection | None = None
         """A closed session whose transaction was ended by the caller as well."""
         self.on_leader_lost: Callable[[str], None] | None = None
+        self.is_near = False
+        """Whether `session` is the one with the near node; see `near_reads`."""
+        self.is_routed = options.consistency == "fresh"
+        """Whether the next statement may run on the near node, or must leave it."""
+        self._parked: _native.Connection | None = None
+        """The other one of the two sessions."""
+        self._is_moving = False
+        """Whether a transaction is on its way from the near node to the leader."""
+        self._scopes = 0
+        self._told_scope: bool | None = None
+        """Whether the near session is in a scope. None if its next read must ask the leader."""
 
     @property
     def address(self) -> str | None:
         """The node of the current session."""
         session = self.session
         return None if session is None or session.closed else session.address
+
+    @property
+    def leader_session(self) -> _native.Connection | None:
+        """The session with the leader, parked or not."""
+        return self._parked if self.is_near else self.session
+
+    def sessions(self) -> list[_native.Connection]:
+        """Return the current session and the parked one, as far as they exist."""
+        return [session for session in (self.session, self._parked) if session is not None]
 
     @property
     def timeout(self) -> float | None:
@@ -154,8 +175,10 @@ class SessionState:
     def in_transaction(self) -> bool:
         """Whether a transaction is open, according to the server's last response."""
         session = self.session
-        if self._is_broken or session is None or session.closed:
-            return self._is_broken or self._has_lost_transaction()
+        if self._is_broken or self._is_moving:
+            return True
+        if session is None or session.closed:
+            return self._has_lost_transaction()
         return session.in_transaction
 
     @property
@@ -176,6 +199,48 @@ class SessionState:
         self.session_number += 1
         self.server_version = None
         self._first_error = None
+        self._update_routing()
+
+    def swap_sessions(self) -> None:
+        """Park the current session, and go on with the other one."""
+        self.session, self._parked = self._parked, self.session
+        self.is_near = not self.is_near
+
+        # The leader may have shown a later state than the near node has confirmed.
+        self._told_scope = None
+        self._update_routing()
+
+    def park_near(self) -> None:
+        """Park the current session if it is the near one. It must have no transaction."""
+        if self.is_near:
+            self.swap_sessions()
+
+    def _update_routing(self) -> None:
+        is_fresh = self.options.consistency == "fresh"
+        was_routed = self.is_routed
+        self.is_routed = self.is_near or (is_fresh and not self.options.config.is_beside_leader)
+        if self.is_routed != was_routed:
+            self.settings_changed()
+
+    @contextlib.contextmanager
+    def read_scope(self) -> Generator[None]:
+        """Let the reads of a block share one question to the leader."""
+        self._set_scopes(self._scopes + 1)
+        try:
+            yield
+        finally:
+            self._set_scopes(max(self._scopes - 1, 0))
+
+    def begin_loan(self) -> None:
+        """Begin the scope of a pool's loan, or of a request. It replaces all earlier scopes."""
+        self._set_scopes(1)
+
+    def end_scopes(self) -> None:
+        """Let each read ask the leader again."""
+        self._set_scopes(0)
+
+    def _set_scopes(self, count: int) -> None:
+        self._scopes, self._told_scope = count, None
 
     def settings_changed(self) -> None:
         """Take note of a change that can close or open the fast path of tasks."""
@@ -195,10 +260,10 @@ class SessionState:
         self.callee.table.set(kind, name, count, function)
 
     @contextlib.contextmanager
-    def linearizable(self) -> Generator[None]:
-        """Run the statements of a block at this level. The session must be one with the leader."""
+    def at_level(self, level: Consistency) -> Generator[None]:
+        """Run the statements of a block at this level. Neither level may be ``local``."""
         before = self.options.consistency
-        self.set_consistency("linearizable")
+        self.set_consistency(level)
         try:
             yield
         finally:
@@ -207,6 +272,7 @@ class SessionState:
     def set_consistency(self, level: Consistency) -> None:
         """Change the level of later statements."""
         self.options = self.options._replace(consistency=level)
+        self._update_routing()
 
     def set_busy_timeout(self, seconds: float) -> None:
         """Change the wait for the write lock. The node is told before the next statement."""
@@ -224,7 +290,7 @@ class SessionState:
             raise exceptions.ClosedError(text)
         if self.broken:
             raise self._must_roll_back() from self._first_error
-        if self._is_lost() and not self.options.reconnect:
+        if self._is_lost() and not self.options.reconnect and not self.is_near:
             said = None if self.session is None else self.session.close_reason
             text = f"the session is lost and reconnect is off{f' ({said})' if said else ''}"
             raise exceptions.ConnectionFailedError(text, stage="closed")
@@ -330,10 +396,10 @@ class SessionState:
             self.mark(broken=True)
 
     def terminate(self) -> None:
-        """Close the session; an open transaction is rolled back by that."""
-        if self.session is not None:
-            self.session.terminate()
-            self._ended = self.session
+        """Close the sessions; an open transaction is rolled back by that."""
+        for session in self.sessions():
+            session.terminate()
+        self._ended = self.session
 
     def close(self) -> None:
         """Close the session and refuse further use; idempotent."""
@@ -341,8 +407,8 @@ class SessionState:
 
         # Unlike `terminate`, this leaves an open transaction broken. A pool may close a borrowed
         # connection, and the borrower's commit must then fail instead of finding nothing to do.
-        if self.session is not None:
-            self.session.terminate()
+        for session in self.sessions():
+            session.terminate()
 
     def mark(self, *, broken: bool) -> None:
         """Set whether the open transaction can only be rolled back."""
@@ -414,7 +480,7 @@ class SessionState:
 
     def judge(self, session: _native.Connection, error: exceptions.Error) -> None:
         """Update the state after an error of a session."""
-        if session.closed and self.on_leader_lost is not None:
+        if session.closed and self.on_leader_lost is not None and not self.is_near:
             self.on_leader_lost(session.address)
         if session.in_transaction and session.doubtful and not session.closed:
             self.mark(broken=True)
@@ -437,5 +503,6 @@ def confirming(
     state: SessionState, level: ReadLevel | None
 ) -> contextlib.AbstractContextManager[None]:
     """Return the block in which an ORM runs a statement of this level on its own connection."""
-    is_linearizable = level is not None and level.consistency == "linearizable"
-    return state.linearizable() if is_linearizable else contextlib.nullcontext()
+    if level is None or not can_switch(state.options.consistency, level.consistency):
+        return _SAME_LEVEL
+    return state.at_level(level.consistency)

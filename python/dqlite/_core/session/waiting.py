@@ -58,8 +58,8 @@ class Waiting(SessionState, ABC):
         """Wait before a retry."""
 
     @abstractmethod
-    async def _dial(self, seconds: float) -> _native.Connection:
-        """Find the leader and open the database."""
+    async def _dial(self, config: _native.Config, seconds: float) -> _native.Connection:
+        """Find the node for this configuration, and open the database."""
 
     @abstractmethod
     async def _send(

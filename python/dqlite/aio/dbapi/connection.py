@@ -11,7 +11,7 @@ from collections.abc import (
     Generator,
     Iterable,
 )
-from contextlib import asynccontextmanager
+from contextlib import AbstractContextManager, asynccontextmanager
 from copy import copy
 from functools import cached_property, partial
 from types import EllipsisType, TracebackType
@@ -88,7 +88,7 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
     def closed(self) -> bool:
         """Whether `close` was called, or the session is lost and reconnect is off."""
         core = self._core
-        lost = core.session is not None and core.session.closed
+        lost = core.leader_session is not None and core.leader_session.closed
         return core.closed or (lost and not core.options.reconnect)
 
     @property
@@ -159,6 +159,10 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
             other.row_factory, other.text_factory = self.row_factory, self.text_factory
             other.detect_types = self.detect_types
         return self._others[level]
+
+    def read_scope(self) -> AbstractContextManager[None]:
+        """Return a block whose reads share one question, as `dqlite.Connection` does."""
+        return self._core.read_scope()
 
     def cursor(self) -> Cursor:
         """Return a new cursor."""

@@ -234,6 +234,33 @@ async fn connections_follow_a_handover_with_their_pragmas() {
 }
 
 #[tokio::test]
+async fn follower_answers_fresh_reads_until_a_transaction_writes() {
+    let cluster = TestCluster::start().unwrap();
+    let writer = DqlitePool::connect(&cluster.url("app")).await.unwrap();
+    let create = "CREATE TABLE t (id INTEGER PRIMARY KEY, name)";
+    writer.execute(create).await.unwrap();
+
+    let follower = cluster.nodes().iter().find(|node| !node.is_leader());
+    let follower = follower.unwrap();
+    let url = format!("dqlite://{}/app?consistency=fresh", follower.address());
+    let mut reader = DqliteConnection::connect(&url).await.unwrap();
+
+    for round in 0..20 {
+        insert(&writer, "other").await.unwrap();
+
+        let mut scope = reader.read_scope();
+        let mut transaction = scope.begin().await.unwrap();
+        assert_eq!(names(&mut *transaction).await.len(), 2 * round + 1);
+        insert(&mut *transaction, "own").await.unwrap();
+        transaction.commit().await.unwrap();
+        assert_eq!(names(&mut *scope).await.len(), 2 * round + 2);
+    }
+
+    let status = follower.status(Duration::from_mins(1)).unwrap();
+    assert!(status["reads"]["fresh"].as_u64() > Some(0));
+}
+
+#[tokio::test]
 async fn failover_ends_a_transaction_and_the_pool_goes_on() {
     let cluster = TestCluster::start().unwrap();
     let pool = DqlitePool::connect(&cluster.url("app")).await.unwrap();

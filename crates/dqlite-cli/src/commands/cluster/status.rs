@@ -13,9 +13,9 @@ use crate::cli::report::{print_json, print_table};
 use crate::cli::terminal_text::escaped_line;
 use crate::cluster::survey::{runtime, surveyor};
 
-const COLUMNS: [&str; 11] = [
-    "address", "role", "domain", "weight", "position", "lag", "disk", "memory", "version", "state",
-    "id",
+const COLUMNS: [&str; 12] = [
+    "address", "role", "domain", "weight", "position", "lag", "disk", "memory", "reads", "version",
+    "state", "id",
 ];
 const UNKNOWN: &str = "unknown";
 
@@ -78,6 +78,7 @@ fn row(member: &MemberHealth<'_>) -> Vec<String> {
         lag,
         disk(member),
         memory(member),
+        reads(member),
         version(member),
     ];
     let mut row = vec![
@@ -115,6 +116,14 @@ fn memory(member: &MemberHealth<'_>) -> Option<String> {
     Some(match member.memory_limit_bytes() {
         Some(limit) => format!("{used} of {}", size(limit)),
         None => used,
+    })
+}
+
+fn reads(member: &MemberHealth<'_>) -> Option<String> {
+    let share = format!("{:.0} %", member.read_share()? * 100.0);
+    Some(match member.read_wait_ms() {
+        Some(wait) => format!("{share}, wait {wait:.1} ms"),
+        None => share,
     })
 }
 

@@ -8,6 +8,7 @@ mod failover;
 mod failover_downtime;
 mod failover_large_transactions;
 mod following_clients;
+pub(crate) mod fresh_reads;
 mod group_commit;
 mod local_copy;
 mod local_reads;

@@ -146,6 +146,12 @@ mod upgrade {
         send_snapshot(Program::Released, Program::Paged, Program::Released);
     }
 
+    #[test]
+    #[ignore = "needs the released executable: make test-upgrade"]
+    fn fresh_reads_work_beside_a_released_member() {
+        crate::replication::fresh_reads::read_with_older_member(Program::Released);
+    }
+
     /// Converts the directory of the stopped first node to format 1, and starts a released node.
     fn convert_for_released_node(trio: &mut Trio) {
         let mut convert = Command::new(env!("CARGO_BIN_EXE_dqlite"));

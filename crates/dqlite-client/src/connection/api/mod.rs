@@ -2,6 +2,7 @@
 
 mod changes;
 mod functions;
+mod read_scope;
 mod rows;
 mod transaction;
 mod watch;
@@ -22,6 +23,7 @@ use crate::transaction::batch::{Batch, QueryResult};
 use crate::types::row::Row;
 
 pub use changes::ChangeFeed;
+pub use read_scope::ReadScope;
 pub use rows::Rows;
 pub use transaction::Transaction;
 pub use watch::Watch;
@@ -205,7 +207,7 @@ impl Connection {
         self.core.driver.address().as_str()
     }
 
-    pub(crate) fn plan<'s>(&mut self, sql: &'s str, params: impl Params) -> Result<Plan<'s>> {
+    pub(crate) fn plan<'s>(&self, sql: &'s str, params: impl Params) -> Result<Plan<'s>> {
         self.core.plan(sql, params)
     }
 

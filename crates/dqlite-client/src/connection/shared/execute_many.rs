@@ -27,6 +27,9 @@ impl<D: Driver> ConnectionCore<D> {
         let deadline = self.deadline();
         self.roll_back_dropped(deadline).await?;
         self.state.check()?;
+
+        // The savepoint takes a transaction of the near node to the leader.
+        self.require_leader();
         let savepoint = self.begin_atomic(Behavior::Immediate, deadline).await?;
         let result = self.run_sets(sql, sets, grouping, deadline).await;
         self.end_atomic(savepoint, result, deadline).await

@@ -91,7 +91,10 @@ impl<D: Driver> ConnectionCore<D> {
         }
 
         let started = clock::now();
-        let result = self.send(read, deadline).await;
+        let mut result = self.send(read.clone(), deadline).await;
+        if (result.as_ref()).is_err_and(|error| self.falls_back(error, TransactionState::None)) {
+            result = self.send(read, deadline).await;
+        }
         log_result(&result, started);
         Ok(result?.rows)
     }

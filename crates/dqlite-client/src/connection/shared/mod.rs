@@ -7,6 +7,7 @@ mod execute_many;
 mod failover;
 mod handle;
 mod linearizable;
+mod near;
 mod repeated_statement;
 mod retry;
 mod run_batch;
@@ -38,6 +39,7 @@ use crate::transport::exchange::Exchange as _;
 use connect_hook::SessionSetup;
 use driver::Driver;
 use failover::{Attempts, LostTransaction};
+use near::NearReads;
 
 pub(crate) use connect_hook::{ConnectHook, PreparedConnection};
 pub(crate) use handle::{ConnectionHandle, OwnedConnection};
@@ -48,7 +50,10 @@ pub(crate) use stream::Stream;
 #[derive(Debug)]
 pub(crate) struct ConnectionCore<D> {
     pub(crate) config: Config,
+    /// The session with the leader, or the one with the near node if that has run the last
+    /// statement.
     pub(crate) driver: D,
+    near: NearReads<D>,
     state: TransactionState,
     /// The number of savepoints on the server.
     savepoints: u32,
@@ -145,6 +150,7 @@ impl<D: Driver> ConnectionCore<D> {
 
         Ok(Self {
             driver,
+            near: NearReads::default(),
             functions,
             config: config.clone(),
             state: TransactionState::None,
@@ -168,8 +174,9 @@ impl<D: Driver> ConnectionCore<D> {
         })
     }
 
+    /// Returns true if the session with the leader is lost.
     pub(crate) fn is_lost(&self) -> bool {
-        self.driver.session().is_lost()
+        self.leader().session().is_lost()
     }
 
     /// Defines a function, or removes it if there is no handler.
@@ -202,10 +209,10 @@ impl<D: Driver> ConnectionCore<D> {
     }
 
     /// Plans a statement of the caller.
-    pub(crate) fn plan<'s>(&mut self, sql: &'s str, params: impl Params) -> Result<Plan<'s>> {
+    pub(crate) fn plan<'s>(&self, sql: &'s str, params: impl Params) -> Result<Plan<'s>> {
         let plan = Plan::new(sql, params, self.state, self.driver.session().class())?;
         plan.check_control(self.state)?;
-        Ok(plan.with(&mut self.cache))
+        Ok(plan.cached())
     }
 
     /// Runs a statement of the caller.
@@ -235,7 +242,7 @@ impl<D: Driver> ConnectionCore<D> {
     /// Sends a statement, and goes on with a new session if this one ends.
     async fn send_to_leader(
         &mut self,
-        mut plan: Plan<'_>,
+        plan: Plan<'_>,
         deadline: Instant,
     ) -> Result<StatementResult> {
         let mut attempts = Attempts::until(deadline);
@@ -247,7 +254,7 @@ impl<D: Driver> ConnectionCore<D> {
                 reply => return reply,
             };
 
-            let recovered = self.recover_statement(error, &mut plan, before, &mut attempts);
+            let recovered = self.recover_statement(error, &plan, before, &mut attempts);
             if let Some(reply) = recovered.await? {
                 return Ok(reply);
             }
@@ -267,9 +274,10 @@ impl<D: Driver> ConnectionCore<D> {
     async fn send(&mut self, plan: Plan<'_>, deadline: Instant) -> Result<StatementResult> {
         let call = PendingStatement::of(self, &plan);
         let result = match self.start(plan, deadline).await {
-            Ok(mut running) => {
+            Ok(None) => Ok(StatementResult::default()),
+            Ok(Some(mut running)) => {
                 let result = self.driver.run(&mut running, deadline).await;
-                self.keep_statement_of(&running);
+                self.keep_statement_of(&running, result.is_ok());
                 match result {
                     Ok(reply) => Ok(self.follow_row_id(running.plan(), reply)),
                     Err(error) => Err(self.add_doubt(error, &running)),
@@ -292,7 +300,7 @@ impl<D: Driver> ConnectionCore<D> {
             // The row id of the connection has not changed, so this may have been an update.
             reply.done.last_insert_id = None;
         }
-        if plan.effect() != Effect::Read {
+        if plan.effect() != Effect::Read && !self.is_near() {
             self.last_row_id = reply.last_row_id;
         }
         reply
@@ -317,20 +325,27 @@ impl<D: Driver> ConnectionCore<D> {
         Ok(())
     }
 
-    /// Checks that the statement can be sent, and queues it.
+    /// Checks that the statement can be sent, and queues it. Returns `None` if it ends a
+    /// transaction that has ended with the near node's session.
     async fn start<'s>(
         &mut self,
         plan: Plan<'s>,
         deadline: Instant,
-    ) -> Result<RunningStatement<'s>> {
+    ) -> Result<Option<RunningStatement<'s>>> {
         self.check_breaker(plan.fingerprint())?;
-        if let Err(error) = self.driver.ready(deadline).await {
-            return Err(plan.not_sent(error));
-        }
+        let is_needed = match self.choose_session(&plan, deadline).await {
+            Ok(is_needed) => is_needed,
+            Err(error) => return Err(plan.not_sent(error)),
+        };
         self.sent_rollback = None;
+        if !is_needed {
+            return Ok(None);
+        }
+
         self.forget_lost_statements();
         let address = self.driver.address().to_string();
-        plan.start(self.driver.session_mut(), &address)
+        let plan = plan.for_session(self.driver.session(), &mut self.cache);
+        plan.start(self.driver.session_mut(), &address).map(Some)
     }
 
     fn check_breaker(&self, statement: Option<Fingerprint>) -> Result<()> {
@@ -376,7 +391,7 @@ impl<D: Driver> ConnectionCore<D> {
         }
 
         if self.is_lost() {
-            self.config.forget(self.driver.address());
+            self.config.forget(self.leader().address());
         } else if was_cancelled || error.failure().is_some() {
             self.record_survival(call.statement);
         }
@@ -410,9 +425,14 @@ impl<D: Driver> ConnectionCore<D> {
         }
     }
 
-    fn keep_statement_of(&mut self, running: &RunningStatement<'_>) {
+    fn keep_statement_of(&mut self, running: &RunningStatement<'_>, has_succeeded: bool) {
+        let sql = running.plan().sql();
         if let Some((id, sql)) = running.kept() {
             self.keep(id, sql);
+        } else if !has_succeeded && self.cache.id(sql).is_none() {
+            // A failed PREPARE can end a transaction. The statement behind it would then not report
+            // the reason.
+            self.cache.forget(sql);
         }
     }
 
@@ -444,7 +464,8 @@ impl<D: Driver> ConnectionCore<D> {
 impl<D: Driver> ConnectionCore<D> {
     /// Returns true if the connection is open, idle and without a transaction. Sends nothing.
     pub(crate) fn is_fresh(&self) -> bool {
-        !self.may_be_in_transaction() && self.lost_objects.is_empty() && self.driver.is_idle()
+        let is_settled = self.driver.session().is_idle() && self.leader().is_idle();
+        !self.may_be_in_transaction() && self.lost_objects.is_empty() && is_settled
     }
 
     fn may_be_in_transaction(&self) -> bool {
@@ -459,11 +480,13 @@ impl<D: Driver> ConnectionCore<D> {
         }
         (self.within, self.limit) = (None, None);
         self.lost_objects.clear();
-        self.driver.ready(deadline).await
+        self.settle_near(deadline).await?;
+        self.go_to_leader(deadline).await
     }
 
     /// Checks that the server answers. After an error the connection must be closed.
     pub(crate) async fn check(&mut self, deadline: Instant) -> Result<()> {
+        self.require_leader();
         self.send_internal("SELECT 1", deadline).await
     }
 }

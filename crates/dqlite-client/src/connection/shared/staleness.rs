@@ -32,7 +32,8 @@ impl<D: Driver> ConnectionCore<D> {
     }
 
     async fn request_staleness(&mut self, deadline: Instant) -> Result<Option<Duration>> {
-        self.driver.ready(deadline).await?;
+        self.settle_near(deadline).await?;
+        self.go_to_leader(deadline).await?;
         let address = self.driver.address().to_string();
         let session = self.driver.session_mut();
         if !session.capabilities().reads_locally() {

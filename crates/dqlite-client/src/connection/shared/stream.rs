@@ -71,7 +71,7 @@ impl<D: Driver> ConnectionCore<D> {
     /// Queues the statement, on a new session if this one has ended.
     async fn stream_from_leader(
         &mut self,
-        mut plan: Plan<'static>,
+        plan: Plan<'static>,
         attempts: &mut Attempts,
         deadline: Instant,
     ) -> Result<Stream> {
@@ -83,7 +83,7 @@ impl<D: Driver> ConnectionCore<D> {
                 stream => return stream,
             };
 
-            let recovered = self.recover_statement(error, &mut plan, before, attempts);
+            let recovered = self.recover_statement(error, &plan, before, attempts);
             let reply = recovered.await?;
             assert!(reply.is_none(), "a statement that was not sent has a reply");
         }
@@ -96,7 +96,12 @@ impl<D: Driver> ConnectionCore<D> {
         }
 
         let call = PendingStatement::of(self, &plan);
-        match self.start(plan, deadline).await {
+        let started = self.start(plan, deadline).await.and_then(|running| {
+            let text = "the transaction had only read, and has ended with its session; end a \
+                        transaction with execute(), not with a query";
+            running.ok_or_else(|| Error::usage(text))
+        });
+        match started {
             Ok(running) => Ok(Stream {
                 statement: running.stream(),
                 call,
@@ -122,11 +127,11 @@ impl<D: Driver> ConnectionCore<D> {
                 result => return result,
             };
 
-            let (mut plan, before) = (
+            let (plan, before) = (
                 stream.statement.running().plan().clone(),
                 stream.call.before,
             );
-            let recovered = self.recover_statement(error, &mut plan, before, &mut attempts);
+            let recovered = self.recover_statement(error, &plan, before, &mut attempts);
             if let Some(StatementResult { done, rows, .. }) = recovered.await? {
                 let end = Some(done);
                 return Ok(Chunk { rows, end });
@@ -147,7 +152,7 @@ impl<D: Driver> ConnectionCore<D> {
         }
 
         if is_last(&result) {
-            self.keep_statement_of(stream.statement.running());
+            self.keep_statement_of(stream.statement.running(), result.is_ok());
             self.settle(stream.call, result.as_ref().err());
         }
         result.map_err(|error| self.add_doubt(error, stream.statement.running()))

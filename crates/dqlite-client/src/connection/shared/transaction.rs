@@ -26,7 +26,7 @@ impl<D: Driver> ConnectionCore<D> {
     pub(crate) async fn begin_with(&mut self, begin: &'static str) -> Result<()> {
         let deadline = self.deadline();
         self.roll_back_dropped(deadline).await?;
-        let mut plan = self.internal_plan(begin, ())?;
+        let plan = self.internal_plan(begin, ())?;
 
         let mut attempts = Attempts::until(deadline);
         loop {
@@ -35,7 +35,7 @@ impl<D: Driver> ConnectionCore<D> {
             let Err(error) = self.send_begin(plan.clone(), deadline).await else {
                 return Ok(());
             };
-            self.recover_statement(error, &mut plan, before, &mut attempts)
+            self.recover_statement(error, &plan, before, &mut attempts)
                 .await?;
         }
     }
@@ -113,7 +113,7 @@ impl<D: Driver> ConnectionCore<D> {
         self.prepare_commit(deadline).await?;
         let sql = state::release(number);
         let plan = self.internal_plan(&sql, ())?;
-        self.send(plan, deadline).await?;
+        self.send_to_leader(plan, deadline).await?;
         (self.savepoints, self.wanted_savepoints) = (number - 1, number - 1);
         Ok(())
     }
@@ -212,7 +212,7 @@ impl<D: Driver> ConnectionCore<D> {
             let number = self.wanted_savepoints + 1;
             for sql in state::undo(number) {
                 let plan = self.internal_plan(&sql, ())?;
-                self.send(plan, deadline).await?;
+                self.send_to_leader(plan, deadline).await?;
             }
             self.savepoints = self.wanted_savepoints;
         }
@@ -231,6 +231,10 @@ impl<D: Driver> ConnectionCore<D> {
     #[cfg(feature = "tokio")]
     pub(crate) async fn finish_dropped(&mut self, deadline: Instant) -> Result<()> {
         self.roll_back_dropped(deadline).await?;
+        self.settle_near(deadline).await?;
+        if self.is_near() {
+            return Ok(());
+        }
         self.driver.ready(deadline).await
     }
 
@@ -270,12 +274,15 @@ impl<D: Driver> ConnectionCore<D> {
         // The loss of the session also ends the transaction.
         if let Err(error) = sent
             && !state::is_rolled_back(&error)
-            && !self.is_lost()
+            && !self.driver.session().is_lost()
         {
             self.state = TransactionState::Dropped;
             return Err(error);
         }
 
+        if self.driver.session().is_lost() {
+            self.close_near();
+        }
         if self.is_lost() {
             self.lost_transaction = LostTransaction::Ended;
         }
@@ -293,11 +300,12 @@ impl<D: Driver> ConnectionCore<D> {
     ) -> Result<StatementResult> {
         self.state = state_if_dropped;
         let result = match self.start(plan, deadline).await {
-            Ok(mut running) => self.driver.run(&mut running, deadline).await,
+            Ok(Some(mut running)) => self.driver.run(&mut running, deadline).await,
+            Ok(None) => Ok(StatementResult::default()),
             Err(error) => Err(error),
         };
         if self.is_lost() {
-            self.config.forget(self.driver.address());
+            self.config.forget(self.leader().address());
         }
         result
     }

@@ -45,7 +45,7 @@ impl<D: Driver> ConnectionCore<D> {
                 D::sleep(wait.poll_interval()).await;
                 Ok(true)
             }
-            Err(error) if self.is_lost() || error.kind() == ErrorKind::Timeout => {
+            Err(error) if self.driver.session().is_lost() || error.kind() == ErrorKind::Timeout => {
                 drop(self.driver.session_mut().lose());
                 self.config.forget(self.driver.address());
                 Ok(true)
@@ -76,7 +76,13 @@ impl<D: Driver> ConnectionCore<D> {
 
     /// Like [`wait`](Self::wait), on a new session if this one ends.
     async fn wait_on_leader(&mut self, wait: Wait) -> Result<Option<Waited>> {
-        let mut attempts = Attempts::until(clock::after(self.config.timeout));
+        let deadline = clock::after(self.config.timeout);
+        self.settle_near(deadline).await?;
+        if !self.driver.session().has_near_transaction() {
+            self.park_near();
+        }
+
+        let mut attempts = Attempts::until(deadline);
         loop {
             match self.wait(wait).await {
                 Err(error) => self.recover_request(error, CALL, &mut attempts).await?,

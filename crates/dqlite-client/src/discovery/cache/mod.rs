@@ -5,6 +5,7 @@
 //! may have stopped leading. A connection of an earlier epoch is closed if another node leads, else
 //! checked before its next use. So the idle connections of a pool are replaced together.
 
+mod near_node;
 pub(crate) mod single_flight;
 
 use std::collections::HashMap;
@@ -17,6 +18,7 @@ use dqlite_proto::{Capabilities, ServerClass};
 use crate::address::Address;
 use crate::circuit_breaker::{Breaker, Fingerprint};
 use crate::discovery::silence_monitor::SilenceMonitor;
+use near_node::NearNode;
 use single_flight::SearchSlot;
 
 /// The leader is asked for the members again after this time.
@@ -40,6 +42,7 @@ pub(crate) struct LeaderCache {
     state: Mutex<LeaderState>,
     pub(crate) search_slot: SearchSlot,
     pub(crate) silence_monitor: SilenceMonitor,
+    pub(crate) near: NearNode,
     breaker: Mutex<Breaker>,
     /// True if the circuit breaker has recorded a crash. Avoids taking its lock for each statement.
     has_suspects: AtomicBool,

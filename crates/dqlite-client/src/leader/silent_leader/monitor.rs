@@ -11,6 +11,7 @@ use super::{LeaderReport, Silence, answer_timeout, assess, assess_node};
 use crate::address::Address;
 use crate::config::Config;
 use crate::discovery::search::{Probe, ProbeAnswer};
+use crate::discovery::silence_monitor::SilenceMonitor;
 use crate::leader::blocking::Attempts;
 use crate::leader::handshake::HandshakeGoal;
 use crate::leader::probe_error::ProbeError;
@@ -29,7 +30,7 @@ const MAX_PAUSE: Duration = Duration::from_secs(4);
 
 impl SilenceObserver for Config {
     fn observe(&self, connection: &Arc<SilentConnection>) {
-        self.leader_cache.silence_monitor.add(connection, || {
+        monitor_of(self).add(connection, || {
             let config = self.clone();
             let thread = thread::Builder::new().name("dqlite-silence".to_owned());
             let started = thread.spawn(move || ask_while_silent(&config));
@@ -42,9 +43,17 @@ impl SilenceObserver for Config {
     }
 }
 
+fn monitor_of(config: &Config) -> &SilenceMonitor {
+    if config.reads.is_near {
+        &config.leader_cache.near.silence_monitor
+    } else {
+        &config.leader_cache.silence_monitor
+    }
+}
+
 /// Asks for the leader until no connection is silent, and ends those whose server was replaced.
 fn ask_while_silent(config: &Config) {
-    let monitor = &config.leader_cache.silence_monitor;
+    let monitor = monitor_of(config);
     let mut pause = MIN_PAUSE;
     while let Some(connections) = monitor.silent_connections() {
         let connections: Vec<_> = connections.iter().filter_map(Weak::upgrade).collect();
@@ -54,7 +63,7 @@ fn ask_while_silent(config: &Config) {
         let mut min_pause = MIN_PAUSE;
         for connection in connections {
             let server = connection.server();
-            let silence = if config.is_local() {
+            let silence = if config.is_local() || config.reads.is_near {
                 assess_node(server, &reports)
             } else {
                 assess(server, &reports)
@@ -67,7 +76,9 @@ fn ask_while_silent(config: &Config) {
                         leader = leader.as_str(),
                         "the server is unresponsive, and there is a new leader"
                     );
-                    config.leader_cache.replaced(server, leader);
+                    if !config.reads.is_near {
+                        config.leader_cache.replaced(server, leader);
+                    }
                     connection.end(leader);
                 }
                 Silence::LongStatement => min_pause = MIN_PAUSE_OF_HEALTHY_LEADER,
@@ -87,10 +98,18 @@ fn ask_while_silent(config: &Config) {
 
 /// Asks all servers which node leads. `silent` may not answer.
 fn ask_servers(config: &Config, silent: &[Address]) -> Vec<LeaderReport> {
-    let servers = config.servers();
+    let mut servers = config.servers();
     let mut reports = Vec::new();
     if servers.len() < 2 {
         return reports;
+    }
+
+    // A Unix socket without the address of its node is no member. Its node could never show that
+    // it only runs a long query.
+    for server in silent.iter().filter(|server| server.path().is_some()) {
+        if !servers.iter().any(|it| it == server || server.is_named(it)) {
+            servers.push(server.clone());
+        }
     }
 
     let mut config = config.clone();

@@ -20,6 +20,13 @@ pub struct Guard(pub(super) Option<Checkout<Connection>>);
 /// Only `drop` takes the connection out of the guard.
 const HELD: &str = "a guard holds its connection until it is dropped";
 
+impl Guard {
+    pub(super) fn lend(mut checkout: Checkout<Connection>) -> Self {
+        checkout.connection_mut().core.begin_loan();
+        Self(Some(checkout))
+    }
+}
+
 impl Deref for Guard {
     type Target = Connection;
 
@@ -76,7 +83,7 @@ impl PooledConnection for Connection {
     }
 
     fn server(&self) -> &Address {
-        self.core.driver.address()
+        self.core.leader().address()
     }
 
     fn is_fresh(&self) -> bool {

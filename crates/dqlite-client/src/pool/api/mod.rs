@@ -189,7 +189,7 @@ impl Pool {
             // Other results are passed to the next caller.
             _ => None,
         };
-        Ok(checkout.map(|checkout| Guard(Some(checkout))))
+        Ok(checkout.map(Guard::lend))
     }
 
     fn acquire(&self) -> impl Future<Output = Result<Guard>> {
@@ -221,7 +221,7 @@ impl Pool {
                 permit.opened(Box::pin(core.open(Some(deadline))).await?)
             }
         };
-        Ok(Guard(Some(checkout)))
+        Ok(Guard::lend(checkout))
     }
 
     /// Starts the maintenance, again if its runtime has ended.
@@ -271,7 +271,7 @@ async fn checked(
     }
     checkout
         .core()
-        .retire(checkout.connection().core.driver.address());
+        .retire(checkout.connection().core.leader().address());
     Err(checkout.replace())
 }
 

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use dqlite_proto::ServerClass;
 use dqlite_proto::outcome::{Effect, RequestContext};
 use dqlite_proto::session::Progress;
 use dqlite_proto::sql::{self, StatementKind, Tokens};
+use dqlite_proto::{ServerClass, Session};
 
 use crate::circuit_breaker::Fingerprint;
 use crate::consistency::Consistency;
@@ -22,6 +22,8 @@ pub(crate) struct Plan<'s> {
     /// Shared with the copy that a call keeps for another session.
     pub(super) params: Arc<dqlite_proto::Params>,
     pub(super) route: Route,
+    /// True if the statement may stay prepared in the session that runs it.
+    pub(super) uses_cache: bool,
     pub(super) call: RequestContext,
     /// `Linearizable` if a barrier precedes the first request.
     pub(super) consistency: Consistency,
@@ -31,6 +33,8 @@ pub(crate) struct Plan<'s> {
 pub(super) enum Route {
     /// One request with the text.
     Text,
+    /// The same, after a PREPARE for the cache whose reply the statement does not wait for.
+    TextAndPrepare,
     /// PREPARE, then EXEC or QUERY. With `keep`, the statement stays in the cache.
     Prepare { keep: bool },
     /// EXEC or QUERY of the prepared statement with this id.
@@ -66,45 +70,55 @@ impl<'s> Plan<'s> {
         params: dqlite_proto::Params,
         state: TransactionState,
     ) -> Self {
-        // PREPARE reports the true reason of a failure, which matters for writes.
-        let route = if statement.returning {
-            Route::Prepare { keep: false }
-        } else {
-            Route::Text
-        };
-
         Self {
             call: RequestContext {
                 // RELEASE of the outermost savepoint commits. Only transactions of this crate are
                 // known here, so a savepoint without one counts as the outermost.
                 effect: statement.effect(state != TransactionState::None),
                 in_transaction: state.is_open(),
-                one_query: statement.is_query() && route == Route::Text,
+                one_query: statement.is_query(),
             },
             statement,
             params: Arc::new(params),
-            route,
+            route: Route::Text,
+            uses_cache: false,
             consistency: Consistency::Leader,
         }
     }
 
     /// Uses a prepared statement if the text is used repeatedly.
-    pub(crate) fn with(mut self, cache: &mut Cache) -> Self {
-        if !self.statement.is_preparable {
-            return self;
-        }
-        self.route = match cache.advise(self.sql()) {
-            Advice::Text => self.route,
-            Advice::Prepare => Route::Prepare { keep: true },
-            Advice::Run(id) => Route::Run(id),
-        };
-        self.call.one_query &= self.route == Route::Text;
+    pub(crate) const fn cached(mut self) -> Self {
+        self.uses_cache = self.statement.is_preparable;
         self
     }
 
-    /// Prepares the plan for a new session, whose server may be of another class.
-    pub(crate) fn move_to_session(
-        &mut self,
+    /// Chooses the requests for the session that has this cache.
+    pub(crate) fn for_session(mut self, session: &Session, cache: &mut Cache) -> Self {
+        let advice = if self.uses_cache {
+            cache.advise(self.sql())
+        } else {
+            Advice::Text
+        };
+
+        // An upstream server reports the true reason of a failure only for a PREPARE. That matters
+        // for writes.
+        let needs_prepare = self.statement.returning && !session.aborts_transactions();
+        self.route = match advice {
+            Advice::Run(id) => Route::Run(id),
+            Advice::Text if needs_prepare => Route::Prepare { keep: false },
+            Advice::Prepare if needs_prepare => Route::Prepare { keep: true },
+            Advice::Text => Route::Text,
+            Advice::Prepare => Route::TextAndPrepare,
+        };
+
+        let is_text = matches!(self.route, Route::Text | Route::TextAndPrepare);
+        self.call.one_query = self.statement.is_query() && is_text;
+        self
+    }
+
+    /// Checks the plan for a new session, whose server may be of another class.
+    pub(crate) fn check_for_session(
+        &self,
         state: TransactionState,
         class: Option<ServerClass>,
     ) -> Result<()> {
@@ -112,15 +126,16 @@ impl<'s> Plan<'s> {
             let parsed = only_statement(self.sql())?;
             check_server_support(&parsed, state, class.unwrap_or_default())?;
         }
-        if let Route::Run(_) = self.route {
-            self.route = Route::Prepare { keep: true };
-        }
         Ok(())
     }
 
     /// Sends a barrier in front of the first request, even a PREPARE, which reads the schema.
     pub(crate) const fn add_barrier(&mut self) {
         self.consistency = Consistency::Linearizable;
+    }
+
+    pub(crate) fn has_barrier(&self) -> bool {
+        self.consistency == Consistency::Linearizable
     }
 
     /// Returns true if the statement returns rows and changes nothing.

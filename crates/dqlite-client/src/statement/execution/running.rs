@@ -2,7 +2,7 @@
 
 use dqlite_proto::outcome::{self, Effect, RequestContext};
 use dqlite_proto::session::Doubt;
-use dqlite_proto::{AnyRequest, Event, Response, RowsFrame, Session, Ticket};
+use dqlite_proto::{AnyRequest, Event, Request, Response, RowsFrame, Session, Ticket};
 
 use super::plan::{Plan, Route};
 use super::{ExecResult, StatementResult};
@@ -20,8 +20,14 @@ impl<'s> Plan<'s> {
         session: &mut Session,
         address: &str,
     ) -> Result<RunningStatement<'s>> {
+        // Without the PREPARE, the statement only stays out of the cache.
+        let mut for_cache = None;
+        if self.route == Route::TextAndPrepare {
+            for_cache = session.queue(&Request::Prepare { sql: self.sql() }).ok();
+        }
+
         let request = match self.route {
-            Route::Text => self.statement.request(None, &self.params),
+            Route::Text | Route::TextAndPrepare => self.statement.request(None, &self.params),
             Route::Prepare { .. } => AnyRequest::Prepare { sql: self.sql() },
             Route::Run(id) => self.statement.request(Some(id), &self.params),
         };
@@ -33,6 +39,7 @@ impl<'s> Plan<'s> {
         let preparing = matches!(self.route, Route::Prepare { .. });
         Ok(RunningStatement {
             preparing,
+            for_cache,
             ..self.running(ticket, address)
         })
     }
@@ -51,6 +58,7 @@ impl<'s> Plan<'s> {
     fn running(self, ticket: Ticket, address: &str) -> RunningStatement<'s> {
         RunningStatement {
             preparing: false,
+            for_cache: None,
             prepared: None,
             kept: None,
             plan: self,
@@ -67,6 +75,8 @@ impl<'s> Plan<'s> {
 pub(crate) struct RunningStatement<'s> {
     plan: Plan<'s>,
     preparing: bool,
+    /// The PREPARE in front of a text.
+    for_cache: Option<Ticket>,
     /// A prepared statement that must be finalized.
     prepared: Option<u32>,
     /// A prepared statement that stays in the cache.
@@ -94,6 +104,18 @@ impl<'s> RunningStatement<'s> {
 
     /// Handles an event, which may add rows. Returns the result if the statement has ended.
     fn step(&mut self, session: &mut Session, event: Event) -> Result<Option<ExecResult>> {
+        // The statement itself reports what is wrong with its text.
+        if self.for_cache == Some(event.ticket()) {
+            if let Event::Reply {
+                response: Response::Stmt { id, .. },
+                ..
+            } = event
+            {
+                self.kept = Some(id);
+            }
+            return Ok(None);
+        }
+
         match event {
             Event::Reply {
                 response:

@@ -12,7 +12,7 @@ use crate::statement::transaction_state::TransactionState;
 fn route(sql: &str, class: ServerClass, state: TransactionState) -> Result<RequestKind> {
     let plan = Plan::new(sql, (), state, Some(class))?;
     Ok(match plan.route {
-        Route::Text => plan.statement.request(None, &plan.params).kind(),
+        Route::Text | Route::TextAndPrepare => plan.statement.request(None, &plan.params).kind(),
         Route::Prepare { .. } => RequestKind::PREPARE,
         Route::Run(id) => plan.statement.request(Some(id), &plan.params).kind(),
     })

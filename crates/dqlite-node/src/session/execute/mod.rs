@@ -24,14 +24,14 @@ mod step;
 mod upgrade;
 
 use std::cell::{Cell, RefCell};
-use std::hash::RandomState;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use dqlite_proto::fresh::DigestKey;
 use dqlite_proto::sql::{self, StatementKind};
 use dqlite_proto::{Code, Failure, ParamsRef, Response, TransactionStatus};
 use dqlite_store::rusqlite::{self, Statement, TransactionState};
-use dqlite_store::{Access, Connection, Error, Inputs};
+use dqlite_store::{Access, Connection, Error, Inputs, Violation};
 
 use self::concurrent::learning::ending_without_conflict;
 pub(super) use self::concurrent::learning::{LearnedLocks, Learning};
@@ -105,7 +105,9 @@ pub(super) struct Executor<'a> {
     plans: RefCell<Plans<'a>>,
     format: RowFormat,
     buffer: RefCell<Vec<u8>>,
-    digest_key: RandomState,
+    digest_key: Cell<DigestKey>,
+    /// The digest of the last result that has needed one.
+    last_digest: Cell<u64>,
     counters: Counters,
     learning: Learning<'a>,
     tokens: RefCell<SessionTokens<'a>>,
@@ -143,7 +145,8 @@ impl<'a> Executor<'a> {
                 has_declared_types: channel.http_client().is_some(),
             },
             buffer: RefCell::default(),
-            digest_key: RandomState::new(),
+            digest_key: Cell::new(DigestKey::random()),
+            last_digest: Cell::new(0),
             counters: Counters::default(),
             learning,
             tokens: RefCell::new(tokens),
@@ -169,7 +172,7 @@ impl<'a> Executor<'a> {
     }
 
     pub(super) fn is_local(&self) -> bool {
-        self.connection.access() == Access::ReadOnly
+        matches!(self.connection.access(), Access::ReadOnly | Access::Fresh)
     }
 
     /// Returns true if the client is a stream of SQL over HTTP.
@@ -621,10 +624,14 @@ impl<'a> Executor<'a> {
         may_write: bool,
         work: impl FnOnce() -> Result<T, Failure>,
     ) -> (Result<T, Failure>, bool) {
-        let limited = || {
-            self.connection
-                .limit(may_write, work, failures::of_violation)
+        let explain = |violation, reported| match violation {
+            // The client of a fresh session then sends the statement to the leader.
+            Violation::Forbidden(_) if self.connection.access() == Access::Fresh => {
+                failures::read_only()
+            }
+            _ => failures::of_violation(violation, reported),
         };
+        let limited = || self.connection.limit(may_write, work, explain);
         self.functions.watch(may_write, limited)
     }
 

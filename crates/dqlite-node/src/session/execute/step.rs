@@ -139,7 +139,12 @@ impl Executor<'_> {
         if statement.column_count() == 0 {
             return Ok(Some(Reply::Nothing));
         }
-        Ok(digest.map(Digest::finish))
+
+        let reply = digest.map(Digest::finish);
+        if let Some(Reply::Rows { digest, .. }) = reply {
+            self.last_digest.set(digest);
+        }
+        Ok(reply)
     }
 
     /// A statement that writes must run to its end, whatever it returns. The first row of any other
@@ -169,7 +174,7 @@ impl Executor<'_> {
         let is_held = matches!(call.output, Output::Held);
         let is_second_run = matches!(call.output, Output::Digest);
         let needs_digest = call.needs_digest || is_held || is_second_run;
-        let mut digest = needs_digest.then(|| Digest::new(&self.digest_key));
+        let mut digest = needs_digest.then(|| Digest::new(self.digest_key.get()));
         let format = self.format(if is_held { MAX_HELD_BYTES } else { usize::MAX });
 
         let rows = encode_rows(statement, call.buffer, format, |writer| {
@@ -202,6 +207,9 @@ impl Executor<'_> {
         }
         if let Some(digest) = &mut digest {
             digest.add(call.buffer);
+        }
+        if is_second_run {
+            call.buffer.clear();
         }
         Ok(digest)
     }

@@ -11,6 +11,7 @@
 
 use std::iter;
 
+use dqlite_proto::fresh::DigestKey;
 use dqlite_proto::{Code, Failure};
 use dqlite_store::rusqlite::Statement;
 use dqlite_store::{Error, ReservedRowids, Restart};
@@ -299,6 +300,37 @@ impl Executor<'_> {
         self.counters.count_conflict(sql);
         self.learning.end_transaction(Ending::Conflict);
         failures::conflict(sql)
+    }
+}
+
+// The second run of a transaction that has begun on another node.
+impl Executor<'_> {
+    /// Makes digests with this key from now on. No open transaction may have any of another key.
+    pub(in crate::session) fn set_digest_key(&self, key: DigestKey) {
+        assert!(!self.in_transaction(), "a transaction is open");
+        self.digest_key.set(key);
+    }
+
+    /// The digest of the last statement that has run with [`Output::Digest`].
+    pub(in crate::session) const fn last_digest(&self) -> u64 {
+        self.last_digest.get()
+    }
+
+    /// Counts a conflict of this statement, and returns its failure. No lock is learned from it: a
+    /// lock cannot protect the reads on the other node.
+    pub(in crate::session) fn count_conflict(
+        &self,
+        sql: Option<&str>,
+        conflict: Failure,
+    ) -> Failure {
+        self.counters.count_conflict(sql);
+        conflict
+    }
+
+    /// Rolls back, and refuses all statements until the client ends its transaction.
+    pub(in crate::session) fn abort_transaction(&self) -> Result<(), Failure> {
+        self.transaction.replace(Transaction::Aborted);
+        self.roll_back()
     }
 }
 

@@ -53,7 +53,7 @@ impl Environment {
             self.delay().await;
             let server = match access {
                 Access::ReadWrite | Access::LeaderReadOnly => self.leader(),
-                Access::ReadOnly => {
+                Access::ReadOnly | Access::Fresh => {
                     let servers: Vec<_> = (0..SERVERS).collect();
                     Some(pick(&mut self.random.borrow_mut(), &servers))
                 }

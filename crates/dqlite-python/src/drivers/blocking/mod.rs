@@ -5,7 +5,6 @@ mod read_more;
 mod socket_io;
 mod staleness;
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_client::fd::{Filled, Link, interrupt_timeout};
@@ -67,15 +66,12 @@ pub(crate) fn run(
     borrowed.notice_end(py)?;
 
     let context = connection.state().transaction.context(&statement);
-    let mut call = PendingStatement::new(Arc::clone(&statement), projection, context);
+    let mut call = PendingStatement::new(statement, projection, context);
     let ticket = borrowed.queue(py, |link| {
         let prepared = &mut connection.state().prepared;
         call.queue(link.session_mut(), prepared, &payload, barrier)
     })?;
-    let answer = borrowed.answer(py, call, ticket, started, until, seconds)?;
-
-    borrowed.prepare(py, &statement, until)?;
-    Ok(answer)
+    borrowed.answer(py, call, ticket, started, until, seconds)
 }
 
 /// Ends the synchronous call that uses the socket. The call sees the end of the stream.
@@ -324,30 +320,6 @@ impl<'a> BorrowedSocket<'a> {
         let link = self.link.as_deref();
         let doubt = link.and_then(|link| link.session().doubt(ticket));
         self.home.state().keep_doubt(call, doubt);
-    }
-
-    /// Prepares a statement that has succeeded twice, and waits for the reply: a synchronous
-    /// session has no outstanding requests between its calls.
-    fn prepare(
-        &mut self,
-        py: Python<'_>,
-        statement: &Statement,
-        until: Option<Instant>,
-    ) -> PyResult<()> {
-        let Some(link) = self.link.as_deref_mut() else {
-            return Ok(());
-        };
-        let session = link.session_mut();
-        let idle = session.pending() == 0;
-        if !idle || !self.home.state().prepared.succeeded(statement, session) {
-            return Ok(());
-        }
-        match self.next_event(py, until, None) {
-            Err(WaitError::Raised(error)) => return Err(error),
-            Err(WaitError::Lost(_)) => drop(self.retire()),
-            Ok(_) | Err(WaitError::TimedOut | WaitError::Interrupted) => {}
-        }
-        Ok(())
     }
 
     /// Cancels a request and returns its progress.

@@ -4,6 +4,7 @@
 //! The lock is never held while Python code can run. Python objects are taken out of the state
 //! first, and dropped after the lock is released.
 
+mod near;
 mod pending;
 mod prepared;
 mod statements;
@@ -25,6 +26,7 @@ use crate::interpreter::interrupt::InterruptFlag;
 use crate::session::circuit_breaker::{CancelledStatements, CircuitBreaker};
 use crate::session::config::{Config, ConnectionLimits};
 use crate::session::lost_request::LostRequest;
+use crate::session::pending_statement::PendingStatement;
 use crate::session::row_stream::OpenStream;
 use crate::session::transaction_state::TransactionState;
 use crate::statement::Statement;
@@ -32,6 +34,7 @@ use crate::values::record::CachedHeader;
 
 use prepared::Prepared;
 
+pub(crate) use near::{NearTransaction, refusal, route};
 pub(crate) use pending::{PendingMany, PendingReply};
 pub(crate) use statements::Step;
 pub(crate) use streams::{StreamEvent, fail_streams, stream_event};
@@ -225,15 +228,13 @@ impl Connection {
         self.state.try_lock().ok()
     }
 
-    /// Records that a statement succeeded. A synchronous call holds the socket and prepares
-    /// statements itself.
-    pub(crate) fn succeeded(&self, statement: &Statement) {
-        self.circuit_breaker.record_success(statement);
-        let mut guard = self.state();
-        let state = &mut *guard;
-        state.transaction.succeeded(statement);
-        if let SocketState::Available(link) = &mut state.link {
-            state.prepared.succeeded(statement, link.session_mut());
+    /// Records that a statement succeeded.
+    pub(crate) fn succeeded(&self, call: &PendingStatement) {
+        self.circuit_breaker.record_success(&call.statement);
+        let mut state = self.state();
+        state.transaction.succeeded(&call.statement);
+        if !call.by_id {
+            state.prepared.succeeded(&call.statement);
         }
     }
 

@@ -1,7 +1,7 @@
 //! The prepared statements of a session.
 //!
-//! A statement is prepared after it has succeeded twice. The PREPARE request follows the reply, so
-//! no call waits for it.
+//! A statement that has succeeded is prepared with its next use. The PREPARE request goes in front
+//! of the text, so it takes no round trip of its own.
 
 use dqlite_client::fd::{Advice, Cache, finalize};
 use dqlite_proto::{Event, Request, Response, Session, Ticket};
@@ -23,25 +23,30 @@ impl Prepared {
         Self { cache, due: None }
     }
 
-    /// The id of a prepared statement.
-    pub(crate) fn id(&mut self, statement: &Statement) -> Option<u32> {
-        self.cache.id(&statement.sql)
+    /// Returns the id of a prepared statement. Without one, it may queue a PREPARE for later uses.
+    pub(crate) fn choose(&mut self, statement: &Statement, session: &mut Session) -> Option<u32> {
+        if !statement.is_preparable {
+            return None;
+        }
+
+        let sql = &*statement.sql;
+        match self.cache.look_up(sql) {
+            Advice::Run(id) => return Some(id),
+            Advice::Prepare if self.due.is_none() => {
+                // If too many requests are outstanding, the statement stays unprepared.
+                let queued = session.queue(&Request::Prepare { sql });
+                self.due = queued.ok().map(|ticket| (ticket, sql.into()));
+            }
+            Advice::Prepare | Advice::Text => {}
+        }
+        None
     }
 
-    /// Records a success, and queues a PREPARE request after the second one. Returns true if it was
-    /// queued.
-    pub(crate) fn succeeded(&mut self, statement: &Statement, session: &mut Session) -> bool {
-        if self.due.is_some() || !statement.is_preparable || !statement.is_short() {
-            return false;
+    /// Records the success of a statement that was sent as text.
+    pub(crate) fn succeeded(&mut self, statement: &Statement) {
+        if statement.is_preparable && statement.is_short() {
+            self.cache.advise(&statement.sql);
         }
-        let sql = &*statement.sql;
-        if self.cache.advise(sql) != Advice::Prepare {
-            return false;
-        }
-        // If too many requests are outstanding, the statement stays unprepared.
-        let queued = session.queue(&Request::Prepare { sql });
-        self.due = queued.ok().map(|ticket| (ticket, sql.into()));
-        self.due.is_some()
     }
 
     /// Handles the reply to its PREPARE request. Returns any other event.
@@ -54,7 +59,7 @@ impl Prepared {
                 response: Response::Stmt { id, .. },
                 ..
             } => self.keep(&sql, id, session),
-            // The statement is sent as text, and prepared again after two more successes.
+            // The statement is sent as text, and prepared again after another success.
             _ => self.cache.forget(&sql),
         }
         None

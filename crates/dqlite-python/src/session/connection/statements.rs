@@ -45,7 +45,7 @@ impl PendingStatement {
             }
         };
 
-        let id = prepared.id(&self.statement);
+        let id = prepared.choose(&self.statement, session);
         self.by_id = id.is_some();
         let request = self.statement.request(id, params);
         if barrier {
@@ -94,7 +94,7 @@ impl Connection {
             }
         };
 
-        self.succeeded(&call.statement);
+        self.succeeded(call);
         step
     }
 

@@ -45,7 +45,7 @@ pub(crate) fn stream_event(
             let ended = if done { state.streams.remove(at) } else { None };
             if let Some(ended) = &ended {
                 drop(state);
-                connection.succeeded(&ended.call.statement);
+                connection.succeeded(&ended.call);
                 state = connection.state();
             }
 

@@ -19,6 +19,7 @@ use crate::status::{Role, State};
 fn follower_supports_no_candidate_during_its_promise() {
     let mut b = ScriptedNode::start(B, &VOTERS);
     let request = LeaseRequest {
+        answers_questions: true,
         stamp: stamp::of(TIMEOUT),
         promise: Some(TIMEOUT / 2),
     };

@@ -1,6 +1,7 @@
 //! Clients that read a growing number or watch it, and their checks.
 
 mod former_leader;
+mod fresh;
 
 use std::thread;
 use std::time::Duration;
@@ -32,6 +33,8 @@ pub enum Reader {
     LocalAfterWrite,
     /// The same, but another client has incremented it, and passes its position as text.
     LocalAfterPosition,
+    /// At the level `fresh`, with each node as the near one.
+    Fresh,
     /// With a live query at this level.
     Watch(Consistency),
 }
@@ -66,13 +69,14 @@ pub struct Observation {
 
 impl Reader {
     /// All kinds.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Leader,
         Self::FormerLeader,
         Self::Local,
         Self::LocalMoving,
         Self::LocalAfterWrite,
         Self::LocalAfterPosition,
+        Self::Fresh,
         Self::Watch(Consistency::Leader),
         Self::Watch(Consistency::Local),
     ];
@@ -82,6 +86,10 @@ impl Reader {
         if self == Self::FormerLeader {
             return former_leader::run(config, shared);
         }
+        if self == Self::Fresh {
+            return fresh::run(config, shared);
+        }
+
         let reading = self.configs(config);
         if let Self::Watch(_) = self {
             return watch(&reading[0], config, shared);
@@ -109,7 +117,7 @@ impl Reader {
     /// Returns true if its reads must see the writes of all clients. A live query need not: its
     /// result may have been sent before the client asked for it.
     const fn sees_all_writes(self) -> bool {
-        matches!(self, Self::Leader | Self::FormerLeader)
+        matches!(self, Self::Leader | Self::FormerLeader | Self::Fresh)
     }
 
     /// The configurations for its reads. They share what the client has seen, unless a position
@@ -117,7 +125,7 @@ impl Reader {
     fn configs(self, config: &Config) -> Vec<Config> {
         let local = || config.clone().with_consistency(Consistency::Local);
         match self {
-            Self::Leader | Self::FormerLeader => vec![config.clone()],
+            Self::Leader | Self::FormerLeader | Self::Fresh => vec![config.clone()],
             Self::Local | Self::LocalAfterWrite => vec![local()],
             Self::Watch(level) => vec![config.clone().with_consistency(level)],
             Self::LocalAfterPosition => {

@@ -118,6 +118,7 @@ impl<D: Driver> ConnectionCore<D> {
     pub(crate) async fn reconnect(&mut self) -> Result<()> {
         let deadline = self.reconnection_deadline();
         let new = self.open_next(&Successor::default(), deadline).await?;
+        self.close_near();
         self.replace_session(new);
         Ok(())
     }
@@ -125,6 +126,7 @@ impl<D: Driver> ConnectionCore<D> {
     /// Continues on a new session, with the settings and counters of this one. A transaction is
     /// lost. This is for calls that have their own retries.
     pub(crate) async fn resume(&mut self) -> Result<()> {
+        self.close_near();
         let mut successor = self.driver.session_mut().successor();
         let (begun, deadline) = (clock::now(), self.reconnection_deadline());
         let new = self.open_next(&successor, deadline).await?;
@@ -150,7 +152,7 @@ impl<D: Driver> ConnectionCore<D> {
     pub(super) async fn recover_statement(
         &mut self,
         error: Error,
-        plan: &mut Plan<'_>,
+        plan: &Plan<'_>,
         before: TransactionState,
         attempts: &mut Attempts,
     ) -> Result<Option<StatementResult>> {
@@ -164,7 +166,7 @@ impl<D: Driver> ConnectionCore<D> {
 
         match found {
             Found::NoEffect => {
-                plan.move_to_session(self.state, self.driver.session().class())?;
+                plan.check_for_session(self.state, self.driver.session().class())?;
                 Ok(None)
             }
             Found::Reply(reply) => {
@@ -197,7 +199,10 @@ impl<D: Driver> ConnectionCore<D> {
         failed: Failed<'_, '_>,
         attempts: &mut Attempts,
     ) -> Result<Found> {
-        if !self.is_lost() || matches!(self.setup, SessionSetup::Running) {
+        if self.falls_back(&error, failed.before) {
+            return Ok(Found::NoEffect);
+        }
+        if !self.is_lost() || self.is_near() || matches!(self.setup, SessionSetup::Running) {
             return Err(error);
         }
         self.config.forget(self.driver.address());
@@ -314,7 +319,7 @@ impl<D: Driver> ConnectionCore<D> {
 
         let found = match (step, failed.plan) {
             (NextStep::BeginAgain(sql), _) => {
-                let begun = new.begin_again(sql, deadline).await;
+                let begun = new.begin_again(sql, successor, deadline).await;
                 begun.map_err(Obstacle::of_preparation)?;
                 Found::NoEffect
             }
@@ -325,7 +330,17 @@ impl<D: Driver> ConnectionCore<D> {
         Ok((new, found))
     }
 
-    async fn begin_again(&mut self, sql: &str, deadline: Instant) -> Result<()> {
+    async fn begin_again(
+        &mut self,
+        sql: &str,
+        successor: &Successor,
+        deadline: Instant,
+    ) -> Result<()> {
+        if let Some(transaction) = successor.near_transaction() {
+            return Ok(self.driver.session_mut().carry(transaction)?);
+        }
+
+        self.require_leader();
         let plan = self.internal_plan(sql, ())?;
         self.confirm_and_send(plan, deadline).await.map(drop)
     }
@@ -429,6 +444,7 @@ impl<D: Driver> ConnectionCore<D> {
         let mut old = mem::replace(self, new);
         // These belong to the call that reconnects.
         (self.within, self.limit) = (old.within, old.limit);
+        self.near = mem::take(&mut old.near);
         self.migration = mem::take(&mut old.migration);
         self.rolls_back_if_dropped = old.rolls_back_if_dropped;
         self.driver.take_early_deadline(&mut old.driver);

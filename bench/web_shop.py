@@ -1,0 +1,183 @@
+"""One worker of a web shop, which serves a request now and then. `bench/run.py` starts it.
+
+A page has 20 reads. An order is a transaction with 3 reads, 3 inserts and 2 updates. The worker
+keeps its connection, and prints one line of JSON with the median time of a request.
+"""
+
+from __future__ import annotations
+
+import argparse
+import io
+import json
+import random
+import sys
+import time
+import uuid
+from collections.abc import Callable
+from contextlib import nullcontext
+from functools import partial
+from statistics import median
+from typing import Any
+from urllib.parse import parse_qsl, urlsplit
+
+from orm import model
+from parts.shop_sql import CUSTOMERS, PRODUCTS
+
+ORDERS = 2 * CUSTOMERS
+DATABASE = "bench"
+WARM_UP_REQUESTS = 10
+PAUSE_S = 0.004
+"""The threads of a lightly loaded machine sleep between requests, and so do its processors."""
+PRODUCTS_ON_PAGE = 17
+PRICE = 100
+
+Request = Callable[[], object]
+
+urlpatterns: list[Any] = []
+
+
+def is_postgres(target: str) -> bool:
+    return target.startswith("postgresql")
+
+
+def draw(products: int) -> tuple[int, list[int]]:
+    """A customer, and some products in the order in which a transaction may lock them."""
+    return random.randint(1, CUSTOMERS), sorted(random.sample(range(1, PRODUCTS + 1), products))
+
+
+def with_driver(given: argparse.Namespace) -> Request:
+    if is_postgres(given.target):
+        import psycopg
+
+        conn: Any = psycopg.connect(given.target, autocommit=True)
+        scope, transaction, mark = nullcontext, conn.transaction, "%s"
+    else:
+        import dqlite
+
+        hosts = given.target.split(",")
+        conn = dqlite.connect(hosts, database=DATABASE, consistency=given.consistency)
+        scope, transaction, mark = conn.read_scope, partial(conn.transaction, "concurrent"), "?"
+
+    def rows(sql: str, *values: object) -> list[Any]:
+        cursor = conn.execute(sql.replace("?", mark), values)
+        return cursor.fetchall() if cursor.description else []
+
+    def page() -> None:
+        customer, products = draw(PRODUCTS_ON_PAGE)
+        with scope():
+            assert rows("SELECT name, spent FROM customers WHERE id = ?", customer)
+            sql = "SELECT id, address FROM orders WHERE customer = ? ORDER BY id DESC LIMIT 5"
+            last_order = rows(sql, customer)[0][0]
+            assert rows("SELECT product, amount FROM lines WHERE order_id = ?", last_order)
+            for product in products:
+                assert rows("SELECT name, stock FROM products WHERE id = ?", product)
+
+    def order() -> None:
+        customer, products = draw(2)
+        with scope(), transaction():
+            assert rows("SELECT name, spent FROM customers WHERE id = ?", customer)
+            for product in products:
+                assert rows("SELECT name, stock FROM products WHERE id = ?", product)
+
+            sql = "INSERT INTO orders (uuid, customer) VALUES (?, ?) RETURNING id"
+            number = rows(sql, uuid.uuid4().hex, customer)[0][0]
+            for product in products:
+                rows("INSERT INTO lines (order_id, product) VALUES (?, ?)", number, product)
+            rows("UPDATE products SET stock = stock - 1 WHERE id IN (?, ?)", *products)
+            rows("UPDATE customers SET spent = spent + ? WHERE id = ?", PRICE, customer)
+
+    return page if given.work == "page" else order
+
+
+def set_up_django(given: argparse.Namespace) -> None:
+    import django
+    from django.conf import settings
+
+    if is_postgres(given.target):
+        database: dict[str, Any] = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres"}
+        database |= {"USER": "postgres", "OPTIONS": dict(parse_qsl(urlsplit(given.target).query))}
+    else:
+        database = {"ENGINE": "dqlite.django", "NAME": DATABASE, "HOST": given.target}
+        database["OPTIONS"] = {"consistency": given.consistency, "transaction_mode": "CONCURRENT"}
+
+    settings.configure(
+        DATABASES={"default": database | {"CONN_MAX_AGE": None, "ATOMIC_REQUESTS": given.atomic}},
+        DEFAULT_AUTO_FIELD="django.db.models.BigAutoField",
+        ROOT_URLCONF=__name__,
+        DEBUG_PROPAGATE_EXCEPTIONS=True,
+        LOGGING_CONFIG=None,
+    )
+    django.setup()
+
+
+def with_django(given: argparse.Namespace) -> Request:
+    set_up_django(given)
+    from django.core.handlers.wsgi import WSGIHandler
+    from django.db import transaction
+    from django.db.models import BigIntegerField, F, TextField
+    from django.http import HttpResponse
+    from django.urls import path
+
+    customers = model("customers", name=TextField(), spent=BigIntegerField()).objects
+    products = model("products", name=TextField(), stock=BigIntegerField()).objects
+    orders = model("orders", uuid=TextField(), customer=BigIntegerField()).objects
+    lines = model("lines", order_id=BigIntegerField(), product=BigIntegerField()).objects
+
+    def page(_request: object) -> HttpResponse:
+        customer, shown = draw(PRODUCTS_ON_PAGE)
+        name = customers.get(id=customer).name
+        last_orders = list(orders.filter(customer=customer).order_by("-id")[:5])
+        assert lines.filter(order_id=last_orders[0].id)
+        return HttpResponse([name, *(products.get(id=product).name for product in shown)])
+
+    @transaction.atomic
+    def order(_request: object) -> HttpResponse:
+        customer, bought = draw(2)
+        customers.get(id=customer)
+        for product in bought:
+            products.get(id=product)
+
+        number = orders.create(uuid=uuid.uuid4().hex, customer=customer).id
+        for product in bought:
+            lines.create(order_id=number, product=product)
+        products.filter(id__in=bought).update(stock=F("stock") - 1)
+        customers.filter(id=customer).update(spent=F("spent") + PRICE)
+        return HttpResponse(number)
+
+    urlpatterns.extend([path("page", page), path("order", order)])
+    application = WSGIHandler()
+
+    def request() -> None:
+        environ = {"REQUEST_METHOD": "GET", "PATH_INFO": f"/{given.work}"}
+        response = application(environ | {"wsgi.input": io.BytesIO()}, lambda *_: None)
+        response.close()
+        assert response.status_code == 200
+
+    return request
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("target", help="hosts with commas between them, or a URL of PostgreSQL")
+    parser.add_argument("work", choices=["page", "order"])
+    parser.add_argument("client", choices=["driver", "django"])
+    parser.add_argument("--consistency", default="fresh")
+    parser.add_argument("--atomic", action="store_true", help="set ATOMIC_REQUESTS")
+    parser.add_argument("--seconds", type=float, default=2.0)
+    given = parser.parse_args()
+
+    request = with_driver(given) if given.client == "driver" else with_django(given)
+    for _ in range(WARM_UP_REQUESTS):
+        request()
+
+    times = []
+    end = time.perf_counter() + given.seconds
+    while (begun := time.perf_counter()) < end:
+        request()
+        times.append((time.perf_counter() - begun) * 1000)
+        time.sleep(PAUSE_S)
+    json.dump({"median_ms": median(times)}, sys.stdout)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,41 @@
+//! The reads of one request, at the level `fresh`.
+
+use std::ops::{Deref, DerefMut};
+
+use super::Connection;
+
+/// A connection whose reads share one question to the leader; see [`Connection::read_scope`].
+#[derive(Debug)]
+pub struct ReadScope<'c>(&'c mut Connection);
+
+impl Connection {
+    /// Begins a scope, which lasts until the result is dropped.
+    ///
+    /// At the level [`Fresh`](crate::Consistency::Fresh), the reads of a scope see every write that
+    /// was acknowledged before this call. Only the first of them waits for the leader. A connection
+    /// from a pool is in a scope already. At other levels, a scope has no effect.
+    pub const fn read_scope(&mut self) -> ReadScope<'_> {
+        self.core.begin_scope();
+        ReadScope(self)
+    }
+}
+
+impl Deref for ReadScope<'_> {
+    type Target = Connection;
+
+    fn deref(&self) -> &Connection {
+        self.0
+    }
+}
+
+impl DerefMut for ReadScope<'_> {
+    fn deref_mut(&mut self) -> &mut Connection {
+        self.0
+    }
+}
+
+impl Drop for ReadScope<'_> {
+    fn drop(&mut self) {
+        self.0.core.end_scope();
+    }
+}

@@ -1,0 +1,131 @@
+//! Answers REPEAT: continues a transaction that has begun on another node.
+//!
+//! The client has sent its first write together with this request. So a failure leaves the
+//! transaction aborted, and that write gets the failure. Without an aborted transaction, the write
+//! would commit on its own.
+
+use dqlite_proto::fresh::{Digest, DigestKey, Step};
+use dqlite_proto::sql::StatementKind;
+use dqlite_proto::{AnyRequest, Code, Failure, RequestKind, Response, TransactionStatus};
+
+use super::Session;
+use super::execute::Output;
+use super::failures::{self, failure, refused};
+use super::verbs::kind;
+use crate::channel::Request;
+
+impl Session<'_> {
+    pub(super) fn repeat(&mut self, request: &Request) -> Result<(), Failure> {
+        self.refuse_if_local()?;
+
+        match self.run_steps(request) {
+            Ok(()) => {}
+            Err(failure) if failures::ends_leadership(&failure) => return Err(failure),
+            Err(failure) => {
+                let rolled_back = self.executor.abort_transaction();
+                self.failed_repeat = Some(rolled_back.err().unwrap_or(failure));
+            }
+        }
+        self.reply(&Response::Empty)
+    }
+
+    /// Gives the first statement after a failed REPEAT that failure, unless it is a ROLLBACK.
+    pub(super) fn report_failed_repeat(&mut self, sql: &str) -> Result<(), Failure> {
+        match self.failed_repeat.take() {
+            Some(failure) if kind(sql) != StatementKind::Rollback => Err(failure),
+            _ => Ok(()),
+        }
+    }
+
+    fn run_steps(&mut self, request: &Request) -> Result<(), Failure> {
+        let malformed = || refused("the request is malformed");
+        let Ok(AnyRequest::Repeat {
+            first_key,
+            second_key,
+            steps,
+        }) = AnyRequest::decode(request.header(), &request.body)
+        else {
+            return Err(malformed());
+        };
+        let steps = Step::decode_all(steps).ok_or_else(malformed)?;
+
+        // Only the transaction may make digests with the client's key, and no step may commit.
+        let Some((begin, others)) = steps.split_first() else {
+            return Err(self.executor.count_conflict(None, cannot_repeat()));
+        };
+        if self.executor.transaction_status() != TransactionStatus::Idle
+            || kind(begin.sql) != StatementKind::Begin
+            || !others.iter().all(|step| may_repeat(kind(step.sql)))
+        {
+            return Err(malformed());
+        }
+
+        self.log.begin(RequestKind::REPEAT, begin.sql);
+        self.confirm()?;
+        let key = DigestKey([first_key, second_key]);
+        self.executor.set_digest_key(key);
+
+        self.run_step(begin)?;
+        for step in others {
+            let digest = match self.run_step(step) {
+                Ok(digest) => digest,
+                Err(failure) if self.is_reply(&failure) => Digest::of_failure(key, &failure),
+                Err(failure) => return Err(failure),
+            };
+            if digest != step.digest {
+                let conflict = failures::conflict(Some(step.sql));
+                return Err(self.executor.count_conflict(Some(step.sql), conflict));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the digest of the statement's reply.
+    fn run_step(&mut self, step: &Step<'_>) -> Result<u64, Failure> {
+        // A transaction without a state yet takes one with its next query, so it needs the lease.
+        self.confirm()?;
+
+        let executor = &self.executor;
+        let mut digest = Digest::NO_ROWS;
+        let mut run = || {
+            self.statements
+                .with_first(executor, step.sql, |prepared, _| {
+                    if prepared.statement.column_count() == 0 {
+                        return executor.run(prepared, step.params, Output::None);
+                    }
+                    executor.run(prepared, step.params, Output::Digest)?;
+                    digest = executor.last_digest();
+                    Ok(())
+                })
+        };
+
+        // With other data, a query can reach a function that its first run has not called.
+        executor.functions.without_calls(&mut run)?;
+        Ok(digest)
+    }
+
+    /// Returns true for a failure that the program may have got on the other node, too.
+    fn is_reply(&self, failure: &Failure) -> bool {
+        let codes = [Code::ERROR, Code::MISMATCH, Code::TOOBIG];
+        codes.contains(&failure.code.primary())
+            && !failure.has_ended_session()
+            && self.executor.in_transaction()
+    }
+}
+
+/// A transaction on the near node has no other statements. Its nested BEGIN has failed.
+const fn may_repeat(kind: StatementKind) -> bool {
+    use StatementKind::{Begin, Release, RollbackTo, Savepoint, Select, Values};
+    matches!(
+        kind,
+        Select | Values | Savepoint | Release | RollbackTo | Begin
+    )
+}
+
+fn cannot_repeat() -> Failure {
+    let message = "database is locked: this transaction has begun on another node, and the leader \
+                   cannot repeat its queries, because they are too many or too large, have called a \
+                   function of the program, or have an unfinished result; the transaction was \
+                   rolled back, so run it again";
+    failure(Code::BUSY_SNAPSHOT, message)
+}

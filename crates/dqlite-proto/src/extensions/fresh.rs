@@ -1,0 +1,214 @@
+//! The consistency level `fresh`: the *near node*, on the client's machine, answers its reads.
+//!
+//! A read sees every write that was acknowledged before its *scope* began, and the writes of its
+//! own client. The client has two sessions for that: one with the leader, and one that it opens on
+//! the near node with [`FRESH_SESSION`](crate::FRESH_SESSION).
+//!
+//! | request | to | purpose |
+//! |---|---|---|
+//! | SCOPE | the near node | Begins or ends a scope. |
+//! | REPEAT | the leader | Continues a transaction that has begun on the near node. |
+//!
+//! # Invariants
+//!
+//! 1. Before the first read of a scope, the near node asks the leader for its commit index, and
+//!    applies its log up to there. Outside a scope, it does so before each read.
+//! 2. No read goes back in time. After a statement on the leader, the client begins its scope again.
+//! 3. The near node asks again after [`MAX_ANSWER_AGE`], so no loop and no stream stays behind.
+//! 4. The near node never answers unconfirmed. It [refuses](Refusal), and the leader answers.
+//! 5. Both sessions mean the same. The near node refuses queries about the session itself. After a
+//!    temporary object, or a setting that changes results, the client reads on the leader.
+//!
+//! # Transactions
+//!
+//! A transaction without the write lock begins on the near node, and reads one snapshot there. The
+//! client records its statements, each with the [`Digest`] of its reply. Before the first write, it
+//! sends them to the leader:
+//!
+//! ```text
+//! REPEAT   for each statement: its digest, its text, the number of its parameters, the parameters
+//! ```
+//!
+//! The leader runs the statements again, and so has an ordinary transaction with all its reads. If
+//! a digest differs, the leader rolls back. The write is on its way by then, so REPEAT always
+//! succeeds, and the next statement gets the conflict.
+
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::time::Duration;
+
+use siphasher::sip::SipHasher13;
+
+use crate::error::{Failure, Violation};
+use crate::outcome::FailureKind;
+use crate::params::{Params, ParamsRef};
+use crate::result_code::Code;
+use crate::value::ValueRef;
+
+/// The reads of a scope share a question to the leader for this time.
+pub const MAX_ANSWER_AGE: Duration = Duration::from_millis(100);
+
+/// Why the leader must run a statement that has failed on the near node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// Only the leader runs this statement.
+    Statement,
+    /// The near node lags, stops, has no leader, or has a fault of its own.
+    Node,
+}
+
+impl Refusal {
+    /// Returns `None` for a failure that the program gets: the leader would report the same, or
+    /// somebody has ended the statement on purpose.
+    pub fn of(failure: &Failure) -> Option<Self> {
+        match failure.kind() {
+            FailureKind::Sql if failure.code == Code::ERROR && !failure.has_ended_session() => None,
+            FailureKind::Interrupted | FailureKind::Mismatch | FailureKind::TooBig => None,
+            FailureKind::ReadOnly | FailureKind::Denied => Some(Self::Statement),
+            _ => Some(Self::Node),
+        }
+    }
+}
+
+/// The key of digests. It is secret, so nobody can choose two results with the same digest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DigestKey(pub [u64; 2]);
+
+impl DigestKey {
+    /// Draws a key.
+    pub fn random() -> Self {
+        let source = RandomState::new();
+        Self([source.hash_one(0), source.hash_one(1)])
+    }
+}
+
+/// Hashes the messages of a result, with their headers.
+#[derive(Clone, Debug)]
+pub struct Digest(SipHasher13);
+
+impl Digest {
+    /// The digest of a statement that has succeeded without a result.
+    pub const NO_ROWS: u64 = 0;
+
+    /// Begins a digest.
+    pub fn new(DigestKey([first, second]): DigestKey) -> Self {
+        Self(SipHasher13::new_with_keys(first, second))
+    }
+
+    /// The digest of a statement that has failed.
+    pub fn of_failure(key: DigestKey, failure: &Failure) -> u64 {
+        let mut digest = Self::new(key);
+        digest.add(&failure.code.0.to_le_bytes());
+        digest.add(failure.message.as_bytes());
+        digest.finish()
+    }
+
+    /// Adds bytes. It does not matter how they are divided.
+    pub fn add(&mut self, bytes: &[u8]) {
+        self.0.write(bytes);
+    }
+
+    /// The digest of all bytes so far.
+    pub fn finish(&self) -> u64 {
+        self.0.finish()
+    }
+}
+
+/// A statement of a REPEAT.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Step<'a> {
+    /// The digest of its reply on the near node.
+    pub digest: u64,
+    /// Its text.
+    pub sql: &'a str,
+    /// Its parameters.
+    pub params: ParamsRef<'a>,
+}
+
+impl<'a> Step<'a> {
+    /// Appends the step to the tuple of a request.
+    pub fn push_to(&self, out: &mut Params) -> Result<(), Violation> {
+        let count = i64::try_from(self.params.len()).unwrap_or(i64::MAX);
+        out.push(ValueRef::Integer(self.digest.cast_signed()))?;
+        out.push(ValueRef::Text(self.sql.as_bytes()))?;
+        out.push(ValueRef::Integer(count))?;
+
+        for value in self.params.values() {
+            out.push_any(value)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the steps of a request; `None` if it is malformed.
+    pub fn decode_all(mut tuple: ParamsRef<'a>) -> Option<Vec<Self>> {
+        use ValueRef::{Integer, Text};
+
+        let mut steps = Vec::new();
+        while !tuple.is_empty() {
+            let (head, rest) = tuple.split_at(3)?;
+            let mut head = head.values();
+            let (Some(Integer(digest)), Some(Text(sql)), Some(Integer(count))) =
+                (head.next(), head.next(), head.next())
+            else {
+                return None;
+            };
+
+            let (params, rest) = rest.split_at(usize::try_from(count).ok()?)?;
+            steps.push(Self {
+                digest: digest.cast_unsigned(),
+                sql: str::from_utf8(sql).ok()?,
+                params,
+            });
+            tuple = rest;
+        }
+        Some(steps)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_are_decoded_whole_or_not_at_all() {
+        let mut params = Params::new();
+        params.push_any(ValueRef::Integer(7)).unwrap();
+        params.push_any(ValueRef::Text(b"a\0b")).unwrap();
+        let steps = [
+            (Digest::NO_ROWS, "BEGIN", ParamsRef::NONE),
+            (u64::MAX, "SELECT ?, ?", params.as_ref()),
+        ];
+
+        let mut tuple = Params::new();
+        for (digest, sql, params) in steps {
+            let step = Step {
+                digest,
+                sql,
+                params,
+            };
+            step.push_to(&mut tuple).unwrap();
+        }
+
+        let decoded = Step::decode_all(tuple.as_ref()).unwrap();
+        assert_eq!(decoded.len(), steps.len());
+        for (step, (digest, sql, params)) in decoded.iter().zip(steps) {
+            assert_eq!((step.digest, step.sql), (digest, sql));
+            assert!(step.params.values().eq(params.values()));
+        }
+
+        let (cut, _) = tuple.as_ref().split_at(tuple.len() - 1).unwrap();
+        assert_eq!(Step::decode_all(cut), None);
+    }
+
+    /// Clients and nodes of different versions compare their digests.
+    #[test]
+    fn digest_is_siphash_1_3_however_the_bytes_are_divided() {
+        let key = DigestKey([0x0706_0504_0302_0100, 0x0f0e_0d0c_0b0a_0908]);
+        assert_eq!(Digest::new(key).finish(), 0xabac_0158_050f_c4dc);
+
+        let (mut whole, mut parts) = (Digest::new(key), Digest::new(key));
+        whole.add(b"a message of rows");
+        parts.add(b"a mes");
+        parts.add(b"sage of rows");
+        assert_eq!(whole.finish(), parts.finish());
+    }
+}

@@ -1,0 +1,265 @@
+//! The client's rules for the level `fresh`: which session runs a statement. PURE.
+//!
+//! [`fresh`](crate::fresh) explains the level. A driver does the I/O, in these steps:
+//!
+//! 1. It asks [`Route::of`] for each statement.
+//! 2. For the near node, it opens a session, and calls [`Session::read_near`] before the OPEN. It
+//!    calls [`Session::set_scope`] if the scope has changed, and whenever the last statement has
+//!    run on the leader.
+//! 3. If the near node [refuses](crate::fresh::Refusal) a statement, or its session is lost, the
+//!    statement goes to the leader.
+//! 4. Before a statement goes to the leader, the driver ends the results and the transaction of the
+//!    near session. It passes the [transaction](Session::near_transaction) to [`Session::carry`].
+
+use std::sync::Arc;
+
+use super::near_transaction::{Ending, NearTransaction, Recorder};
+use super::statement_class::{Class, takes_lock};
+use super::transaction::Transaction;
+use super::{Pending, Purpose, Session, Ticket};
+use crate::error::Violation;
+use crate::message::{AnyRequest, RequestEffect, RequestKind, Response};
+use crate::outcome::FailureKind;
+use crate::sql::StatementKind;
+
+/// The settings after which a query can have another result. The near session lacks all settings.
+const QUERY_SETTINGS: [&str; 5] = [
+    "automatic_index",
+    "full_column_names",
+    "reverse_unordered_selects",
+    "short_column_names",
+    "trusted_schema",
+];
+
+/// Where a statement runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// On the near node, if there is one.
+    Near,
+    /// On the leader.
+    Leader,
+    /// The statement ends a transaction that has only read, and whose session is gone. It succeeds.
+    Nowhere,
+}
+
+/// What a connection has open.
+#[derive(Clone, Copy, Debug)]
+pub enum Place<'a> {
+    /// No transaction on the near node. This is the session with the leader, if there is one yet.
+    Outside(Option<&'a Session>),
+    /// A transaction on the near node.
+    NearTransaction,
+    /// The same, after the loss of its session.
+    LostTransaction,
+}
+
+/// The state of a session with the near node.
+#[derive(Debug)]
+pub(super) struct NearReads {
+    pub(super) recorder: Recorder,
+    is_in_scope: bool,
+    /// While the node has a scope: the number of the client's commits when it has begun there.
+    told_commits: Option<u64>,
+    /// True if the node must not go on with the scope that it has.
+    has_new_scope: bool,
+}
+
+/// Why a session with the leader keeps statements that the near node could run.
+#[derive(Debug, Default)]
+pub(super) struct Attachment {
+    /// The session has had a temporary object, an attached database, or a setting for queries.
+    is_customized: bool,
+    /// The last transaction has had a conflict. Its retry begins on the leader, because a query
+    /// such as `SELECT random()` would cause a conflict in each move.
+    has_conflict: bool,
+}
+
+impl Route {
+    /// Decides about a statement of this kind and text.
+    pub fn of(kind: StatementKind, sql: &str, place: Place<'_>) -> Self {
+        use StatementKind::{Begin, Commit, Rollback, Select, Values};
+
+        let is_near = match (place, kind) {
+            (Place::LostTransaction, Commit | Rollback) => return Self::Nowhere,
+            (Place::LostTransaction, _) => false,
+            (Place::NearTransaction, Select | Values) => true,
+            (Place::NearTransaction, _) => kind.controls_transaction(),
+            (Place::Outside(leader), Select | Values) => leader.is_none_or(Session::leaves_reads),
+            (Place::Outside(leader), Begin) => {
+                !takes_lock(sql) && leader.is_none_or(Session::leaves_transactions)
+            }
+            (Place::Outside(_), _) => false,
+        };
+        if is_near { Self::Near } else { Self::Leader }
+    }
+}
+
+// The session with the near node.
+impl Session {
+    /// Makes this a session with the near node. Its database is opened with
+    /// [`FRESH_SESSION`](crate::FRESH_SESSION).
+    pub fn read_near(&mut self) {
+        self.near = Some(Box::new(NearReads {
+            recorder: Recorder::new(),
+            is_in_scope: false,
+            told_commits: None,
+            has_new_scope: false,
+        }));
+    }
+
+    /// Returns true if this is a session with the near node.
+    pub const fn is_near(&self) -> bool {
+        self.near.is_some()
+    }
+
+    /// Makes the next read ask the leader. With `is_open`, later reads share that question.
+    pub fn set_scope(&mut self, is_open: bool) {
+        if let Some(near) = &mut self.near {
+            (near.is_in_scope, near.has_new_scope) = (is_open, true);
+        }
+    }
+
+    /// Returns true if a transaction is open on the near node, or was when the session was lost.
+    pub fn has_near_transaction(&self) -> bool {
+        (self.near.as_ref()).is_some_and(|near| near.recorder.has_transaction())
+    }
+
+    /// That transaction.
+    pub fn near_transaction(&self) -> Option<Arc<NearTransaction>> {
+        self.near.as_ref()?.recorder.transaction().map(Arc::new)
+    }
+
+    /// Queues a SCOPE before a request that reads, if the node needs one.
+    pub(super) fn tell_scope(&mut self, next: RequestKind) -> Result<(), Violation> {
+        let reads = next == RequestKind::WAIT || next.effect() == Some(RequestEffect::Statement);
+        let Some(near) = self.near.as_ref().filter(|_| reads) else {
+            return Ok(());
+        };
+
+        // A commit of another connection of this client begins the scope again.
+        let wanted = near.is_in_scope.then(|| self.positions.commits());
+        if wanted != near.told_commits || (near.has_new_scope && near.is_in_scope) {
+            let is_open = near.is_in_scope.into();
+            self.enqueue(&AnyRequest::Scope { is_open }, 0, Purpose::Unwanted)?;
+        }
+
+        if let Some(near) = &mut self.near {
+            (near.told_commits, near.has_new_scope) = (wanted, false);
+        }
+        Ok(())
+    }
+}
+
+// The session with the leader.
+impl Session {
+    /// Continues a transaction of the near node. The next statement belongs to that transaction,
+    /// and fails with a conflict if the leader has other results.
+    ///
+    /// If this session is lost, or ends before that statement, its successor has the
+    /// [transaction](super::Successor::near_transaction) again.
+    pub fn carry(&mut self, transaction: Arc<NearTransaction>) -> Result<(), Violation> {
+        if !self.is_lost() {
+            self.queue_repeat(&transaction.request())?;
+        }
+
+        if let Some(succession) = &mut self.succession {
+            succession.successor.transaction = Transaction::Begun(transaction.begin.clone());
+            succession.successor.near_transaction = Some(transaction);
+        }
+        Ok(())
+    }
+
+    fn queue_repeat(&mut self, request: &AnyRequest<'_>) -> Result<(), Violation> {
+        if !self.capabilities.supports(request.kind()) {
+            return Err(Violation::NoRepeat);
+        }
+        self.check(request)?;
+
+        // The queries may name functions, and the transaction remembers the counters at its BEGIN.
+        self.send_definitions(RequestKind::QUERY_SQL)?;
+        self.resume_before(&Class::Lock)?;
+        self.enqueue(request, 1, Purpose::Precondition).map(drop)
+    }
+
+    fn leaves_reads(&self) -> bool {
+        // Only a statement on this session reports what has ended with it.
+        self.is_idle()
+            && !self.is_lost()
+            && !self.is_in_transaction()
+            && !self.attachment.is_customized
+    }
+
+    fn leaves_transactions(&self) -> bool {
+        // An authorizer is called for each statement, so no transaction could be repeated.
+        self.leaves_reads() && !self.attachment.has_conflict && !self.has_authorizer()
+    }
+
+    fn is_in_transaction(&self) -> bool {
+        (self.succession.as_ref()).is_some_and(|it| it.successor.transaction.is_open())
+    }
+}
+
+// Both sessions.
+impl Session {
+    /// Follows a request that was queued just now.
+    pub(super) fn note_for_near(
+        &mut self,
+        ticket: Ticket,
+        request: &AnyRequest<'_>,
+        class: &Class,
+    ) {
+        if let Some(near) = &mut self.near {
+            return near.recorder.queued(ticket, request);
+        }
+
+        // A session has no classes while `on_connect` runs.
+        let own_class;
+        let class = match *request {
+            AnyRequest::ExecSql { sql, .. } | AnyRequest::QuerySql { sql, .. }
+                if *class == Class::Untracked =>
+            {
+                own_class = Class::of(sql);
+                &own_class
+            }
+            _ => class,
+        };
+
+        match class {
+            Class::Temporary(_) => self.attachment.is_customized = true,
+            Class::Setting(setting) if QUERY_SETTINGS.contains(&setting.key.as_str()) => {
+                self.attachment.is_customized = true;
+            }
+            Class::Begin(_) | Class::Lock => self.attachment.has_conflict = false,
+            _ => {}
+        }
+    }
+
+    /// Follows a complete reply, before the transaction does. `response` is `None` for the last
+    /// message of a result.
+    pub(super) fn note_reply_for_near(&mut self, head: &Pending, response: Option<&Response>) {
+        let has_called = self.has_called(head.ticket);
+        if let Some(near) = &mut self.near {
+            let ending = match response {
+                Some(Response::Failure(failure)) => {
+                    Ending::Failed(failure, self.status_after_failure)
+                }
+                Some(Response::Stmt { id, .. }) => Ending::Prepared(*id),
+                _ => Ending::Succeeded,
+            };
+            return near.recorder.ended(head.ticket, &ending, has_called);
+        }
+
+        let may_have_committed = match &head.class {
+            Class::Untracked => head.kind.effect() == Some(RequestEffect::Statement),
+            Class::Question(_) => true,
+            class => class.may_commit(self.is_in_transaction()),
+        };
+        if may_have_committed && !self.is_local() {
+            self.positions.count_commit();
+        }
+
+        if let Some(Response::Failure(failure)) = response {
+            self.attachment.has_conflict |= failure.kind() == FailureKind::BusySnapshot;
+        }
+    }
+}

@@ -1,0 +1,51 @@
+# pyright: basic
+"""Makes each request a scope of the level ``fresh``.
+
+Django sends both signals in the thread that has the request's connections, also under ASGI. A
+request that has begun before this module was imported is no scope, so each of its reads asks.
+"""
+
+from __future__ import annotations
+
+import threading
+from typing import Any
+
+from django.core.signals import request_finished, request_started
+from django.db import connections
+
+from dqlite._core.executor import Executor
+
+
+class _Thread(threading.local):
+    has_request = False
+
+
+_thread = _Thread()
+
+
+def follow_request(core: Executor) -> None:
+    """Give a connection the scope of this thread's request, or none."""
+    if _thread.has_request:
+        core.begin_loan()
+    else:
+        core.end_scopes()
+
+
+def _follow(*, has_request: bool) -> None:
+    _thread.has_request = has_request
+    for wrapper in connections.all(initialized_only=True):
+        core = getattr(wrapper.connection, "_core", None)
+        if isinstance(core, Executor):
+            follow_request(core)
+
+
+def _started(**_: Any) -> None:
+    _follow(has_request=True)
+
+
+def _finished(**_: Any) -> None:
+    _follow(has_request=False)
+
+
+request_started.connect(_started)
+request_finished.connect(_finished)

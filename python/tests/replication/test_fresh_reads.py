@@ -1,0 +1,356 @@
+"""The level `fresh`: a follower answers, and misses no acknowledged write."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import threading
+from pathlib import Path
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy import orm
+from sqlalchemy.ext.asyncio import create_async_engine
+
+import dqlite
+import dqlite.aio
+from dqlite import dbapi
+
+pytestmark = pytest.mark.cluster
+
+COUNT = "select count(*) from t"
+INSERT = "insert into t(a) values (1)"
+ROUNDS = 20
+"""A follower learns of a commit with the leader's next message. So without a question, most of
+these reads are stale."""
+
+
+class Machine:
+    """The machine of a follower. All nodes have its address, so the first host is the near one."""
+
+    def __init__(self, cluster, database, until):
+        leader = cluster.wait_for_leader()
+        self.cluster, self.database, self._until = cluster, database, until
+        self.node = next(node for node in cluster.nodes if node is not leader)
+        others = [address for address in cluster.addresses if address != self.node.address]
+        self.hosts = [self.node.address, *others]
+
+        self.writer = dqlite.connect(cluster.url(database))
+        self.writer.execute("create table t(id integer primary key, a)")
+
+    def connect(self, **options):
+        conn = dqlite.connect(self.hosts, database=self.database, consistency="fresh", **options)
+        self.await_near(lambda: conn.fetchval(COUNT))
+        return conn
+
+    def total(self, name):
+        return self.node.status()["reads"][name]
+
+    def answers(self, read):
+        before = self.total("fresh")
+        read()
+        return self.total("fresh") > before
+
+    def await_near(self, read):
+        """On a busy machine, the leader may answer some reads."""
+        self._until(lambda: self.answers(read))
+
+    def await_shared_question(self, reads):
+        def shares():
+            before = self.total("fresh") - self.total("waits")
+            reads()
+            return self.total("fresh") - self.total("waits") > before
+
+        self._until(shares)
+
+    def engine_url(self, scheme, query=""):
+        first, *others = self.hosts
+        hosts = "".join(f"&host={host}" for host in others)
+        return f"{scheme}://{first}/{self.database}?consistency=fresh{hosts}{query}"
+
+
+@pytest.fixture
+def machine(trio, database, until):
+    machine = Machine(trio, database, until)
+    yield machine
+    machine.writer.close()
+
+
+@pytest.fixture
+def fragile(own_trio, until):
+    """A machine whose node the test may stop."""
+    machine = Machine(own_trio, "app", until)
+    yield machine
+    machine.writer.close()
+
+
+@pytest.fixture
+def reader(machine):
+    with machine.connect() as conn:
+        yield conn
+
+
+def test_read_outside_a_scope_sees_each_write(machine, reader):
+    for rows in range(1, ROUNDS):
+        machine.writer.execute(INSERT)
+        assert reader.fetchval(COUNT) == rows
+
+
+def test_scope_sees_the_writes_before_it_and_asks_once(machine, reader):
+    def page():
+        with reader.read_scope():
+            return {reader.fetchval(COUNT) for _ in range(5)}
+
+    for rows in range(1, ROUNDS):
+        machine.writer.execute(INSERT)
+        assert page() == {rows}
+    machine.await_shared_question(page)
+
+
+def test_scope_does_not_go_back_behind_a_statement_of_the_leader(machine, reader):
+    with reader.read_scope():
+        for rows in range(1, ROUNDS):
+            reader.fetchval(COUNT)
+            machine.writer.execute(INSERT)
+            assert reader.fetchrow("select count(*), changes() from t")[0] == rows
+            assert reader.fetchval(COUNT) == rows
+
+
+def test_loop_in_a_scope_sees_a_later_write(machine, reader, until):
+    with reader.read_scope():
+        assert reader.fetchval(COUNT) == 0
+        waits = machine.total("waits")
+        until(lambda: reader.fetchval(COUNT) == 0 and machine.total("waits") > waits + 1)
+
+
+def test_loan_is_a_scope_and_sees_the_writes_of_its_pool(machine):
+    options = {"database": machine.database, "consistency": "fresh"}
+    with dqlite.ConnectionPool(machine.hosts, **options) as pool:
+
+        def page():
+            with pool.acquire() as conn:
+                return {conn.fetchval(COUNT) for _ in range(5)}
+
+        machine.await_shared_question(page)
+        for rows in range(0, 2 * ROUNDS, 2):
+            machine.writer.execute(INSERT)
+            with pool.acquire() as conn:
+                assert conn.fetchval(COUNT) == rows + 1
+                pool.execute(INSERT)
+                assert conn.fetchval(COUNT) == rows + 2
+
+
+async def test_tasks_read_near_and_move_their_transactions(machine):
+    options = {"database": machine.database, "consistency": "fresh"}
+    reads = machine.total("fresh")
+    async with dqlite.create_pool(machine.hosts, **options) as pool:
+        for rows in range(0, 2 * ROUNDS, 2):
+            machine.writer.execute(INSERT)
+            async with pool.acquire() as conn, conn.transaction("concurrent"):
+                assert await conn.fetchval(COUNT) == rows + 1
+                await conn.execute(INSERT)
+            assert await pool.fetchval(COUNT) == rows + 2
+    assert machine.total("fresh") > reads
+
+
+def test_both_sessions_mean_the_same(machine, reader):
+    reader.create_function("twice", 1, lambda value: 2 * value)
+    machine.await_near(lambda: reader.fetchval("select twice(2)"))
+
+    reader.execute("insert into t values (7, 1), (8, 1)")
+    assert tuple(reader.fetchrow("select last_insert_rowid(), changes()")) == (8, 2)
+
+    reader.execute("create temp table t(id, a)")
+    assert reader.fetchval(COUNT) == 0
+
+
+def test_setting_for_queries_keeps_reads_on_the_leader(machine, reader):
+    machine.writer.execute("insert into t(a) values (1), (2)")
+    reader.execute("pragma reverse_unordered_selects = on")
+    assert reader.fetchval("select a from t") == 2
+
+
+def test_on_connect_applies_to_reads(machine):
+    def shadow(conn):
+        conn.execute("create temp view t as select 1 union all select 2")
+
+    options = {"database": machine.database, "consistency": "fresh", "on_connect": shadow}
+    with dqlite.connect(machine.hosts, **options) as conn:
+        assert conn.fetchval(COUNT) == 2
+
+
+@pytest.mark.parametrize("mode", ["deferred", "concurrent"])
+def test_transaction_reads_one_snapshot_on_the_near_node(machine, reader, mode):
+    def read_twice():
+        with reader.transaction(mode):
+            rows = reader.fetchval(COUNT)
+            machine.writer.execute(INSERT)
+            assert reader.fetchval(COUNT) == rows
+
+    machine.await_near(read_twice)
+
+
+@pytest.mark.parametrize("mode", ["deferred", "concurrent"])
+def test_transaction_moves_with_its_savepoints_and_errors(machine, reader, mode):
+    def write():
+        with reader.transaction(mode):
+            rows = reader.fetchval(COUNT)
+            with pytest.raises(dqlite.OperationalError, match="no such table"):
+                reader.fetch("select * from missing")
+            with reader.transaction(force_rollback=True):
+                reader.execute(INSERT)
+                assert reader.fetchval(COUNT) == rows + 1
+            reader.execute(INSERT)
+        assert machine.writer.fetchval(COUNT) == rows + 1
+
+    machine.await_near(write)
+
+
+@pytest.mark.parametrize("mode", ["deferred", "concurrent"])
+def test_changed_result_is_a_conflict_and_commits_nothing(machine, reader, mode):
+    def copy_count():
+        with reader.transaction(mode):
+            rows = reader.fetchval(COUNT)
+            machine.writer.execute(INSERT)
+            reader.execute("insert into t(a) values (?)", -rows)
+
+    with pytest.raises(dqlite.OperationalError, match="locked") as raised:
+        copy_count()
+    assert raised.value.retry == "transaction"
+    assert not reader.in_transaction
+    assert reader.fetchval(COUNT) == 1
+
+
+def test_retry_of_a_query_that_cannot_be_repeated_begins_on_the_leader(reader):
+    def work(conn):
+        conn.execute("insert into t(a) values (?)", conn.fetchval("select random()"))
+
+    reader.run_transaction(work, mode="deferred")
+    assert reader.fetchval(COUNT) == 1
+
+
+def test_unread_result_survives_the_move(machine):
+    machine.writer.executemany("insert into t(a) values (?)", [("x" * 200,)] * 2000)
+    conn = dbapi.connect(f"dqlite://{machine.node.address}/{machine.database}?consistency=fresh")
+    conn.execute("begin deferred")
+    cursor = conn.execute("select id, a from t")
+    assert cursor.fetchone()[0] == 1
+
+    conn.execute(INSERT)
+    assert len(cursor.fetchall()) == 1999
+    conn.commit()
+    conn.close()
+    assert machine.writer.fetchval(COUNT) == 2001
+
+
+def test_racing_transactions_lose_no_update(machine):
+    machine.writer.execute("insert into t values (1, 0)")
+
+    def increment(conn):
+        conn.execute("update t set a = ?", conn.fetchval("select a from t") + 1)
+
+    def work():
+        with machine.connect() as conn:
+            for _ in range(ROUNDS):
+                conn.run_transaction(increment, mode="concurrent")
+
+    threads = [threading.Thread(target=work) for _ in range(3)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert machine.writer.fetchval("select a from t") == 3 * ROUNDS
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["stop", "kill", "pause"])
+def test_near_node_fails_and_returns_without_an_error(fragile, fault):
+    node, cluster = fragile.node, fragile.cluster
+    fail = {"stop": lambda node: node.stop(), "kill": cluster.kill, "pause": cluster.pause}[fault]
+
+    with fragile.connect() as idle, fragile.connect() as reads, fragile.connect() as writes:
+        with reads.transaction("deferred"), writes.transaction("concurrent"):
+            assert reads.fetchval(COUNT) == writes.fetchval(COUNT) == 0
+            fail(node)
+            assert idle.fetchval(COUNT) == reads.fetchval(COUNT) == 0
+            writes.execute(INSERT)
+        assert idle.fetchval(COUNT) == 1
+
+        if fault == "pause":
+            cluster.resume(node)
+        elif fault == "stop":
+            node.start()
+        fragile.writer.execute(INSERT)
+        assert idle.fetchval(COUNT) == 2
+
+
+@pytest.mark.long
+def test_client_returns_to_the_node_of_its_socket(fragile):
+    fragile.hosts = [str(fragile.node.socket_path), *fragile.hosts]
+    with fragile.connect() as conn:
+        fragile.node.stop()
+        assert conn.fetchval(COUNT) == 0
+        fragile.node.start()
+        fragile.await_near(lambda: conn.fetchval(COUNT))
+
+
+@pytest.mark.long
+def test_reads_follow_a_new_leader(fragile):
+    with fragile.connect() as conn:
+        for rows in range(1, 5):
+            fragile.cluster.flip_leader()
+            fragile.writer.execute(INSERT)
+            assert conn.fetchval(COUNT) == rows
+
+
+def test_status_shows_who_answers(machine, reader):
+    assert reader.fetchval(COUNT) == 0
+    command = [sys.executable, "-m", "dqlite", "cluster", "status", machine.node.address]
+    lines = subprocess.run(command, capture_output=True, text=True, check=False).stdout.splitlines()
+    assert "READS" in lines[0]
+    assert any(line.startswith(machine.node.address) and " %, wait " in line for line in lines)
+
+
+@pytest.mark.parametrize("mode", ["auto", "concurrent"])
+def test_session_of_sqlalchemy_is_a_scope(machine, mode):
+    engine = sa.create_engine(machine.engine_url("sqlite+dqlite", f"&session_mode={mode}"))
+
+    def page():
+        with orm.Session(engine) as session:
+            return {session.scalar(sa.text(COUNT)) for _ in range(5)}
+
+    machine.await_shared_question(page)
+    for rows in range(0, 2 * ROUNDS, 2):
+        machine.writer.execute(INSERT)
+        with orm.Session(engine) as session, session.begin():
+            assert session.scalar(sa.text(COUNT)) == rows + 1
+            session.execute(sa.text(INSERT))
+        assert page() == {rows + 2}
+    engine.dispose()
+
+
+async def test_async_engine_reads_near(machine):
+    engine = create_async_engine(machine.engine_url("dqlite+aio", "&session_mode=concurrent"))
+    reads = machine.total("fresh")
+    for rows in range(0, 2 * ROUNDS, 2):
+        machine.writer.execute(INSERT)
+        async with engine.begin() as conn:
+            assert await conn.scalar(sa.text(COUNT)) == rows + 1
+            await conn.execute(sa.text(INSERT))
+    await engine.dispose()
+    assert machine.total("fresh") > reads
+
+
+@pytest.mark.parametrize("server", ["wsgi", "asgi"])
+@pytest.mark.parametrize("setting", ["kept", "new", "atomic"])
+def test_request_of_django_is_a_scope(machine, server, setting):
+    program = Path(__file__).parents[1] / "django" / "project" / "fresh.py"
+    hosts = ",".join([str(machine.node.socket_path), *machine.hosts])
+    reads, waits = machine.total("fresh"), machine.total("waits")
+
+    command = [sys.executable, str(program), hosts, machine.database, server, setting]
+    env = {name: value for name, value in os.environ.items() if name != "DQLITE_URL"}
+    done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert 0 < machine.total("waits") - waits < machine.total("fresh") - reads
