@@ -42,7 +42,7 @@ _OF_SESSION: Final = {(name, "(") for name in ("changes", "last_insert_rowid", "
 
 def can_switch(own: Consistency, wanted: Consistency) -> bool:
     """Return whether an ORM's connection at the level `own` runs a statement of another level."""
-    if wanted == own or wanted == "local":
+    if wanted in {own, "local"}:
         return False
     return wanted == "linearizable" or (own != "local" and "fresh" in {own, wanted})
 

@@ -76,22 +76,11 @@ class Attempts(NearReads):
         begun = monotonic()
         while True:
             try:
+                answer = UNSENT
                 if self.is_routed and not self.statement_checks:
                     answer = await self._try_near(projection, sql, args, deadline)
-                    if answer is not UNSENT:
-                        return answer
-
-                session = self.session
-                if session is None or self.is_near or not self.usable():
-                    if await self._rolls_back_ended(sql, deadline):
-                        return None
-                    session = await self.ready(deadline)
-                await self._run_statement_checks(sql, deadline)
-                # A transaction is confirmed once, before its BEGIN.
-                if self.options.consistency == "linearizable" and not session.in_transaction:
-                    answer = await self._send_confirmed(session, projection, sql, args, deadline)
-                else:
-                    answer = await self._send(session, projection, sql, args, deadline)
+                if answer is UNSENT:
+                    answer = await self._try_leader(projection, sql, args, deadline)
                 if answer is not UNSENT:
                     return answer
                 await self.ready(deadline)
@@ -105,6 +94,26 @@ class Attempts(NearReads):
                 if not isinstance(found, exceptions.Error):
                     return found
                 attempts = await self._wait_for_retry(found, sql, attempts, begun, deadline)
+
+    async def _try_leader(
+        self,
+        projection: _native.Projection,
+        sql: str,
+        args: tuple[Any, ...],
+        deadline: float | None,
+    ) -> Any:
+        """Return the result of the leader, or `UNSENT` if the statement needs a new session."""
+        session = self.session
+        if session is None or self.is_near or not self.usable():
+            if await self._rolls_back_ended(sql, deadline):
+                return None
+            session = await self.ready(deadline)
+        await self._run_statement_checks(sql, deadline)
+
+        # A transaction is confirmed once, before its BEGIN.
+        if self.options.consistency == "linearizable" and not session.in_transaction:
+            return await self._send_confirmed(session, projection, sql, args, deadline)
+        return await self._send(session, projection, sql, args, deadline)
 
     async def _rolls_back_ended(self, sql: str, deadline: float | None) -> bool:
         """Handle the ROLLBACK of a transaction that cannot go on; return whether `sql` is one."""
