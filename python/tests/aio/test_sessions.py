@@ -25,9 +25,9 @@ async def test_repeated_statement_is_prepared(relay, database):
         for i in range(4):
             assert await conn.fetchval("select a from t where a = ?", i) == i
         assert await conn.fetch("select count(*) from t") == [(4,)]
-    # Until the statement is prepared, it is sent as text.
-    insert = ["EXEC_SQL", "EXEC_SQL", "PREPARE", "EXEC_SQL", "EXEC"]
-    select = ["QUERY_SQL", "QUERY_SQL", "PREPARE", "QUERY_SQL", "QUERY"]
+    # The second use is sent as text, too, so that it does not wait for the PREPARE.
+    insert = ["EXEC_SQL", "PREPARE", "EXEC_SQL", "EXEC", "EXEC"]
+    select = ["QUERY_SQL", "PREPARE", "QUERY_SQL", "QUERY", "QUERY"]
     assert asked(relay) == ["EXEC_SQL", *insert, *select, "QUERY_SQL"]
 
 
@@ -38,8 +38,8 @@ def test_repeated_statement_is_prepared_sync(relay, database):
             conn.execute("insert into t values (?)", [i])
         for i in range(4):
             assert conn.fetchval("select a from t where a = ?", i) == i
-    insert = ["EXEC_SQL", "EXEC_SQL", "PREPARE", "EXEC", "EXEC"]
-    select = ["QUERY_SQL", "QUERY_SQL", "PREPARE", "QUERY", "QUERY"]
+    insert = ["EXEC_SQL", "PREPARE", "EXEC_SQL", "EXEC", "EXEC"]
+    select = ["QUERY_SQL", "PREPARE", "QUERY_SQL", "QUERY", "QUERY"]
     assert asked(relay) == ["EXEC_SQL", *insert, *select]
 
 

@@ -155,7 +155,7 @@ def test_pep_249_level(table, url, log):
 
 
 def test_unknown_level_is_refused(conn, url):
-    with pytest.raises(dqlite.ProgrammingError, match="leader, linearizable, local, got"):
+    with pytest.raises(dqlite.ProgrammingError, match="leader, linearizable, local, fresh, got"):
         dqlite.connect(url, consistency="strong")
     with pytest.raises(dqlite.ProgrammingError, match='got "strong"'):
         conn.with_consistency("strong")

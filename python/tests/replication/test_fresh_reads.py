@@ -154,6 +154,13 @@ async def test_tasks_read_near_and_move_their_transactions(machine):
     assert machine.total("fresh") > reads
 
 
+def test_large_parameter_follows_the_requests_that_are_sent_for_it(reader):
+    for _ in range(3):
+        with reader.read_scope(), reader.transaction("deferred"):
+            assert reader.fetchval("select length(?)", bytes(400_000)) == 400_000
+            reader.execute("insert into t(a) values (?)", bytes(400_000))
+
+
 def test_both_sessions_mean_the_same(machine, reader):
     reader.create_function("twice", 1, lambda value: 2 * value)
     machine.await_near(lambda: reader.fetchval("select twice(2)"))

@@ -282,7 +282,7 @@ mod tests {
             ("dqlite://h/app?timeout=0", "not a valid duration"),
             (
                 "h?consistency=strong",
-                "must be one of leader, linearizable, local, got",
+                "must be one of leader, linearizable, local, fresh, got",
             ),
             ("dqlite://h/app?timeout=-1", "not a valid duration"),
             ("dqlite://h/%zz", "% escape"),

@@ -6,7 +6,8 @@ use std::{mem, thread};
 
 use super::handshake::HandshakeGoal;
 use super::nonblocking_probe::ProbeAttempt;
-use super::search_run::{self, Ended, Probes, connect_error};
+use super::probes::{Ended, Probes};
+use super::search_run::{self, connect_error};
 use crate::address::Address;
 use crate::config::Config;
 use crate::discovery::cache::single_flight::{SharedSearch, Unpark};

@@ -70,7 +70,8 @@ impl Config {
     }
 
     /// A clone for a connection that a framework opens. It knows the leader. Its `local` reads do
-    /// not wait for the writes of other clones, because no node could confirm those without a leader.
+    /// not wait for the writes of other clones, because no node could confirm those without a
+    /// leader.
     #[doc(hidden)]
     #[must_use]
     pub fn for_another_connection(&self) -> Self {

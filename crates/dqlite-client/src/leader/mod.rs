@@ -10,6 +10,7 @@ mod local_session;
 mod near_node;
 mod nonblocking_probe;
 mod probe_error;
+mod probes;
 mod search_run;
 mod search_setup;
 mod silent_leader;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::handshake::HandshakeGoal;
 use super::probe_error::ProbeError;
-use super::search_run::Probes;
+use super::probes::Probes;
 use crate::address::Address;
 use crate::clock;
 use crate::config::Config;

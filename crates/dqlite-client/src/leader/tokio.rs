@@ -12,7 +12,8 @@ use tokio::time::{sleep_until, timeout_at};
 
 use super::handshake::{Handshake, HandshakeGoal};
 use super::probe_error::{ProbeError, ProbeResult, UNREACHED};
-use super::search_run::{self, Ended, Probes, connect_error};
+use super::probes::{Ended, Probes};
+use super::search_run::{self, connect_error};
 use crate::address::Address;
 use crate::clock;
 use crate::config::Config;

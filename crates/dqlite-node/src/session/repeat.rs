@@ -124,8 +124,8 @@ const fn may_repeat(kind: StatementKind) -> bool {
 
 fn cannot_repeat() -> Failure {
     let message = "database is locked: this transaction has begun on another node, and the leader \
-                   cannot repeat its queries, because they are too many or too large, have called a \
-                   function of the program, or have an unfinished result; the transaction was \
+                   cannot repeat its queries, because they are too many or too large, have called \
+                   a function of the program, or have an unfinished result; the transaction was \
                    rolled back, so run it again";
     failure(Code::BUSY_SNAPSHOT, message)
 }

@@ -13,7 +13,7 @@
 //!
 //! 1. Before the first read of a scope, the near node asks the leader for its commit index, and
 //!    applies its log up to there. Outside a scope, it does so before each read.
-//! 2. No read goes back in time. After a statement on the leader, the client begins its scope again.
+//! 2. No read goes back in time. After a statement on the leader, the scope begins again.
 //! 3. The near node asks again after [`MAX_ANSWER_AGE`], so no loop and no stream stays behind.
 //! 4. The near node never answers unconfirmed. It [refuses](Refusal), and the leader answers.
 //! 5. Both sessions mean the same. The near node refuses queries about the session itself. After a

@@ -55,8 +55,8 @@ requests! {
         3 OPEN Open -> DB, Read {
             /// Name of the database.
             name: &'a str,
-            /// 0, [`LOCAL_SESSION`](crate::LOCAL_SESSION), [`FRESH_SESSION`](crate::FRESH_SESSION) or
-            /// [`NAME_LOCK_HOLDER`](crate::NAME_LOCK_HOLDER). Upstream servers ignore it.
+            /// 0, [`LOCAL_SESSION`](crate::LOCAL_SESSION), [`FRESH_SESSION`](crate::FRESH_SESSION)
+            /// or [`NAME_LOCK_HOLDER`](crate::NAME_LOCK_HOLDER). Upstream servers ignore it.
             flags: u64 = 0,
             /// Upstream servers ignore it. Ours read [the application](crate::activity) from it.
             vfs: &'a str = "",

@@ -205,7 +205,7 @@ enum Purpose {
     ProbeQuery(Code),
     /// Requests the position of the statement before it.
     PositionOfStatement,
-    /// The request after it must not run without it: a BARRIER, DEFINE, RESUME or REPEAT.
+    /// The request after it must not run without it: a BARRIER, DEFINE, RESUME, SCOPE or REPEAT.
     Precondition,
 }
 

@@ -140,7 +140,7 @@ impl Session {
         let wanted = near.is_in_scope.then(|| self.positions.commits());
         if wanted != near.told_commits || (near.has_new_scope && near.is_in_scope) {
             let is_open = near.is_in_scope.into();
-            self.enqueue(&AnyRequest::Scope { is_open }, 0, Purpose::Unwanted)?;
+            self.enqueue(&AnyRequest::Scope { is_open }, 0, Purpose::Precondition)?;
         }
 
         if let Some(near) = &mut self.near {

@@ -6,7 +6,7 @@ use super::{Database, Pending, Purpose, Session, SessionState, Ticket};
 use crate::database_name;
 use crate::encoding::WORD;
 use crate::error::Violation;
-use crate::message::AnyRequest;
+use crate::message::{AnyRequest, RequestKind};
 
 impl Session {
     /// Returns true if text with NUL arrives whole. Nodes gained that together with functions.
@@ -105,8 +105,12 @@ impl Session {
         }
         let size = bytes.saturating_add(WORD);
         let in_flight = self.bytes_in_flight.saturating_add(size);
-        // A precondition and the request after it count as one.
-        let is_earlier = |pending: &Pending| pending.purpose != Purpose::Precondition;
+        // A request counts as one with those that are sent for it. Otherwise a statement that is
+        // larger than the window could never follow its own PREPARE.
+        let is_earlier = |pending: &Pending| match pending.kind {
+            RequestKind::PREPARE => request.kind() == RequestKind::PREPARE,
+            _ => pending.purpose != Purpose::Precondition,
+        };
         let last = self.queue.iter().rposition(is_earlier);
         let earlier = last.map_or(0, |at| at.saturating_add(1));
         let full = earlier >= self.limits.requests_in_flight_max

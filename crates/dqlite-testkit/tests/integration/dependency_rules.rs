@@ -178,14 +178,14 @@ fn crates_depend_on_allowed_crates_only() {
 }
 
 #[test]
-fn protocol_depends_on_bytes_and_thiserror_only() {
+fn protocol_depends_on_no_crate_with_io() {
     let graph = Graph::resolve(&[]);
     let known: Vec<_> = graph
         .direct("dqlite-proto")
         .iter()
         .map(String::as_str)
         .collect();
-    assert_eq!(known, ["bytes", "thiserror"]);
+    assert_eq!(known, ["bytes", "siphasher", "thiserror"]);
 }
 
 #[test]

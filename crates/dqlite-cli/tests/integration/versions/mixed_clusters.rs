@@ -148,7 +148,7 @@ mod upgrade {
 
     #[test]
     #[ignore = "needs the released executable: make test-upgrade"]
-    fn fresh_reads_work_beside_a_released_member() {
+    fn very_slow_fresh_reads_work_beside_a_released_member() {
         crate::replication::fresh_reads::read_with_older_member(Program::Released);
     }
 

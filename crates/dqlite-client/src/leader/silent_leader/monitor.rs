@@ -15,7 +15,7 @@ use crate::discovery::silence_monitor::SilenceMonitor;
 use crate::leader::blocking::Attempts;
 use crate::leader::handshake::HandshakeGoal;
 use crate::leader::probe_error::ProbeError;
-use crate::leader::search_run::Probes as _;
+use crate::leader::probes::Probes as _;
 use crate::mode::blocking::complete;
 use crate::transport::nonblocking::never;
 use crate::transport::silence::{SilenceObserver, SilentConnection};

@@ -6,11 +6,13 @@ use dqlite_proto::{Limits, Request, RequestKind, ServerClass, Session};
 use super::plan::Route;
 use super::*;
 use crate::params;
+use crate::statement::prepared_cache::Cache;
 use crate::statement::transaction_state::TransactionState;
 
 /// The type of the first request.
 fn route(sql: &str, class: ServerClass, state: TransactionState) -> Result<RequestKind> {
     let plan = Plan::new(sql, (), state, Some(class))?;
+    let plan = plan.for_session(&Session::new(Limits::default()), &mut Cache::new(0));
     Ok(match plan.route {
         Route::Text | Route::TextAndPrepare => plan.statement.request(None, &plan.params).kind(),
         Route::Prepare { .. } => RequestKind::PREPARE,

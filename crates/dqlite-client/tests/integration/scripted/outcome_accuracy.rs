@@ -130,10 +130,9 @@ fn timeout_during_prepare_sends_nothing_more() {
         _ => None,
     });
     let mut connection = open(&server);
-    connection.execute(INSERT, (1,)).unwrap();
     let error = connection
         .within(TIMEOUT)
-        .execute(INSERT, (2,))
+        .query("DELETE FROM t RETURNING n", ())
         .unwrap_err();
     assert_eq!(
         (error.kind(), error.outcome()),
@@ -141,7 +140,7 @@ fn timeout_during_prepare_sends_nothing_more() {
     );
     gate.open();
     connection.execute("DELETE FROM u", ()).unwrap();
-    assert_eq!(server.count(RequestKind::EXEC), 0);
+    assert_eq!(server.count(RequestKind::QUERY), 0);
     assert_eq!(server.count(RequestKind::FINALIZE), 1);
 }
 

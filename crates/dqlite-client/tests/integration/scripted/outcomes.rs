@@ -389,7 +389,8 @@ fn dropped_transaction_is_rolled_back() {
         client.execute(INSERT, SEVEN).unwrap();
         let seen = server.seen();
         let here = seen.iter().filter(|seen| seen.connection == at);
-        let sql: Vec<_> = here.filter_map(|seen| seen.sql.as_deref()).collect();
+        let run = here.filter(|seen| seen.kind != RequestKind::PREPARE);
+        let sql: Vec<_> = run.filter_map(|seen| seen.sql.as_deref()).collect();
         let wanted = [
             "BEGIN IMMEDIATE",
             "DELETE FROM t",
