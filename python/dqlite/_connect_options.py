@@ -214,25 +214,6 @@ def options(
     )
 
 
-class SharedOptions:
-    """Lets the connections that a framework opens in a process know the same leader."""
-
-    def __init__(self) -> None:
-        """Start without any options."""
-        self._last: tuple[object, Options] | None = None
-
-    def get(self, arguments: object, make: Callable[[], Options]) -> Options:
-        """Return the options that `make` returns for these arguments."""
-        # A child process must not use the locks of its parent.
-        variables = {name: os.environ[name] for name in os.environ if name.startswith("DQLITE_")}
-        key = (arguments, variables, os.getpid())
-
-        last = self._last
-        if last is None or last[0] != key:
-            last = self._last = (key, make())
-        return last[1]._replace(config=last[1].config.for_another_connection())
-
-
 def options_among(arguments: Mapping[str, Any], target: Target | None, **renamed: Any) -> Options:
     """Call `options` with those arguments of a public function that are its keywords.
 

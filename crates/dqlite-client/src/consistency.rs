@@ -37,8 +37,7 @@ pub enum Consistency {
     /// clones of the same configuration, and may miss newer ones of others. Writes are refused.
     Local,
     /// The node of this machine answers reads, and the leader runs writes. A read sees every write
-    /// that was acknowledged before its scope began, and the writes that were made with clones of
-    /// the same configuration.
+    /// that was acknowledged before its scope began, and the writes of its own process.
     ///
     /// A scope is one loan of a pool's connection, or a `read_scope` of a connection. Elsewhere
     /// each read is a scope, and waits for the leader's confirmation. A deferred or concurrent

@@ -151,7 +151,8 @@ class BlockingExecutor(Executor):
     ) -> Any:
         session = self.session
         is_interrupted = self._interrupts != self._interrupts_before
-        if session is None or self.is_routed or is_interrupted or not self.usable():
+        must_route = self.is_routed and not self._stays_near(sql)
+        if session is None or must_route or is_interrupted or not self.usable():
             return finish(self._attempt(projection, sql, args, deadline))
         if self.writes is not None:
             self._count_write(sql)

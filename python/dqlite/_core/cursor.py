@@ -69,7 +69,8 @@ class CursorBase:
             return None
         first = result.tags[0] if result.tags else [None] * len(result.columns)
         pairs = zip(result.columns, first, strict=True)
-        return tuple((name, tag, None, None, None, None, None) for name, tag in pairs)
+        columns = [(name, tag, None, None, None, None, None) for name, tag in pairs]
+        return tuple(columns)
 
     @property
     def rowcount(self) -> int:

@@ -83,9 +83,11 @@ class TransactionAttempts:
         """Whether an attempt may have been committed. A used token then counts as its own."""
         return self._unanswered is not None
 
-    def mode(self, wanted: M) -> M:
+    def mode(self, wanted: M, level: str) -> M:
         """Return the mode of the next attempt. A retry holds the lock, so it has no conflict."""
-        return cast("M", "immediate") if wanted == "concurrent" and self.is_retry else wanted
+        # A transaction that begins on the near node could have the same conflict in each move.
+        needs_lock = wanted == "concurrent" or (wanted == "deferred" and level == "fresh")
+        return cast("M", "immediate") if needs_lock and self.is_retry else wanted
 
     def begin_timeout(self) -> float:
         """Return the timeout of BEGIN.
@@ -156,7 +158,7 @@ async def run_transaction(
         enclosing.refusing_own_lock(core),
     ):
         while True:
-            mode, seconds = attempts.mode(mode), attempts.begin_timeout()
+            mode, seconds = attempts.mode(mode, core.options.consistency), attempts.begin_timeout()
             is_committing = False
             try:
                 async with Block(

@@ -20,7 +20,7 @@ from django.utils.asyncio import async_unsafe
 
 from dqlite import codes, dbapi
 from dqlite._blocking.executor import finish
-from dqlite._connect_options import Options, SharedOptions, options
+from dqlite._connect_options import Options, options
 from dqlite._core.consistency import ReadLevel, connection_for
 from dqlite._core.coordination.migration_lease import ON_LEADER, MigrationLease, Say
 from dqlite._core.session.session_state import confirming
@@ -41,6 +41,7 @@ from dqlite.django._attempt import (
     note_writer,
     refuse_if_abandoned,
 )
+from dqlite.django._shared_options import shared_options
 from dqlite.django.client import DatabaseClient, hosts_in, security_in
 from dqlite.django.creation import DatabaseCreation
 from dqlite.django.features import DatabaseFeatures
@@ -77,8 +78,6 @@ saves it overwrites their change without an error.
 """
 
 _NO_GUARD: Final = nullcontext()
-_SHARED_OPTIONS: Final[dict[str, SharedOptions]] = {}
-"""By alias. Each thread has its own wrapper, and each request may open a connection."""
 
 _private.check_overrides()
 _migrate.install()
@@ -337,9 +336,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     @async_unsafe
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:
         """Connect to the leader."""
-        shared = _SHARED_OPTIONS.setdefault(self.alias, SharedOptions())
         arguments = (dict(conn_params), self.enforces_foreign_keys)
-        checked = shared.get(arguments, partial(self._options, conn_params))
+        checked = shared_options(self.alias, arguments, partial(self._options, conn_params))
 
         control = WriteTransactionControl(LEGACY_TRANSACTION_CONTROL, None)
         connection = dbapi.Connection(checked, control)

@@ -10,7 +10,7 @@ from sqlalchemy.connectors.asyncio import AsyncAdapt_dbapi_cursor, AsyncAdapt_db
 from sqlalchemy.engine import URL
 
 from dqlite import dbapi
-from dqlite._connect_options import Options, SharedOptions
+from dqlite._connect_options import Options
 from dqlite._discovery.dial_bridge import DialBridge, reject_all
 from dqlite._discovery.leader_request import DialFunc
 from dqlite.aio._executor import Executor
@@ -19,7 +19,7 @@ from dqlite.sqlalchemy import _private
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
 from dqlite.sqlalchemy._private import await_ as _await
 from dqlite.sqlalchemy._transactions import ChosenLevel, EngineControl
-from dqlite.sqlalchemy.base import BaseDialect, DqliteDialect, engine_options, session_options
+from dqlite.sqlalchemy.base import BaseDialect, DqliteDialect, session_options
 
 if not TYPE_CHECKING and not hasattr(connectors, "AsyncAdapt_terminate"):
 
@@ -243,10 +243,9 @@ async def _open(
     *,
     control: EngineControl,
     is_lazy: bool,
-    shared: SharedOptions | None = None,
     **opts: Any,
 ) -> Connection:
-    checked = engine_options(target, opts, shared)
+    checked = session_options(target, reconnect=True, **opts)
     if dial_func is None:
         executor = _executor(checked)
         if not is_lazy:

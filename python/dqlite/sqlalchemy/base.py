@@ -6,7 +6,6 @@ import logging
 import os
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
-from functools import partial
 from typing import Any, ClassVar, Final, get_args
 
 from sqlalchemy import exc, pool, types
@@ -16,7 +15,7 @@ from sqlalchemy.engine import URL
 from sqlalchemy.engine.characteristics import ConnectionCharacteristic
 
 from dqlite import __version__, dbapi, exceptions
-from dqlite._connect_options import HasHosts, Options, SharedOptions, options
+from dqlite._connect_options import HasHosts, Options, options
 from dqlite._core.consistency import ReadLevel
 from dqlite._core.transaction_control import SessionMode
 from dqlite._discovery.dial_bridge import DialBridgeThread, RedirectPolicy, reject_all
@@ -100,7 +99,6 @@ class BaseDialect(SQLiteDialect_pysqlite):
         self._names_session_mode = False
         self._choose_session_mode(session_mode)
         self.read_level = ReadLevel("leader", None, leader_fallback=False)
-        self._shared_options = SharedOptions()
 
     def _choose_session_mode(self, mode: object) -> None:
         """Use a mode that the program has named; nothing happens for None."""
@@ -143,8 +141,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
         is_lazy = self._reads_locally()
         options = self.driver_options(cparams)
         if self.read_level.consistency == "fresh":
-            # A read must see the commits of the engine's other connections.
-            options = {**options, "consistency": "fresh", "shared": self._shared_options}
+            options = {**options, "consistency": "fresh"}
         return connect(*cargs, control=control, is_lazy=is_lazy, **options)
 
     def _reads_locally(self) -> bool:
@@ -414,10 +411,9 @@ def _open(
     *,
     control: _transactions.EngineControl,
     is_lazy: bool,
-    shared: SharedOptions | None = None,
     **opts: Any,
 ) -> EngineConnection:
-    checked = engine_options(target, opts, shared)
+    checked = session_options(target, reconnect=True, **opts)
     if dial_func is None:
         connection = EngineConnection(checked, control)
         if not is_lazy:
@@ -436,12 +432,6 @@ def _open(
         bridged.close()
         raise
     return bridged
-
-
-def engine_options(target: Any, opts: dict[str, Any], shared: SharedOptions | None) -> Options:
-    """Return the checked options of a connection of an engine's pool."""
-    make = partial(session_options, target, reconnect=True, **opts)
-    return make() if shared is None else shared.get((target, opts), make)
 
 
 def session_options(

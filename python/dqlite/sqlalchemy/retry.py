@@ -195,7 +195,8 @@ class _Attempts(TransactionAttempts):
         """Begin a transaction and store the token in it; TokenUsed if it is stored already."""
         self._is_committing, self._commit, self._committing = False, None, None
         self._other_binds, self._has_lost_transaction = (), False
-        transaction, mode = session.begin(), self.mode(check_session_mode(mode))
+        transaction = session.begin()
+        mode = self.mode(check_session_mode(mode), _level_of(session))
         _check_pool(session, mode)
         connection = session.connection(execution_options={"dqlite_session_mode": mode})
         self._connection = connection
@@ -403,6 +404,11 @@ def _enclose_work(connection: Connection, attempt: Attempt) -> None:
     core = session_state(connection)
     attempt.enter_context(enclosing.refusing_own_lock(core))
     attempt.callback(enclosing.leave, enclosing.enter(core, is_open, connection.engine.pool))
+
+
+def _level_of(session: Session) -> str:
+    dialect = session.get_bind().dialect
+    return dialect.read_level.consistency if isinstance(dialect, BaseDialect) else "leader"
 
 
 def _check_pool(session: Session, mode: SessionMode) -> None:

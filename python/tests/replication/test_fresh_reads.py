@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 import subprocess
 import sys
 import threading
@@ -15,7 +16,8 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 import dqlite
 import dqlite.aio
-from dqlite import dbapi
+from dqlite import dbapi, wire
+from dqlite.sqlalchemy import run_transaction
 
 pytestmark = pytest.mark.cluster
 
@@ -43,6 +45,19 @@ class Machine:
         conn = dqlite.connect(self.hosts, database=self.database, consistency="fresh", **options)
         self.await_near(lambda: conn.fetchval(COUNT))
         return conn
+
+    def insert(self):
+        """Write as another process. A commit of a connection here would begin each scope again."""
+        host, _, port = self.writer.address.rpartition(":")
+        requests = [
+            wire.encode("HANDSHAKE", version=1),
+            wire.encode("OPEN", name=self.database, flags=0, vfs=""),
+            wire.encode("EXEC_SQL", sql=INSERT),
+        ]
+        with socket.create_connection((host, int(port)), 45) as leader:
+            leader.sendall(b"".join(requests))
+            with leader.makefile("rb") as replies:
+                assert wire.decode(replies.read(40), "replies")[-1].name == "RESULT"
 
     def total(self, name):
         return self.node.status()["reads"][name]
@@ -93,7 +108,7 @@ def reader(machine):
 
 def test_read_outside_a_scope_sees_each_write(machine, reader):
     for rows in range(1, ROUNDS):
-        machine.writer.execute(INSERT)
+        machine.insert()
         assert reader.fetchval(COUNT) == rows
 
 
@@ -103,7 +118,7 @@ def test_scope_sees_the_writes_before_it_and_asks_once(machine, reader):
             return {reader.fetchval(COUNT) for _ in range(5)}
 
     for rows in range(1, ROUNDS):
-        machine.writer.execute(INSERT)
+        machine.insert()
         assert page() == {rows}
     machine.await_shared_question(page)
 
@@ -112,7 +127,7 @@ def test_scope_does_not_go_back_behind_a_statement_of_the_leader(machine, reader
     with reader.read_scope():
         for rows in range(1, ROUNDS):
             reader.fetchval(COUNT)
-            machine.writer.execute(INSERT)
+            machine.insert()
             assert reader.fetchrow("select count(*), changes() from t")[0] == rows
             assert reader.fetchval(COUNT) == rows
 
@@ -124,7 +139,7 @@ def test_loop_in_a_scope_sees_a_later_write(machine, reader, until):
         until(lambda: reader.fetchval(COUNT) == 0 and machine.total("waits") > waits + 1)
 
 
-def test_loan_is_a_scope_and_sees_the_writes_of_its_pool(machine):
+def test_loan_is_a_scope_and_sees_the_writes_of_its_process(machine):
     options = {"database": machine.database, "consistency": "fresh"}
     with dqlite.ConnectionPool(machine.hosts, **options) as pool:
 
@@ -134,10 +149,10 @@ def test_loan_is_a_scope_and_sees_the_writes_of_its_pool(machine):
 
         machine.await_shared_question(page)
         for rows in range(0, 2 * ROUNDS, 2):
-            machine.writer.execute(INSERT)
+            machine.insert()
             with pool.acquire() as conn:
                 assert conn.fetchval(COUNT) == rows + 1
-                pool.execute(INSERT)
+                machine.writer.execute(INSERT)
                 assert conn.fetchval(COUNT) == rows + 2
 
 
@@ -146,7 +161,7 @@ async def test_tasks_read_near_and_move_their_transactions(machine):
     reads = machine.total("fresh")
     async with dqlite.create_pool(machine.hosts, **options) as pool:
         for rows in range(0, 2 * ROUNDS, 2):
-            machine.writer.execute(INSERT)
+            machine.insert()
             async with pool.acquire() as conn, conn.transaction("concurrent"):
                 assert await conn.fetchval(COUNT) == rows + 1
                 await conn.execute(INSERT)
@@ -192,7 +207,7 @@ def test_transaction_reads_one_snapshot_on_the_near_node(machine, reader, mode):
     def read_twice():
         with reader.transaction(mode):
             rows = reader.fetchval(COUNT)
-            machine.writer.execute(INSERT)
+            machine.insert()
             assert reader.fetchval(COUNT) == rows
 
     machine.await_near(read_twice)
@@ -219,7 +234,7 @@ def test_changed_result_is_a_conflict_and_commits_nothing(machine, reader, mode)
     def copy_count():
         with reader.transaction(mode):
             rows = reader.fetchval(COUNT)
-            machine.writer.execute(INSERT)
+            machine.insert()
             reader.execute("insert into t(a) values (?)", -rows)
 
     with pytest.raises(dqlite.OperationalError, match="locked") as raised:
@@ -235,6 +250,32 @@ def test_retry_of_a_query_that_cannot_be_repeated_begins_on_the_leader(reader):
 
     reader.run_transaction(work, mode="deferred")
     assert reader.fetchval(COUNT) == 1
+
+
+def test_retry_of_sqlalchemy_ends_although_it_borrows_another_connection(machine):
+    def work(session):
+        value = session.scalar(sa.text("select random()"))
+        session.execute(sa.text("insert into t(a) values (:a)"), {"a": value})
+
+    engine = sa.create_engine(machine.engine_url("sqlite+dqlite"), poolclass=sa.NullPool)
+    run_transaction(orm.sessionmaker(engine), work, mode="deferred")
+    assert machine.writer.fetchval(COUNT) == 1
+
+
+def test_prepare_of_a_virtual_table_takes_no_old_snapshot(machine):
+    machine.writer.execute("create virtual table words using fts5(word)")
+    search = "select count(*) from words where words match 'tea'"
+
+    for rows in range(1, 6):
+        with machine.connect() as conn:
+            conn.fetchval(search)
+            machine.writer.execute(f"create table changes_schema{rows}(a)")
+            conn.fetchval(COUNT)
+
+            machine.insert()
+            with conn.transaction("deferred"):
+                conn.fetchval(search)
+                assert conn.fetchval(COUNT) == rows
 
 
 def test_unread_result_survives_the_move(machine):
@@ -329,7 +370,7 @@ def test_session_of_sqlalchemy_is_a_scope(machine, mode):
 
     machine.await_shared_question(page)
     for rows in range(0, 2 * ROUNDS, 2):
-        machine.writer.execute(INSERT)
+        machine.insert()
         with orm.Session(engine) as session, session.begin():
             assert session.scalar(sa.text(COUNT)) == rows + 1
             session.execute(sa.text(INSERT))
@@ -341,7 +382,7 @@ async def test_async_engine_reads_near(machine):
     engine = create_async_engine(machine.engine_url("dqlite+aio", "&session_mode=concurrent"))
     reads = machine.total("fresh")
     for rows in range(0, 2 * ROUNDS, 2):
-        machine.writer.execute(INSERT)
+        machine.insert()
         async with engine.begin() as conn:
             assert await conn.scalar(sa.text(COUNT)) == rows + 1
             await conn.execute(sa.text(INSERT))
@@ -358,6 +399,10 @@ def test_request_of_django_is_a_scope(machine, server, setting):
 
     command = [sys.executable, str(program), hosts, machine.database, server, setting]
     env = {name: value for name, value in os.environ.items() if name != "DQLITE_URL"}
-    done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, env=env, stdin=pipe, stdout=pipe, text=True) as process:
+        for _ in process.stdout:
+            machine.insert()
+            print(file=process.stdin, flush=True)
+    assert process.returncode == 0
     assert 0 < machine.total("waits") - waits < machine.total("fresh") - reads

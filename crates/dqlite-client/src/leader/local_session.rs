@@ -76,9 +76,7 @@ impl Config {
     #[must_use]
     pub fn for_another_connection(&self) -> Self {
         let mut other = self.clone();
-        if self.consistency() != Consistency::Fresh {
-            other.positions = Arc::default();
-        }
+        other.positions = Arc::default();
         other
     }
 

@@ -109,6 +109,10 @@ impl Consistency {
             Self::Fresh(scope) => match subject {
                 Subject::Data => fresh::confirm_read(scope, replica, connection),
                 Subject::Begin => fresh::check_available(replica),
+                // A virtual table reads while it is connected, and a transaction keeps that state.
+                Subject::Preparation if !connection.sqlite().is_autocommit() => {
+                    fresh::confirm_read(scope, replica, connection)
+                }
                 Subject::Preparation | Subject::OpenTransaction => Ok(()),
             },
         }

@@ -1,7 +1,7 @@
 //! The consistency level `fresh`: the *near node*, on the client's machine, answers its reads.
 //!
 //! A read sees every write that was acknowledged before its *scope* began, and the writes of its
-//! own client. The client has two sessions for that: one with the leader, and one that it opens on
+//! own process. The client has two sessions for that: one with the leader, and one that it opens on
 //! the near node with [`FRESH_SESSION`](crate::FRESH_SESSION).
 //!
 //! | request | to | purpose |

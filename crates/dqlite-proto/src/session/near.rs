@@ -1,4 +1,4 @@
-//! The client's rules for the level `fresh`: which session runs a statement. PURE.
+//! The client's rules for the level `fresh`: which session runs a statement. No I/O.
 //!
 //! [`fresh`](crate::fresh) explains the level. A driver does the I/O, in these steps:
 //!
@@ -12,6 +12,7 @@
 //!    near session. It passes the [transaction](Session::near_transaction) to [`Session::carry`].
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::near_transaction::{Ending, NearTransaction, Recorder};
 use super::statement_class::{Class, takes_lock};
@@ -30,6 +31,10 @@ const QUERY_SETTINGS: [&str; 5] = [
     "short_column_names",
     "trusted_schema",
 ];
+
+/// Grows with each commit of this process, before the program learns of it. A program expects to
+/// see such a write, also if it has used another connection, as Django does for a second alias.
+static COMMITS: AtomicU64 = AtomicU64::new(0);
 
 /// Where a statement runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +63,7 @@ pub enum Place<'a> {
 pub(super) struct NearReads {
     pub(super) recorder: Recorder,
     is_in_scope: bool,
-    /// While the node has a scope: the number of the client's commits when it has begun there.
+    /// While the node has a scope: the value of [`COMMITS`] when it has begun there.
     told_commits: Option<u64>,
     /// True if the node must not go on with the scope that it has.
     has_new_scope: bool,
@@ -136,8 +141,8 @@ impl Session {
             return Ok(());
         };
 
-        // A commit of another connection of this client begins the scope again.
-        let wanted = near.is_in_scope.then(|| self.positions.commits());
+        // A commit of another connection of this process begins the scope again.
+        let wanted = near.is_in_scope.then(|| COMMITS.load(Ordering::Acquire));
         if wanted != near.told_commits || (near.has_new_scope && near.is_in_scope) {
             let is_open = near.is_in_scope.into();
             self.enqueue(&AnyRequest::Scope { is_open }, 0, Purpose::Precondition)?;
@@ -255,7 +260,7 @@ impl Session {
             class => class.may_commit(self.is_in_transaction()),
         };
         if may_have_committed && !self.is_local() {
-            self.positions.count_commit();
+            COMMITS.fetch_add(1, Ordering::AcqRel);
         }
 
         if let Some(Response::Failure(failure)) = response {

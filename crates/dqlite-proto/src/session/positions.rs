@@ -30,8 +30,6 @@ pub struct Positions {
     last_write: AtomicU64,
     /// The last position that a local session has reported.
     last_seen: AtomicU64,
-    /// The number of requests that may have committed.
-    commits: AtomicU64,
     /// True if positions are requested.
     is_followed: AtomicBool,
     /// True if there were writes whose positions are unknown.
@@ -73,15 +71,6 @@ impl Positions {
         if until.is_some() {
             self.has_unknown_writes.store(false, Ordering::SeqCst);
         }
-    }
-
-    /// A number that grows with each commit of the client, before the program learns of it.
-    pub(super) fn commits(&self) -> u64 {
-        self.commits.load(Ordering::Acquire)
-    }
-
-    pub(super) fn count_commit(&self) {
-        self.commits.fetch_add(1, Ordering::AcqRel);
     }
 
     fn record(&self, index: u64) {

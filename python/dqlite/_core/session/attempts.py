@@ -66,6 +66,8 @@ class Attempts(NearReads):
         args: tuple[Any, ...],
         deadline: float | None,
         attempts: StatementAttempts | None = None,
+        *,
+        may_be_near: bool = True,
     ) -> Any:
         """Send a statement until it succeeds or must not be retried."""
         if self.broken and not self.closed and _native.statement_verb(sql) in {"commit", "release"}:
@@ -77,7 +79,7 @@ class Attempts(NearReads):
         while True:
             try:
                 answer = UNSENT
-                if self.is_routed and not self.statement_checks:
+                if self.is_routed and may_be_near and not self.statement_checks:
                     answer = await self._try_near(projection, sql, args, deadline)
                 if answer is UNSENT:
                     answer = await self._try_leader(projection, sql, args, deadline)
@@ -142,6 +144,10 @@ class Attempts(NearReads):
         begun: float,
     ) -> Any:
         """Continue after the first attempt, which a fast path has made: retry, or raise."""
+        session = self.session
+        if self.is_near and session is not None and self._is_refusal(session, error):
+            return await self._attempt(projection, sql, args, deadline, may_be_near=False)
+
         replaced = self.replace_pragma(error, sql)
         if replaced is not None:
             return await self._attempt(projection, replaced, (), deadline)

@@ -15,6 +15,8 @@ from dqlite._core.session.lost_replies import LostReplies
 from dqlite._core.session.waiting import RUN, UNSENT
 
 _LOSSES: Final = (exceptions.ConnectionFailedError, exceptions.OutcomeUnknownError)
+_QUERIES: Final = ("SELECT", "select")
+"""Only such a statement takes the fast path. A COMMIT may have to succeed without any session."""
 
 
 class NearReads(LostReplies):
@@ -66,6 +68,14 @@ class NearReads(LostReplies):
             return UNSENT
         self.mark(broken=False)
         return None
+
+    def _stays_near(self, sql: str) -> bool:
+        """Return whether the current session is the near one, and can run a query as it is."""
+        if not (self.is_near and self._told_scope and self.options.consistency == "fresh"):
+            return False
+        if not sql.startswith(_QUERIES) or self._route(sql) != "near":
+            return False
+        return self.options.config.wants_near_node
 
     def _route(self, sql: str) -> Literal["near", "leader", "nowhere"]:
         # Only the usual path reports these states.

@@ -1,4 +1,4 @@
-"""Requests pages at the level ``fresh``, each right after a write of another client."""
+"""Requests pages at the level ``fresh``, each right after a write of the parent process."""
 
 import asyncio
 import io
@@ -12,8 +12,6 @@ from django.core.wsgi import get_wsgi_application
 from django.db import connection
 from django.http import HttpResponse
 from django.urls import path
-
-import dqlite
 
 INSERT = "INSERT INTO t (a) VALUES (1)"
 SETTINGS = {
@@ -65,8 +63,7 @@ if __name__ == "__main__":
     )
     django.setup()
 
-    with dqlite.connect(hosts.split(",")[1:], database=name) as writer:
-        for rows in range(0, 40, 2):
-            writer.execute(INSERT)
-            page = with_wsgi() if server == "wsgi" else asyncio.run(with_asgi())
-            assert page.decode() == f"{rows + 1} {rows + 2}", page
+    for rows in range(0, 40, 2):
+        input("insert a row\n")
+        page = with_wsgi() if server == "wsgi" else asyncio.run(with_asgi())
+        assert page.decode() == f"{rows + 1} {rows + 2}", page

@@ -8,6 +8,7 @@
 use dqlite::blocking::{Connection, Pool, Transaction};
 use dqlite::{Behavior, Config, Consistency, Retry, pool};
 use dqlite_testkit::cluster::await_that;
+use dqlite_testkit::raw_client::RawClient;
 
 use crate::fixtures::trio::{Program, TIMEOUT, Trio};
 
@@ -22,6 +23,11 @@ fn beside(trio: &Trio, near: usize) -> Config {
     let config = Config::parse(&addresses.join(",")).unwrap();
     let config = config.with_database("app").with_connect_timeout(TIMEOUT);
     config.with_consistency(Consistency::Fresh)
+}
+
+/// Stands for another process. A commit of a connection here would begin each scope again.
+fn other_process(trio: &Trio) -> RawClient {
+    RawClient::open(&trio.addresses[trio.leader()], "app").unwrap()
 }
 
 fn total(trio: &Trio, index: usize, name: &str) -> u64 {
@@ -65,16 +71,16 @@ fn start() -> (Trio, usize, Connection) {
 fn each_scope_sees_the_writes_before_it_and_its_own() {
     let (trio, near, mut reader) = start();
     let pool = Pool::new(&beside(&trio, near), pool::Options::default()).unwrap();
-    let mut writer = trio.connect();
+    let mut writer = other_process(&trio);
 
     for round in 0..20 {
-        writer.execute(INSERT, ()).unwrap();
+        writer.run(INSERT).unwrap();
         assert_eq!(count(&mut reader), 4 * round + 1);
 
-        writer.execute(INSERT, ()).unwrap();
+        writer.run(INSERT).unwrap();
         assert_eq!(count(&mut pool.get().unwrap()), 4 * round + 2);
 
-        writer.execute(INSERT, ()).unwrap();
+        writer.run(INSERT).unwrap();
         let mut scope = reader.read_scope();
         assert_eq!(count(&mut scope), 4 * round + 3);
         scope.execute(INSERT, ()).unwrap();
@@ -97,19 +103,19 @@ fn reads_of_a_scope_share_questions_but_do_not_stay_behind() {
     })
     .unwrap();
 
-    trio.connect().execute(INSERT, ()).unwrap();
+    other_process(&trio).run(INSERT).unwrap();
     await_that("row", || (count(&mut scope) == 1).then_some(()).ok_or(())).unwrap();
 }
 
 #[test]
 fn scope_does_not_go_back_behind_a_statement_of_the_leader() {
     let (trio, _, mut reader) = start();
-    let mut writer = trio.connect();
+    let mut writer = other_process(&trio);
 
     let mut scope = reader.read_scope();
     for rows in 1..20 {
         count(&mut scope);
-        writer.execute(INSERT, ()).unwrap();
+        writer.run(INSERT).unwrap();
 
         let on_leader = "SELECT count(*) + 0 * changes() FROM ledger";
         assert_eq!(scope.query_scalar::<i64>(on_leader, ()).unwrap(), rows);

@@ -8,8 +8,10 @@ use dqlite_proto::{Outcome, Retry};
 use super::ConnectionCore;
 use crate::clock;
 use crate::connection::shared::driver::Driver;
+use crate::consistency::Consistency;
 use crate::error::{Error, Result};
 use crate::statement::params::Params;
+use crate::statement::transaction_state::Behavior;
 use crate::transaction::idempotency_token::{self, Finding, Token};
 use crate::transaction::retry_policy::{AttemptError, Policy, RetryState};
 
@@ -177,6 +179,10 @@ impl<D: Driver> ConnectionCore<D> {
 
         self.rolls_back_if_dropped = false;
         attempts.policy.is_concurrent = false;
+        // A transaction that begins on the near node could have the same conflict in each move.
+        if self.config.consistency() == Consistency::Fresh {
+            attempts.policy.behavior = Behavior::Immediate;
+        }
         // The token was new, so no earlier attempt took effect. But an error that allows another
         // attempt may mean that this leader was replaced, and knows only old tokens.
         attempts
