@@ -25,6 +25,9 @@ _thread = _Thread()
 
 def follow_request(core: Executor) -> None:
     """Give a connection the scope of this thread's request, or none."""
+    # The move to the leader can be a conflict, and no middleware retries a command or a task.
+    core.begins_near = _thread.has_request
+
     if _thread.has_request:
         core.begin_loan()
     else:

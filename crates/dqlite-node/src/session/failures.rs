@@ -120,6 +120,16 @@ pub(super) fn conflict(sql: Option<&str>) -> Failure {
     failure(Code::BUSY_SNAPSHOT, message)
 }
 
+/// The conflict of a transaction that has begun on another node.
+pub(super) fn other_result_on_leader(sql: &str) -> Failure {
+    let message = format!(
+        "database is locked: another transaction has changed the result of `{}`, or that result is \
+         random; this transaction has begun on another node and was rolled back, so run it again",
+        shown(sql.trim())
+    );
+    failure(Code::BUSY_SNAPSHOT, message)
+}
+
 pub(super) fn empty_statement() -> Failure {
     failure(Code::OK, "empty statement")
 }

@@ -73,7 +73,7 @@ impl Session<'_> {
                 Err(failure) => return Err(failure),
             };
             if digest != step.digest {
-                let conflict = failures::conflict(Some(step.sql));
+                let conflict = failures::other_result_on_leader(step.sql);
                 return Err(self.executor.count_conflict(Some(step.sql), conflict));
             }
         }

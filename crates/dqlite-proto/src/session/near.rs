@@ -86,14 +86,13 @@ impl Route {
 
         let is_near = match (place, kind) {
             (Place::LostTransaction, Commit | Rollback) => return Self::Nowhere,
-            (Place::LostTransaction, _) => false,
             (Place::NearTransaction, Select | Values) => true,
             (Place::NearTransaction, _) => kind.controls_transaction(),
             (Place::Outside(leader), Select | Values) => leader.is_none_or(Session::leaves_reads),
             (Place::Outside(leader), Begin) => {
                 !takes_lock(sql) && leader.is_none_or(Session::leaves_transactions)
             }
-            (Place::Outside(_), _) => false,
+            (Place::Outside(_) | Place::LostTransaction, _) => false,
         };
         if is_near { Self::Near } else { Self::Leader }
     }

@@ -89,6 +89,8 @@ class NearReads(LostReplies):
         leader = self.leader_session
         if self.options.consistency != "fresh" or (leader is None and self.on_connect is not None):
             return "leader"
+        if not self.begins_near and _native.statement_kind(sql) == "begin":
+            return "leader"
         return _native.route(sql, leader, None)
 
     async def _near_session(self, deadline: float | None) -> _native.Connection | None:

@@ -112,6 +112,8 @@ class SessionState:
         """Whether `session` is the one with the near node; see `near_reads`."""
         self.is_routed = options.consistency == "fresh"
         """Whether the next statement may run on the near node, or must leave it."""
+        self.begins_near = True
+        """Whether a transaction may begin on the near node."""
         self._parked: _native.Connection | None = None
         """The other one of the two sessions."""
         self._is_moving = False

@@ -9,7 +9,7 @@ from asgiref.testing import ApplicationCommunicator
 from django.conf import settings
 from django.core.asgi import get_asgi_application
 from django.core.wsgi import get_wsgi_application
-from django.db import connection
+from django.db import connection, transaction
 from django.http import HttpResponse
 from django.urls import path
 
@@ -67,3 +67,8 @@ if __name__ == "__main__":
         input("insert a row\n")
         page = with_wsgi() if server == "wsgi" else asyncio.run(with_asgi())
         assert page.decode() == f"{rows + 1} {rows + 2}", page
+
+    # Outside a request, this transaction must begin on the leader: its move would be a conflict.
+    with transaction.atomic(), connection.cursor() as cursor:
+        cursor.execute("SELECT random()")
+        cursor.execute("INSERT INTO t (a) VALUES (%s)", cursor.fetchone())
