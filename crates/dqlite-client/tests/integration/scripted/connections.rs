@@ -74,12 +74,14 @@ fn unknown_statement_id_ends_session() {
         _ => None,
     });
     let mut connection = open(&server);
-    for _ in 0..2 {
+    for _ in 0..3 {
         connection.execute(INSERT, (7,)).unwrap();
     }
-    let error = connection.execute(INSERT, (7,)).unwrap_err();
-    assert_eq!(error.outcome(), Outcome::Refused);
-    assert!(connection.is_lost());
+
+    // The server has refused the third use, so the next session has got its text.
+    assert_eq!(server.count(RequestKind::EXEC), 1);
+    assert_eq!(server.count(RequestKind::OPEN), 2);
+    assert_eq!(server.count(RequestKind::EXEC_SQL), 3);
 }
 
 #[test]
