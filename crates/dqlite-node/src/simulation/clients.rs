@@ -270,7 +270,7 @@ impl World {
         }
     }
 
-    fn record_position(&mut self, server: usize) {
+    pub(super) fn record_position(&mut self, server: usize) {
         let committed = self.servers[server].status().committed;
         self.history.position = self.history.position.max(committed);
     }

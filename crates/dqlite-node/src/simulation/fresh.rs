@@ -135,6 +135,7 @@ impl World {
             self.history.tables[read.database].record_row(row);
         }
         self.history.counts.fresh_reads += 1;
+        self.record_position(server);
 
         read.reads_left -= 1;
         if read.reads_left > 0 {
