@@ -267,13 +267,13 @@ def test_prepare_of_a_virtual_table_takes_no_old_snapshot(machine):
     search = "select count(*) from words where words match 'tea'"
 
     for rows in range(1, 6):
-        with machine.connect() as conn:
+        with machine.connect() as conn, conn.read_scope():
             conn.fetchval(search)
             machine.writer.execute(f"create table changes_schema{rows}(a)")
             conn.fetchval(COUNT)
 
-            machine.insert()
             with conn.transaction("deferred"):
+                machine.writer.execute(INSERT)
                 conn.fetchval(search)
                 assert conn.fetchval(COUNT) == rows
 

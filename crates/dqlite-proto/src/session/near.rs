@@ -135,7 +135,9 @@ impl Session {
 
     /// Queues a SCOPE before a request that reads, if the node needs one.
     pub(super) fn tell_scope(&mut self, next: RequestKind) -> Result<(), Violation> {
-        let reads = next == RequestKind::WAIT || next.effect() == Some(RequestEffect::Statement);
+        // A PREPARE can take the state of a transaction, when it connects a virtual table.
+        let reads = matches!(next, RequestKind::WAIT | RequestKind::PREPARE)
+            || next.effect() == Some(RequestEffect::Statement);
         let Some(near) = self.near.as_ref().filter(|_| reads) else {
             return Ok(());
         };
