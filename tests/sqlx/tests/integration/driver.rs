@@ -249,7 +249,7 @@ async fn follower_answers_fresh_reads_until_a_transaction_writes() {
         insert(&writer, "other").await.unwrap();
 
         let mut scope = reader.read_scope();
-        let mut transaction = scope.begin().await.unwrap();
+        let mut transaction = sqlx::Connection::begin(&mut *scope).await.unwrap();
         assert_eq!(names(&mut *transaction).await.len(), 2 * round + 1);
         insert(&mut *transaction, "own").await.unwrap();
         transaction.commit().await.unwrap();
