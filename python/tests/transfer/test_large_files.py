@@ -99,7 +99,11 @@ def test_checks_report_the_bytes_that_they_have_read(url, tmp_path, compress):
 @pytest.mark.long
 def test_pages_that_lack_the_memory_for_one_entry_go_through_a_draft(tmp_path, addresses, csv):
     (address,) = addresses(1)
-    with dqlite.Node(address, tmp_path / "node", memory_limit_bytes=16 << 20) as node:
+
+    # Under a smaller limit, the node's own memory leaves hardly any room for the draft either.
+    head, *lines = csv.read_bytes().splitlines(keepends=True)
+    csv.write_bytes(b"".join([head, *lines * 6]))
+    with dqlite.Node(address, tmp_path / "node", memory_limit_bytes=64 << 20) as node:
         assert load(csv, f"dqlite://{address}/app")["method"] == "pages"
         with node.connect("app") as conn:
-            assert conn.fetchval("SELECT count(*) FROM t") == len(ROWS)
+            assert conn.fetchval("SELECT count(*) FROM t") == 6 * len(ROWS)
