@@ -36,7 +36,7 @@ pub(super) struct Recorder {
     result_bytes: usize,
     /// The outstanding statements of a transaction, its BEGIN included.
     running: VecDeque<Running>,
-    /// The texts of the outstanding PREPAREs, and of the prepared statements.
+    /// The text of each outstanding PREPARE, and of each prepared statement.
     preparing: VecDeque<(Ticket, Box<str>)>,
     prepared: BTreeMap<u32, Box<str>>,
 }
