@@ -20,7 +20,7 @@ def bars(title: str, values: Mapping[Side, float]) -> str:
     parts = [text(MARGIN, y, title, 'font-size="16" font-weight="bold"')]
     for group in dict.fromkeys(column for _, column in values):
         y += LINE + 8
-        parts.append(text(MARGIN, y, group, 'font-weight="bold"'))
+        parts.append(text(MARGIN, y, group.replace("`", ""), 'font-weight="bold"'))
         members = [(value, row) for (row, column), value in values.items() if column == group]
         for value, row in sorted(members):
             y += LINE

@@ -12,7 +12,7 @@ from web_shop import ORDERS
 
 from parts.shop_sql import POSTGRES_DIALECT, SQLITE_DIALECT
 
-TITLE = "Time of a request on a follower's machine, 1 ms from the leader (shorter is better)"
+TITLE = "Time of a request on a follower's machine, 1 ms from the leader"
 ROUND_TRIP_US = 1000
 FRESH, LEADER = f"{OURS}, `fresh`", f"{OURS}, `leader`"
 
