@@ -138,6 +138,9 @@ def test_loop_in_a_scope_sees_a_later_write(machine, reader, until):
         waits = machine.total("waits")
         until(lambda: reader.fetchval(COUNT) == 0 and machine.total("waits") > waits + 1)
 
+        machine.insert()
+        until(lambda: reader.fetchval(COUNT) == 1)
+
 
 def test_loan_is_a_scope_and_sees_the_writes_of_its_process(machine):
     options = {"database": machine.database, "consistency": "fresh"}
