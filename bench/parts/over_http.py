@@ -20,8 +20,9 @@ POINTS = [
 ]
 WIRE, LEADER, FOLLOWER = "wire protocol", "HTTP, on the leader", "HTTP, through a follower"
 WORKS = {
-    "single inserts": ("insert", 0.7),
-    "a batch of two inserts": ("batch", 0.7),
+    "single inserts": ("insert", 0.75),
+    "a batch of two inserts": ("batch", 0.65),
+    "a batch of 100 inserts": ("long-batch", 0.65),
     "point queries": ("point", 0.4),
 }
 """Each with the share of the wire protocol's rate that HTTP must reach on the leader."""

@@ -2,14 +2,19 @@
 //!
 //! A baton is a letter, a dot and 128 random bits. The letter says what the stream had. So a node
 //! that has never seen the baton still knows what the client has lost.
+//!
+//! After a write, another dot and the stream's counters follow. A stream that has nothing else gets
+//! the letter `n` and no random bits. No node stores such a stream, so it cannot be lost.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use dqlite_proto::session_state::Counters;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::{Deserialize, Serialize};
 
 /// Clients send the baton first. In a body that cannot be decoded, it is searched so far.
 pub(crate) const SEARCHED_BYTES: usize = 256;
+const ONLY_COUNTERS: &str = "n.";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Baton(String);
@@ -26,19 +31,40 @@ pub(crate) enum Contents {
 }
 
 impl Baton {
-    pub(crate) fn new(contents: Contents) -> Self {
-        let mut random = [0; 16];
-        let filled = SystemRandom::new().fill(&mut random);
-        filled.expect("the system has random numbers");
-
-        let letter = match contents {
-            Contents::Settings => 's',
-            Contents::Transaction => 't',
-            Contents::TransactionAndSettings => 'u',
-            Contents::Undecided => 'c',
+    /// Returns `None` if the stream has nothing that its next request needs.
+    pub(crate) fn new(contents: Option<Contents>, counters: Counters) -> Option<Self> {
+        let mut text = match contents {
+            None if counters == Counters::NEW => return None,
+            None => ONLY_COUNTERS.to_owned(),
+            Some(contents) => {
+                let mut random = [0; 16];
+                let filled = SystemRandom::new().fill(&mut random);
+                filled.expect("the system has random numbers");
+                let random = BASE64_URL_SAFE_NO_PAD.encode(random);
+                format!("{}.{random}", contents.letter())
+            }
         };
-        let random = BASE64_URL_SAFE_NO_PAD.encode(random);
-        Self(format!("{letter}.{random}"))
+
+        if counters != Counters::NEW {
+            let words = counters.to_words().map(u64::to_le_bytes);
+            text.push('.');
+            BASE64_URL_SAFE_NO_PAD.encode_string(words.as_flattened(), &mut text);
+        }
+        Some(Self(text))
+    }
+
+    /// Returns true if the leader should have a stream with this baton.
+    pub(crate) fn names_stream(&self) -> bool {
+        !self.0.starts_with(ONLY_COUNTERS) || self.counters().is_none()
+    }
+
+    /// The counters at the time of the baton; `None` if it has none.
+    pub(crate) fn counters(&self) -> Option<Counters> {
+        let encoded = self.0.split('.').nth(2)?;
+        let bytes = BASE64_URL_SAFE_NO_PAD.decode(encoded).ok()?;
+        let (words, _) = bytes.as_chunks();
+        let words: [[u8; 8]; 4] = words.try_into().ok()?;
+        Counters::from_words(words.map(u64::from_le_bytes))
     }
 
     pub(crate) fn contents(&self) -> Contents {
@@ -80,5 +106,14 @@ impl Contents {
 
     pub(crate) const fn may_have_settings(self) -> bool {
         !matches!(self, Self::Transaction)
+    }
+
+    const fn letter(self) -> char {
+        match self {
+            Self::Settings => 's',
+            Self::Transaction => 't',
+            Self::TransactionAndSettings => 'u',
+            Self::Undecided => 'c',
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! What the fuzz target `http_body` does with its bytes.
 
 use crate::baton::Baton;
-use crate::request::{Body, Endpoint, Request, Sql};
+use crate::request::{Body, Endpoint, Request, Sql, StepOutcome};
 use crate::statement::Statement;
 use crate::summary;
 
@@ -21,18 +21,22 @@ pub fn check_body(bytes: &[u8]) -> bool {
 
 fn check_decoded(body: &Body) {
     for steps in body.requests.iter().map(Request::steps) {
-        let mut succeeded = Vec::new();
+        let mut outcomes = Vec::new();
         for step in steps {
             if let Sql::Text(text) = &step.stmt.sql
                 && let Ok(statement) = Statement::only(text)
             {
-                let _refused = statement.bind(&step.stmt);
+                let _refused = (statement.bind(&step.stmt), statement.described_parameters());
             }
             let condition = step.condition.as_ref();
-            succeeded.push(condition.is_none_or(|it| it.holds(&succeeded, true)));
+            outcomes.push(if condition.is_none_or(|it| it.holds(&outcomes, true)) {
+                StepOutcome::Succeeded
+            } else {
+                StepOutcome::Skipped
+            });
         }
     }
-    summary::lone_preparation(body, false);
+    summary::lone_pragma(body);
     summary::has_drop_table(body);
 
     // The answer must be JSON whatever the request was.

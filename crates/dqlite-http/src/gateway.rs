@@ -9,14 +9,16 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::baton::Baton;
+use crate::caller::{Answer, Call};
 use crate::error::Refusal;
 use crate::host::{Host, Leader};
 use crate::limits::{LEADER_TIMEOUT, SMALL_BYTES};
 use crate::metrics::Metrics;
+use crate::places::Places;
 use crate::relay::{Relay, Unanswered};
 use crate::reply::Reply;
 use crate::request::{Body, Endpoint};
-use crate::run::{Call, Streams};
+use crate::streams::Streams;
 use crate::summary::{self, Summary};
 use crate::tokens::Tokens;
 
@@ -30,6 +32,7 @@ pub(crate) struct Gateway {
     pub(crate) tokens: Tokens,
     pub(crate) streams: Arc<Streams>,
     pub(crate) metrics: Arc<Metrics>,
+    places: Places,
     relay: Arc<Relay>,
 }
 
@@ -43,17 +46,13 @@ impl Gateway {
     pub(crate) fn new(host: Arc<dyn Host>, max_streams: usize, metrics: Arc<Metrics>) -> Self {
         let streams = Streams::new(Arc::clone(&host), max_streams, Arc::clone(&metrics));
         let responses = streams.responses.clone();
-        let relay = Relay::new(
-            Arc::clone(&host),
-            max_streams,
-            responses,
-            Arc::clone(&metrics),
-        );
+        let relay = Relay::new(Arc::clone(&host), responses, Arc::clone(&metrics));
         Self {
             host,
             tokens: Tokens::default(),
             streams: Arc::new(streams),
             metrics,
+            places: Places::new(max_streams),
             relay: Arc::new(relay),
         }
     }
@@ -63,22 +62,35 @@ impl Gateway {
         loop {
             sleep(EXPIRY_INTERVAL).await;
             self.streams.expire();
+            self.places.forget_unused();
             self.relay.close_idle();
         }
     }
 
-    /// `bytes` is the body of the call as it has arrived.
-    pub(crate) async fn route(&self, call: &Arc<Call>, bytes: &[u8]) -> Routed {
-        let mut deadline = Instant::now() + LEADER_TIMEOUT;
+    /// `bytes` is the body of the call as it has arrived. `run_here` gives it to a session of this
+    /// node, and returns `None` if that session's thread has panicked.
+    pub(crate) async fn route<F: Future<Output = Option<Answer>>>(
+        &self,
+        call: &Arc<Call>,
+        bytes: &[u8],
+        run_here: impl Fn(Arc<Call>) -> F,
+    ) -> Routed {
         let (mut is_relayed, mut was_lost) = (false, false);
+        let _place = match self.places.take(call).await {
+            Ok(place) => place,
+            Err(refusal) => {
+                let reply = self.refuse(call, refusal).await;
+                return Routed { reply, is_relayed };
+            }
+        };
 
+        let mut deadline = Instant::now() + LEADER_TIMEOUT;
         let reply = loop {
             let answered = match self.host.leader() {
-                Leader::Here => self
-                    .streams
-                    .run(call, None)
-                    .await
-                    .map_err(Unanswered::Refused),
+                Leader::Here => match run_here(Arc::clone(call)).await {
+                    Some(answer) => answer.map_err(Unanswered::Refused),
+                    None => Err(Unanswered::Lost("its session has failed".to_owned())),
+                },
                 Leader::At(leader) => {
                     is_relayed = true;
                     self.relay.send(leader, call, bytes).await
@@ -126,7 +138,7 @@ impl Gateway {
         if call.body.baton.is_none() || !refusal.is_passing() {
             return Reply::refused(&refusal);
         }
-        let answered = self.streams.run(call, Some(refusal)).await;
+        let answered = self.streams.run_lost(call, refusal).await;
         answered.unwrap_or_else(|refusal| Reply::refused(&refusal))
     }
 }

@@ -14,19 +14,16 @@ use crate::error::Error;
 use crate::request::Request;
 
 /// Shorter values are not measured before they are encoded.
-const LONG_VALUE_BYTES: usize = 4 << 10;
+const LONG_VALUE_BYTES: usize = 256;
 
 /// Escapes the line breaks that JSON allows in a string. Python's `splitlines` breaks the entry of
 /// a cursor there, and `turso-serverless` then drops the row.
 struct OneLine;
 
-/// Counts bytes instead of keeping them.
-struct Size(usize);
-
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Column {
-    pub(crate) name: String,
-    pub(crate) decltype: Option<String>,
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct Column<'a> {
+    name: &'a str,
+    decltype: Option<&'a str>,
 }
 
 /// What a statement has changed.
@@ -40,7 +37,7 @@ pub(crate) struct Counts {
 #[derive(Debug, Serialize)]
 pub(crate) struct Description<'a> {
     pub(crate) params: Vec<Parameter<'a>>,
-    pub(crate) cols: Vec<Column>,
+    pub(crate) cols: Vec<Column<'a>>,
     pub(crate) is_explain: bool,
     pub(crate) is_readonly: bool,
 }
@@ -48,6 +45,12 @@ pub(crate) struct Description<'a> {
 #[derive(Debug, Serialize)]
 pub(crate) struct Parameter<'a> {
     pub(crate) name: Option<&'a str>,
+}
+
+impl<'a> From<(&'a str, Option<&'a str>)> for Column<'a> {
+    fn from((name, decltype): (&'a str, Option<&'a str>)) -> Self {
+        Self { name, decltype }
+    }
 }
 
 impl Formatter for OneLine {
@@ -69,17 +72,6 @@ impl Formatter for OneLine {
             }
         }
         writer.write_all(&bytes[start..])
-    }
-}
-
-impl io::Write for Size {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0 += bytes.len();
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 
@@ -138,8 +130,9 @@ pub(crate) fn end_batch(out: &mut Vec<u8>, errors: &[Option<impl Serialize>]) {
     raw(out, "}");
 }
 
-pub(crate) fn begin_result(out: &mut Vec<u8>, columns: &[Column]) {
-    put(out, r#"{"cols":"#, columns);
+pub(crate) fn begin_result<'c>(out: &mut Vec<u8>, columns: impl Iterator<Item = Column<'c>>) {
+    raw(out, r#"{"cols":"#);
+    put_columns(out, columns);
     raw(out, r#","rows":["#);
 }
 
@@ -149,29 +142,42 @@ pub(crate) fn end_result(out: &mut Vec<u8>, counts: Counts, rows: u64, took: Dur
     put_counts(out, counts);
     put(out, r#","rows_read":"#, &rows);
     put(out, r#","rows_written":"#, &counts.affected_rows);
-    put(out, r#","query_duration_ms":"#, &(took.as_secs_f64() * 1e3));
-    raw(out, "}");
+
+    // Whole microseconds. Formatting a float takes longer than a short statement's other fields.
+    let micros = took.subsec_micros() % 1000;
+    put(out, r#","query_duration_ms":"#, &took.as_millis());
+    let digit = |place: u32| b"0123456789"[(micros / place % 10) as usize];
+    out.extend([b'.', digit(100), digit(10), digit(1), b'}']);
 }
 
-pub(crate) fn row(out: &mut Vec<u8>, values: &[ValueRef<'_>]) {
-    raw(out, "[");
-    for value in values {
+/// A row of a cursor is an entry of its own.
+pub(crate) fn begin_row(out: &mut Vec<u8>, is_entry: bool) {
+    if is_entry {
+        raw(out, r#"{"type":"row","row":"#);
+    } else {
         separate(out);
-        put_value(out, *value);
     }
-    raw(out, "]");
+    raw(out, "[");
 }
 
-/// The bytes that columns take. `SELECT *, *` repeats a name, and its escapes grow it sixfold.
-pub(crate) fn size_of_columns(columns: &[Column]) -> usize {
-    let mut size = Size(0);
-    let counted = columns.serialize(&mut Serializer::with_formatter(&mut size, OneLine));
-    counted.expect("counting does not fail");
-    size.0
+pub(crate) fn value(out: &mut Vec<u8>, value: ValueRef<'_>) {
+    separate(out);
+    put_value(out, value);
 }
 
-/// The bytes that the long values of a row take at least.
-pub(crate) fn size_of_long_values(values: &[ValueRef<'_>]) -> usize {
+pub(crate) fn end_row(out: &mut Vec<u8>, is_entry: bool) {
+    raw(out, if is_entry { "]}\n" } else { "]" });
+}
+
+/// The bytes that the long names and types of columns take at least. `SELECT *, *` repeats a name.
+pub(crate) fn size_of_long_columns<'c>(columns: impl Iterator<Item = Column<'c>>) -> usize {
+    let size = |text: &str| size_of_long_value(ValueRef::Text(text.as_bytes()));
+    let sizes = columns.map(|it| size(it.name) + it.decltype.map_or(0, size));
+    sizes.sum()
+}
+
+/// The bytes that a value takes at least, or 0 if it is short.
+pub(crate) fn size_of_long_value(value: ValueRef<'_>) -> usize {
     let escaped = |byte: &u8| -> usize {
         match *byte {
             b'"' | b'\\' | b'\x08' | b'\t' | b'\n' | b'\x0c' | b'\r' => 2,
@@ -179,16 +185,11 @@ pub(crate) fn size_of_long_values(values: &[ValueRef<'_>]) -> usize {
             _ => 1,
         }
     };
-    let size = |value: &ValueRef<'_>| -> usize {
-        match *value {
-            ValueRef::Text(text) | ValueRef::Iso8601(text) if text.len() > LONG_VALUE_BYTES => {
-                text.iter().map(escaped).sum()
-            }
-            ValueRef::Blob(blob) if blob.len() > LONG_VALUE_BYTES => blob.len() / 3 * 4,
-            _ => 0,
-        }
-    };
-    values.iter().map(size).sum()
+    match value {
+        ValueRef::Text(text) if text.len() > LONG_VALUE_BYTES => text.iter().map(escaped).sum(),
+        ValueRef::Blob(blob) if blob.len() > LONG_VALUE_BYTES => blob.len() / 3 * 4,
+        _ => 0,
+    }
 }
 
 pub(crate) fn cursor_head(out: &mut Vec<u8>, baton: Option<&Baton>) {
@@ -196,15 +197,14 @@ pub(crate) fn cursor_head(out: &mut Vec<u8>, baton: Option<&Baton>) {
     raw(out, ",\"base_url\":null}\n");
 }
 
-pub(crate) fn step_begin(out: &mut Vec<u8>, step: usize, columns: &[Column]) {
+pub(crate) fn step_begin<'c>(
+    out: &mut Vec<u8>,
+    step: usize,
+    columns: impl Iterator<Item = Column<'c>>,
+) {
     put(out, r#"{"type":"step_begin","step":"#, &step);
-    put(out, r#","cols":"#, columns);
-    raw(out, "}\n");
-}
-
-pub(crate) fn step_row(out: &mut Vec<u8>, values: &[ValueRef<'_>]) {
-    raw(out, r#"{"type":"row","row":"#);
-    row(out, values);
+    raw(out, r#","cols":"#);
+    put_columns(out, columns);
     raw(out, "}\n");
 }
 
@@ -226,22 +226,26 @@ pub(crate) fn cursor_error(out: &mut Vec<u8>, error: &Error) {
     raw(out, "\n");
 }
 
-/// The last entry of a complete cursor. Its name has no meaning any more.
-pub(crate) fn cursor_end(out: &mut Vec<u8>) {
-    raw(
-        out,
-        r#"{"type":"replication_index","replication_index":null}"#,
-    );
-    raw(out, "\n");
+fn put_columns<'c>(out: &mut Vec<u8>, columns: impl Iterator<Item = Column<'c>>) {
+    raw(out, "[");
+    for column in columns {
+        separate(out);
+        put(out, "", &column);
+    }
+    raw(out, "]");
 }
 
 fn put_counts(out: &mut Vec<u8>, counts: Counts) {
-    let rowid = counts.last_insert_rowid.map(|it| it.to_string());
     put(out, r#","affected_row_count":"#, &counts.affected_rows);
-    put(out, r#","last_insert_rowid":"#, &rowid);
+    match counts.last_insert_rowid {
+        Some(rowid) => {
+            put(out, r#","last_insert_rowid":""#, &rowid);
+            raw(out, "\"");
+        }
+        None => raw(out, r#","last_insert_rowid":null"#),
+    }
 }
 
-/// Clients get what is stored, without the tags that the wire has for times and booleans.
 fn put_value(out: &mut Vec<u8>, value: ValueRef<'_>) {
     let mut integer = |number: i64| {
         put(out, r#"{"type":"integer","value":""#, &number);

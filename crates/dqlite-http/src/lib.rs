@@ -1,12 +1,13 @@
 //! SQL over HTTP: the Hrana protocol in JSON, versions 2 and 3.
 //!
 //! ```text
-//! client ─► `listener` ─► `routes` ─► `gateway` ─┬─ this node leads ─► `run` ─► `stream`
-//!                                                └─ `relay` ─► the leader's `gateway` ─► `run`
+//! client ─► `port` ─► `gateway` ─┬─ this node leads ─► `streams` ─► session's thread: `run`
+//!                                └─ `relay` ─► the leader's `follower` ─► `streams` ─► the same
 //! ```
 //!
-//! Streams live only on the leader, so any node takes any baton. A stream runs its statements on an
-//! ordinary session of its node, over a socket pair. The node is a [`Host`].
+//! Streams live only on the leader, so any node takes any baton. A request runs whole on the thread
+//! of a [`Session`], which the node, a [`Host`], starts. The connection of the request moves to that
+//! thread, too; `caller` says why.
 //!
 //! Clients react to a status other than 200 by forgetting their transaction, and proxies by sending
 //! the request again. So such a status always means that nothing has run, and a lost transaction is
@@ -20,15 +21,14 @@
 //! - Integers are strings, so they keep their 64 bits.
 //! - A result has the rowid 0 as null. As in SQLite, an upsert that updates, or an insert into a
 //!   table without rowid, repeats the last rowid of its own stream.
-//! - In a batch, the condition `error` also holds for a skipped step, as in Turso's protocol.
+//! - In a batch, neither `ok` nor `error` holds for a skipped step.
 //! - `ROLLBACK` always succeeds as text. A lost stream no longer has its stored SQL.
 //! - A script (`sequence`) counts as one step for the limit of a body. If it fails before its
 //!   `BEGIN`, that counts as a failed `BEGIN`. If it is cut off after a commit, it gets
 //!   `DQLITE_OUTCOME_UNKNOWN`, and the message says at which statement.
-//! - A request that closes its stream is refused if it only begins a transaction, begins with a
-//!   savepoint and has no `RELEASE`, `COMMIT` or `ROLLBACK`, or has only PRAGMAs that switch
-//!   foreign keys off while the leader lacks `http_drops_keep_rows`. Its client would believe that
-//!   this state lasts. For the same reason, `get_autocommit` is true just before `close`.
+//! - A request that closes its stream is refused if it has only PRAGMAs that switch foreign keys
+//!   off, while the leader lacks `http_drops_keep_rows`. Its client would believe that this state
+//!   lasts. For the same reason, `get_autocommit` is true just before `close`.
 //! - In a transaction, a malformed or oversized body gets its error with status 200, and its baton
 //!   stays valid.
 //! - `dqlite sessions` shows the address and the credential of a stream's client, and
@@ -45,16 +45,20 @@
 #![forbid(unsafe_code)]
 
 mod baton;
+mod caller;
+mod control;
 mod error;
+mod follower;
 mod fuzzing;
 mod gateway;
 mod host;
 mod json;
 mod limits;
-mod link;
 mod metrics;
+mod outlet;
 mod output;
 mod parked;
+mod places;
 mod pool;
 mod port;
 mod relay;
@@ -65,19 +69,23 @@ mod service;
 mod session;
 mod statement;
 mod stream;
+mod streams;
 mod summary;
 mod tokens;
+mod transport;
 
+pub use control::{Control, LockProbe, Presence};
+pub use follower::Follower;
 #[doc(hidden)]
 pub use fuzzing::check_body;
-pub use host::{
-    ClientAddress, DELAYS_HANDOVER, Host, Leader, NEW_STREAM, READ_ONLY, Transport,
-    WITHOUT_FOREIGN_KEYS,
-};
+pub use host::{Host, Leader, Serve};
 pub use limits::{LOCK_TIMEOUT, MAX_PIPELINE_BYTES};
-pub use link::mark_changed_session;
 pub use metrics::Metrics;
+pub use output::{Output, Stopped};
 pub use port::access::{Access, is_own_host};
+pub use port::console::CREDENTIAL_HEADER;
 pub use port::listener::Listener;
+pub use port::response::ReplyBody;
 pub use relay::refuse_link;
-pub use service::{Follower, Service};
+pub use service::Service;
+pub use session::{Execution, Mode, Prepared, Session, State};

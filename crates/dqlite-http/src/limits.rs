@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// HTTP does not tell that a client has gone, and its transaction may hold the write lock.
-pub(crate) const IDLE_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// For an idle transaction that others wait for. HTTP does not tell that its client has gone.
+pub(crate) const BLOCKING_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The shortest wait for the write lock. A writer must outlast an abandoned transaction.
 pub const LOCK_TIMEOUT: Duration = Duration::from_secs(15);
 pub(crate) const IDLE_STREAM_TIMEOUT: Duration = Duration::from_mins(5);
@@ -18,7 +18,8 @@ pub(crate) const MAX_BODY_BYTES: usize = 16 << 20;
 /// The size of a relayed request: its body, and room for its other fields.
 pub const MAX_PIPELINE_BYTES: u64 = (MAX_BODY_BYTES + SMALL_BYTES) as u64;
 pub(crate) const MAX_RESPONSE_BYTES: usize = 64 << 20;
-/// What the bodies and the responses of all requests may have together.
+/// What the bodies and the responses of all requests may have together. The requests of open
+/// transactions have one more body.
 pub(crate) const MAX_ALL_BODIES_BYTES: usize = 2 * MAX_BODY_BYTES;
 pub(crate) const MAX_ALL_RESPONSES_BYTES: usize = 4 * MAX_RESPONSE_BYTES;
 /// A body or a response up to this size does not count there, so large ones cannot keep it out.

@@ -1,37 +1,55 @@
-//! Collects the results of statements, and sends those of a cursor as they come.
+//! Writes the results of statements as JSON, and sends those of a cursor as they come.
 
-use std::mem;
-use std::time::Duration;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Instant;
+use std::{fmt, mem};
 
-use dqlite_proto::{Bytes, RowsFrame};
-use tokio::time::{Instant, timeout};
+use dqlite_proto::ValueRef;
+use dqlite_proto::session_state::Counters;
 
 use crate::baton::{Baton, Contents};
+use crate::caller::{Answer, Caller};
+use crate::control::Control;
+use crate::error::Refusal;
 use crate::json::{self, Column, Counts};
-use crate::limits::{IDLE_TRANSACTION_TIMEOUT, MAX_RESPONSE_BYTES, REQUEST_TIMEOUT};
-use crate::reply::{Budget, Part, PartSender, Share};
+use crate::limits::{MAX_RESPONSE_BYTES, REQUEST_TIMEOUT};
+use crate::outlet::Outlet;
+use crate::reply::{Budget, Share};
 
 /// The number of bytes that a cursor holds back. If its batch is over by then, its baton is exact.
 const PART_BYTES: usize = 64 << 10;
-pub(crate) const TOO_LARGE: &str = "the response would exceed 64 MiB; select less, or use a cursor";
-pub(crate) const TOO_LATE: &str = "the request has taken more than 60 s";
+const TOO_LARGE: &str = "the response would exceed 64 MiB; select less, or use a cursor";
+const TOO_LATE: &str = "the request has taken more than 60 s";
 
-pub(crate) struct Output {
+/// The response to one HTTP request. A session gives it the rows of each statement.
+pub struct Output {
     pub(crate) bytes: Vec<u8>,
     /// When the statements of the request must have ended.
     pub(crate) deadline: Instant,
     /// The size of what the response will have besides `bytes`.
     pub(crate) pending_bytes: usize,
     share: Share,
+    /// `None` only while a part is sent.
+    outlet: Option<Outlet>,
     cursor: Option<Cursor>,
     statement: Current,
+    /// Why the output has refused a row.
+    stopped: Option<&'static str>,
 }
 
+/// The output takes no more rows. The statement must fail without a commit.
+#[derive(Clone, Copy, Debug)]
+pub struct Stopped;
+
 struct Cursor {
-    sender: PartSender,
+    /// `None` if the request has no session. Its errors are then sent together.
+    control: Option<Arc<Control>>,
     /// What the baton must say if it leaves before the batch is over.
-    forecast: Option<Contents>,
+    forecast: (Option<Contents>, Counters),
     head: Head,
+    /// Full parts that come before `bytes`, and were not sent yet.
+    parts: VecDeque<Vec<u8>>,
 }
 
 /// The first line of a cursor.
@@ -53,37 +71,109 @@ pub(crate) enum Wanted {
 struct Current {
     step: usize,
     wanted: Wanted,
+    /// Where its unsent output begins: in the first of the parts, or else in `bytes`.
+    start: usize,
+    /// The size of its output in the parts.
+    bytes_in_parts: usize,
     has_columns: bool,
     rows: u64,
     started: Instant,
 }
 
 impl Output {
-    pub(crate) fn new(budget: &Budget) -> Self {
+    /// Forgets the unsent rows of the running statement. Call this before each attempt of it.
+    pub fn discard_rows(&mut self) {
+        if let Some(cursor) = &mut self.cursor
+            && self.statement.bytes_in_parts > 0
+        {
+            let first = cursor.parts.pop_front();
+            self.bytes = first.expect("the statement has filled a part");
+            cursor.parts.clear();
+        }
+        self.bytes.truncate(self.statement.start);
+
+        let statement = &mut self.statement;
+        (statement.bytes_in_parts, statement.rows) = (0, 0);
+        statement.has_columns = false;
+    }
+
+    /// Takes the name and the declared type of each column, before the first row.
+    pub fn add_columns<'c>(
+        &mut self,
+        columns: impl Iterator<Item = (&'c str, Option<&'c str>)> + Clone,
+    ) -> Result<(), Stopped> {
+        if self.statement.wanted == Wanted::Nothing {
+            return Ok(());
+        }
+
+        let columns = columns.map(Column::from);
+        self.reserve(json::size_of_long_columns(columns.clone()))?;
+        self.put_columns(columns);
+        Ok(())
+    }
+
+    /// Takes a row. The client sees it only after [`Self::send_rows`], or after the statement.
+    pub fn add_row<'v>(&mut self, row: impl Iterator<Item = ValueRef<'v>>) -> Result<(), Stopped> {
+        if self.statement.wanted != Wanted::Rows {
+            return Ok(());
+        }
+        self.close_full_part();
+
+        let is_entry = self.cursor.is_some();
+        json::begin_row(&mut self.bytes, is_entry);
+        for value in row {
+            // A text of control characters grows sixfold.
+            self.reserve(json::size_of_long_value(value))?;
+            json::value(&mut self.bytes, value);
+        }
+        json::end_row(&mut self.bytes, is_entry);
+
+        self.statement.rows += 1;
+        self.reserve(0)
+    }
+
+    /// The size of the rows of the running statement that were not sent.
+    pub fn unsent_bytes(&self) -> usize {
+        self.statement.bytes_in_parts + self.bytes.len() - self.statement.start_in_bytes()
+    }
+
+    /// Returns true if [`Self::send_rows`] would send something.
+    pub fn has_full_part(&self) -> bool {
+        let is_full = |cursor: &Cursor| self.bytes.len() >= PART_BYTES || !cursor.parts.is_empty();
+        self.cursor.as_ref().is_some_and(is_full)
+    }
+
+    /// Sends the full parts of a cursor, and waits for its reader.
+    pub fn send_rows(&mut self) -> Result<(), Stopped> {
+        let sent = self.send_parts();
+        sent.map_err(|why| self.stop(why))
+    }
+
+    pub(crate) fn new(budget: &Budget, caller: Box<dyn Caller>) -> Self {
+        let now = Instant::now();
         Self {
             bytes: Vec::with_capacity(1024),
-            deadline: Instant::now() + REQUEST_TIMEOUT,
+            deadline: now + REQUEST_TIMEOUT,
             pending_bytes: 0,
             share: budget.share(),
+            outlet: Some(Outlet::Unused(caller)),
             cursor: None,
-            statement: Current::new(0, Wanted::Nothing),
+            statement: Current::new(0, Wanted::Nothing, 0, now),
+            stopped: None,
         }
     }
 
-    pub(crate) fn of_cursor(
-        budget: &Budget,
-        sender: PartSender,
-        forecast: Option<Contents>,
-    ) -> Self {
-        let cursor = Some(Cursor {
-            sender,
+    pub(crate) fn become_cursor(
+        &mut self,
+        control: Option<Arc<Control>>,
+        forecast: (Option<Contents>, Counters),
+    ) {
+        self.cursor = Some(Cursor {
+            control,
             forecast,
             head: Head::Unsent,
+            parts: VecDeque::new(),
         });
-        Self {
-            cursor,
-            ..Self::new(budget)
-        }
     }
 
     pub(crate) fn head(&self) -> Head {
@@ -94,15 +184,18 @@ impl Output {
 
     /// Fails if the request must not go on.
     pub(crate) fn check_limits(&mut self) -> Result<(), &'static str> {
-        self.check_room(0)
+        self.check_limits_at(Instant::now())
     }
 
-    /// Fails if the request must not go on with this many more bytes.
+    /// The same, without a look at the clock. The statement has only just begun.
+    pub(crate) fn check_limits_of_statement(&mut self) -> Result<(), &'static str> {
+        self.check_limits_at(self.statement.started)
+    }
+
+    /// Fails if the response has no room for this many more bytes.
     pub(crate) fn check_room(&mut self, more: usize) -> Result<(), &'static str> {
         let size = self.bytes.len() + self.pending_bytes + more;
-        if Instant::now() >= self.deadline {
-            Err(TOO_LATE)
-        } else if size > MAX_RESPONSE_BYTES {
+        if size > MAX_RESPONSE_BYTES {
             Err(TOO_LARGE)
         } else if !self.share.grow_to(size) {
             Err("the node holds too many large responses; try again, or use a cursor")
@@ -111,64 +204,19 @@ impl Output {
         }
     }
 
+    /// Returns why the output has made the last statement fail, if it has.
+    pub(crate) fn cause_of_failure(&self) -> Option<&'static str> {
+        let is_late = Instant::now() >= self.deadline;
+        self.stopped.or(is_late.then_some(TOO_LATE))
+    }
+
     pub(crate) fn begin_statement(&mut self, step: usize, wanted: Wanted) {
-        self.statement = Current::new(step, wanted);
-    }
-
-    /// Returns true once the statement has added something, so that it cannot run again.
-    pub(crate) const fn has_columns(&self) -> bool {
-        self.statement.has_columns
-    }
-
-    pub(crate) fn add_columns(&mut self, columns: &[Column]) -> Result<(), &'static str> {
-        if self.lacks_columns() {
-            self.check_room(json::size_of_columns(columns))?;
-            self.put_columns(columns);
-        }
-        Ok(())
-    }
-
-    fn lacks_columns(&self) -> bool {
-        self.statement.wanted != Wanted::Nothing && !self.has_columns()
-    }
-
-    fn put_columns(&mut self, columns: &[Column]) {
-        self.statement.has_columns = true;
-        match self.cursor {
-            Some(_) => json::step_begin(&mut self.bytes, self.statement.step, columns),
-            None => json::begin_result(&mut self.bytes, columns),
-        }
-    }
-
-    pub(crate) async fn add_rows(&mut self, frame: &RowsFrame) -> Result<(), &'static str> {
-        if self.statement.wanted != Wanted::Rows {
-            return Ok(());
-        }
-
-        let (mut rows, mut values) = (frame.rows(), Vec::new());
-        while rows.next_into(&mut values).map_err(|error| error.what)? {
-            // A text of control characters grows sixfold.
-            let size = json::size_of_long_values(&values);
-            if size > 0 {
-                self.check_room(size)?;
-            }
-
-            self.statement.rows += 1;
-            if self.cursor.is_some() {
-                json::step_row(&mut self.bytes, &values);
-            } else {
-                json::separate(&mut self.bytes);
-                json::row(&mut self.bytes, &values);
-            }
-        }
-
-        self.check_limits()?;
-        self.send_part().await
+        self.statement = Current::new(step, wanted, self.bytes.len(), Instant::now());
     }
 
     pub(crate) fn end_statement(&mut self, counts: Counts) {
-        if self.lacks_columns() {
-            self.put_columns(&[]);
+        if !self.statement.has_columns {
+            self.put_columns([].into_iter());
         }
         let Current { rows, started, .. } = self.statement;
         match self.cursor {
@@ -177,66 +225,138 @@ impl Output {
         }
     }
 
-    /// What was not sent yet.
-    pub(crate) fn into_bytes(self) -> Bytes {
-        self.share.attach(self.bytes)
+    /// Returns true if a write has filled parts before its commit.
+    pub(crate) fn has_held_parts(&self) -> bool {
+        self.cursor.as_ref().is_some_and(|it| !it.parts.is_empty())
     }
 
     /// Puts the first line of a cursor before its entries.
     pub(crate) fn prepend_head(&mut self, baton: Option<&Baton>) {
-        let entries = mem::take(&mut self.bytes);
-        json::cursor_head(&mut self.bytes, baton);
-        self.bytes.extend(entries);
+        self.bytes = with_head(baton, &self.bytes);
     }
 
     /// Sends the entries of a cursor, once there are enough of them.
-    pub(crate) async fn send_part(&mut self) -> Result<(), &'static str> {
-        let Some(cursor) = self
-            .cursor
-            .as_mut()
-            .filter(|_| self.bytes.len() >= PART_BYTES)
+    pub(crate) fn send_parts(&mut self) -> Result<(), &'static str> {
+        self.close_full_part();
+        let Some(Cursor {
+            control: Some(control),
+            forecast: (contents, counters),
+            head,
+            parts,
+        }) = &mut self.cursor
         else {
             return Ok(());
         };
-        let (sender, limit) = (cursor.sender.clone(), reader_timeout(cursor.forecast));
-
-        // The first part finds the channel empty, so a head that counts as sent has left.
-        if matches!(cursor.head, Head::Unsent) {
-            let baton = cursor.forecast.map(Baton::new);
-            cursor.head = Head::Sent(baton.clone());
-            self.prepend_head(baton.as_ref());
+        if parts.is_empty() {
+            return Ok(());
         }
 
-        let waiting_since = Instant::now();
-        let Ok(Ok(place)) = timeout(limit, sender.reserve()).await else {
-            return Err("the client has not read the cursor in time");
-        };
+        // The first part never waits, so a head that counts as sent has left.
+        if matches!(head, Head::Unsent) {
+            let baton = Baton::new(*contents, *counters);
+            parts[0] = with_head(baton.as_ref(), &parts[0]);
+            *head = Head::Sent(baton);
+        }
+
+        // Rows that are on their way can no longer be discarded.
+        (self.statement.start, self.statement.bytes_in_parts) = (0, 0);
+
+        let (waiting_since, mut sent) = (Instant::now(), Ok(()));
+        while sent.is_ok() && !parts.is_empty() {
+            let outlet = self.outlet.take().expect("no other part is being sent");
+            let (outlet, result) =
+                outlet.send(control, || parts.pop_front().unwrap_or_default().into());
+            (self.outlet, sent) = (Some(outlet), result);
+        }
         self.deadline += waiting_since.elapsed();
-        place.send(Ok(Part {
-            bytes: mem::take(&mut self.bytes).into(),
-            is_last: false,
-        }));
-        Ok(())
+        control.set_deadline(self.deadline);
+        sent
+    }
+
+    /// Sends the rest of a long cursor. Returns any other answer, with its connection.
+    pub(crate) fn finish(mut self) -> Option<(Answer, Box<dyn Caller>)> {
+        // A reader that has stalled may still come back, and must then find no gap.
+        if let Some(cursor) = self.cursor.as_mut().filter(|it| !it.parts.is_empty()) {
+            cursor.parts.push_back(mem::take(&mut self.bytes));
+            self.bytes = cursor.parts.make_contiguous().concat();
+        }
+        self.outlet?.finish(Ok(self.share.attach(self.bytes)))
+    }
+
+    /// Drops the results. Nothing may have been sent.
+    pub(crate) fn refuse(self, refusal: Refusal) -> Option<(Answer, Box<dyn Caller>)> {
+        self.outlet?.finish(Err(refusal))
+    }
+
+    fn check_limits_at(&mut self, now: Instant) -> Result<(), &'static str> {
+        if now >= self.deadline {
+            return Err(TOO_LATE);
+        }
+        self.check_room(0)
+    }
+
+    fn reserve(&mut self, more: usize) -> Result<(), Stopped> {
+        let checked = self.check_room(more);
+        checked.map_err(|why| self.stop(why))
+    }
+
+    const fn stop(&mut self, why: &'static str) -> Stopped {
+        self.stopped = Some(why);
+        Stopped
+    }
+
+    fn put_columns<'c>(&mut self, columns: impl Iterator<Item = Column<'c>>) {
+        self.statement.has_columns = true;
+        match self.cursor {
+            Some(_) => json::step_begin(&mut self.bytes, self.statement.step, columns),
+            None => json::begin_result(&mut self.bytes, columns),
+        }
+    }
+
+    /// The limit of a response applies to each part. A write holds its parts until its commit, and
+    /// the session limits their sum.
+    fn close_full_part(&mut self) {
+        if let Some(cursor) = &mut self.cursor
+            && cursor.control.is_some()
+            && self.bytes.len() >= PART_BYTES
+        {
+            self.statement.bytes_in_parts += self.bytes.len() - self.statement.start_in_bytes();
+            cursor.parts.push_back(mem::take(&mut self.bytes));
+        }
     }
 }
 
 impl Current {
-    fn new(step: usize, wanted: Wanted) -> Self {
+    const fn new(step: usize, wanted: Wanted, start: usize, started: Instant) -> Self {
         Self {
             step,
             wanted,
+            start,
+            bytes_in_parts: 0,
             has_columns: false,
             rows: 0,
-            started: Instant::now(),
+            started,
+        }
+    }
+
+    const fn start_in_bytes(&self) -> usize {
+        if self.bytes_in_parts > 0 {
+            0
+        } else {
+            self.start
         }
     }
 }
 
-/// A reader that stalls in a transaction has abandoned it.
-fn reader_timeout(forecast: Option<Contents>) -> Duration {
-    if forecast.is_some_and(Contents::may_have_transaction) {
-        IDLE_TRANSACTION_TIMEOUT
-    } else {
-        REQUEST_TIMEOUT
+impl fmt::Debug for Output {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Output").finish_non_exhaustive()
     }
+}
+
+fn with_head(baton: Option<&Baton>, entries: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    json::cursor_head(&mut bytes, baton);
+    bytes.extend_from_slice(entries);
+    bytes
 }

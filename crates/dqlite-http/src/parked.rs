@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::baton::Baton;
-use crate::limits::{IDLE_STREAM_TIMEOUT, IDLE_TRANSACTION_TIMEOUT};
+use crate::limits::{BLOCKING_TRANSACTION_TIMEOUT, IDLE_STREAM_TIMEOUT};
 use crate::metrics::{Loss, Metrics};
 use crate::stream::Stream;
 use crate::tokens::Key;
@@ -65,11 +65,10 @@ impl Parked {
     }
 
     /// Ends the streams that were idle for too long, which rolls their transactions back.
-    ///
-    /// While no session is free, streams with settings get no more time than transactions.
     pub(crate) fn expire(&self, lacks_sessions: bool) {
         let mut all = self.all.lock();
         all.retain(|_, entry| {
+            entry.stream.notice_ended_session(&self.metrics);
             let loss = loss(&entry.stream, entry.since.elapsed(), lacks_sessions);
             if let Some(loss) = loss {
                 self.metrics.count_loss(loss);
@@ -83,13 +82,18 @@ impl Parked {
 fn loss(stream: &Stream, idle: Duration, lacks_sessions: bool) -> Option<Loss> {
     // A long cursor has sent its baton early, and may have left no state. Without its entry, that
     // baton would abort a transaction that has ended. The limit for streams bounds these entries.
-    if idle < IDLE_TRANSACTION_TIMEOUT || stream.contents().is_none() {
+    if idle < BLOCKING_TRANSACTION_TIMEOUT || stream.contents().is_none() {
+        return None;
+    }
+
+    let is_in_the_way = stream.blocks_writers() || (lacks_sessions && stream.has_session());
+    if idle < IDLE_STREAM_TIMEOUT && !is_in_the_way {
         None
     } else if stream.has_open_transaction() {
         Some(Loss::IdleInTransaction)
-    } else if idle >= IDLE_STREAM_TIMEOUT {
-        Some(Loss::Idle)
+    } else if is_in_the_way {
+        Some(Loss::Evicted)
     } else {
-        (lacks_sessions && stream.has_session()).then_some(Loss::Evicted)
+        Some(Loss::Idle)
     }
 }

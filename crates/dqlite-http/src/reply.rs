@@ -1,5 +1,6 @@
 //! The answer to a request on its way to the client, and the memory that answers may take.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use dqlite_proto::Bytes;
@@ -9,6 +10,8 @@ use tokio::task::JoinHandle;
 
 use crate::error::Refusal;
 use crate::limits::SMALL_BYTES;
+
+const SHORT_BYTES: usize = 32 << 10;
 
 #[derive(Debug)]
 pub(crate) struct Reply {
@@ -25,15 +28,16 @@ pub(crate) struct Part {
     pub(crate) is_last: bool,
 }
 
-/// The parts of a cursor. Dropping them ends the task that makes them.
+/// The further parts of a cursor. Dropping them ends the work that makes them.
 #[derive(Debug)]
 pub(crate) struct Parts {
-    pub(crate) receiver: mpsc::Receiver<Result<Part, Refusal>>,
-    task: JoinHandle<()>,
+    pub(crate) receiver: mpsc::Receiver<Part>,
+    owned: Option<Box<dyn Debug + Send + Sync>>,
 }
 
-/// Only the first part can be a refusal.
-pub(crate) type PartSender = mpsc::Sender<Result<Part, Refusal>>;
+/// A task that ends when this is dropped.
+#[derive(Debug)]
+pub(crate) struct OwnedTask<T>(pub(crate) JoinHandle<T>);
 
 /// Bytes that all requests share.
 #[derive(Clone, Debug)]
@@ -61,20 +65,38 @@ impl Reply {
 }
 
 impl Parts {
-    pub(crate) fn spawn<F>(make: impl FnOnce(PartSender) -> F) -> Self
+    pub(crate) const fn of(receiver: mpsc::Receiver<Part>) -> Self {
+        Self {
+            receiver,
+            owned: None,
+        }
+    }
+
+    pub(crate) fn spawn<F>(make: impl FnOnce(mpsc::Sender<Part>) -> F) -> Self
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let (sender, receiver) = mpsc::channel(1);
-        let task = tokio::spawn(make(sender));
-        Self { receiver, task }
+        let mut parts = Self::of(receiver);
+        parts.own(OwnedTask(tokio::spawn(make(sender))));
+        parts
+    }
+
+    /// Keeps a value whose drop ends the work.
+    pub(crate) fn own(&mut self, guard: impl Debug + Send + Sync + 'static) {
+        self.owned = Some(Box::new(guard));
     }
 }
 
-impl Drop for Parts {
+impl<T> Drop for OwnedTask<T> {
     fn drop(&mut self) {
-        self.task.abort();
+        self.0.abort();
     }
+}
+
+/// Returns true if the thread of a session may send this answer. A socket takes it at once.
+pub(crate) fn is_short(answer: &Result<Reply, Refusal>) -> bool {
+    matches!(answer, Ok(reply) if reply.rest.is_none() && reply.first.len() <= SHORT_BYTES)
 }
 
 impl Budget {
@@ -111,6 +133,23 @@ impl Share {
             None => self.permit = Some(more),
         }
         true
+    }
+
+    /// Waits until the budget has room for a buffer of this size. The share must be empty: two
+    /// that each held a half would wait for each other.
+    pub(crate) async fn wait_for(&mut self, bytes: usize) {
+        assert!(self.permit.is_none(), "a share waits only once");
+        let missing = u32::try_from(bytes.saturating_sub(SMALL_BYTES)).unwrap_or(u32::MAX);
+        let permit = Arc::clone(&self.budget.0).acquire_many_owned(missing).await;
+        self.permit = Some(permit.expect("a budget is never closed"));
+    }
+
+    /// Frees what a buffer of this size does not need.
+    pub(crate) fn shrink_to(&mut self, bytes: usize) {
+        if let Some(permit) = &mut self.permit {
+            let needed = bytes.saturating_sub(SMALL_BYTES);
+            drop(permit.split(permit.num_permits().saturating_sub(needed)));
+        }
     }
 
     /// Returns the bytes, which keep this share until their last clone is dropped.

@@ -3,15 +3,17 @@
 //! Objects with a `type` are read as flat structs. Serde's tagged enums would first copy each
 //! object, with all that is nested in it, into a tree of many times its size.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
-use std::slice;
+use std::{fmt, slice};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
 use dqlite_proto::Value;
+use dqlite_proto::session_state::Counters;
 use dqlite_proto::sql::{TokenKind, Tokens};
-use serde::Deserialize;
-use serde::de::IgnoredAny;
+use serde::de::{self, IgnoredAny, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use crate::baton::Baton;
@@ -32,12 +34,15 @@ pub(crate) enum Endpoint {
 #[derive(Debug)]
 pub(crate) struct Body {
     pub(crate) endpoint: Endpoint,
+    /// `None` if the request depends on nothing that the leader has.
     pub(crate) baton: Option<Baton>,
+    /// The counters of the stream, from its baton.
+    pub(crate) counters: Counters,
     pub(crate) requests: Vec<Request>,
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(try_from = "RawRequest")]
+#[serde(try_from = "RawRequest<'de>")]
 pub(crate) enum Request {
     Execute(Step),
     Batch(Vec<Step>),
@@ -71,7 +76,7 @@ pub(crate) enum Sql {
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(try_from = "RawArgument")]
+#[serde(try_from = "RawArgument<'de>")]
 pub(crate) struct Argument(pub(crate) Value);
 
 #[derive(Debug, Deserialize)]
@@ -81,10 +86,10 @@ pub(crate) struct NamedArgument {
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(try_from = "RawCondition")]
+#[serde(try_from = "RawCondition<'de>")]
 pub(crate) enum Condition {
     Ok(usize),
-    /// The step has failed, or was skipped.
+    /// The step has run, and has failed.
     Error(usize),
     Not(Box<Self>),
     And(Vec<Self>),
@@ -92,22 +97,32 @@ pub(crate) enum Condition {
     IsAutocommit,
 }
 
+/// What has become of a step of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StepOutcome {
+    Succeeded,
+    Failed,
+    Skipped,
+}
+
 impl Body {
     pub(crate) fn decode(endpoint: Endpoint, bytes: &[u8]) -> Result<Self, Refusal> {
+        let text = str::from_utf8(bytes).map_err(Refusal::malformed)?;
         let (baton, requests) = match endpoint {
             Endpoint::Pipeline => {
-                let raw: RawPipeline = serde_json::from_slice(bytes).map_err(Refusal::malformed)?;
+                let raw: RawPipeline = serde_json::from_str(text).map_err(Refusal::malformed)?;
                 (raw.baton, raw.requests)
             }
             Endpoint::Cursor => {
-                let raw: RawCursor = serde_json::from_slice(bytes).map_err(Refusal::malformed)?;
+                let raw: RawCursor = serde_json::from_str(text).map_err(Refusal::malformed)?;
                 (raw.baton, vec![Request::Batch(raw.batch.steps)])
             }
         };
 
         let body = Self {
             endpoint,
-            baton,
+            counters: (baton.as_ref().and_then(Baton::counters)).unwrap_or(Counters::NEW),
+            baton: baton.filter(Baton::names_stream),
             requests,
         };
         body.validate().map_err(Refusal::malformed)?;
@@ -193,12 +208,12 @@ impl Request {
 }
 
 impl Condition {
-    /// `succeeded` has an item for each earlier step.
-    pub(crate) fn holds(&self, succeeded: &[bool], is_autocommit: bool) -> bool {
-        let holds = |inner: &Self| inner.holds(succeeded, is_autocommit);
+    /// `outcomes` has an item for each earlier step.
+    pub(crate) fn holds(&self, outcomes: &[StepOutcome], is_autocommit: bool) -> bool {
+        let holds = |inner: &Self| inner.holds(outcomes, is_autocommit);
         match self {
-            Self::Ok(step) => succeeded[*step],
-            Self::Error(step) => !succeeded[*step],
+            Self::Ok(step) => outcomes[*step] == StepOutcome::Succeeded,
+            Self::Error(step) => outcomes[*step] == StepOutcome::Failed,
             Self::Not(inner) => !holds(inner),
             Self::And(all) => all.iter().all(holds),
             Self::Or(all) => all.iter().any(holds),
@@ -232,7 +247,10 @@ pub(crate) fn count_requests(bytes: &[u8]) -> Option<usize> {
 }
 
 fn name_comparisons(text: &str) -> usize {
-    if !text.contains([':', '@', '$', '#']) {
+    if !text
+        .bytes()
+        .any(|it| matches!(it, b':' | b'@' | b'$' | b'#'))
+    {
         return 0;
     }
 
@@ -271,17 +289,18 @@ struct RawBatch {
 }
 
 #[derive(Deserialize)]
-struct RawRequest {
-    r#type: String,
+struct RawRequest<'a> {
+    #[serde(borrow)]
+    r#type: Cow<'a, str>,
     stmt: Option<Stmt>,
     batch: Option<RawBatch>,
-    sql: Option<String>,
+    sql: Option<Text>,
     sql_id: Option<i32>,
 }
 
 #[derive(Deserialize)]
 struct RawStmt {
-    sql: Option<String>,
+    sql: Option<Text>,
     sql_id: Option<i32>,
     args: Option<Vec<Argument>>,
     named_args: Option<Vec<NamedArgument>>,
@@ -289,19 +308,57 @@ struct RawStmt {
 }
 
 #[derive(Deserialize)]
-struct RawArgument {
-    r#type: String,
+struct RawArgument<'a> {
+    #[serde(borrow)]
+    r#type: Cow<'a, str>,
     /// Serde's parser of floats may miss the last bit, so the standard library gets the digits.
-    value: Option<Box<RawValue>>,
+    #[serde(borrow)]
+    value: Option<&'a RawValue>,
     base64: Option<String>,
 }
 
 #[derive(Deserialize)]
-struct RawCondition {
-    r#type: String,
+struct RawCondition<'a> {
+    #[serde(borrow)]
+    r#type: Cow<'a, str>,
     step: Option<usize>,
     cond: Option<Box<Condition>>,
     conds: Option<Vec<Condition>>,
+}
+
+/// A string in which half of a surrogate pair stands for U+FFFD. JavaScript's `title.slice(0, n)`
+/// can cut an emoji in two, and a local database would store that character.
+struct Text(String);
+
+struct TextVisitor;
+
+impl<'de> Deserialize<'de> for Text {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        // Only when it is asked for bytes does the parser accept half of a pair.
+        deserializer.deserialize_bytes(TextVisitor)
+    }
+}
+
+impl Visitor<'_> for TextVisitor {
+    type Value = Text;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a string")
+    }
+
+    /// The body is UTF-8, so only such a half can be invalid. It has three bytes.
+    fn visit_bytes<E: de::Error>(self, mut bytes: &[u8]) -> Result<Text, E> {
+        let mut text = String::with_capacity(bytes.len());
+        while let Some(chunk) = bytes.utf8_chunks().next() {
+            text.push_str(chunk.valid());
+            if chunk.invalid().is_empty() {
+                break;
+            }
+            text.push(char::REPLACEMENT_CHARACTER);
+            bytes = bytes.get(chunk.valid().len() + 3..).unwrap_or_default();
+        }
+        Ok(Text(text))
+    }
 }
 
 fn required<T>(field: Option<T>, name: &str) -> Result<T, String> {
@@ -309,20 +366,20 @@ fn required<T>(field: Option<T>, name: &str) -> Result<T, String> {
 }
 
 impl Sql {
-    fn of(text: Option<String>, id: Option<i32>) -> Result<Self, String> {
+    fn of(text: Option<Text>, id: Option<i32>) -> Result<Self, String> {
         match (text, id) {
-            (Some(text), None) => Ok(Self::Text(text)),
+            (Some(Text(text)), None) => Ok(Self::Text(text)),
             (None, Some(id)) => Ok(Self::Stored(id)),
             _ => Err("give either `sql` or `sql_id`".to_owned()),
         }
     }
 }
 
-impl TryFrom<RawRequest> for Request {
+impl TryFrom<RawRequest<'_>> for Request {
     type Error = String;
 
-    fn try_from(raw: RawRequest) -> Result<Self, String> {
-        Ok(match raw.r#type.as_str() {
+    fn try_from(raw: RawRequest<'_>) -> Result<Self, String> {
+        Ok(match &*raw.r#type {
             "execute" => Self::Execute(Step {
                 condition: None,
                 stmt: required(raw.stmt, "stmt")?,
@@ -331,7 +388,7 @@ impl TryFrom<RawRequest> for Request {
             "sequence" => Self::Sequence(Sql::of(raw.sql, raw.sql_id)?),
             "describe" => Self::Describe(Sql::of(raw.sql, raw.sql_id)?),
             "store_sql" => {
-                Self::StoreSql(required(raw.sql_id, "sql_id")?, required(raw.sql, "sql")?)
+                Self::StoreSql(required(raw.sql_id, "sql_id")?, required(raw.sql, "sql")?.0)
             }
             "close_sql" => Self::CloseSql(required(raw.sql_id, "sql_id")?),
             "get_autocommit" => Self::GetAutocommit,
@@ -354,12 +411,12 @@ impl TryFrom<RawStmt> for Stmt {
     }
 }
 
-impl TryFrom<RawArgument> for Argument {
+impl TryFrom<RawArgument<'_>> for Argument {
     type Error = String;
 
-    fn try_from(raw: RawArgument) -> Result<Self, String> {
-        let json = || required(raw.value.as_deref(), "value").map(RawValue::get);
-        let value = match raw.r#type.as_str() {
+    fn try_from(raw: RawArgument<'_>) -> Result<Self, String> {
+        let json = || required(raw.value, "value").map(RawValue::get);
+        let value = match &*raw.r#type {
             "null" => Value::Null,
             "integer" => {
                 let parsed = json()?.trim_matches('"').parse();
@@ -368,7 +425,8 @@ impl TryFrom<RawArgument> for Argument {
             "float" => Value::Float(json()?.parse().map_err(|_| "a float must be a number")?),
             "text" => {
                 let parsed = serde_json::from_str(json()?);
-                Value::Text(parsed.map_err(|_| "a text must be a string of valid Unicode")?)
+                let Text(text) = parsed.map_err(|_| "a text must be a string")?;
+                Value::Text(text)
             }
             "blob" => {
                 let text = required(raw.base64.as_deref(), "base64")?;
@@ -381,11 +439,11 @@ impl TryFrom<RawArgument> for Argument {
     }
 }
 
-impl TryFrom<RawCondition> for Condition {
+impl TryFrom<RawCondition<'_>> for Condition {
     type Error = String;
 
-    fn try_from(raw: RawCondition) -> Result<Self, String> {
-        Ok(match raw.r#type.as_str() {
+    fn try_from(raw: RawCondition<'_>) -> Result<Self, String> {
+        Ok(match &*raw.r#type {
             "ok" => Self::Ok(required(raw.step, "step")?),
             "error" => Self::Error(required(raw.step, "step")?),
             "not" => Self::Not(required(raw.cond, "cond")?),

@@ -1,182 +1,91 @@
-//! A session of this node, on which a stream runs its statements.
+//! A session of the node: one SQLite connection, and the thread that owns it.
 //!
-//! Dropping a session closes its socket. The node then interrupts the running statement, unless it
-//! is committing, and rolls the transaction back.
+//! The node implements [`Session`]. Other threads reach a session only through its
+//! [`Control`](crate::Control).
 
-use std::io;
+use std::time::Instant;
 
-use dqlite_proto::encoding::Reader;
-use dqlite_proto::{AnyRequest, Bytes, Code, Failure, ResponseKind, RowsFrame, TransactionStatus};
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{timeout, timeout_at};
+use dqlite_proto::session_state::Counters;
+use dqlite_proto::{Failure, ParamsRef, TransactionStatus};
 
-use crate::error::Refusal;
-use crate::host::{ClientAddress, Host};
-use crate::json::Column;
-use crate::limits::{LEADER_TIMEOUT, MAX_RESPONSE_BYTES, SMALL_BYTES};
-use crate::link::{self, Link};
-use crate::output::{Output, TOO_LARGE, TOO_LATE};
-use crate::tokens::Client;
+use crate::control::LockProbe;
+use crate::output::Output;
 
-pub(crate) struct Session {
-    link: Link,
-    pub(crate) client: ClientAddress,
-    _place: OwnedSemaphorePermit,
+/// A SQLite connection. Dropping it rolls its transaction back.
+///
+/// A handover waits from the first write of a request until [`Session::end_request`]. Otherwise it
+/// could leave a script done in part.
+pub trait Session {
+    /// Runs one statement to the end of its commit, and gives its rows to the output.
+    fn execute(&mut self, execution: &Execution<'_>, out: &mut Output) -> Result<(), Failure>;
+
+    /// Prepares one statement with the present schema, and does not run it.
+    fn describe(&mut self, sql: &str, mode: Mode) -> Result<Prepared, Failure>;
+
+    /// Tells the session that no statement follows now.
+    fn end_request(&mut self);
+
+    /// The state after the last statement.
+    fn state(&self) -> State;
+
+    /// Replaces the counters that the former stream has left.
+    fn set_counters(&mut self, counters: Counters);
+
+    /// Returns true if a rollback would undo a write, or free the write lock.
+    fn has_written(&self) -> bool;
+
+    /// Returns true if the session runs no more statements: it was killed, or its client has left.
+    fn has_ended(&self) -> bool;
+
+    /// Returns true if the leadership or the database of the session is gone.
+    fn is_outdated(&self) -> bool;
+
+    /// Returns true if the node's options end a session that has been idle since then.
+    fn has_timed_out(&self, idle_since: Instant) -> bool;
+
+    /// `None` if the session cannot write.
+    fn lock_probe(&self) -> Option<Box<dyn LockProbe>>;
 }
 
-/// A request that has succeeded.
-pub(crate) struct Done {
-    pub(crate) columns: Vec<Column>,
-    pub(crate) last_insert_id: i64,
-    pub(crate) rows_affected: u64,
-    pub(crate) state: State,
+/// One statement with its values.
+#[derive(Clone, Copy, Debug)]
+pub struct Execution<'a> {
+    /// The text of exactly one statement.
+    pub sql: &'a str,
+    /// A value for each parameter.
+    pub params: ParamsRef<'a>,
+    /// False for a statement that has no columns.
+    pub returns_rows: bool,
+    /// How the statement differs from one of the wire protocol.
+    pub mode: Mode,
 }
 
-/// What a session reports of itself after each request.
-#[derive(Clone, Copy)]
-pub(crate) struct State {
-    pub(crate) transaction: TransactionStatus,
-    /// True if the session must not serve another stream.
-    pub(crate) has_changed: bool,
+/// What a stream demands for one statement.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Mode {
+    /// The statement runs without foreign keys, even in a transaction.
+    pub skips_foreign_keys: bool,
+    /// The session refuses the statement if it writes.
+    pub is_read_only: bool,
 }
 
-/// A request that has not succeeded.
-pub(crate) enum Failed {
-    /// The session goes on.
-    Statement(Failure, State),
-    /// The node has ended the session.
-    Session(Failure),
-    /// The session had ended before the request.
-    NotSent,
-    /// The reply is missing or incomplete, for this reason. The session must be dropped.
-    NoAnswer(String),
+/// What SQLite knows of a prepared statement.
+#[derive(Debug)]
+pub struct Prepared {
+    /// The name and the declared type of each column.
+    pub columns: Vec<(String, Option<String>)>,
+    /// False if the statement may write.
+    pub is_read_only: bool,
 }
 
-impl Session {
-    pub(crate) async fn open(
-        host: &dyn Host,
-        client: &Client,
-        place: OwnedSemaphorePermit,
-    ) -> Result<Self, Refusal> {
-        let address = ClientAddress::default();
-        address.set(&client.address);
-        let open = AnyRequest::Open {
-            name: &client.key.database,
-            flags: 0,
-            vfs: "application=http",
-        };
-        let request = link::encode(&open, 0).map_err(Refusal::malformed)?;
-
-        let opening = async {
-            let transport = host.connect(client.credential.clone(), address.clone())?;
-            let (mut link, _) = Link::open(transport).await?;
-            link.send(&request).await?;
-            let reply = link.receive(SMALL_BYTES).await?;
-            match reply.kind {
-                ResponseKind::DB => Ok(Ok(link)),
-                _ => reply.failure().map(Err),
-            }
-        };
-        let opened = timeout(LEADER_TIMEOUT, opening).await;
-        match opened.unwrap_or_else(|late| Err(late.into())) {
-            Ok(Ok(link)) => Ok(Self {
-                link,
-                client: address,
-                _place: place,
-            }),
-            Ok(Err(failure)) => Err(match failure.code {
-                Code::AUTH => Refusal::forbidden(failure.message),
-                Code::ERROR => Refusal::malformed(failure.message),
-                _ => Refusal::unavailable(failure.message),
-            }),
-            Err(reason) => Err(Refusal::unavailable(format_args!(
-                "open a session: {reason}"
-            ))),
-        }
-    }
-
-    /// Sends an encoded request, and gives its rows to the output.
-    pub(crate) async fn call(&mut self, request: &[u8], out: &mut Output) -> Result<Done, Failed> {
-        let late = |_| Failed::NoAnswer(TOO_LATE.to_owned());
-        let sent = timeout_at(out.deadline, self.link.send(request)).await;
-        sent.map_err(late)?.map_err(|_| Failed::NotSent)?;
-
-        let mut columns = None;
-        loop {
-            let received = timeout_at(out.deadline, self.link.receive(MAX_RESPONSE_BYTES)).await;
-            let message = received.map_err(late)??;
-            let state = message.status.map(|transaction| State {
-                transaction,
-                has_changed: message.has_changed_session,
-            });
-
-            match (message.kind, state) {
-                (ResponseKind::ROWS, _) => {
-                    let (types, frame) = decode_rows(&message.body)?;
-                    let columns = columns.get_or_insert_with(|| describe(&frame, types));
-                    let added = out.add_columns(columns);
-                    added.map_err(|why| Failed::NoAnswer(why.to_owned()))?;
-                    let added = out.add_rows(&frame).await;
-                    added.map_err(|why| Failed::NoAnswer(why.to_owned()))?;
-                }
-                (ResponseKind::RESULT, Some(state)) => {
-                    let mut body = Reader::new(&message.body);
-                    return Ok(Done {
-                        columns: columns.unwrap_or_default(),
-                        last_insert_id: body.i64().map_err(io::Error::other)?,
-                        rows_affected: body.u64().map_err(io::Error::other)?,
-                        state,
-                    });
-                }
-                _ => {
-                    let failure = message.failure()?;
-                    return Err(match state {
-                        Some(state) if !ends_session(&failure) => Failed::Statement(failure, state),
-                        _ => Failed::Session(failure),
-                    });
-                }
-            }
-        }
-    }
-
-    pub(crate) fn is_usable(&mut self) -> bool {
-        self.link.is_usable()
-    }
-}
-
-impl From<io::Error> for Failed {
-    fn from(error: io::Error) -> Self {
-        Self::NoAnswer(match error.kind() {
-            io::ErrorKind::FileTooLarge => TOO_LARGE.to_owned(),
-            _ => error.to_string(),
-        })
-    }
-}
-
-pub(crate) fn ends_leadership(failure: &Failure) -> bool {
-    [Code::NOT_LEADER, Code::LEADERSHIP_LOST].contains(&failure.code)
-}
-
-fn ends_session(failure: &Failure) -> bool {
-    ends_leadership(failure) || failure.has_ended_session()
-}
-
-/// Splits the body of a ROWS into its declared types and its rows.
-fn decode_rows(body: &Bytes) -> io::Result<(&[u8], RowsFrame)> {
-    let mut reader = Reader::new(body);
-    let types = reader.blob().map_err(io::Error::other)?;
-    let frame = RowsFrame::decode(&body.slice(reader.position()..), None, None);
-    Ok((types, frame.map_err(io::Error::other)?))
-}
-
-fn describe(frame: &RowsFrame, types: &[u8]) -> Vec<Column> {
-    let names = frame.columns().names().iter();
-    let column = |(name, declared): (&String, &[u8])| Column {
-        name: name.clone(),
-        decltype: (!declared.is_empty()).then(|| String::from_utf8_lossy(declared).into_owned()),
-    };
-    names
-        .zip(types.split(|byte| *byte == 0))
-        .map(column)
-        .collect()
+/// What a session reports of itself.
+#[derive(Clone, Copy, Debug)]
+pub struct State {
+    /// Whether a transaction is open.
+    pub transaction: TransactionStatus,
+    /// True if the session may differ from a new one: by a setting, a temporary object or an
+    /// attached database. Such a session must not serve another stream.
+    pub has_changed: bool,
+    /// The results of `last_insert_rowid()`, `changes()` and `total_changes()`.
+    pub counters: Counters,
 }

@@ -70,6 +70,16 @@ impl<'a> Statement<'a> {
         }
     }
 
+    /// SQLite would take a NUL for the end of the text.
+    pub(crate) fn check_text(&self) -> Result<(), Error> {
+        if self.text.as_bytes().contains(&0) {
+            return Err(Error::input(
+                "the SQL text has a NUL; send such text as an argument",
+            ));
+        }
+        Ok(())
+    }
+
     pub(crate) const fn kind(&self) -> StatementKind {
         self.lexed.kind
     }
@@ -143,6 +153,20 @@ impl<'a> Statement<'a> {
         let mut names = vec![None; count];
         for (name, number) in &parameters.names {
             names[*number as usize - 1] = str::from_utf8(name).ok();
+        }
+        Ok(names)
+    }
+
+    /// The names that SQLite reports. Unlike those for arguments, they include `?3`.
+    pub(crate) fn described_parameters(&self) -> Result<Vec<Option<&'a str>>, Error> {
+        let mut names = self.parameter_names()?;
+        for token in self.words().filter(|it| it.kind == TokenKind::Parameter) {
+            let text = str::from_utf8(token.text).unwrap_or_default();
+            let number = text.strip_prefix('?').and_then(|it| it.parse().ok());
+            let index = number.and_then(|it: usize| it.checked_sub(1));
+            if let Some(name) = index.and_then(|it| names.get_mut(it)) {
+                name.get_or_insert(text);
+            }
         }
         Ok(names)
     }

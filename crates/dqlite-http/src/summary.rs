@@ -15,15 +15,11 @@ const LONE_PRAGMA: &str = "PRAGMA foreign_keys would end with this request; send
                            statements that need it, in one script and before its BEGIN; or, for \
                            a migration that rebuilds tables, give all nodes the option \
                            http_drops_keep_rows";
-const LONE_BEGIN: &str = "the transaction would end with this request, and later statements would \
-                          commit one by one; begin it with the client's call for transactions";
 
 /// The effects of a body. Each fact errs on the safe side, because conditions may skip any step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) may_commit: bool,
-    /// A statement that needs the leader may follow a commit.
-    pub(crate) continues_after_commit: bool,
     /// The client may believe afterwards that a transaction is open.
     pub(crate) may_end_in_transaction: bool,
     /// The strongest kind of statement.
@@ -53,7 +49,6 @@ impl Summary {
         let mut walk = Walk {
             summary: Self {
                 may_commit: false,
-                continues_after_commit: false,
                 may_end_in_transaction: contents.is_some_and(Contents::may_have_transaction),
                 reach: Reach::Queries,
             },
@@ -67,9 +62,6 @@ impl Summary {
                     let mut all = facts(text);
                     let only = all.next().filter(|_| all.next().is_none());
                     walk.stored.insert(*id, only);
-                }
-                Request::Describe(_) => {
-                    walk.summary.continues_after_commit |= walk.summary.may_commit;
                 }
                 // A sequence ends at its first error, so any of its statements may be skipped.
                 Request::Sequence(sql) => walk.text(sql, false),
@@ -102,7 +94,6 @@ impl Walk {
                     // Only the leader has the texts of earlier requests.
                     self.summary = Summary {
                         may_commit: true,
-                        continues_after_commit: self.summary.may_commit,
                         may_end_in_transaction: true,
                         reach: Reach::Transactions,
                     };
@@ -113,7 +104,6 @@ impl Walk {
 
     fn statement(&mut self, facts: Facts, is_certain: bool) {
         let (summary, effect) = (&mut self.summary, facts.effect);
-        summary.continues_after_commit |= summary.may_commit && effect != Effect::Rollback;
         summary.may_commit |= effect.may_commit(self.is_surely_in_transaction);
         summary.reach = summary.reach.max(match effect {
             Effect::Read if !facts.is_explain => Reach::Queries,
@@ -152,13 +142,11 @@ pub(crate) fn has_drop_table(body: &Body) -> bool {
     })
 }
 
-/// The error for a request that only prepares for later statements, and closes its stream.
+/// The error for a request that only switches foreign keys off, and closes its stream.
 ///
-/// Its client believes that the preparation lasts. To rebuild a table, `drizzle-kit push` switches
-/// foreign keys off, and drops the table on another stream. The cascade then deletes the rows of
-/// the child tables, unless `drops_keep_rows` is set. After a lone SAVEPOINT, the writes of
-/// Python's `libsql` commit one by one.
-pub(crate) fn lone_preparation(body: &Body, drops_keep_rows: bool) -> Option<Error> {
+/// Its client believes that the setting lasts. To rebuild a table, `drizzle-kit push` then drops
+/// the table on another stream, and the cascade deletes the rows of the child tables.
+pub(crate) fn lone_pragma(body: &Body) -> Option<Error> {
     let contents = body.baton.as_ref().map(Baton::contents);
     if contents.is_some_and(Contents::may_have_transaction) || !body.closes() {
         return None;
@@ -167,7 +155,7 @@ pub(crate) fn lone_preparation(body: &Body, drops_keep_rows: bool) -> Option<Err
     // Drivers add requests that run nothing, such as `get_autocommit`. Migrations add other
     // PRAGMAs, such as `legacy_alter_table`.
     let mut stored = HashMap::new();
-    let (mut disables_foreign_keys, mut begins, mut has_savepoint) = (false, false, false);
+    let mut disables_foreign_keys = false;
     for request in &body.requests {
         let script = match request {
             Request::StoreSql(id, text) => {
@@ -187,28 +175,16 @@ pub(crate) fn lone_preparation(body: &Body, drops_keep_rows: bool) -> Option<Err
             };
 
             for statement in Statement::all(text) {
+                if statement.kind() != StatementKind::Pragma {
+                    return None;
+                }
                 if let Some(are_on) = statement.requested_foreign_keys() {
                     disables_foreign_keys = !are_on;
-                }
-                match statement.effect() {
-                    Effect::Begin => begins = true,
-                    Effect::Savepoint => (begins, has_savepoint) = (true, true),
-                    Effect::Release | Effect::Commit | Effect::Rollback => return None,
-                    // That client also closes a script whose savepoint has writes after it.
-                    _ if has_savepoint || statement.kind() == StatementKind::Pragma => {}
-                    _ => return None,
                 }
             }
         }
     }
-
-    if begins {
-        Some(Error::input(LONE_BEGIN))
-    } else if disables_foreign_keys && !drops_keep_rows {
-        Some(Error::input(LONE_PRAGMA))
-    } else {
-        None
-    }
+    disables_foreign_keys.then(|| Error::input(LONE_PRAGMA))
 }
 
 /// The answer to a body that may have committed, and whose own answer is lost.
@@ -222,7 +198,8 @@ pub(crate) fn unknown_outcome(body: &Body, why: &str) -> Vec<u8> {
         in_transaction,
         contents.is_some_and(Contents::may_have_settings),
     );
-    let baton = contents.filter(|_| !body.closes()).map(Baton::new);
+    let counters = body.counters.after_unknown_write();
+    let baton = Baton::new(contents, counters).filter(|_| !body.closes());
 
     let mut out = Vec::new();
     if body.endpoint == Endpoint::Cursor {
@@ -230,7 +207,6 @@ pub(crate) fn unknown_outcome(body: &Body, why: &str) -> Vec<u8> {
         for step in 0..body.requests[0].steps().len() {
             json::step_error(&mut out, step, &error);
         }
-        json::cursor_end(&mut out);
         return out;
     }
 

@@ -65,6 +65,17 @@ pub async fn accept_anybody(
     accept_with(identity, ClientCertificate::Optional, stream, limit).await
 }
 
+/// The same on any stream whose first byte is that of a handshake.
+#[doc(hidden)]
+pub async fn accept_anybody_on<S: AsyncRead + AsyncWrite + Unpin>(
+    identity: &Identity,
+    stream: S,
+    limit: Duration,
+) -> Result<Stream<S>, TlsError> {
+    let shaken = shake(identity, ClientCertificate::Optional, stream, &[HANDSHAKE]);
+    timeout(limit, shaken).await.map_err(|_| too_late())?
+}
+
 /// The same on the port of a node, which must enforce the rights of a limited credential.
 #[doc(hidden)]
 pub async fn accept_for_node(
@@ -86,28 +97,39 @@ async fn accept_with(
     stream: TcpStream,
     limit: Duration,
 ) -> Result<Stream, TlsError> {
-    let (config, seen) = identity.server(certificate)?;
-    let mut first = [0; 8];
-    let late = |_| TlsError::new("no TLS handshake in time");
-
     let shaken = async {
+        let mut first = [0; 8];
         let read = stream.peek(&mut first).await.unwrap_or(0);
-        let is_plain = read > 0 && !is_handshake(&first);
-        let stream = BufReader::with_capacity(READ_BYTES, stream);
-        let accepted = TlsAcceptor::from(config).accept(stream).await;
-        match accepted {
-            Ok(inner) => Ok(Stream {
-                inner: inner.into(),
-            }),
-            Err(error) if identity.has_secret() && (is_plain || lacks_secret(&error)) => {
-                Err(TlsError::new("peer has no secret, and this side needs one"))
-            }
-            Err(_) if is_plain => Err(speaks_no_tls(&first[..read])),
-            Err(error) => Err(explain(&error, seen.get())),
-        }
+        shake(identity, certificate, stream, &first[..read]).await
     };
+    timeout(limit, shaken).await.map_err(|_| too_late())?
+}
 
-    timeout(limit, shaken).await.map_err(late)?
+/// `first` has the first bytes of the stream, which explain a failure.
+async fn shake<S: AsyncRead + AsyncWrite + Unpin>(
+    identity: &Identity,
+    certificate: ClientCertificate,
+    stream: S,
+    first: &[u8],
+) -> Result<Stream<S>, TlsError> {
+    let (config, seen) = identity.server(certificate)?;
+    let is_plain = !first.is_empty() && !is_handshake(first);
+
+    let stream = BufReader::with_capacity(READ_BYTES, stream);
+    match TlsAcceptor::from(config).accept(stream).await {
+        Ok(inner) => Ok(Stream {
+            inner: inner.into(),
+        }),
+        Err(error) if identity.has_secret() && (is_plain || lacks_secret(&error)) => {
+            Err(TlsError::new("peer has no secret, and this side needs one"))
+        }
+        Err(_) if is_plain => Err(speaks_no_tls(first)),
+        Err(error) => Err(explain(&error, seen.get())),
+    }
+}
+
+fn too_late() -> TlsError {
+    TlsError::new("no TLS handshake in time")
 }
 
 impl Stream {

@@ -10,14 +10,12 @@ import secrets
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
-from selenium import webdriver
-from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.by import By
 
 import dqlite
@@ -26,29 +24,6 @@ from dqlite.testing import free_addresses
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 HOSTILE = "<img src=x onerror=alert(1)>\"'&" + "x" * 60
-OPTIONS = [
-    "--headless=new",
-    "--no-sandbox",
-    "--disable-gpu",
-    "--disable-quic",
-    "--no-first-run",
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-sync",
-]
-
-
-@pytest.fixture(scope="module")
-def browser(program: Any) -> Iterator[Any]:
-    driver, chromium = program("chromedriver"), program("chromium")
-    options = webdriver.ChromeOptions()
-    options.binary_location = chromium
-    for option in OPTIONS:
-        options.add_argument(option)
-    options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
-    browser: Any = webdriver.Chrome(options=options, service=Service(driver))
-    yield browser
-    browser.quit()
 
 
 def eventually(look: Callable[[], bool], what: str) -> None:
@@ -172,6 +147,9 @@ def test_page_shows_what_the_commands_know(browser: Any, tmp_path: Path) -> None
         conn.execute("SELECT 'a value', 1 AS \"<img src=x>\"")
 
         shows("#sessions", re.escape(HOSTILE[:64]))
+        shows("#statements", "<img src=x>")
+        assert "_dqlite_jobs" not in text("#statements")
+        browser.find_element(By.CSS_SELECTOR, "#statements input").click()
         shows("#statements", "UPDATE _dqlite_jobs")
         shows("#queues", r"app / idle\s*paused")
         shows("#schedules", rf"tick.*{hostile}.*0 0 1 1 \*.* ago.*failed.*\d{{4}}-.*in \d")

@@ -67,6 +67,10 @@ class Stream:
         self.baton = head["baton"]
         return entries
 
+    def is_stored(self):
+        """Return whether the leader keeps this stream. Other batons have only its counts."""
+        return self.baton is not None and not self.baton.startswith("n.")
+
     def is_autocommit(self):
         return self.send({"type": "get_autocommit"})[0]["response"]["is_autocommit"]
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import gzip
 import json
 import socket
 import ssl
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -67,7 +69,7 @@ BAD_REQUESTS = {
     "recursion limit": nested(100_000),
     "which is not earlier": nested(0).replace('"is_autocommit"', '"ok", "step": 0'),
     "fit 64 bits": with_argument('{"type": "integer", "value": "9223372036854775808"}'),
-    "valid Unicode": with_argument(r'{"type": "text", "value": "\ud800"}'),
+    "must be a string": with_argument('{"type": "text", "value": [65]}'),
     "base64": with_argument('{"type": "blob", "base64": "!"}'),
     "more than 100000 requests": ", ".join(['{"type": "get_autocommit"}'] * 100_000),
     "too many named parameters": json.dumps(
@@ -91,8 +93,48 @@ def test_huge_body_is_refused(stream):
     assert stream.post(None, headers={"Content-Length": str(1 << 50)})[0] == 413
 
 
+@pytest.mark.long
+def test_large_uploads_wait_for_their_turn(cluster_type, tmp_path, until):
+    blob = {"type": "blob", "base64": "AAAA" * 3_000_000}
+    with cluster_type(tmp_path, 1) as cluster, ThreadPoolExecutor(4) as threads:
+        holder = cluster.stream("app")
+        holder.send("CREATE TABLE t (x)", "BEGIN IMMEDIATE")
+        upload = holder.execute("INSERT INTO t VALUES (length(?))", args=[blob])
+        uploads = [threads.submit(cluster.stream("app").codes, upload) for _ in range(4)]
+
+        # Two bodies have all the memory. They wait for the lock, whose holder needs memory, too.
+        with cluster.client() as client:
+            until(lambda: sum(it.waits_for is not None for it in client.sessions()) == 2)
+        assert holder.codes(upload, "COMMIT") == ["ok", "ok"]
+        assert [it.result() for it in uploads] == [["ok"]] * 4
+
+
+@pytest.mark.parametrize(
+    ("head", "expected"),
+    [
+        ("GET /v3 HTTP/1.1", "400 Bad Request"),
+        ("GET /v3 HTTP/1.1\r\nHost: localhost\r\nHost: localhost", "400 Bad Request"),
+        ("GET /v3 HTTP/1.0", "200 OK"),
+        ("GET /readyz HTTP/1.1", "200 OK"),
+        ("GET http://evil.example/v3 HTTP/1.1\r\nHost: localhost", "403 Forbidden"),
+        ("GET /v3/cursor HTTP/1.1\r\nHost: localhost", "allow: POST\r\n"),
+        ("PUT /v3 HTTP/1.1\r\nHost: localhost", "allow: GET, HEAD\r\n"),
+    ],
+)
+def test_head_of_a_request_follows_the_rules_of_http(stream, head, expected):
+    with open_socket(stream.address) as connection:
+        connection.sendall(f"{head}\r\nConnection: close\r\n\r\n".encode())
+        answer = connection.makefile("rb").read().decode()
+    assert expected in answer
+
+
+def test_compressed_body_is_refused_as_such(stream):
+    body = gzip.compress(json.dumps(SELECT).encode())
+    assert stream.post(body, headers={"Content-Encoding": "gzip"})[0] == 415
+
+
 def test_slow_senders_keep_nobody_out(stream):
-    start = b"POST /app/v3/pipeline HTTP/1.1\r\nContent-Length: 9\r\n\r\n{"
+    start = b"POST /app/v3/pipeline HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n{"
     with contextlib.ExitStack() as stack:
         for _ in range(200):
             slow = stack.enter_context(open_socket(stream.address))

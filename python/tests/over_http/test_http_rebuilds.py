@@ -252,13 +252,23 @@ def test_option_lets_each_statement_have_its_own_stream(
     assert streams[0].codes(ORPHAN) == ["SQLITE_CONSTRAINT"]
 
 
-def test_option_needs_no_pragma_and_no_baton(option_on_leader, stream_type, database):
+def test_option_needs_no_pragma_and_no_stored_stream(option_on_leader, stream_type, database):
     stream = stream_type(option_on_leader[1], database)
     create_tables(stream)
 
     run(stream, ON, "BEGIN", *REBUILD, "COMMIT")
-    assert stream.baton is None
+    assert not stream.is_stored()
     assert comments(stream) == ["1", "2"]
+
+
+@pytest.mark.parametrize("begin", [[], ["BEGIN"]])
+def test_each_session_sees_the_schema_that_another_has_changed(stream, cluster, begin):
+    run(stream, "BEGIN", "CREATE TABLE new (x)", "CREATE TABLE old (x)", "COMMIT")
+
+    # While the transaction has its session, the drop needs a second one.
+    run(stream, "BEGIN", "SELECT * FROM old")
+    run(cluster.stream(stream.database), "DROP TABLE old")
+    run(stream, "ROLLBACK", *begin, "ALTER TABLE new RENAME TO old", *["COMMIT" for _ in begin])
 
 
 def test_option_lets_children_follow_a_renamed_parent(option_on_leader, stream_type, database):

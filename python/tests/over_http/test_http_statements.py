@@ -43,14 +43,72 @@ def test_result_has_declared_types_stored_values_and_counts(stream):
 
 
 def test_stream_sees_no_rowid_and_no_counts_of_another(stream):
-    stream.result("INSERT INTO t (rowid, x) VALUES (777, 1)")
+    stream.send("INSERT INTO t (rowid, x) VALUES (777, 1)", CLOSE)
     result = stream.result("INSERT INTO t VALUES (1) ON CONFLICT DO UPDATE SET x = 2")
     assert (result["affected_row_count"], result["last_insert_rowid"]) == (1, None)
 
     counts = "SELECT last_insert_rowid(), changes(), total_changes()"
-    _, own = stream.send("INSERT INTO t VALUES (3)", counts)
+    stream.send(CLOSE)
+    _, own, _ = stream.send("INSERT INTO t VALUES (3)", counts, CLOSE)
     assert own["response"]["result"]["rows"] == [[integer(778), integer(1), integer(1)]]
     assert stream.result(counts)["rows"] == [[integer(0)] * 3]
+
+
+def test_open_stream_keeps_its_counts_without_a_session(stream, cluster):
+    stream.result("INSERT INTO t (rowid, x) VALUES (777, 1)")
+    stream.cursor("UPDATE t SET x = 2 WHERE false")
+    cluster.stream(stream.database).result("INSERT INTO t VALUES (5), (6)")
+
+    counts = stream.result("SELECT last_insert_rowid(), changes(), total_changes()")
+    assert counts["rows"] == [[integer(777), integer(0), integer(1)]]
+    assert not stream.is_stored()
+
+
+def test_half_of_a_surrogate_pair_becomes_the_replacement_character(stream):
+    text = "a\ud83d|\ude00\ud83d😀\ud83d"
+    expected = ["a\ufffd|\ufffd\ufffd😀\ufffd"]
+    assert stream.column("SELECT ?", args=[{"type": "text", "value": text}]) == expected
+    assert stream.column(f"SELECT '{text}'") == expected
+
+
+def test_connection_serves_many_streams_and_databases(stream, cluster):
+    """A connection moves to the thread of each session, and returns in a pause."""
+    streams = [stream, cluster.stream(stream.database), cluster.stream(f"{stream.database}-2")]
+    for number, one in enumerate(streams):
+        one.send(f"CREATE TEMP TABLE own AS SELECT {number} AS n")
+
+    with contextlib.closing(stream.connect()) as connection:
+        for turn in range(150):
+            number, size = turn % 7 % 3, 200_000 if turn % 10 == 0 else 1
+            one, query = streams[number], "SELECT n, ? FROM own"
+            request = one.execute(query, args=[{"type": "text", "value": "x" * size}])
+            body = json.dumps({"baton": one.baton, "requests": [request]})
+            connection.request("POST", f"/{one.database}/v3/pipeline", body)
+
+            answer = json.load(connection.getresponse())
+            ((own, text),) = answer["results"][0]["response"]["result"]["rows"]
+            assert (own, len(text["value"])) == (integer(number), size)
+            one.baton = answer["baton"]
+
+
+@pytest.mark.parametrize("begin", [None, "BEGIN CONCURRENT"])
+def test_cursor_has_all_rows_of_a_write_once(stream, begin):
+    insert = NUMBERS.format(30_000) + "INSERT INTO t SELECT i FROM n RETURNING x"
+    if begin:
+        stream.result(begin)
+    rows = [it["row"] for it in stream.cursor(insert) if it["type"] == "row"]
+    assert rows == [[integer(number)] for number in range(1, 30_001)]
+    if begin:
+        stream.result("COMMIT")
+    assert stream.column("SELECT count(*) FROM t") == ["30000"]
+
+
+def test_cursor_has_no_row_of_a_write_whose_commit_fails(stream):
+    stream.result("CREATE TABLE child (x REFERENCES t (x) DEFERRABLE INITIALLY DEFERRED)")
+    insert = NUMBERS.format(30_000) + "INSERT INTO child SELECT i FROM n RETURNING x"
+    entries = stream.cursor("SELECT 1", insert, "SELECT 2")
+    query = ["step_begin", "row", "step_end"]
+    assert [it["type"] for it in entries] == [*query, "step_error", *query]
 
 
 def test_stream_with_only_stored_sql_keeps_its_rowid_and_counts(stream):
@@ -146,10 +204,12 @@ def test_conditions_choose_the_steps_of_a_batch(stream):
             "SELECT 3", type="and", conds=[{"type": "error", "step": 1}, {"type": "is_autocommit"}]
         ),
         step("SELECT 4", type="not", cond={"type": "or", "conds": []}),
+        step("SELECT 5", type="error", step=2),
     ]
     (result,) = stream.send({"type": "batch", "batch": {"steps": steps}})
     result = result["response"]["result"]
-    assert [it is not None for it in result["step_results"]] == [True, False, False, True, True]
+    ran = [number for number, it in enumerate(result["step_results"]) if it is not None]
+    assert ran == [0, 3, 4]
     assert [it and it["message"] for it in result["step_errors"]][:3] == [
         None,
         "integer overflow",
@@ -184,6 +244,8 @@ def test_describe_runs_nothing_and_sees_the_present_schema(stream, cluster):
         "is_explain": False,
         "is_readonly": False,
     }
+    names = [it["name"] for it in describe("SELECT ?, ?3, :a, ?4")["params"]]
+    assert names == [None, None, "?3", ":a"]
     assert describe("PRAGMA table_info(t)")["cols"][1]["name"] == "name"
     describe("PRAGMA foreign_keys = off")
     describe("EXPLAIN PRAGMA foreign_keys = off")
@@ -202,14 +264,9 @@ def test_describe_runs_nothing_and_sees_the_present_schema(stream, cluster):
 @pytest.mark.parametrize("count", [2, 20_000])
 def test_cursor_gives_a_baton_only_for_state(stream, count):
     query = NUMBERS.format(count) + "SELECT i FROM n"
-    begin, *rows, end, error, last = stream.cursor(query, "SELECT nothing()")
+    begin, *rows, end, error = stream.cursor(query, "SELECT nothing()")
     assert [int(it["row"][0]["value"]) for it in rows] == list(range(1, count + 1))
-    assert [it["type"] for it in (begin, end, error, last)] == [
-        "step_begin",
-        "step_end",
-        "step_error",
-        "replication_index",
-    ]
+    assert [it["type"] for it in (begin, end, error)] == ["step_begin", "step_end", "step_error"]
     assert stream.baton is None
 
     stream.cursor(query, "BEGIN", "INSERT INTO t VALUES (1)")
@@ -241,7 +298,7 @@ def test_settings_stay_with_their_stream(stream, change, query, changed):
     assert stream.column(query) != [changed]
 
 
-def test_statements_that_leave_nothing_in_the_session_get_no_baton(stream):
+def test_statements_that_leave_nothing_in_the_session_do_not_keep_it(stream):
     for sql in [
         "CREATE TABLE temp (a)",
         "ANALYZE main.temp",
@@ -256,7 +313,7 @@ def test_statements_that_leave_nothing_in_the_session_get_no_baton(stream):
         "PRAGMA foreign_keys = ON",
     ]:
         stream.result(sql)
-        assert stream.baton is None, sql
+        assert not stream.is_stored(), sql
 
 
 def test_lone_pragma_cannot_pretend_to_switch_foreign_keys_off(stream):
@@ -289,5 +346,5 @@ def test_response_that_is_too_large_fails_its_statement(cluster, database):
 
     stream.result("CREATE TABLE t (x)")
     returning = "INSERT INTO t VALUES (1) RETURNING zeroblob(70000000)"
-    assert stream.codes(returning) == ["DQLITE_OUTCOME_UNKNOWN"]
-    assert stream.column("SELECT x FROM t") == ["1"]
+    assert stream.codes(returning) == ["DQLITE_UNAVAILABLE"]
+    assert stream.column("SELECT x FROM t") == []

@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -44,7 +45,7 @@ def test_any_node_takes_any_baton(stream, cluster):
     for node, sql in zip(cluster.nodes * 2, ["BEGIN", ONE, TWO, "COMMIT"], strict=False):
         stream.address = cluster.http[node.address]
         stream.result(sql)
-    assert stream.baton is None
+    assert not stream.is_stored()
     assert stream.column("SELECT x FROM t") == ["1", "2"]
 
 
@@ -92,17 +93,17 @@ def test_lost_settings_are_reported_even_after_a_rollback(stream, cluster):
     assert stream.codes(ONE) == ["ok"]
 
 
-def test_lost_rowid_of_a_stream_with_stored_sql_is_reported(stream, cluster):
-    stream.send({"type": "store_sql", "sql_id": 1, "sql": "SELECT 1"}, ONE)
+def test_rowid_outlasts_the_session_of_its_stream(stream, cluster):
+    stream.send({"type": "store_sql", "sql_id": 1, "sql": "SELECT 1"}, ONE, TWO)
     kill_sessions(cluster, stream.database)
-    assert stream.codes("SELECT last_insert_rowid()") == [LOST]
+    assert stream.column("SELECT last_insert_rowid()") == ["2"]
 
 
-def test_lost_rowid_is_reported_even_after_a_rollback(stream, cluster):
-    stream.send({"type": "store_sql", "sql_id": 1, "sql": "SELECT 1"}, ONE, "BEGIN")
+def test_rowid_outlasts_a_lost_transaction(stream, cluster):
+    stream.send(ONE, TWO, "BEGIN")
     kill_sessions(cluster, stream.database)
-    assert stream.codes("ROLLBACK") == ["ok"]
-    assert stream.codes("SELECT last_insert_rowid()") == [LOST]
+    assert stream.codes("SELECT 1", "ROLLBACK") == [LOST, "ok"]
+    assert stream.column("SELECT last_insert_rowid()") == ["2"]
 
 
 def test_transaction_stays_open_after_or_rollback(stream):
@@ -134,6 +135,29 @@ def test_stream_that_closes_at_once_cannot_pretend_to_begin_a_transaction(stream
     script = {"type": "sequence", "sql": begin}
     assert stream.codes(script, {"type": "close"}) == ["SQL_INPUT_ERROR", "ok"]
     assert stream.codes("SAVEPOINT a", TWO, "RELEASE a", {"type": "close"}) == ["ok"] * 4
+
+
+@pytest.mark.parametrize("begin", ["BEGIN", "BEGIN CONCURRENT", "/* */ SAVEPOINT a"])
+def test_request_that_closes_its_own_open_transaction_fails(stream, begin):
+    close, refused = {"type": "close"}, "SQL_INPUT_ERROR"
+    script = {"type": "sequence", "sql": f"{ONE}; {begin}; {TWO}"}
+    assert stream.codes(script, {"type": "get_autocommit"}, close) == [refused, "ok", "ok"]
+    assert stream.codes(begin, TWO, "SELECT 1", close) == ["ok", "ok", refused, "ok"]
+
+    steps = [{"stmt": {"sql": sql}} for sql in (begin, "SAVEPOINT b", TWO, "RELEASE b")]
+    assert stream.codes({"type": "batch", "batch": {"steps": steps}}, close) == [refused, "ok"]
+    assert stream.column("SELECT x FROM t") == ["1"]
+
+
+def test_close_hides_no_error_and_no_rows_of_its_transaction(stream):
+    close = {"type": "close"}
+    assert stream.codes("BEGIN", ONE, ONE, close) == ["ok", "ok", "SQLITE_CONSTRAINT", "ok"]
+    assert stream.codes("BEGIN", "SELECT * FROM t", close) == ["ok"] * 3
+
+    # A client ends the transaction of an earlier request so.
+    stream.send("BEGIN")
+    assert stream.codes(ONE, close) == ["ok", "ok"]
+    assert stream.column("SELECT x FROM t") == []
 
 
 def test_stream_that_closes_after_a_failed_commit_has_no_transaction(stream):
@@ -184,15 +208,20 @@ def test_kill_ends_the_rest_of_a_request(stream, cluster, threads, until):
     assert stream.column("SELECT x FROM t") == []
 
 
-def test_script_that_has_committed_is_not_said_to_have_had_no_effect(stream):
-    script = {"type": "sequence", "sql": f"{ONE}; SELECT zeroblob(70000000); {TWO}"}
-    assert stream.codes(script) == [UNKNOWN]
-    assert stream.column("SELECT x FROM t") == ["1"]
+def test_script_that_has_committed_is_not_said_to_have_had_no_effect(stream, cluster, threads, until):
+    other = cluster.stream(stream.database)
+    queries = "SELECT count(*) FROM t;" * 400_000
+    codes = threads.submit(stream.codes, {"type": "sequence", "sql": f"{ONE}; {queries} {TWO}"})
+    until(lambda: other.column("SELECT x FROM t"))
+
+    with cluster.client() as client:
+        client.drop_database(stream.database)
+    assert codes.result() == [UNKNOWN]
 
 
 def test_malformed_body_in_a_transaction_has_an_error_for_each_request(stream):
     stream.send("BEGIN", ONE)
-    bad = stream.execute("SELECT ?", args=[{"type": "text", "value": "\ud83d"}])
+    bad = stream.execute("SELECT ?", args=[{"type": "text", "value": 5}])
     assert stream.codes(TWO, bad, THREE) == ["DQLITE_BAD_REQUEST"] * 3
     assert stream.codes("ROLLBACK") == ["ok"]
 
@@ -251,7 +280,7 @@ def test_read_only_transaction_refuses_a_query_that_writes(stream, begin):
     optimize = "SELECT optimize(f) FROM f LIMIT 1"
     codes = stream.codes(f"{begin} TRANSACTION READONLY", optimize, "COMMIT")
     assert codes == ["ok", "SQLITE_READONLY", "ok"]
-    assert stream.baton is None
+    assert not stream.is_stored()
     assert stream.column("SELECT count(*) FROM f_segdir") == ["2"]
 
 
@@ -305,6 +334,45 @@ def test_writer_outlasts_an_abandoned_transaction(cluster, database):
     assert metrics['dqlite_http_streams_lost_total{reason="idle_in_transaction"}'] >= 1
 
 
+@pytest.mark.long
+def test_idle_transaction_lasts_while_nobody_waits_for_it(cluster, database):
+    patient, clock, writer = (cluster.stream(name) for name in (database, "clock", "clock"))
+    patient.send("CREATE TABLE t (x)", "BEGIN", ONE)
+
+    # This transaction is younger, and expires because of its writer.
+    clock.send("BEGIN", "CREATE TABLE t (x)")
+    writer.result("CREATE TABLE IF NOT EXISTS u (x)")
+    assert clock.codes("COMMIT") == [LOST]
+    assert patient.codes("COMMIT") == ["ok"]
+
+
+def test_idle_transaction_has_the_timeout_of_the_node(cluster_type, tmp_path, until):
+    with cluster_type(tmp_path, 1, idle_in_transaction_timeout=0.2) as cluster:
+        stream = cluster.stream("app")
+        stream.send("BEGIN", "CREATE TABLE t (x)")
+        until(lambda: not sessions(cluster, "app"))
+        assert stream.codes("COMMIT") == [LOST]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_relayed", [False, True])
+def test_waiting_writers_delay_no_other_database(cluster_type, tmp_path, until, is_relayed):
+    with cluster_type(tmp_path, max_connections=32) as cluster, ThreadPoolExecutor(20) as threads:
+        node = cluster.follower() if is_relayed else cluster.wait_for_leader()
+        with dqlite.connect(cluster.url("app")) as conn:
+            conn.execute("CREATE TABLE t (x)")
+            with conn.transaction():
+                conn.execute(ONE)
+                # They are more than the leader has sessions for.
+                writes = [threads.submit(cluster.stream("app", node).codes, TWO) for _ in range(20)]
+                until(lambda: len(sessions(cluster, "app", "active")) >= 4)
+
+                assert cluster.stream("other", node).codes("CREATE TABLE t (x)") == ["ok"]
+                assert cluster.stream("app", node).column("SELECT x FROM t") == []
+                assert not any(it.done() for it in writes)
+        assert [it.result() for it in writes] == [["ok"]] * 20
+
+
 def test_dropped_database_does_not_fail_the_next_stream(stream, cluster):
     with cluster.client() as client:
         client.drop_database(stream.database)
@@ -321,6 +389,7 @@ def test_new_leader_fails_only_transactions(own_cluster):
     transaction.send("BEGIN", ONE)
 
     own_cluster.flip_leader()
+    assert [it.column("SELECT last_insert_rowid()") for it in streams] == [["1"], ["2"], ["3"]]
     assert transaction.codes(TWO, "ROLLBACK") == [LOST, "ok"]
     for number, stream in enumerate(streams):
         stream.result(f"INSERT INTO t VALUES ({20 + number})")
@@ -409,7 +478,8 @@ def test_frozen_leader_leaves_only_commits_unknown(own_cluster, threads):
     requests = [THREE, "COMMIT", THREE, "SELECT 1"]
     answers = threads.map(lambda stream, sql: stream.codes(sql), streams, requests)
     assert list(answers) == [[UNKNOWN], [UNKNOWN], [LOST], ["ok"]]
-    assert (writer.baton, committer.baton, reader.baton) == (None, None, None)
+    assert not any(it.is_stored() for it in (writer, committer, reader))
+    assert writer.codes("SELECT last_insert_rowid()") == ["SQLITE_ERROR"]
     assert inserter.codes("COMMIT") == [LOST]
     assert own_cluster.metrics(follower)["dqlite_http_unknown_outcomes_total"] == 2
 

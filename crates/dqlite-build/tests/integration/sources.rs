@@ -13,7 +13,7 @@ const WORKSPACE: [&str; 7] = [
     "crates/dqlite-cli/build.rs",
     "crates/dqlite-cli/src/main.rs",
     "crates/dqlite-node/Cargo.toml",
-    "crates/dqlite-node/src/admin/console.html",
+    "crates/dqlite-node/src/admin/console/cluster.html",
 ];
 const TEXT: &str = "one\ntwo\n";
 

@@ -3,8 +3,9 @@
 use std::net::IpAddr;
 
 use dqlite_tls::Tls;
-use hyper::HeaderMap;
+use hyper::Version;
 use hyper::header::{HOST, ORIGIN};
+use hyper::http::request::Parts;
 
 use crate::error::Refusal;
 
@@ -27,24 +28,32 @@ impl Access {
     /// A browser sends `Origin` with each POST. A page may also give its own name the address of
     /// this node (DNS rebinding), which shows in `Host`. Some clients send no `Content-Type`, so
     /// that header cannot tell them from a form.
-    pub(crate) fn refuse_web_pages(&self, headers: &HeaderMap) -> Result<(), Refusal> {
-        if headers.contains_key(ORIGIN) {
+    pub(crate) fn refuse_web_pages(&self, head: &Parts) -> Result<(), Refusal> {
+        if head.headers.contains_key(ORIGIN) {
             return Err(Refusal::forbidden(
                 "requests with the header Origin are refused, because this cluster has no TLS",
             ));
         }
 
-        for host in headers.get_all(HOST) {
-            if !host
-                .to_str()
-                .is_ok_and(|host| is_own_host(host, &self.hosts))
-            {
-                return Err(Refusal::forbidden(
-                    "this node does not have the name in the header Host; add it to http_hosts",
-                ));
-            }
+        // A target with a name, as in `POST http://db/v3/pipeline`, replaces the header.
+        let named = head.uri.authority().map(|it| Ok(it.as_str()));
+        let host = named.or_else(|| head.headers.get(HOST).map(|it| it.to_str()));
+        match host {
+            None => Ok(()),
+            Some(Ok(host)) if is_own_host(host, &self.hosts) => Ok(()),
+            Some(_) => Err(Refusal::forbidden(
+                "this node does not have the name in the header Host; add it to http_hosts",
+            )),
         }
-        Ok(())
+    }
+}
+
+/// A proxy and this node could disagree about the name in any other request.
+pub(crate) fn check_host_count(head: &Parts) -> Result<(), Refusal> {
+    match head.headers.get_all(HOST).iter().count() {
+        1 => Ok(()),
+        0 if head.version == Version::HTTP_10 => Ok(()),
+        _ => Err(Refusal::malformed("it needs exactly one header Host")),
     }
 }
 

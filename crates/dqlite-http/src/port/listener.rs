@@ -1,32 +1,29 @@
 //! Accepts connections, and speaks HTTP/1.1 on them, with or without TLS.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::net::{self, SocketAddr};
-use std::pin::Pin;
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use dqlite_proto::Bytes;
-use dqlite_tls::stream::{accept_anybody, is_handshake};
-use hyper::body::{Body, Frame, SizeHint};
-use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE};
+use dqlite_tls::stream::{accept_anybody_on, is_handshake};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, yield_now};
 use tokio::time::{Instant, interval, sleep};
 
 use super::access::Access;
-use super::connections::{Busy, Connections, Place};
+use super::connection::Connection;
+use super::connections::Connections;
 use super::routes::{Origin, Routes};
-use crate::gateway::Gateway;
-use crate::host::Transport;
-use crate::reply::{Parts, Reply};
+use super::socket::{Io, Socket};
+use crate::transport::Transport;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit for the header of a request, and for what is read at a time.
@@ -46,13 +43,12 @@ pub struct Listener {
 impl Listener {
     pub(crate) fn start(
         socket: net::TcpListener,
-        access: Access,
-        gateway: Arc<Gateway>,
+        routes: Routes,
         max_requests: usize,
     ) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
         let socket = TcpListener::from_std(socket)?;
-        let routes = Arc::new(Routes::new(access, gateway));
+        let routes = Arc::new(routes);
         let connections = Arc::new(Connections::new(max_requests));
         let (is_draining, draining) = watch::channel(false);
         let accepting = accept_all(socket, routes, Arc::clone(&connections), draining);
@@ -105,50 +101,75 @@ async fn accept_all(
             continue;
         };
 
-        let (place, routes, draining) = (
-            Arc::new(connections.admit()),
-            Arc::clone(&routes),
-            draining.clone(),
-        );
-        tokio::spawn(async move {
-            tokio::select! {
-                biased;
-                () = place.closed() => {}
-                _ = serve(socket, from, &routes, Arc::clone(&place), draining) => {}
-            }
-        });
+        if let Ok(connection) = connect(socket, from, &routes, &connections, &draining) {
+            connection.go_home();
+        }
         // Requests that have arrived begin before a flood takes their places.
         yield_now().await;
     }
 }
 
-async fn serve(
-    socket: TcpStream,
+fn connect(
+    stream: TcpStream,
     from: SocketAddr,
+    routes: &Arc<Routes>,
+    connections: &Arc<Connections>,
+    draining: &watch::Receiver<bool>,
+) -> io::Result<Connection> {
+    stream.set_nodelay(true)?;
+    let socket = Arc::new(Socket::new(stream));
+    let origin = Origin {
+        place: Arc::new(connections.admit()),
+        mailbox: Arc::default(),
+        address: from.to_string(),
+        is_encrypted: false,
+    };
+    let (mailbox, streams) = (Arc::clone(&origin.mailbox), routes.streams());
+
+    let (io, routes, draining) = (
+        Io(Arc::clone(&socket)),
+        Arc::clone(routes),
+        draining.clone(),
+    );
+    let work = async move {
+        let place = Arc::clone(&origin.place);
+        tokio::select! {
+            biased;
+            () = place.closed() => {}
+            _ = serve(io, origin, &routes, draining) => {}
+        }
+    };
+    Ok(Connection {
+        work: Box::pin(work),
+        socket,
+        mailbox,
+        streams,
+        runtime: Handle::current(),
+    })
+}
+
+async fn serve(
+    io: Io,
+    mut origin: Origin,
     routes: &Routes,
-    place: Arc<Place>,
     mut draining: watch::Receiver<bool>,
 ) -> Option<()> {
-    socket.set_nodelay(true).ok()?;
-    let (transport, is_encrypted) = secure(socket, from, &routes.access).await?;
-    let origin = &Origin {
-        place,
-        address: from.to_string(),
-        is_encrypted,
-    };
+    let (transport, is_encrypted) = secure(io, &origin.address, &routes.access).await?;
+    origin.is_encrypted = is_encrypted;
+    let origin = &origin;
 
-    // Hyper drops this future if the client disconnects, which ends the stream.
     let answer = service_fn(|request| async move {
         origin.place.touch();
-        let (reply, busy) = routes.answer(request, origin).await;
-        Ok::<_, Infallible>(response(reply, busy))
+        Ok::<_, Infallible>(routes.answer(request, origin).await)
     });
     let mut http = http1::Builder::new();
     http.header_read_timeout(None)
         .max_buf_size(MAX_BUFFER_BYTES);
-    let mut connection = Box::pin(http.serve_connection(TokioIo::new(transport), answer));
+    let mut connection = pin!(http.serve_connection(TokioIo::new(transport), answer));
 
     tokio::select! {
+        // A request that has arrived is read before the connection counts as idle.
+        biased;
         ended = &mut connection => return ended.ok(),
         _ = draining.changed() => {}
     }
@@ -157,82 +178,19 @@ async fn serve(
 }
 
 /// A port with a certificate also speaks plain HTTP, because many probes can do nothing else.
-async fn secure(
-    socket: TcpStream,
-    from: SocketAddr,
-    access: &Access,
-) -> Option<(Box<dyn Transport>, bool)> {
+async fn secure(io: Io, from: &str, access: &Access) -> Option<(Box<dyn Transport>, bool)> {
     let mut first = [0];
-    socket.peek(&mut first).await.ok()?;
+    let peeked = poll_fn(|context| io.0.poll_peek(context, &mut first)).await;
+    peeked.ok()?;
     let Some(tls) = access.certificate.as_ref().filter(|_| is_handshake(&first)) else {
-        return Some((Box::new(socket), false));
+        return Some((Box::new(io), false));
     };
 
-    match accept_anybody(&tls.identity(), socket, HANDSHAKE_TIMEOUT).await {
+    match accept_anybody_on(&tls.identity(), io, HANDSHAKE_TIMEOUT).await {
         Ok(stream) => Some((Box::new(stream), true)),
         Err(reason) => {
             tracing::debug!("an HTTP connection from {from} is refused: tls: {reason}");
             None
-        }
-    }
-}
-
-fn response(reply: Reply, busy: Option<Busy>) -> Response<ReplyBody> {
-    let mut response = Response::new(ReplyBody {
-        first: Some(reply.first),
-        rest: reply.rest,
-        busy,
-    });
-    *response.status_mut() = reply.status;
-
-    // `@libsql/client` reads an error only if its type has no charset.
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    if reply.status == StatusCode::UNAUTHORIZED {
-        headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
-    }
-    response
-}
-
-struct ReplyBody {
-    first: Option<Bytes>,
-    rest: Option<Parts>,
-    busy: Option<Busy>,
-}
-
-impl Body for ReplyBody {
-    type Data = Bytes;
-    type Error = io::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        if let Some(first) = self.first.take() {
-            return Poll::Ready(Some(Ok(Frame::data(first))));
-        }
-        let Some(parts) = &mut self.rest else {
-            return Poll::Ready(None);
-        };
-
-        // The error breaks the connection, so that a part of a cursor cannot pass for all of it.
-        let Some(Ok(part)) = ready!(parts.receiver.poll_recv(context)) else {
-            return Poll::Ready(Some(Err(io::ErrorKind::UnexpectedEof.into())));
-        };
-        if part.is_last {
-            self.rest = None;
-        }
-        if let Some(busy) = &self.busy {
-            busy.touch();
-        }
-        Poll::Ready(Some(Ok(Frame::data(part.bytes))))
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        match (&self.first, &self.rest) {
-            (first, None) => SizeHint::with_exact(first.as_ref().map_or(0, Bytes::len) as u64),
-            (_, Some(_)) => SizeHint::default(),
         }
     }
 }

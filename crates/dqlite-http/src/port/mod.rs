@@ -1,7 +1,11 @@
 //! The HTTP port: its connections, who may use them, and the requests that arrive.
 
 pub(super) mod access;
+mod connection;
 mod connections;
+pub(super) mod console;
 pub(super) mod listener;
-mod routes;
-mod upload;
+pub(super) mod response;
+pub(super) mod routes;
+mod socket;
+pub(super) mod upload;

@@ -3,32 +3,36 @@
 use std::sync::Arc;
 
 use hyper::body::Incoming;
-use hyper::header::AUTHORIZATION;
-use hyper::{HeaderMap, Method, Request, StatusCode};
+use hyper::header::{ALLOW, AUTHORIZATION, CONTENT_ENCODING, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 
-use super::access::Access;
+use super::access::{Access, check_host_count};
+use super::connection::Mailbox;
 use super::connections::{Busy, Place};
-use super::upload::{self, Refused};
+use super::response::{ReplyBody, response};
+use super::upload::{self, Budgets, Refused};
 use crate::baton::Baton;
+use crate::caller::Call;
 use crate::error::Refusal;
 use crate::gateway::{self, Gateway, Routed, refuse_body};
-use crate::limits::MAX_ALL_BODIES_BYTES;
-use crate::reply::{Budget, Reply};
+use crate::reply::Reply;
 use crate::request::Endpoint;
-use crate::run::Call;
+use crate::streams::Streams;
 use crate::tokens::{Client, Verified};
 
 pub(crate) struct Routes {
     pub(crate) access: Access,
     gateway: Arc<Gateway>,
-    bodies: Budget,
+    bodies: Arc<Budgets>,
 }
 
 /// The connection of a request.
-pub(crate) struct Origin {
-    pub(crate) place: Arc<Place>,
-    pub(crate) address: String,
-    pub(crate) is_encrypted: bool,
+pub(super) struct Origin {
+    pub(super) place: Arc<Place>,
+    pub(super) mailbox: Arc<Mailbox>,
+    pub(super) address: String,
+    pub(super) is_encrypted: bool,
 }
 
 /// What a path asks for. A database is still percent-encoded.
@@ -42,26 +46,31 @@ enum Route<'a> {
 }
 
 impl Routes {
-    pub(crate) fn new(access: Access, gateway: Arc<Gateway>) -> Self {
+    pub(crate) const fn new(access: Access, gateway: Arc<Gateway>, bodies: Arc<Budgets>) -> Self {
         Self {
             access,
             gateway,
-            bodies: Budget::new(MAX_ALL_BODIES_BYTES),
+            bodies,
         }
     }
 
-    pub(crate) async fn answer(
+    pub(super) fn streams(&self) -> Arc<Streams> {
+        Arc::clone(&self.gateway.streams)
+    }
+
+    pub(super) async fn answer(
         &self,
         request: Request<Incoming>,
         origin: &Origin,
-    ) -> (Reply, Option<Busy>) {
+    ) -> Response<ReplyBody> {
         let (head, body) = request.into_parts();
         let route = Route::of(head.uri.path());
 
         let (mut is_relayed, mut busy) = (false, None);
-        let reply = match self.admit(route, &head.method, &head.headers, origin) {
+        let reply = match self.admit(route, &head, origin) {
             Ok(Some((endpoint, client))) => {
-                let routed = self.sql(endpoint, client, body, origin, &mut busy).await;
+                let request = (endpoint, &head.headers, body);
+                let routed = self.sql(request, client, origin, &mut busy).await;
                 is_relayed = routed.is_relayed;
                 routed.reply
             }
@@ -71,18 +80,23 @@ impl Routes {
 
         let metrics = &self.gateway.metrics;
         metrics.count_request(route.name(), reply.status, is_relayed);
-        (reply, busy)
+
+        let mut response = response(reply, busy);
+        if response.status() == StatusCode::METHOD_NOT_ALLOWED {
+            let allowed = HeaderValue::from_static(route.methods());
+            response.headers_mut().insert(ALLOW, allowed);
+        }
+        response
     }
 
     /// Checks all but the body. Returns `None` for a probe that succeeds.
     fn admit(
         &self,
         route: Route<'_>,
-        method: &Method,
-        headers: &HeaderMap,
+        head: &Parts,
         origin: &Origin,
     ) -> Result<Option<(Endpoint, Client)>, Refusal> {
-        let host = &*self.gateway.host;
+        let (host, method) = (&*self.gateway.host, &head.method);
 
         // A balancer probes with any name, and often without TLS. It learns only the verdict.
         if route != Route::Ready {
@@ -91,8 +105,9 @@ impl Routes {
                     "this port needs https://; only /readyz does not",
                 ));
             }
+            check_host_count(head)?;
             if host.tls().is_none() {
-                self.access.refuse_web_pages(headers)?;
+                self.access.refuse_web_pages(head)?;
             }
         }
 
@@ -103,7 +118,7 @@ impl Routes {
             }
             Route::Ready | Route::Version if is_get => Ok(None),
             Route::Sql(endpoint, database) if method == Method::POST => {
-                let token = self.gateway.tokens.check(host, bearer(headers))?;
+                let token = self.gateway.tokens.check(host, bearer(&head.headers))?;
                 let database = self.database(database, token.as_deref())?;
                 let client = Client::new(token.as_deref(), &database, &origin.address)?;
                 Ok(Some((endpoint, client)))
@@ -141,9 +156,8 @@ impl Routes {
 
     async fn sql(
         &self,
-        endpoint: Endpoint,
+        (endpoint, headers, body): (Endpoint, &HeaderMap, Incoming),
         client: Client,
-        body: Incoming,
         origin: &Origin,
         busy: &mut Option<Busy>,
     ) -> Routed {
@@ -166,7 +180,7 @@ impl Routes {
                 body,
                 drops_keep_rows: false,
             }),
-            Err(refusal) => return refuse(&bytes, &refusal),
+            Err(refusal) => return refuse(&bytes, &unknown_encoding(headers).unwrap_or(refusal)),
         };
 
         *busy = origin.place.begin_request();
@@ -174,7 +188,8 @@ impl Routes {
             let refusal = Refusal::unavailable("this node runs max_connections requests already");
             return here(self.gateway.refuse(&call, refusal).await);
         }
-        self.gateway.route(&call, &bytes).await
+        let run_here = |call| origin.mailbox.ask(call);
+        self.gateway.route(&call, &bytes, run_here).await
     }
 }
 
@@ -197,6 +212,13 @@ impl<'a> Route<'a> {
         }
     }
 
+    const fn methods(self) -> &'static str {
+        match self {
+            Self::Sql(..) => "POST",
+            Self::Ready | Self::Version | Self::Unknown => "GET, HEAD",
+        }
+    }
+
     const fn name(self) -> &'static str {
         match self {
             Self::Sql(Endpoint::Pipeline, _) => "pipeline",
@@ -216,7 +238,21 @@ fn bearer(headers: &HeaderMap) -> &str {
     }
 }
 
-fn percent_decode(text: &str) -> Option<String> {
+/// Explains why a body is not JSON, if its header does.
+fn unknown_encoding(headers: &HeaderMap) -> Option<Refusal> {
+    let encoding = headers.get(CONTENT_ENCODING)?;
+    let is_plain = encoding.as_bytes().eq_ignore_ascii_case(b"identity");
+    let text = "the body has a Content-Encoding; send it uncompressed";
+    (!is_plain).then(|| {
+        Refusal::new(
+            StatusCode::UNSUPPORTED_MEDIA_TYPE,
+            "DQLITE_BAD_REQUEST",
+            text,
+        )
+    })
+}
+
+pub(super) fn percent_decode(text: &str) -> Option<String> {
     let (mut decoded, mut bytes) = (Vec::new(), text.bytes());
     while let Some(byte) = bytes.next() {
         if byte == b'%' {

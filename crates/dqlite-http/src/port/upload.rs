@@ -7,12 +7,14 @@ use std::time::Duration;
 use dqlite_proto::Bytes;
 use hyper::StatusCode;
 use hyper::body::{Body as _, Incoming};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::baton::SEARCHED_BYTES;
+use crate::baton::{Baton, SEARCHED_BYTES};
 use crate::error::Refusal;
-use crate::limits::{MAX_BODY_BYTES, REQUEST_TIMEOUT};
-use crate::reply::Budget;
+use crate::limits::{
+    LEADER_TIMEOUT, MAX_ALL_BODIES_BYTES, MAX_BODY_BYTES, REQUEST_TIMEOUT, SMALL_BYTES,
+};
+use crate::reply::{Budget, Share};
 
 /// The longest pause of a sender.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,12 +29,43 @@ pub(crate) struct Refused {
     pub(crate) start: Vec<u8>,
 }
 
-pub(crate) async fn receive(mut body: Incoming, budget: &Budget) -> Result<Bytes, Refused> {
-    let (mut bytes, mut share) = (Vec::new(), budget.share());
+/// The memory for large bodies. A body keeps its share until its request has ended.
+pub(crate) struct Budgets {
+    outside_transactions: Budget,
+    /// The other bodies may wait for the write lock of such a transaction.
+    in_transactions: Budget,
+}
+
+impl Budgets {
+    pub(crate) fn new() -> Self {
+        Self {
+            outside_transactions: Budget::new(MAX_ALL_BODIES_BYTES),
+            in_transactions: Budget::new(MAX_BODY_BYTES),
+        }
+    }
+
+    /// Waits for the turn of a body that begins so, and may have this size.
+    async fn wait(&self, start: &[u8], size: usize) -> Result<Share, Refusal> {
+        let mut share = match Baton::find_in(start) {
+            Some(baton) if baton.contents().may_have_transaction() => self.in_transactions.share(),
+            _ => self.outside_transactions.share(),
+        };
+        match timeout(LEADER_TIMEOUT, share.wait_for(size)).await {
+            Ok(()) => Ok(share),
+            Err(_) => Err(Refusal::unavailable(
+                "other large requests have taken this node's memory for them for 10 s",
+            )),
+        }
+    }
+}
+
+pub(crate) async fn receive(mut body: Incoming, budgets: &Budgets) -> Result<Bytes, Refused> {
+    let (mut bytes, mut share) = (Vec::new(), None);
     let (mut size, mut refusal) = (0, None);
+    let length = body.size_hint().exact().and_then(|it| it.try_into().ok());
     let deadline = Instant::now() + REQUEST_TIMEOUT;
 
-    loop {
+    while !body.is_end_stream() {
         let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
         if announced.saturating_add(size) > MAX_DISCARDED_BYTES {
             refusal = Some(too_large());
@@ -55,23 +88,28 @@ pub(crate) async fn receive(mut body: Incoming, budget: &Budget) -> Result<Bytes
         bytes.extend_from_slice(&data);
         if size.max(announced) > MAX_BODY_BYTES {
             refusal = Some(too_large());
-        } else if !share.grow_to(size) {
-            refusal = Some(Refusal::unavailable(
-                "this node holds too many large requests",
-            ));
+        } else if size > SMALL_BYTES && share.is_none() {
+            match budgets.wait(&bytes, length.unwrap_or(MAX_BODY_BYTES)).await {
+                Ok(given) => share = Some(given),
+                Err(late) => refusal = Some(late),
+            }
         }
         if refusal.is_some() {
             bytes = bytes[..size.min(SEARCHED_BYTES)].to_vec();
-            share = budget.share();
+            share = None;
         }
     }
 
-    match refusal {
-        Some(refusal) => Err(Refused {
+    match (refusal, share) {
+        (Some(refusal), _) => Err(Refused {
             refusal,
             start: bytes,
         }),
-        None => Ok(share.attach(bytes)),
+        (None, Some(mut share)) => {
+            share.shrink_to(size);
+            Ok(share.attach(bytes))
+        }
+        (None, None) => Ok(bytes.into()),
     }
 }
 

@@ -11,43 +11,46 @@
 //! | a session ends during a request | the rest of the request fails |
 //! | the leader changes before a new stream has committed | its request runs on the next leader |
 //! | a request goes on after a commit | a handover waits for its end |
-//! | the reply to a statement that may commit is missing | its outcome is unknown |
+//! | the leadership ends during a statement that may commit | its outcome is unknown |
+//! | a request closes a transaction that it has begun | its last statement fails |
 //!
 //! ROLLBACK always succeeds. A driver would report its error in place of that of the COMMIT.
 //!
 //! [`Stream::skips_foreign_keys`] keeps the rebuild of a table from deleting the rows of others.
 
 mod turn;
+mod worker;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use dqlite_proto::TransactionStatus;
+use dqlite_proto::session_state::Counters;
 
-pub(crate) use self::turn::{RequestFacts, Turn};
+pub(crate) use self::turn::Turn;
+pub(crate) use self::worker::{Inbox, Job, Worker};
 use crate::baton::{Baton, Contents};
 use crate::error::Error;
 use crate::limits::{MAX_STORED_BYTES, MAX_STORED_TEXTS};
-use crate::session::{Session, State};
+use crate::metrics::{Loss, Metrics};
+use crate::session::State;
 use crate::statement::Statement;
 
 /// What lasts from one request to the next.
-#[derive(Default)]
 pub(crate) struct Stream {
-    session: Option<Session>,
+    /// The thread of its session. Between requests it has one only if it needs that session.
+    pub(crate) worker: Option<Worker>,
     transaction: Transaction,
     settings: Settings,
     texts: HashMap<i32, Arc<str>>,
-    /// The session may have a `last_insert_rowid()` or `changes()` of this stream.
-    has_written: bool,
+    counters: Counters,
     /// This node has `http_drops_keep_rows`, or a follower that has relayed a `DROP TABLE` of this
     /// stream. That may be a stored text, which a later request runs.
     pub(crate) drops_keep_rows: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Transaction {
-    #[default]
     None,
     /// The session has the transaction, which may be aborted.
     Open {
@@ -57,14 +60,15 @@ enum Transaction {
     NotBegun,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Settings {
-    #[default]
     Default,
     /// The client has asked for this. SQLite has ignored it if a transaction was open.
     ForeignKeysOff,
     /// The session reports that it has changed, and so must not serve another stream.
-    Changed { has_foreign_keys_off: bool },
+    Changed {
+        has_foreign_keys_off: bool,
+    },
     /// The session is gone, and the client has not been told.
     Lost,
 }
@@ -106,9 +110,21 @@ impl Settings {
 }
 
 impl Stream {
-    /// The stream of a baton that this node does not know.
-    pub(crate) fn lost(baton: &Baton) -> Self {
-        let mut stream = Self::default();
+    pub(crate) fn new(counters: Counters) -> Self {
+        Self {
+            worker: None,
+            transaction: Transaction::None,
+            settings: Settings::Default,
+            texts: HashMap::new(),
+            counters,
+            drops_keep_rows: false,
+        }
+    }
+
+    /// The stream of a baton that this node does not know. A rollback leaves the counters as they
+    /// are, so those of the baton still hold.
+    pub(crate) fn lost(baton: &Baton, counters: Counters) -> Self {
+        let mut stream = Self::new(counters);
         if baton.contents().may_have_transaction() {
             stream.transaction = Transaction::Lost;
         }
@@ -128,7 +144,38 @@ impl Stream {
     }
 
     pub(crate) const fn has_session(&self) -> bool {
-        self.session.is_some()
+        self.worker.is_some()
+    }
+
+    pub(crate) fn blocks_writers(&self) -> bool {
+        let worker = self.worker.as_ref();
+        worker.is_some_and(|it| it.control().blocks_writers())
+    }
+
+    pub(crate) const fn counters(&self) -> Counters {
+        self.counters
+    }
+
+    /// Ends the session, which rolls its transaction back.
+    pub(crate) fn lose_session(&mut self, metrics: &Metrics) {
+        if self.needs_session() {
+            metrics.count_loss(Loss::Ended);
+        }
+
+        if self.has_open_transaction() {
+            self.transaction = Transaction::Lost;
+        }
+        if self.has_state_beyond_transaction() {
+            self.settings = Settings::Lost;
+        }
+        self.worker = None;
+    }
+
+    /// An administrator or a timeout of the node may have ended the session.
+    pub(crate) fn notice_ended_session(&mut self, metrics: &Metrics) {
+        if self.worker.as_ref().is_some_and(Worker::has_ended) {
+            self.lose_session(metrics);
+        }
     }
 
     /// The next statement fails, and so tells the client.
@@ -138,10 +185,10 @@ impl Stream {
 
     /// Returns true if the baton alone describes the stream.
     pub(crate) fn is_empty(&self) -> bool {
-        self.session.is_none() && self.texts.is_empty()
+        self.worker.is_none() && self.texts.is_empty()
     }
 
-    /// What its next baton says; `None` if the stream needs none, and so cannot expire.
+    /// What its next baton says; `None` if the stream has only counters, and so cannot expire.
     pub(crate) fn contents(&self) -> Option<Contents> {
         let contents = Contents::of(!self.is_autocommit(), self.has_state_beyond_transaction());
         contents.or_else(|| (!self.texts.is_empty()).then_some(Contents::Settings))
@@ -165,7 +212,7 @@ impl Stream {
     }
 
     /// Returns true if another session could not replace that of the stream.
-    const fn needs_session(&self) -> bool {
+    pub(crate) const fn needs_session(&self) -> bool {
         self.has_open_transaction()
             || matches!(
                 self.settings,
@@ -173,15 +220,9 @@ impl Stream {
             )
     }
 
-    /// Returns true if the client may still ask this session for `last_insert_rowid()`. Stored
-    /// texts give the stream a baton, so the client takes its next request for the same connection.
-    fn keeps_counts(&self) -> bool {
-        self.has_session() && self.has_written && !self.texts.is_empty()
-    }
-
     /// Returns true if a lost session must be reported even to a client that has rolled back.
     pub(crate) fn has_state_beyond_transaction(&self) -> bool {
-        self.settings != Settings::Default || self.keeps_counts()
+        self.settings != Settings::Default
     }
 
     /// Returns true if this statement must run without foreign keys.
@@ -200,6 +241,7 @@ impl Stream {
     }
 
     fn follow(&mut self, state: State) {
+        self.counters = state.counters;
         self.settings = self.settings.with_session(state.has_changed);
 
         self.transaction = match (state.transaction, self.transaction) {

@@ -4,125 +4,89 @@ use std::sync::Arc;
 
 use dqlite_proto::outcome::{self, RequestContext};
 use dqlite_proto::sql::StatementKind;
-use dqlite_proto::{AnyRequest, Code, Failure, Outcome, Params, ParamsRef};
-use tokio::task::yield_now;
+use dqlite_proto::{Code, Failure, Outcome, Params};
 
 use super::{Settings, Stream, Transaction};
 use crate::error::{Error, Refusal};
-use crate::host::{DELAYS_HANDOVER, NEW_STREAM, READ_ONLY, WITHOUT_FOREIGN_KEYS};
-use crate::json::{self, Counts, Description, Parameter};
-use crate::link;
-use crate::metrics::{Loss, Metrics};
+use crate::json::{self, Column, Counts, Description, Parameter};
+use crate::metrics::Metrics;
 use crate::output::Output;
-use crate::pool::Pool;
-use crate::session::{Done, Failed, Session, ends_leadership};
+use crate::session::{Execution, Mode, Session};
 use crate::statement::{Effect, Statement};
-use crate::tokens::Client;
 
 const GONE: &str = "its stream has expired or was ended, or the leader has changed";
-/// SQLite notices a changed schema only when a statement runs, and not when one is prepared.
-const READ_SCHEMA: &str = "SELECT 1 FROM sqlite_schema LIMIT 0";
-
-/// What is known of an HTTP request before it runs.
-#[derive(Clone, Copy)]
-pub(crate) struct RequestFacts {
-    /// It has no baton, so it depends on nothing that this node has.
-    pub(crate) begins_stream: bool,
-    /// A handover between two of its statements would leave it done in part.
-    pub(crate) continues_after_commit: bool,
-}
 
 /// A stream during one HTTP request.
 pub(crate) struct Turn<'a> {
     pub(crate) stream: Stream,
     pub(crate) out: Output,
-    request: RequestFacts,
-    client: &'a Client,
-    /// The error says why the request gets no session.
-    pool: Result<&'a Pool, Refusal>,
+    /// The error says why the request has no session.
+    session: Result<&'a mut dyn Session, Refusal>,
     pub(crate) metrics: &'a Metrics,
     /// The error of all further statements.
     halted: Option<Error>,
-    /// Why a statement has found no session, or no leader.
+    /// The request has begun without state in a session, so the next leader could run it, too.
+    can_move: bool,
+    /// Why a statement has found no leader.
     refusal: Option<Refusal>,
     may_have_committed: bool,
+    has_begun_transaction: bool,
 }
 
 impl<'a> Turn<'a> {
-    pub(crate) const fn new(
+    pub(crate) fn new(
         stream: Stream,
         out: Output,
-        request: RequestFacts,
-        client: &'a Client,
-        pool: Result<&'a Pool, Refusal>,
+        mut session: Result<&'a mut dyn Session, Refusal>,
         metrics: &'a Metrics,
     ) -> Self {
+        let can_move = !stream.needs_session();
+        assert!(can_move || session.is_ok(), "a lost session goes unnoticed");
+        if can_move && let Ok(session) = &mut session {
+            session.set_counters(stream.counters);
+        }
+
         Self {
             stream,
             out,
-            request,
-            client,
-            pool,
+            session,
             metrics,
             halted: None,
+            can_move,
             refusal: None,
             may_have_committed: false,
+            has_begun_transaction: false,
         }
     }
 
     /// The refusal with which the whole request can be answered, because it has had no effect.
     pub(crate) fn refusal(&self) -> Option<Refusal> {
-        let can_start_again = !self.may_have_committed && self.pool.is_ok();
-        self.refusal.clone().filter(|_| can_start_again)
+        self.refusal.clone().filter(|_| !self.may_have_committed)
     }
 
-    /// Ends the request. The session goes back to the pool, unless it has state of the stream.
-    pub(crate) async fn end(mut self, closes: bool) -> (Stream, Output) {
-        self.allow_handover().await;
+    /// Returns true if a transaction is open that this request has begun.
+    pub(crate) const fn has_own_transaction(&self) -> bool {
+        self.has_begun_transaction && self.stream.has_open_transaction()
+    }
+
+    /// Returns true if a rollback would undo a write, or free the write lock.
+    pub(crate) fn has_written(&self) -> bool {
+        self.session.as_ref().is_ok_and(|it| it.has_written())
+    }
+
+    pub(crate) fn end(mut self) -> (Stream, Output) {
+        if let Ok(session) = self.session {
+            session.end_request();
+        }
         if self.stream.transaction == Transaction::NotBegun {
             self.stream.transaction = Transaction::None;
-        }
-
-        let keeps_counts = self.stream.keeps_counts() && !closes;
-        if !self.stream.needs_session()
-            && !keeps_counts
-            && let (Some(session), Ok(pool)) = (self.stream.session.take(), self.pool)
-        {
-            self.stream.has_written = false;
-            pool.give_back(&self.client.key, session);
         }
         (self.stream, self.out)
     }
 
-    /// Tells the session that no statement follows.
-    async fn allow_handover(&mut self) {
-        if !self.request.continues_after_commit || !self.stream.has_session() {
-            return;
-        }
-        let request = link::encode(&AnyRequest::Finalize { statement: 0 }, 0);
-        let request = request.expect("a FINALIZE has no text and no values");
-
-        // After a failure the stream has no session, which ends the delay, too.
-        if let Ok(result) = self.send(&request, true).await {
-            let _halted = self.conclude(result, false);
-        }
-    }
-
     /// Lets all further statements fail, and rolls the transaction back. Returns the first error.
     pub(crate) fn halt(&mut self, error: Error) -> Error {
-        let stream = &mut self.stream;
-        if stream.needs_session() || stream.keeps_counts() {
-            self.metrics.count_loss(Loss::Ended);
-        }
-
-        if stream.has_open_transaction() {
-            stream.transaction = Transaction::Lost;
-        }
-        if stream.has_state_beyond_transaction() {
-            stream.settings = Settings::Lost;
-        }
-        stream.session = None;
-        stream.has_written = false;
+        self.stream.lose_session(self.metrics);
         self.halted.get_or_insert(error).clone()
     }
 
@@ -133,12 +97,12 @@ impl<'a> Turn<'a> {
     }
 
     /// Sends what a cursor has collected. Halts the request if its client does not read.
-    pub(crate) async fn send_part(&mut self) {
+    pub(crate) fn send_parts(&mut self) {
         // Otherwise each further step would wait for the same client again.
         if self.halted.is_some() {
             return;
         }
-        if let Err(why) = self.out.send_part().await {
+        if let Err(why) = self.out.send_parts() {
             self.give_up(why);
         }
     }
@@ -165,7 +129,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Runs a statement, and gives its rows to the output.
-    pub(crate) async fn execute(
+    pub(crate) fn execute(
         &mut self,
         statement: &Statement<'_>,
         params: &Params,
@@ -176,7 +140,7 @@ impl<'a> Turn<'a> {
             return Ok(Counts::default());
         }
 
-        let mut result = self.execute_admitted(statement, params).await;
+        let mut result = self.execute_admitted(statement, params);
 
         // The next session has foreign keys. `migrate()` of `@libsql/client` ends with this PRAGMA,
         // and never awaits it, so its error would end the client's process.
@@ -196,11 +160,9 @@ impl<'a> Turn<'a> {
         self.report(result)
     }
 
-    pub(crate) async fn describe<'s>(
-        &mut self,
-        statement: &Statement<'s>,
-    ) -> Result<Description<'s>, Error> {
-        let names = statement.parameter_names()?;
+    /// Writes the description of a statement.
+    pub(crate) fn describe(&mut self, statement: &Statement<'_>) -> Result<(), Error> {
+        let names = statement.described_parameters()?;
         let mut description = Description {
             params: names.into_iter().map(|name| Parameter { name }).collect(),
             cols: Vec::new(),
@@ -209,50 +171,49 @@ impl<'a> Turn<'a> {
         };
         // Some clients describe each statement, also the ROLLBACK of a lost transaction.
         if statement.kind().controls_transaction() || statement.acts_when_prepared() {
-            // Nothing else waits here, and `BEGIN ?32766` has a long description.
-            yield_now().await;
-            return Ok(description);
+            json::description(&mut self.out.bytes, &description);
+            return Ok(());
         }
 
-        let described = async {
-            self.admit(Effect::Read)?;
-            let (sql, params) = (READ_SCHEMA, ParamsRef::NONE);
-            let read_schema = link::encode(&AnyRequest::QuerySql { sql, params }, 0);
-            self.call(read_schema.map_err(Error::input)?, false).await?;
+        let prepared = self.admit(Effect::Read).and_then(|()| {
+            statement.check_text()?;
+            let mode = self.mode_of(statement);
+            self.call(false, |session, _| session.describe(statement.text, mode))
+        });
+        let prepared = self.report(prepared)?;
 
-            let sql = statement.text;
-            let prepare = self.encode(statement, &AnyRequest::Prepare { sql }, 0)?;
-            let done = self.call(prepare, false).await?;
+        for (name, declared) in &prepared.columns {
+            let column = Column::from((name.as_str(), declared.as_deref()));
+            description.cols.push(column);
+        }
+        description.is_readonly = prepared.is_read_only;
+        let size = json::size_of_long_columns(description.cols.iter().copied());
+        let checked = self.out.check_room(size).map_err(|why| self.give_up(why));
+        self.report(checked)?;
 
-            let checked = self.out.check_room(json::size_of_columns(&done.columns));
-            checked.map(|()| done).map_err(|why| self.give_up(why))
-        };
-        let described = described.await;
-        let done = self.report(described)?;
-        (description.cols, description.is_readonly) = (done.columns, done.rows_affected == 0);
-        Ok(description)
+        json::description(&mut self.out.bytes, &description);
+        Ok(())
     }
 
-    async fn execute_admitted(
+    fn execute_admitted(
         &mut self,
         statement: &Statement<'_>,
         params: &Params,
     ) -> Result<Counts, Error> {
         let effect = statement.effect();
         self.admit(effect)?;
+        statement.check_text()?;
 
         let in_transaction = self.stream.has_open_transaction();
-        let (sql, count, params) = (statement.text, params.len(), params.as_ref());
-        let request = if statement.returns_rows() {
-            AnyRequest::QuerySql { sql, params }
-        } else {
-            AnyRequest::ExecSql { sql, params }
+        let execution = Execution {
+            sql: statement.text,
+            params: params.as_ref(),
+            returns_rows: statement.returns_rows(),
+            mode: self.mode_of(statement),
         };
         let may_commit = effect.may_commit(in_transaction);
-        self.stream.has_written |= effect == Effect::Write;
-        let request = self.encode(statement, &request, count)?;
-
-        let called = self.call(request, may_commit).await;
+        let called = self.call(may_commit, |session, out| session.execute(&execution, out));
+        self.has_begun_transaction |= effect.may_begin() && !in_transaction;
 
         // A PRAGMA acts when it is prepared, so it counts even if it fails. A stream that has lost
         // its session has nothing to keep.
@@ -260,7 +221,7 @@ impl<'a> Turn<'a> {
         if foreign_keys == Some(false) && self.stream.has_session() {
             self.stream.settings = self.stream.settings.with_foreign_keys(false);
         }
-        let done = called?;
+        called?;
 
         let stream = &mut self.stream;
         if effect == Effect::Begin && stream.has_open_transaction() {
@@ -272,9 +233,9 @@ impl<'a> Turn<'a> {
             stream.settings = stream.settings.with_foreign_keys(true);
         }
 
-        let (rows, rowid) = statement
-            .kind()
-            .own_numbers(done.rows_affected, done.last_insert_id);
+        let (changes, rowid) = (stream.counters.changes, stream.counters.last_insert_id);
+        let (rows, rowid) =
+            (statement.kind()).own_numbers(changes.unwrap_or(0), rowid.unwrap_or(0));
         Ok(Counts {
             affected_rows: rows.unwrap_or(0),
             // A stream begins with 0, and an upsert that updates leaves it so.
@@ -290,7 +251,8 @@ impl<'a> Turn<'a> {
         if self.stream.settings == Settings::Lost {
             return Err(self.halt(Error::session_lost(GONE)));
         }
-        self.check_limits()?;
+        let checked = self.out.check_limits_of_statement();
+        checked.map_err(|why| self.give_up(why))?;
 
         match self.stream.transaction {
             Transaction::Lost | Transaction::NotBegun if effect == Effect::Begin => Ok(()),
@@ -313,133 +275,83 @@ impl<'a> Turn<'a> {
         result
     }
 
-    /// Encodes the request for a statement of the client, with the number of its parameters.
-    fn encode(
-        &self,
-        statement: &Statement<'_>,
-        request: &AnyRequest<'_>,
-        params: usize,
-    ) -> Result<Vec<u8>, Error> {
-        let mut request = link::encode(request, params).map_err(Error::input)?;
-        if self.stream.skips_foreign_keys(statement) {
-            link::set_flag(&mut request, WITHOUT_FOREIGN_KEYS);
-        }
-
-        // A BEGIN IMMEDIATE may replace a read-only transaction that a failure has rolled back.
+    fn mode_of(&self, statement: &Statement<'_>) -> Mode {
         let is_read_only = self.stream.transaction == Transaction::Open { is_read_only: true };
-        if is_read_only && statement.kind() != StatementKind::Begin {
-            link::set_flag(&mut request, READ_ONLY);
+        Mode {
+            skips_foreign_keys: self.stream.skips_foreign_keys(statement),
+            // A BEGIN IMMEDIATE may replace a read-only transaction that a failure has rolled back.
+            is_read_only: is_read_only && statement.kind() != StatementKind::Begin,
         }
-        Ok(request)
     }
 
-    /// Sends an encoded request to the session of the stream, or else to one of the pool.
-    async fn call(&mut self, mut request: Vec<u8>, may_commit: bool) -> Result<Done, Error> {
-        let is_first_use = !self.stream.has_session();
-        if is_first_use {
-            link::set_flag(&mut request, NEW_STREAM);
-        }
-        if self.request.continues_after_commit {
-            link::set_flag(&mut request, DELAYS_HANDOVER);
-        }
-
-        let mut result = self.send(&request, true).await?;
-        // An idle session ends with the leadership, or with its database. A new session tells
-        // whether this node still leads. A session that ends later may have been killed, which
-        // must end the request.
-        if is_first_use && !self.out.has_columns() && was_outdated(&result) {
-            self.stream.session = None;
-            result = self.send(&request, false).await?;
-        }
-
-        self.conclude(result, may_commit)
-    }
-
-    async fn send(
+    /// Lets the session do some work, and moves the stream to its state after that.
+    fn call<T>(
         &mut self,
-        request: &[u8],
-        may_reuse: bool,
-    ) -> Result<Result<Done, Failed>, Error> {
-        let mut session = match self.stream.session.take() {
-            Some(session) => session,
-            None => match self.find_session(may_reuse).await {
-                Ok(session) => session,
-                Err(refusal) => {
-                    let error = refusal.of_statement();
-                    self.refusal = Some(refusal);
-                    return Err(self.halt(error));
-                }
-            },
+        may_commit: bool,
+        work: impl FnOnce(&mut dyn Session, &mut Output) -> Result<T, Failure>,
+    ) -> Result<T, Error> {
+        let session = match &mut self.session {
+            Ok(session) if session.has_ended() => return Err(self.give_up(GONE)),
+            Ok(session) => session,
+            Err(refusal) => {
+                let error = refusal.of_statement();
+                return Err(self.halt(error));
+            }
         };
 
-        session.client.set(&self.client.address);
-        let result = session.call(request, &mut self.out).await;
-        self.stream.session = Some(session);
-        Ok(result)
-    }
-
-    async fn find_session(&mut self, may_reuse: bool) -> Result<Session, Refusal> {
-        assert!(
-            !self.stream.needs_session(),
-            "a lost session goes unnoticed"
-        );
-        let pool = self.pool.clone()?;
-        if may_reuse && let Some(session) = pool.take(&self.client.key) {
-            return Ok(session);
-        }
-        pool.open(self.client).await
-    }
-
-    /// Moves the stream to its state after a request, and states the outcome of a failure.
-    fn conclude(&mut self, result: Result<Done, Failed>, may_commit: bool) -> Result<Done, Error> {
-        let (why, is_unknown) = match result {
+        match work(*session, &mut self.out) {
             Ok(done) => {
                 self.may_have_committed |= may_commit;
-                self.stream.follow(done.state);
-                return Ok(done);
+                self.stream.follow(session.state());
+                Ok(done)
             }
-            Err(Failed::Statement(failure, state)) if !(may_commit && is_unknown(&failure)) => {
-                // `OR FAIL` commits the rows before the one that fails.
-                self.may_have_committed |= may_commit;
-                self.stream.follow(state);
-                return Err(Error::of(failure));
+            Err(failure) => {
+                self.out.discard_rows();
+                Err(self.conclude(failure, may_commit))
             }
-            Err(Failed::Statement(failure, _) | Failed::Session(failure)) => {
-                if self.request.begins_stream && ends_leadership(&failure) {
-                    self.refusal = Some(Refusal::unavailable(&failure.message));
-                }
-                let is_unknown = is_unknown(&failure);
-                (failure.message, is_unknown)
-            }
-            Err(Failed::NotSent) => (GONE.to_owned(), false),
-            Err(Failed::NoAnswer(why)) => (why, true),
-        };
-
-        if !(may_commit && is_unknown) {
-            return Err(self.give_up(&why));
         }
-        self.may_have_committed = true;
-        self.metrics.count_unknown_outcome();
-        self.give_up(&why);
-        Err(Error::unknown_outcome(why))
+    }
+
+    /// States the outcome of a failure.
+    fn conclude(&mut self, failure: Failure, may_commit: bool) -> Error {
+        if may_commit && is_unknown(&failure) {
+            self.may_have_committed = true;
+            self.metrics.count_unknown_outcome();
+            self.stream.counters = self.stream.counters.after_unknown_write();
+            self.give_up(&failure.message);
+            return Error::unknown_outcome(failure.message);
+        }
+
+        // A limit of the request interrupts the statement, which then commits nothing.
+        if failure.code == Code::INTERRUPT
+            && let Some(why) = self.out.cause_of_failure()
+        {
+            return self.give_up(why);
+        }
+
+        let ends_leadership = [Code::NOT_LEADER, Code::LEADERSHIP_LOST].contains(&failure.code);
+        if ends_leadership && self.can_move {
+            self.refusal = Some(Refusal::unavailable(&failure.message));
+        }
+        if ends_leadership || failure.has_ended_session() {
+            return self.give_up(&failure.message);
+        }
+
+        // `OR FAIL` commits the rows before the one that fails.
+        self.may_have_committed |= may_commit;
+        if let Ok(session) = &self.session {
+            self.stream.follow(session.state());
+        }
+        Error::of(failure)
     }
 
     /// Halts the request. Returns the error for a statement that has had no effect.
     fn give_up(&mut self, why: &str) -> Error {
-        if self.stream.needs_session() || self.stream.keeps_counts() {
+        if self.stream.needs_session() {
             self.halt(Error::session_lost(why))
         } else {
             self.halt(Error::unavailable(why))
         }
-    }
-}
-
-/// Returns true if a session has refused a request because it had ended before.
-fn was_outdated(result: &Result<Done, Failed>) -> bool {
-    match result {
-        Err(Failed::NotSent) => true,
-        Err(Failed::Session(failure)) => [Code::NOT_LEADER, Code::CANTOPEN].contains(&failure.code),
-        _ => false,
     }
 }
 

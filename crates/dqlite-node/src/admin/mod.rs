@@ -1,4 +1,5 @@
-//! The admin listener: health, status, metrics and a console page over HTTP. It only reads.
+//! The admin listener: health, status, metrics and the console over HTTP. Only the statements of
+//! the console can change anything.
 //!
 //! ```text
 //!  node's runtime:  counters ──────────┐
@@ -19,6 +20,7 @@ mod observations;
 mod pages;
 mod queues;
 mod server;
+mod sql;
 mod token;
 
 use std::io;
@@ -31,8 +33,10 @@ use tokio::sync::oneshot;
 
 use self::access::Access;
 use self::activity::{Activity, Sight};
+use self::console::guard::Users;
 use self::observations::Observations;
 use self::pages::Pages;
+use self::sql::Sql;
 use crate::config::runtime::RuntimeOptions;
 use crate::config::{ExtraConfig, NodeConfig, address};
 use crate::error::HostError;
@@ -45,6 +49,7 @@ use crate::tls::{Security, is_loopback};
 pub(crate) struct AdminListener {
     observations: Arc<Observations>,
     activity: Arc<Activity>,
+    sql: Sql,
     _running: oneshot::Sender<()>,
 }
 
@@ -74,14 +79,16 @@ impl AdminListener {
             sight_without_certificate(&address, security),
         );
         let (running, stopped) = oneshot::channel();
-        let state = Arc::clone(state);
+        let sql = Sql::new(users_of_sql(&address, security));
+        let (state, served) = (Arc::clone(state), (pages, sql.clone()));
         let started = thread::Builder::new()
             .name("dqlite-admin".to_owned())
-            .spawn(move || server::run(listener, access, state, pages, stopped));
+            .spawn(move || server::run(listener, access, state, served, stopped));
         started.map_err(|reason| HostError::Bug(format!("start the admin listener: {reason}")))?;
         Ok(Some(Self {
             observations,
             activity,
+            sql,
             _running: running,
         }))
     }
@@ -93,6 +100,7 @@ impl AdminListener {
 
     /// Watches the members and the databases until the node stops.
     pub(crate) fn observe(&self, node: Arc<NodeContext>) {
+        self.sql.connect(&node.local);
         let observations = || Arc::clone(&self.observations);
         tokio::spawn(observations::count_jobs(Arc::clone(&node), observations()));
         tokio::spawn(Arc::clone(&self.activity).run(Arc::clone(&node)));
@@ -108,6 +116,16 @@ fn sight_without_certificate(listener: &str, security: &Security) -> Sight {
         Sight::Data
     } else {
         Sight::Names
+    }
+}
+
+fn users_of_sql(listener: &str, security: &Security) -> Users {
+    if security.tls().is_some() {
+        Users::WithCredential
+    } else if is_loopback(&address::host(listener)) {
+        Users::OfThisMachine
+    } else {
+        Users::Nobody
     }
 }
 

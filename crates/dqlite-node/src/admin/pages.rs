@@ -9,7 +9,7 @@ use dqlite_proto::{NodeInfo, Role};
 use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue};
-use hyper::{Response, StatusCode};
+use hyper::{HeaderMap, Response, StatusCode};
 use serde_json::Value;
 
 use super::activity::{Activity, Sight};
@@ -26,7 +26,7 @@ const MAX_SESSIONS: usize = 50;
 
 /// The loop of the node sends a sign of life every second. After this time it hangs.
 const MAX_SILENCE: Duration = Duration::from_secs(30);
-const PATHS: &str = "/ /livez /readyz /leader /status /metrics /events /activity\n";
+const PATHS: &str = "/ /query /livez /readyz /leader /status /metrics /events /activity\n";
 
 pub(super) type Page = Response<Full<Bytes>>;
 
@@ -65,7 +65,8 @@ impl Pages {
     pub(super) fn get(&self, path: &str, query: Option<&str>) -> Page {
         let has = |name: &str| query.is_some_and(|query| query.split('&').any(|one| one == name));
         match path {
-            "/" => with_type(console::HTML, "text/html; charset=utf-8", console::policy()),
+            "/" => html(&console::CLUSTER),
+            "/query" => html(&console::QUERY),
             "/livez" => self.live(),
             "/readyz" => self.ready(has("noleader"), has("replicating")),
             "/leader" => self.leader(),
@@ -234,6 +235,11 @@ fn status_of(is_good: bool) -> StatusCode {
     }
 }
 
+fn html(document: &'static console::Document) -> Page {
+    let kind = "text/html; charset=utf-8";
+    with_type(document.html.as_str(), kind, Some(&document.policy))
+}
+
 fn json(document: &Value) -> Page {
     let body = format!("{document}\n");
     with_type(body, "application/json", None)
@@ -243,6 +249,12 @@ fn with_type(body: impl Into<Bytes>, kind: &'static str, policy: Option<&HeaderV
     let mut page = Response::new(Full::new(body.into()));
     let headers = page.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    protect(headers, policy);
+    page
+}
+
+/// Keeps a browser from storing a response, and from running it as anything but its type.
+pub(super) fn protect(headers: &mut HeaderMap, policy: Option<&HeaderValue>) {
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(
         "x-content-type-options",
@@ -250,7 +262,6 @@ fn with_type(body: impl Into<Bytes>, kind: &'static str, policy: Option<&HeaderV
     );
     let nothing = HeaderValue::from_static("default-src 'none'; frame-ancestors 'none'");
     headers.insert(CONTENT_SECURITY_POLICY, policy.cloned().unwrap_or(nothing));
-    page
 }
 
 #[cfg(test)]

@@ -5,15 +5,18 @@ use std::convert::Infallible;
 use std::net::TcpListener;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use dqlite_http::ReplyBody;
 use dqlite_tls::stream::{accept_anybody, is_handshake};
 use dqlite_tls::{Peer, Revocations as _};
-use hyper::body::Incoming;
+use http_body_util::{Either, Full};
+use hyper::body::{Bytes, Incoming};
 use hyper::header::{ALLOW, AUTHORIZATION, HOST, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, Request, StatusCode};
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -24,6 +27,7 @@ use tokio::time::{sleep, timeout};
 use super::access::{Access, Refusal, Transport};
 use super::activity::Sight;
 use super::pages::{Page, Pages, text};
+use super::sql::{self, Sql};
 use crate::peer::log_limiter::LogLimiter;
 use crate::status::node_state::NodeState;
 
@@ -36,6 +40,8 @@ const MAX_HEADERS: usize = 64;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// After this time a connection ends with its present request.
 const CONNECTION_LIFETIME: Duration = Duration::from_mins(1);
+/// Longer than a statement of the console may take, with its waits for a leader.
+const SQL_TIMEOUT: Duration = Duration::from_mins(2);
 /// The paths whose status needs no credential.
 const PROBES: [&str; 2] = ["/livez", "/readyz"];
 
@@ -44,6 +50,7 @@ struct Server {
     access: Access,
     state: Arc<NodeState>,
     pages: Pages,
+    sql: Sql,
     logged: LogLimiter,
 }
 
@@ -60,7 +67,7 @@ pub(super) fn run(
     listener: TcpListener,
     access: Access,
     state: Arc<NodeState>,
-    pages: Pages,
+    (pages, sql): (Pages, Sql),
     stopped: oneshot::Receiver<()>,
 ) {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -70,6 +77,7 @@ pub(super) fn run(
         access,
         state,
         pages,
+        sql,
         logged: LogLimiter::default(),
     });
     let served = runtime.and_then(|runtime| {
@@ -125,22 +133,27 @@ async fn accept_all(listener: &tokio::net::TcpListener, server: &Arc<Server>) ->
 impl Server {
     /// A listener with TLS also speaks plain HTTP, because many probes can do nothing else.
     async fn connection(&self, stream: TcpStream, place: Place) {
+        let from = stream.peer_addr().ok();
+        let client = from.map(|it| it.to_string()).unwrap_or_default();
         let Some(tls) = self.access.tls() else {
-            return self.requests(stream, || Transport::Plain, place).await;
+            return self
+                .requests(stream, || Transport::Plain, place, &client)
+                .await;
         };
         let mut first = [0];
         let Ok(Ok(1)) = timeout(REQUEST_TIMEOUT, stream.peek(&mut first)).await else {
             return;
         };
         if !is_handshake(&first) {
-            return self.requests(stream, || Transport::Plain, place).await;
+            return self
+                .requests(stream, || Transport::Plain, place, &client)
+                .await;
         }
-        let from = stream.peer_addr().ok();
         match accept_anybody(&tls.identity(), stream, REQUEST_TIMEOUT).await {
             Ok(stream) => {
                 let peer = stream.peer();
                 let transport = || self.transport_of(peer.as_ref());
-                self.requests(stream, transport, place).await;
+                self.requests(stream, transport, place, &client).await;
             }
             Err(reason) => self.logged.refused_handshake(from, &reason),
         }
@@ -171,15 +184,20 @@ impl Server {
         stream: impl AsyncRead + AsyncWrite + Unpin,
         transport: impl Fn() -> Transport,
         place: Place,
+        client: &str,
     ) {
-        let transport = &transport;
-        let answer = service_fn(|request| async move {
+        let (transport, has_run_sql) = (&transport, &AtomicBool::new(false));
+        let answer = service_fn(|request: Request<Incoming>| async move {
             // A probe must answer at once, and shows no data.
             let is_probe = PROBES.contains(&request.uri().path());
             if !is_probe && matches!(transport(), Transport::MutualTls) {
                 self.wait_until_informed().await;
             }
-            Ok::<_, Infallible>(self.answer(&request, transport(), place))
+            if let Some(page) = self.answer(&request, transport(), place) {
+                return Ok::<_, Infallible>(page.map(Either::Left));
+            }
+            has_run_sql.store(true, Ordering::Relaxed);
+            Ok(self.run_sql(request, client).await)
         });
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new())
@@ -194,19 +212,46 @@ impl Server {
         {
             connection.as_mut().graceful_shutdown();
             // A client that does not read its answer is cut off.
-            let _ = timeout(REQUEST_TIMEOUT, connection).await;
+            let limit = if has_run_sql.load(Ordering::Relaxed) {
+                SQL_TIMEOUT
+            } else {
+                REQUEST_TIMEOUT
+            };
+            let _ = timeout(limit, connection).await;
         }
     }
 
-    fn answer(&self, request: &Request<Incoming>, transport: Transport, place: Place) -> Page {
+    async fn run_sql(
+        &self,
+        request: Request<Incoming>,
+        client: &str,
+    ) -> Response<Either<Full<Bytes>, ReplyBody>> {
+        match self.sql.answer(request, client).await {
+            Ok(response) => response.map(Either::Right),
+            Err(page) => page.map(Either::Left),
+        }
+    }
+
+    /// Returns `None` for a statement of the console that has passed the rules of the listener.
+    fn answer(
+        &self,
+        request: &Request<Incoming>,
+        transport: Transport,
+        place: Place,
+    ) -> Option<Page> {
         let is_probe = PROBES.contains(&request.uri().path());
         if place == Place::Reserve && !is_probe {
-            return text(StatusCode::SERVICE_UNAVAILABLE, "too many connections\n");
+            return Some(text(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "too many connections\n",
+            ));
         }
         let header = |name: HeaderName| request.headers().get(name)?.to_str().ok();
         let (authorization, host) = (header(AUTHORIZATION), header(HOST));
         let Err(refusal) = self.access.check(transport, authorization, host) else {
-            return self.page(request, transport);
+            let is_sql =
+                request.uri().path().starts_with(sql::PREFIX) && request.method() == Method::POST;
+            return (!is_sql).then(|| self.page(request, transport));
         };
         let mut page = if is_probe {
             verdict_only(&self.page(request, transport))
@@ -218,7 +263,7 @@ impl Server {
             let ask = HeaderValue::from_static("Basic realm=\"dqlite\"");
             page.headers_mut().insert(WWW_AUTHENTICATE, ask);
         }
-        page
+        Some(page)
     }
 
     fn page(&self, request: &Request<Incoming>, transport: Transport) -> Page {

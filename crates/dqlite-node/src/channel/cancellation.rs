@@ -11,7 +11,7 @@ use super::{Channel, Closed, MAX_READ_AHEAD_BYTES, State, Timing, Wait, timeout,
 use crate::status::counters::add;
 
 /// A running statement looks at the socket at most this often.
-const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Why a statement must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,7 +144,7 @@ impl State {
             }
         }
         // A node that stops has ended the input itself, and lets the statement finish.
-        if self.socket.has_ended(self.settings.is_draining()) {
+        if self.line.has_ended(self.settings.is_draining()) {
             Err(Closed)
         } else {
             Ok(())

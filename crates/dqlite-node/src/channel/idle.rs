@@ -53,6 +53,14 @@ impl State {
         }
     }
 
+    /// Fails if a client between two requests has been silent for too long.
+    pub(super) fn check_idle(&mut self, client: ClientState, since: Instant) -> Result<(), Closed> {
+        match self.limit(client, true, since) {
+            Some(limit) if limit.deadline <= Instant::now() => Err(self.time_out(&limit)),
+            _ => Ok(()),
+        }
+    }
+
     /// Reads once. It first polls for a client that has been quick.
     pub(super) fn read_soon(
         &mut self,

@@ -106,6 +106,17 @@ impl Input {
         true
     }
 
+    /// The header and the body of the next request, if it is complete.
+    pub(super) fn peek(&self) -> Option<(Header, &[u8])> {
+        let header = self.header()?;
+        Some((header, self.unread().get(HEADER_BYTES..size(header))?))
+    }
+
+    /// Drops the request of [`Self::peek`].
+    pub(super) fn skip(&mut self, header: Header) {
+        self.consume(size(header));
+    }
+
     /// Returns true if an INTERRUPT has arrived. It cancels the requests before it.
     pub(super) fn find_interrupt(&mut self) -> bool {
         while let Some(header) = self

@@ -6,9 +6,11 @@
 mod busy_poll;
 mod call;
 mod cancellation;
+mod http;
 mod idle;
 mod input;
 mod keepalive;
+mod line;
 mod sleep;
 mod socket;
 
@@ -17,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use dqlite_http::{ClientAddress, MAX_PIPELINE_BYTES};
+use dqlite_http::MAX_PIPELINE_BYTES;
 use dqlite_proto::session_state::SessionState;
 use dqlite_proto::{Code, Failure, RequestKind, Response, TransactionStatus, outcome};
 use parking_lot::Mutex;
@@ -25,16 +27,18 @@ use parking_lot::Mutex;
 use self::busy_poll::{BusyPoll, LastActive};
 use self::input::Input;
 use self::keepalive::{Guard, Holders};
+use self::line::Line;
 use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
 use crate::status::counters::{Counters, RefusalReason, add};
+use crate::status::line::LineHandle;
 use crate::status::sessions::Orders;
 
 pub(crate) use self::call::NoResult;
 pub(crate) use self::cancellation::Cancellation;
 pub(crate) use self::input::Request;
 pub(crate) use self::sleep::Wakeup;
-pub(crate) use self::socket::{Socket, Wait};
+pub(crate) use self::socket::{Socket, Wait, has_ended};
 
 /// Replies are sent when this many bytes wait, or when they have waited for this long.
 const MAX_UNSENT_BYTES: usize = 64 << 10;
@@ -47,7 +51,7 @@ const MAX_READ_AHEAD_BYTES: usize = 4 << 20;
 #[derive(Debug)]
 pub(crate) struct ChannelSettings {
     pub(crate) counters: Counters,
-    max_request_bytes: u64,
+    pub(crate) max_request_bytes: u64,
     idle: Option<Duration>,
     live: Arc<RuntimeOptions>,
     progress: Option<Duration>,
@@ -71,7 +75,7 @@ impl ChannelSettings {
         }
     }
 
-    /// A follower relays an HTTP body whole. Each of its statements is a request of its own later.
+    /// A follower relays an HTTP body whole. The limit applies to each of its statements later.
     fn max_bytes_of(&self, kind: u8) -> u64 {
         if RequestKind(kind) == RequestKind::PIPELINE {
             self.max_request_bytes.max(MAX_PIPELINE_BYTES)
@@ -134,7 +138,7 @@ pub(crate) struct Channel {
 #[derive(Debug)]
 struct State {
     settings: Arc<ChannelSettings>,
-    socket: Socket,
+    line: Line,
     input: Input,
     output: Vec<u8>,
     /// When the request began that is being answered, and the one with the oldest unsent reply.
@@ -171,10 +175,14 @@ impl Channel {
         number: u64,
     ) -> io::Result<Self> {
         socket.handle().set_write_timeout(settings.progress)?;
+        Ok(Self::on(Line::Socket(socket), settings, number))
+    }
+
+    fn on(line: Line, settings: Arc<ChannelSettings>, number: u64) -> Self {
         let now = Instant::now();
         let state = Mutex::new(State {
             settings,
-            socket,
+            line,
             input: Input::default(),
             output: Vec::new(),
             request_begun: now,
@@ -190,11 +198,11 @@ impl Channel {
             client: ClientState::New,
             guard: None,
         });
-        Ok(Self {
+        Self {
             state,
             polled_tick: AtomicI64::default(),
             lock_wait_ns: AtomicU64::default(),
-        })
+        }
     }
 
     /// Limits the time of each later request by `statement_timeout`, or else by `default`.
@@ -203,9 +211,9 @@ impl Channel {
     }
 
     /// What another thread needs to end the running statement or the connection.
-    pub(crate) fn controls(&self) -> (Arc<Orders>, Arc<socket2::Socket>) {
+    pub(crate) fn controls(&self) -> (Arc<Orders>, LineHandle) {
         let state = self.state.lock();
-        (Arc::clone(&state.orders), state.socket.handle())
+        (Arc::clone(&state.orders), state.line.handle())
     }
 
     /// Returns the time of the waits for the write lock since the last call.
@@ -222,15 +230,10 @@ impl Channel {
         self.state.lock().has_sized_text
     }
 
-    /// `None` unless the connection is that of a stream of SQL over HTTP.
-    pub(crate) fn http_client(&self) -> Option<ClientAddress> {
-        self.state.lock().socket.http_client().cloned()
-    }
-
     /// Returns true if the client has left. A node that stops has ended the input itself.
     pub(crate) fn is_abandoned(&self) -> bool {
         let state = self.state.lock();
-        state.socket.has_ended(state.settings.is_draining())
+        state.line.has_ended(state.settings.is_draining())
     }
 
     /// Sends the waiting replies if it is time to, and waits for the next request.
@@ -302,18 +305,6 @@ impl Channel {
         }
     }
 
-    /// Replies to a stream of SQL over HTTP, whose session no other stream may use.
-    pub(crate) fn reply_of_changed_session(&self, response: &Response, status: TransactionStatus) {
-        let mut state = self.state.lock();
-        add(&state.settings.counters.replies, 1);
-
-        let start = state.output.len();
-        response.encode(&mut state.output);
-        let reply = &mut state.output[start..];
-        status.add_to(reply);
-        dqlite_http::mark_changed_session(reply);
-    }
-
     /// Counts a refused request, and answers it.
     pub(crate) fn refuse(&self, reason: RefusalReason, failure: Failure) {
         self.state.lock().settings.counters.refuse(reason);
@@ -325,8 +316,11 @@ impl Channel {
     }
 
     /// The socket of a channel that has received nothing but its first request.
-    pub(crate) fn into_socket(self) -> Socket {
-        self.state.into_inner().socket
+    pub(crate) fn into_socket(self) -> Option<Socket> {
+        match self.state.into_inner().line {
+            Line::Socket(socket) => Some(socket),
+            Line::Http(_) => None,
+        }
     }
 }
 
@@ -357,7 +351,7 @@ impl State {
     fn read(&mut self, most: usize, wait: Wait) -> io::Result<usize> {
         let room = self.input.room();
         let most = most.min(room.len());
-        let read = self.socket.read(&mut room[..most], wait)?;
+        let read = self.line.read(&mut room[..most], wait)?;
         self.input.filled(read);
         add(&self.settings.counters.bytes_in, read);
         Ok(read)
@@ -373,7 +367,7 @@ impl State {
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), Closed> {
         if !self.is_broken && !bytes.is_empty() {
-            let written = self.socket.write_all(bytes);
+            let written = self.line.socket().and_then(|it| it.write_all(bytes));
             if would_block(&written) {
                 self.settings.counters.refuse(RefusalReason::SlowReader);
             }

@@ -34,7 +34,9 @@ impl Channel {
     /// the connection. The next `receive` finds those.
     pub(crate) fn sleep(&self, wakeup: &Wakeup, deadline: Instant) {
         let mut state = self.state.lock();
-        let socket = state.socket.handle();
+        let Ok(socket) = state.line.socket().map(|it| it.handle()) else {
+            return;
+        };
         while state.flush().is_ok()
             && state.input.unread().is_empty()
             && would_block(&state.read(usize::MAX, Wait::No))

@@ -5,7 +5,6 @@ use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dqlite_http::ClientAddress;
 use dqlite_tls::stream::Stream;
 use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -33,7 +32,6 @@ impl Wait {
 pub(crate) struct Socket {
     raw: RawSocket,
     tls: Option<Box<rustls::Connection>>,
-    http_client: Option<ClientAddress>,
 }
 
 #[derive(Debug)]
@@ -56,21 +54,7 @@ impl Socket {
             wait: Wait::Forever,
             read_timeout: None,
         };
-        Ok(Self {
-            raw,
-            tls: None,
-            http_client: None,
-        })
-    }
-
-    /// Marks the socket as that of a stream of SQL over HTTP, which serves this client.
-    pub(crate) fn of_http_stream(mut self, client: ClientAddress) -> Self {
-        self.http_client = Some(client);
-        self
-    }
-
-    pub(crate) const fn http_client(&self) -> Option<&ClientAddress> {
-        self.http_client.as_ref()
+        Ok(Self { raw, tls: None })
     }
 
     /// Takes a stream over after its handshake.
@@ -90,12 +74,9 @@ impl Socket {
         self.tls.is_some()
     }
 
-    /// Returns true if the connection has ended, even if not all its data was read. With
-    /// `both_ways`, the end of the input alone does not count.
+    /// See [`has_ended`].
     pub(crate) fn has_ended(&self, both_ways: bool) -> bool {
-        let input_ended = PollFlags::from_bits_retain(if both_ways { 0 } else { libc::POLLRDHUP });
-        let mut asked = [PollFd::new(self.raw.socket.as_fd(), input_ended)];
-        poll(&mut asked, PollTimeout::ZERO) == Ok(1)
+        has_ended(&self.raw.socket, both_ways)
     }
 
     /// Returns 0 at the end of the stream.
@@ -138,6 +119,14 @@ impl Socket {
         }
         Ok(())
     }
+}
+
+/// Returns true if a connection has ended, even if not all its data was read. With `both_ways`, the
+/// end of the input alone does not count.
+pub(crate) fn has_ended(socket: &socket2::Socket, both_ways: bool) -> bool {
+    let input_ended = PollFlags::from_bits_retain(if both_ways { 0 } else { libc::POLLRDHUP });
+    let mut asked = [PollFd::new(socket.as_fd(), input_ended)];
+    poll(&mut asked, PollTimeout::ZERO) == Ok(1)
 }
 
 impl Drop for Socket {

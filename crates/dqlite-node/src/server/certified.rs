@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use crate::revocation_list::RevokedNames;
 use crate::status::credentials::Credentials;
+use crate::status::line::LineHandle;
 use crate::status::sessions::Orders;
 
 /// The open connections that have shown a certificate, by the numbers of their places.
@@ -24,7 +25,7 @@ struct Entry {
     peer: Peer,
     holder: Holder,
     orders: Arc<Orders>,
-    socket: Arc<socket2::Socket>,
+    line: LineHandle,
     state: State,
 }
 
@@ -42,13 +43,13 @@ impl CertifiedConnections {
         &self,
         number: u64,
         peer: &Peer,
-        (orders, socket): (Arc<Orders>, Arc<socket2::Socket>),
+        (orders, line): (Arc<Orders>, LineHandle),
     ) -> Listed<'_> {
         let entry = Entry {
             peer: peer.clone(),
             holder: peer.holder(),
             orders,
-            socket,
+            line,
             state: State::New,
         };
         self.0.lock().insert(number, entry);
@@ -72,7 +73,7 @@ impl CertifiedConnections {
                 State::Verified(by) if Arc::ptr_eq(by, identity) && is_current => {}
                 State::New | State::Verified(_) => entry.verify(identity, revoked),
                 // The connection has had time to tell its client why.
-                State::Ending => entry.shut_down(Shutdown::Both),
+                State::Ending => entry.line.shut_down(Shutdown::Both),
             }
         }
 
@@ -92,13 +93,8 @@ impl Entry {
         );
         self.orders
             .kill("its secret or certificate is no longer valid");
-        self.shut_down(Shutdown::Read);
+        self.line.shut_down(Shutdown::Read);
         self.state = State::Ending;
-    }
-
-    fn shut_down(&self, how: Shutdown) {
-        // It fails if the other side is gone.
-        let _ = self.socket.shutdown(how);
     }
 }
 

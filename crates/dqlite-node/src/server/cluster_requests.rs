@@ -13,9 +13,7 @@ use dqlite_proto::{
     activity,
 };
 use dqlite_store::Connection;
-use dqlite_tls::Holder;
-use nix::sys::socket::getsockopt;
-use nix::sys::socket::sockopt::PeerCredentials;
+use dqlite_tls::{Holder, Peer, Revocations as _};
 
 use super::permission::{Level, Permission};
 use super::{
@@ -47,6 +45,56 @@ pub(super) struct Client<'a> {
 }
 
 impl<'a> Client<'a> {
+    pub(super) fn new(
+        shared: &'a Arc<Shared>,
+        channel: Channel,
+        level: Level,
+        certificate: Option<&Peer>,
+        version: u64,
+    ) -> Self {
+        let rights = certificate.and_then(Peer::rights);
+        let holder = certificate.map(Peer::holder);
+        if let Some(holder) = &holder
+            && shared.state.credentials.note(holder)
+        {
+            let (name, peer) = (holder.facts.shown_name(), channel.controls().1.peer());
+            tracing::info!("first connection of {name:?}, from {peer}");
+        }
+
+        Self {
+            shared,
+            channel: Arc::new(channel),
+            permission: Permission { level, rights },
+            version,
+            certificate: holder,
+            page_source: RefCell::default(),
+            copying: RefCell::default(),
+        }
+    }
+
+    /// A member that was down lets a client pass the handshake before it has learnt what was
+    /// revoked meanwhile. So the first request for data waits for that.
+    ///
+    /// The handshake itself cannot wait: members that start together ask each other.
+    pub(super) fn check_not_revoked(&self) -> Result<(), Failure> {
+        let Some(certificate) = &self.certificate else {
+            return Ok(());
+        };
+        if certificate.facts.is_made_from_secret() {
+            return Ok(());
+        }
+
+        let revocations = &self.shared.state.revocations;
+        revocations.wait_until_informed();
+        if !revocations.refused().contains(certificate) {
+            return Ok(());
+        }
+
+        let name = certificate.facts.shown_name();
+        let text = format!("not authorized: {name:?} is revoked");
+        Err(failure(Code::AUTH, text))
+    }
+
     pub(super) fn fail(&self, failure: Failure) {
         self.channel.reply(&Response::Failure(failure));
     }
@@ -85,8 +133,8 @@ impl<'a> Client<'a> {
         mut info: SessionInfo,
         connection: Option<&Connection>,
     ) -> Listed<'a> {
-        let (orders, socket) = self.channel.controls();
-        (info.node, info.peer) = (replica.own.address.clone(), peer_of(&socket));
+        let (orders, line) = self.channel.controls();
+        (info.node, info.peer) = (replica.own.address.clone(), line.peer());
         info.credential = self
             .certificate
             .as_ref()
@@ -94,12 +142,11 @@ impl<'a> Client<'a> {
 
         let handles = Handles {
             orders,
-            socket,
+            line,
             lock: connection.and_then(Connection::lock_probe),
             progress: connection
                 .map(Connection::progress_probe)
                 .unwrap_or_default(),
-            http_client: self.channel.http_client(),
         };
         self.shared.state.sessions.add(info, handles)
     }
@@ -327,14 +374,6 @@ impl<'a> Client<'a> {
             .block_on(changed)
             .map_or_else(Response::Failure, |()| Response::Empty)
     }
-}
-
-pub(super) fn peer_of(socket: &socket2::Socket) -> String {
-    if let Some(address) = socket.peer_addr().ok().and_then(|it| it.as_socket()) {
-        return address.to_string();
-    }
-    let process = getsockopt(socket, PeerCredentials);
-    process.map_or_else(|_| "unknown".to_owned(), |it| format!("pid {}", it.pid()))
 }
 
 pub(super) fn no_cluster() -> Failure {

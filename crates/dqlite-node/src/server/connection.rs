@@ -2,7 +2,6 @@
 //!
 //! A panic ends this thread only. It drops the session, which frees the write lock.
 
-use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 use std::thread;
@@ -16,9 +15,9 @@ use dqlite_proto::{
 };
 use dqlite_store::Access;
 use dqlite_tls::stream::is_handshake;
-use dqlite_tls::{Peer, Revocations as _, TlsError};
+use dqlite_tls::{Peer, TlsError};
 
-use super::cluster_requests::{Client, no_cluster, peer_of};
+use super::cluster_requests::{Client, no_cluster};
 use super::permission::{Level, Permission, is_public_or_of_peer};
 use super::registry::{Origin, Place};
 use super::{Shared, databases, peer_streams};
@@ -26,6 +25,7 @@ use crate::channel::{Channel, ClientState, Closed, Request, Socket, Wait};
 use crate::session::failures::{failure, malformed, not_leader};
 use crate::session::{HolderDetail, Session, check_schema, position};
 use crate::status::counters::RefusalReason;
+use crate::status::line::LineHandle;
 
 /// A fatal TLS alert that the user's client reports: `no_application_protocol`.
 const NO_TLS_HERE: [u8; 7] = [21, 3, 3, 0, 2, 2, 120];
@@ -36,15 +36,20 @@ pub(super) fn spawn(
     place: Place,
     certificate: Option<Peer>,
 ) -> io::Result<()> {
-    if !place.attach(socket.handle()) {
+    if !place.attach(LineHandle::Socket(socket.handle())) {
         return Ok(());
     }
+    start_thread(move || {
+        serve(&shared, socket, place, certificate.as_ref());
+    })
+}
+
+/// Starts a thread that may run SQLite.
+pub(super) fn start_thread(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let thread = thread::Builder::new()
         .name("dqlite-client".to_owned())
         .stack_size(dqlite_store::THREAD_STACK_BYTES);
-    thread
-        .spawn(move || serve(&shared, socket, place, certificate.as_ref()))
-        .map(drop)
+    thread.spawn(work).map(drop)
 }
 
 fn serve(
@@ -63,29 +68,7 @@ fn serve(
     };
     let channel = Channel::new(socket, Arc::clone(settings), place.number).ok()?;
     let _listed = certificate.map(|it| shared.certified.add(place.number, it, channel.controls()));
-    let (rights, holder) = (
-        certificate.and_then(Peer::rights),
-        certificate.map(Peer::holder),
-    );
-    if let Some(holder) = &holder
-        && shared.state.credentials.note(holder)
-    {
-        let peer = match channel.http_client() {
-            Some(client) => client.get(),
-            None => peer_of(&channel.controls().1),
-        };
-        let name = holder.facts.shown_name();
-        tracing::info!("first connection of {name:?}, from {peer}");
-    }
-    let client = Client {
-        shared,
-        channel: Arc::new(channel),
-        permission: Permission { level, rights },
-        version,
-        certificate: holder,
-        page_source: RefCell::default(),
-        copying: RefCell::default(),
-    };
+    let client = Client::new(shared, channel, level, certificate, version);
     let introduced = client.serve(&place);
     if introduced.is_err() && place.is(Origin::Dismissed) {
         // With this code, a client repeats an unanswered request on a new connection. No PIPELINE
@@ -94,7 +77,7 @@ fn serve(
         client.fail(failure(Code::NOT_LEADER, reason));
     }
     let introduced = client.channel.flush().and(introduced).ok()?;
-    let socket = Arc::into_inner(client.channel)?.into_socket();
+    let socket = Arc::into_inner(client.channel)?.into_socket()?;
     peer_streams::serve(shared, socket, place, (introduced, certificate));
     Some(())
 }
@@ -136,8 +119,11 @@ impl Client<'_> {
                     }
                 };
             }
-            if !is_public_or_of_peer(request.kind()) {
-                self.check_not_revoked()?;
+            if !is_public_or_of_peer(request.kind())
+                && let Err(why) = self.check_not_revoked()
+            {
+                self.channel.refuse(RefusalReason::Denied, why);
+                return Err(Closed);
             }
             match request.kind() {
                 RequestKind::OPEN | RequestKind::DUMP | RequestKind::SALVAGE
@@ -235,31 +221,6 @@ impl Client<'_> {
         }
     }
 
-    /// A member that was down lets a client pass the handshake before it has learnt what was
-    /// revoked meanwhile. So the first request for data waits for that.
-    ///
-    /// The handshake itself cannot wait: members that start together ask each other.
-    fn check_not_revoked(&self) -> Result<(), Closed> {
-        let Some(certificate) = &self.certificate else {
-            return Ok(());
-        };
-        if certificate.facts.is_made_from_secret() {
-            return Ok(());
-        }
-
-        let revocations = &self.shared.state.revocations;
-        revocations.wait_until_informed();
-        if !revocations.refused().contains(certificate) {
-            return Ok(());
-        }
-
-        let name = certificate.facts.shown_name();
-        let text = format!("not authorized: {name:?} is revoked");
-        let why = failure(Code::AUTH, text);
-        self.channel.refuse(RefusalReason::Denied, why);
-        Err(Closed)
-    }
-
     fn answer_without_database(&self, request: &Request) {
         let Some(replica) = self.shared.replica() else {
             return self.fail(no_cluster());
@@ -277,7 +238,7 @@ impl Client<'_> {
     }
 }
 
-fn too_many_connections(shared: &Shared) -> String {
+pub(super) fn too_many_connections(shared: &Shared) -> String {
     let limit = shared.registry.max_clients();
     format!(
         "{} (max_connections = {limit})",
@@ -305,8 +266,7 @@ fn opening_of(body: &[u8], permission: &Permission) -> Result<Opening, (RefusalR
     let access = match flags {
         LOCAL_SESSION => Access::ReadOnly,
         FRESH_SESSION => Access::Fresh,
-        _ if permission.may_write() => Access::ReadWrite,
-        _ => Access::LeaderReadOnly,
+        _ => permission.access_on_leader(),
     };
     let holder_detail = match flags {
         NAME_LOCK_HOLDER if permission.administers() => HolderDetail::Identity,

@@ -28,9 +28,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dqlite_control::FromNode;
-use dqlite_http::ClientAddress;
 use dqlite_proto::NodeInfo;
-use dqlite_tls::Peer;
 use nix::sys::resource::{Resource, getrlimit};
 use parking_lot::Mutex;
 use tokio::net::UnixStream;
@@ -56,7 +54,8 @@ use crate::tls::Security;
 const FDS_KEPT: u64 = 128;
 /// A client's socket, and temporary files of its statements or the wakeup of its wait.
 const FDS_EACH: u64 = 3;
-/// What SQL over HTTP adds for each client: a connection, and a socket to a session or the leader.
+/// What SQL over HTTP adds for each client: a connection, and a session's wakeup or a socket to the
+/// leader.
 const FDS_EACH_FOR_HTTP: u64 = 2;
 /// The connections beyond `max_connections`, depending on the descriptors.
 const MIN_RESERVE: u64 = 16;
@@ -241,6 +240,11 @@ impl LocalConnector {
         Ok(PeerClient::over(Box::new(ours), timeout))
     }
 
+    /// SQL over HTTP, which starts when it is first needed.
+    pub(crate) fn http(&self) -> io::Result<Arc<dqlite_http::Service>> {
+        http::service(&self.0)
+    }
+
     /// Stores the members as the leader or the data directory lists them. An empty list is ignored.
     pub(crate) fn remember_members(&self, members: &[NodeInfo]) {
         if !members.is_empty() {
@@ -259,21 +263,6 @@ impl Shared {
 
     fn counters(&self) -> &Counters {
         &self.sessions.channels.counters
-    }
-
-    /// The connection counts as that of any other client, so all limits apply to it.
-    fn connect_http_stream(
-        self: Arc<Self>,
-        credential: Option<Peer>,
-        client: ClientAddress,
-    ) -> io::Result<UnixStream> {
-        let refused = || io::Error::other("the node stops, or has too many connections");
-        let place = self.registry.admit(Origin::Visitor).ok_or_else(refused)?;
-
-        let (ours, theirs) = UnixStream::pair()?;
-        let socket = Socket::plain(theirs.into_std()?)?.of_http_stream(client);
-        connection::spawn(self, socket, place, credential)?;
-        Ok(ours)
     }
 
     /// Ends the connections whose certificate is no longer valid, and warns of those that expire.
@@ -309,7 +298,7 @@ fn capacity(config: &NodeConfig, extra: &ExtraConfig, state: &NodeState) -> Capa
     }
 
     // Relays get the descriptors that are left on a leader. Half of its clients may be streams,
-    // each with a second socket, and it needs no sockets to another leader.
+    // each with a wakeup, and it needs no sockets to another leader.
     let clients = u64::from(room.min(asked));
     let each_on_leader = FDS_EACH + u64::from(extra.http_address.is_some());
     let taken = FDS_KEPT + reserve + clients * each_on_leader + clients.div_ceil(2);

@@ -18,6 +18,7 @@ use crate::replica::Replica;
 use crate::replica::transfer::page_transfer;
 use crate::replica::transfer::snapshot_transfer;
 use crate::status::counters::RefusalReason;
+use crate::status::line::LineHandle;
 
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -70,7 +71,7 @@ pub(super) fn serve(
     let Some(_place) = shared
         .registry
         .admit(origin)
-        .filter(|it| it.attach(socket.handle()))
+        .filter(|it| it.attach(LineHandle::Socket(socket.handle())))
     else {
         return;
     };

@@ -1,6 +1,7 @@
 //! Decides which requests a client may send. PURE.
 
 use dqlite_proto::{AnyRequest, Code, Failure, RequestKind};
+use dqlite_store::Access;
 use dqlite_tls::Rights;
 
 use crate::session::failures::failure;
@@ -54,6 +55,14 @@ impl Permission {
 
     pub(super) fn may_write(&self) -> bool {
         self.rights.as_ref().is_none_or(|it| it.may_write)
+    }
+
+    pub(super) fn access_on_leader(&self) -> Access {
+        if self.may_write() {
+            Access::ReadWrite
+        } else {
+            Access::LeaderReadOnly
+        }
     }
 
     /// Judges a request before its body is decoded.

@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::status::line::LineHandle;
+
 /// Much more than the other nodes of a cluster need.
 const MAX_PEER_STREAMS: usize = 1024;
 /// A visitor in the reserve is dismissed when it has asked nothing for this long.
@@ -76,7 +78,7 @@ struct Entry {
     origin: Origin,
     visit: Visit,
     /// `None` during the TLS handshake, which `dismissal` ends.
-    socket: Option<Arc<socket2::Socket>>,
+    line: Option<LineHandle>,
     dismissal: Arc<Notify>,
 }
 
@@ -138,7 +140,7 @@ impl Registry {
                 arrived: now,
                 idle_since: Some(now),
             },
-            socket: None,
+            line: None,
             dismissal: Arc::clone(&dismissal),
         };
         table.entries.insert(number, entry);
@@ -220,9 +222,8 @@ impl Table {
 
 impl Entry {
     fn shut_down(&self, how: Shutdown) {
-        if let Some(socket) = &self.socket {
-            // It fails if the other side is gone.
-            let _ = socket.shutdown(how);
+        if let Some(line) = &self.line {
+            line.shut_down(how);
         }
     }
 }
@@ -234,10 +235,10 @@ impl Place {
 
     /// Returns false if the node has begun to stop, or has dismissed the visitor, since the
     /// connection was admitted.
-    pub(super) fn attach(&self, socket: Arc<socket2::Socket>) -> bool {
+    pub(super) fn attach(&self, line: LineHandle) -> bool {
         let mut table = self.connections.table.lock();
         if let Some(entry) = table.entries.get_mut(&self.number) {
-            entry.socket = Some(socket);
+            entry.line = Some(line);
         }
         !table.is_closed && table.origin(self.number) != Some(Origin::Dismissed)
     }

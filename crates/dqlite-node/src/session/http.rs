@@ -1,39 +1,168 @@
-//! What a session tells a stream of SQL over HTTP, beyond the wire protocol.
-//!
-//! [`dqlite_http::Host::connect`] describes the additions. `rows` adds the declared types.
+//! A session as SQL over HTTP calls it: statement by statement, without the wire protocol.
 
-use dqlite_http::{DELAYS_HANDOVER, NEW_STREAM, READ_ONLY, WITHOUT_FOREIGN_KEYS};
+use std::time::Instant;
+
+use dqlite_http::{Execution, Mode, Prepared, State};
 use dqlite_proto::session_state::Counters;
-use dqlite_proto::{Failure, RequestKind, Response};
+use dqlite_proto::{Failure, ParamsRef, RequestKind, TransactionStatus};
 
-use super::{Session, failures};
+use super::execute::Output;
+use super::failures::{self, refused};
+use super::rows::columns_of;
+use super::verbs::begins_transaction;
+use super::{MAX_SQL_BYTES, SQL_TOO_LONG, Session};
+use crate::status::counters::RefusalReason;
 
-impl Session<'_> {
-    /// Call this for each request, so that no flag outlasts its own.
-    pub(super) fn apply_flags(&self, flags: u32) {
-        if flags & NEW_STREAM != 0 {
-            // The rowid and the counts are those of the stream that had this session before.
-            self.executor.set_counters(Counters::NEW);
-        }
+/// SQLite notices a changed schema only when a statement runs, and not when one is prepared.
+const READ_SCHEMA: &str = "SELECT 1 FROM sqlite_schema LIMIT 0";
 
-        let skips_foreign_keys = flags & WITHOUT_FOREIGN_KEYS != 0;
-        self.executor.skips_foreign_keys.set(skips_foreign_keys);
-        self.executor.is_read_only.set(flags & READ_ONLY != 0);
-        self.executor.keeps_pass.set(flags & DELAYS_HANDOVER != 0);
+#[derive(Debug)]
+struct LockProbe(dqlite_store::LockProbe);
+
+impl dqlite_http::Session for Session<'_> {
+    fn execute(
+        &mut self,
+        execution: &Execution<'_>,
+        out: &mut dqlite_http::Output,
+    ) -> Result<(), Failure> {
+        let Execution { sql, params, .. } = *execution;
+        self.check_size(sql, params)?;
+
+        let (kind, output) = if execution.returns_rows {
+            (RequestKind::QUERY_SQL, Output::Json(out))
+        } else {
+            (RequestKind::EXEC_SQL, Output::None)
+        };
+        self.as_statement(kind, sql, execution.mode, |session| {
+            session.refresh_schema_for(sql)?;
+            let only_reads = session.run_only(sql, params, output)?;
+            session.count_query(only_reads && execution.returns_rows);
+            Ok(())
+        })
     }
 
-    /// Answers a PREPARE with the columns of the statement, and keeps no statement.
-    pub(super) fn describe(&mut self, sql: &str) -> Result<(), Failure> {
-        self.log.begin(RequestKind::PREPARE, sql);
-        self.confirm()?;
+    fn describe(&mut self, sql: &str, mode: Mode) -> Result<Prepared, Failure> {
+        self.check_size(sql, ParamsRef::NONE)?;
 
-        let Some(statement) = self.executor.prepare(sql)? else {
-            return Err(failures::empty_statement());
-        };
-        self.executor.send_columns(&statement)?;
-        self.reply(&Response::Result {
-            last_insert_id: 0,
-            rows_affected: u64::from(!statement.readonly()),
+        self.as_statement(RequestKind::PREPARE, sql, mode, |session| {
+            session.read_schema()?;
+            let statement = session.executor.prepare(sql)?;
+            let statement = statement.ok_or_else(failures::empty_statement)?;
+
+            let mut columns = Vec::new();
+            for column in columns_of(&statement)? {
+                let declared = column.decl_type().map(str::to_owned);
+                columns.push((column.name().to_owned(), declared));
+            }
+            Ok(Prepared {
+                columns,
+                is_read_only: statement.readonly(),
+            })
         })
+    }
+
+    fn end_request(&mut self) {
+        self.executor.shrink_plans();
+        self.executor
+            .update_pass(self.executor.transaction_status());
+    }
+
+    fn state(&self) -> State {
+        State {
+            transaction: self.executor.transaction_status(),
+            has_changed: self.executor.has_changed(),
+            counters: self.executor.counters(),
+        }
+    }
+
+    fn set_counters(&mut self, counters: Counters) {
+        self.executor.set_counters(counters);
+    }
+
+    fn has_written(&self) -> bool {
+        self.executor.has_begun_to_write()
+    }
+
+    fn has_ended(&self) -> bool {
+        self.executor.channel.is_closed()
+    }
+
+    fn is_outdated(&self) -> bool {
+        let connection = self.executor.connection;
+        connection.has_lost_leadership() || connection.is_dropped()
+    }
+
+    fn has_timed_out(&self, idle_since: Instant) -> bool {
+        let channel = self.executor.channel;
+        channel.has_timed_out(self.client_state(), idle_since)
+    }
+
+    fn lock_probe(&self) -> Option<Box<dyn dqlite_http::LockProbe>> {
+        let probe = self.executor.connection.lock_probe()?;
+        Some(Box::new(LockProbe(probe)))
+    }
+}
+
+impl dqlite_http::LockProbe for LockProbe {
+    fn blocks_writers(&self) -> bool {
+        self.0.blocked_for().is_some()
+    }
+}
+
+impl Session<'_> {
+    /// Surrounds a statement with what each request of the wire protocol gets.
+    fn as_statement<T>(
+        &mut self,
+        kind: RequestKind,
+        sql: &str,
+        mode: Mode,
+        work: impl FnOnce(&mut Self) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        self.executor.channel.begin_statement(self.client_state());
+        self.executor.mode.set(mode);
+        self.log.begin(kind, sql);
+
+        let result = self.confirm().and_then(|()| work(self));
+
+        self.record_statistics(result.is_err(), self.executor.transaction_status());
+        result.map_err(|failure| failures::blame_disk(failure, self.executor.replica))
+    }
+
+    /// Gives a stream the schema that a new connection would read.
+    ///
+    /// A migration may run each statement on another session. After `DROP TABLE post` on the first,
+    /// the second would refuse `ALTER TABLE new RENAME TO post`, and EXPLAIN would miss a new index.
+    fn refresh_schema_for(&mut self, sql: &str) -> Result<(), Failure> {
+        // A prepared statement notices a change when it runs. But a BEGIN reads nothing.
+        let is_outside = self.executor.transaction_status() == TransactionStatus::Idle;
+        if !is_outside || (self.statements.is_cached(sql) && !begins_transaction(sql)) {
+            return Ok(());
+        }
+
+        // A statement that needs no schema must still work if the schema is damaged.
+        match self.read_schema() {
+            Err(failure) if failures::ends_session(&failure) => Err(failure),
+            _ => Ok(()),
+        }
+    }
+
+    fn read_schema(&mut self) -> Result<(), Failure> {
+        // A switch of foreign keys would make SQLite prepare all statements again.
+        let mode = self.executor.mode.take();
+        let read = self.run_only(READ_SCHEMA, ParamsRef::NONE, Output::Digest);
+        self.executor.mode.set(mode);
+        read.map(drop)
+    }
+
+    /// Applies the limits that a request of the wire protocol has.
+    fn check_size(&self, sql: &str, params: ParamsRef<'_>) -> Result<(), Failure> {
+        if sql.len() > MAX_SQL_BYTES {
+            return Err(self.refusal(RefusalReason::Sql, refused(SQL_TOO_LONG)));
+        }
+        if (sql.len() + params.size(1)) as u64 > self.settings.channels.max_request_bytes {
+            let why = refused("the statement and its arguments exceed max_frame_bytes");
+            return Err(self.refusal(RefusalReason::FrameSize, why));
+        }
+        Ok(())
     }
 }

@@ -55,6 +55,7 @@ pub(crate) use self::consistency::{position, wait_until_leading};
 pub(crate) use self::lock_holder::HolderDetail;
 
 const MAX_SQL_BYTES: usize = 4 << 20;
+const SQL_TOO_LONG: &str = "the SQL text is too long: the limit is 4 MiB";
 /// A query at level `local` may take this long, unless `statement_timeout` says something else.
 const LOCAL_QUERY_TIMEOUT: Duration = Duration::from_mins(10);
 
@@ -104,9 +105,10 @@ impl SessionSettings {
         }
         channel.limit_statements((access == Access::ReadOnly).then_some(LOCAL_QUERY_TIMEOUT));
 
-        let busy_timeout = match channel.http_client() {
-            Some(_) => self.busy_timeout.max(dqlite_http::LOCK_TIMEOUT),
-            None => self.busy_timeout,
+        let busy_timeout = if channel.serves_http() {
+            self.busy_timeout.max(dqlite_http::LOCK_TIMEOUT)
+        } else {
+            self.busy_timeout
         };
         let interrupt = Arc::clone(channel);
         let opened = Connection::open(&replica.store, name, access, busy_timeout, interrupt);
@@ -226,7 +228,8 @@ impl<'a> Session<'a> {
         if !is_over {
             self.executor.report_state();
         }
-        self.reply_with_state(&Response::Failure(failure));
+        let channel = self.executor.channel;
+        channel.reply_with_status(&Response::Failure(failure), status);
         !is_over
     }
 
@@ -265,11 +268,7 @@ impl<'a> Session<'a> {
         // The first word has the ids of the database and of the statement. A session has one
         // database, whose id is 0. Requests without a statement use the whole word for that id.
         let database = self.checked(body.u32())?;
-        let mut id = self.checked(body.u32())?;
-        if self.executor.serves_http() {
-            self.apply_flags(id);
-            id = 0;
-        }
+        let id = self.checked(body.u32())?;
 
         let has_statement = matches!(
             kind,
@@ -292,13 +291,7 @@ impl<'a> Session<'a> {
                 self.executor.functions.define(self.params(schema, body)?)?;
                 self.reply(&Response::Empty)
             }
-            RequestKind::FINALIZE if self.executor.serves_http() => {
-                self.reply(&self.executor.result())
-            }
             RequestKind::FINALIZE => self.finalize(id),
-            RequestKind::PREPARE if self.executor.serves_http() => {
-                self.describe(self.sql(&mut body)?)
-            }
             RequestKind::PREPARE => self.prepare(self.sql(&mut body)?, schema),
             RequestKind::EXEC | RequestKind::QUERY => {
                 self.run_prepared(kind, id, self.params(schema, body)?)
@@ -436,6 +429,18 @@ impl<'a> Session<'a> {
         self.report_failed_repeat(sql)?;
         self.confirm()?;
 
+        let only_reads = self.run_only(sql, params, Output::Client)?;
+        self.count_query(only_reads);
+        Ok(())
+    }
+
+    /// Runs a text that must have one statement. Returns true if that statement only reads.
+    fn run_only(
+        &mut self,
+        sql: &str,
+        params: ParamsRef<'_>,
+        output: Output<'_>,
+    ) -> Result<bool, Failure> {
         let (executor, mut only_reads) = (&self.executor, false);
         let tail = self
             .statements
@@ -444,17 +449,13 @@ impl<'a> Session<'a> {
                     return Err(failure(Code::ERROR, outcome::TAIL));
                 }
                 only_reads = prepared.statement.readonly();
-                executor.run(prepared, params, Output::Client)
+                executor.run(prepared, params, output)
             })?;
-        if tail.is_none() {
-            return Err(failures::empty_statement());
-        }
 
-        self.count_query(only_reads);
-        if executor.serves_http() {
-            return self.reply(&executor.result());
+        match tail {
+            Some(_) => Ok(only_reads),
+            None => Err(failures::empty_statement()),
         }
-        Ok(())
     }
 
     fn batch(&mut self, tuple: ParamsRef<'_>) -> Result<(), Failure> {
@@ -516,32 +517,16 @@ impl<'a> Session<'a> {
 
     #[expect(clippy::unnecessary_wraps, reason = "it ends functions that can fail")]
     fn reply(&self, response: &Response) -> Result<(), Failure> {
-        if self.executor.serves_http() {
-            self.reply_with_state(response);
-        } else {
-            self.executor.report_state();
-            self.executor.channel.reply(response);
-        }
+        self.executor.report_state();
+        self.executor.channel.reply(response);
         Ok(())
-    }
-
-    /// Replies with the status of the transaction. A stream of SQL over HTTP also learns whether
-    /// the session has changed. Other clients get no such mark, because older ones do not know it.
-    fn reply_with_state(&self, response: &Response) {
-        let executor = &self.executor;
-        let status = executor.transaction_status();
-        if executor.serves_http() && executor.has_changed() {
-            executor.channel.reply_of_changed_session(response, status);
-        } else {
-            executor.channel.reply_with_status(response, status);
-        }
     }
 
     fn sql<'b>(&self, body: &mut Reader<'b>) -> Result<&'b str, Failure> {
         let text = self.checked(body.text())?;
         let why = match str::from_utf8(text) {
             Ok(sql) if sql.len() <= MAX_SQL_BYTES => return Ok(sql),
-            Ok(_) => "the SQL text is too long: the limit is 4 MiB",
+            Ok(_) => SQL_TOO_LONG,
             Err(_) => "the SQL text is not UTF-8; send such text as a parameter",
         };
         Err(self.refusal(RefusalReason::Sql, refused(why)))

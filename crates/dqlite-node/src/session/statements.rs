@@ -48,6 +48,10 @@ impl<'a> Statements<'a> {
         }
     }
 
+    pub(super) fn is_cached(&self, sql: &str) -> bool {
+        sql.len() <= MAX_CACHED_BYTES && self.cached.contains_key(sql)
+    }
+
     /// Lets `run` use the first statement of a text with its SQL, and the rest of the text. Returns
     /// that rest. Returns `None` if the text has no statement.
     pub(super) fn with_first<'s>(

@@ -43,6 +43,10 @@ impl Write {
     }
 }
 
+pub(super) fn begins_transaction(text: &str) -> bool {
+    matches!(kind(text), StatementKind::Begin | StatementKind::Savepoint)
+}
+
 /// Returns true for the PRAGMA by which a concurrent transaction asks for the write lock. The
 /// drivers send it before a query `FOR UPDATE`. SQLite ignores it.
 pub(super) fn is_lock_request(text: &str) -> bool {

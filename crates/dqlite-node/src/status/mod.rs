@@ -4,6 +4,7 @@ pub(crate) mod blocked_writers;
 pub(crate) mod counters;
 pub(crate) mod credentials;
 pub mod in_flight;
+pub(crate) mod line;
 pub(crate) mod node_state;
 pub(crate) mod normalized_sql;
 pub(crate) mod process;

@@ -3,17 +3,15 @@
 use std::collections::BTreeMap;
 use std::net::Shutdown;
 use std::ops::Range;
-use std::os::fd::AsFd as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use dqlite_http::ClientAddress;
 use dqlite_proto::activity::SessionInfo;
 use dqlite_store::{LockProbe, ProgressProbe};
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use parking_lot::{Condvar, Mutex};
 
+use super::line::LineHandle;
 use super::statement_totals::{Known, RequestStatistics, StatementTotals, Totals};
 
 /// Nodes open a database of this name to ask each other for their positions.
@@ -47,12 +45,10 @@ pub(crate) struct Orders {
 #[derive(Debug)]
 pub(crate) struct Handles {
     pub(crate) orders: Arc<Orders>,
-    pub(crate) socket: Arc<socket2::Socket>,
+    pub(crate) line: LineHandle,
     /// `None` if the session only reads.
     pub(crate) lock: Option<LockProbe>,
     pub(crate) progress: ProgressProbe,
-    /// A session of SQL over HTTP serves one client after another.
-    pub(crate) http_client: Option<ClientAddress>,
 }
 
 /// A session that keeps writers waiting.
@@ -161,7 +157,7 @@ impl Sessions {
             let work = session.work.lock();
             let begun = work.transaction_since.unwrap_or(work.since);
             let may_go_on = work.transaction_since.is_some() && work.since.elapsed() < READER_PAUSE;
-            let has_rows_left = !work.is_active && has_unsent_bytes(&session.handles.socket);
+            let has_rows_left = !work.is_active && session.handles.line.has_unsent_bytes();
             has_rows_left || (begun <= time && (work.is_active || may_go_on))
         })
     }
@@ -192,8 +188,7 @@ impl Sessions {
             .kill("an administrator has ended the session");
         // The end of the input wakes an idle session. One that sends needs the other end, too.
         Some([Shutdown::Read, Shutdown::Both].into_iter().any(|how| {
-            // It fails if the client is gone.
-            let _ = session.handles.socket.shutdown(how);
+            session.handles.line.shut_down(how);
             self.ended
                 .wait_while_for(&mut all, |all| all.contains_key(&id), KILL_TIMEOUT);
             !all.contains_key(&id)
@@ -203,21 +198,6 @@ impl Sessions {
     fn snapshot(&self) -> Vec<Arc<Session>> {
         self.all.lock().values().cloned().collect()
     }
-}
-
-/// Returns true if a TCP socket has bytes for which the client has no room yet.
-fn has_unsent_bytes(socket: &socket2::Socket) -> bool {
-    // With this limit, a socket is writable only if all is sent. A Unix socket refuses the option,
-    // and has no queue of its own.
-    if socket.set_tcp_notsent_lowat(1).is_err() {
-        return false;
-    }
-    let mut writable = [PollFd::new(socket.as_fd(), PollFlags::POLLOUT)];
-    let ready = poll(&mut writable, PollTimeout::ZERO);
-
-    // 0 means the system's default.
-    let _ = socket.set_tcp_notsent_lowat(0);
-    ready == Ok(0)
 }
 
 impl Orders {
@@ -245,8 +225,8 @@ impl Session {
             (false, None) => "idle",
         };
         state.clone_into(&mut info.state);
-        if let Some(client) = &self.handles.http_client {
-            info.peer = client.get();
+        if let LineHandle::Http(control) = &self.handles.line {
+            info.peer = control.client_address();
         }
         if let Some(statement) = work.statement {
             info.statement = Some(statement.text.to_string());

@@ -14,6 +14,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use super::{MAX_ROWS, shorten};
 use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
+use crate::status::sessions::PROBE_DATABASE;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_STATEMENTS: usize = 20;
@@ -85,14 +86,22 @@ fn describe(mut answers: Vec<(Answer, String)>) -> Value {
         row
     };
     let shown_sessions = sessions.iter().take(MAX_ROWS).map(describe_session);
-    let shown_statements = statements
-        .iter()
-        .take(MAX_STATEMENTS)
-        .map(describe_statement);
+    let costliest = |with_own: bool| -> Value {
+        let listed = statements.iter().filter(|it| with_own || !is_own(it));
+        let rows = listed.take(MAX_STATEMENTS).map(describe_statement);
+        rows.map(shortened).collect()
+    };
     json!({
         "sessions": shown_sessions.map(shortened).collect::<Value>(),
         "session_count": sessions.len(),
-        "statements": shown_statements.map(shortened).collect::<Value>(),
+        "statements": costliest(true),
+        "application_statements": costliest(false),
         "left_out": left_out,
     })
+}
+
+/// Returns true for a statement of jobs, leases, the feed or the console. Their tables have a
+/// reserved prefix.
+fn is_own(totals: &StatementInfo) -> bool {
+    totals.statement.contains("_dqlite_") || totals.database == PROBE_DATABASE
 }

@@ -1,6 +1,5 @@
 //! Takes a statement through the [gate](crate::replica::gate), if it begins a transaction.
 
-use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Failure, TransactionStatus};
 use dqlite_store::rusqlite::Statement;
 
@@ -8,7 +7,7 @@ use super::Executor;
 use super::step::Call;
 use crate::session::failures;
 use crate::session::transaction::Transaction;
-use crate::session::verbs::kind;
+use crate::session::verbs::begins_transaction;
 
 impl Executor<'_> {
     /// Runs a statement, after the gate if its request has no pass yet.
@@ -66,7 +65,6 @@ impl Executor<'_> {
             Some(pass) if status == TransactionStatus::Open => {
                 pass.set_may_write(self.has_written() || self.connection.is_writing());
             }
-            Some(_) if self.keeps_pass.get() => {}
             _ => *pass = None,
         }
     }
@@ -91,8 +89,4 @@ impl Executor<'_> {
         self.pass.replace(pass);
         Ok(())
     }
-}
-
-fn begins_transaction(sql: &str) -> bool {
-    matches!(kind(sql), StatementKind::Begin | StatementKind::Savepoint)
 }

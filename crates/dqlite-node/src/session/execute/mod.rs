@@ -18,6 +18,7 @@
 mod admission;
 mod concurrent;
 mod counters;
+mod json_rows;
 mod prepare;
 mod receipts;
 mod step;
@@ -45,8 +46,8 @@ use super::functions::Functions;
 use super::history::{Observed, Reply, Run};
 use super::open_tokens::SessionTokens;
 use super::plans::Plans;
-use super::rows::{RowFormat, encode_columns};
-use super::transaction::Transaction;
+use super::rows::RowFormat;
+use super::transaction::{Phase, Transaction};
 use super::vacuum;
 use super::verbs::{
     Write, changes_triggers, for_sqlite, is_about_token, is_inspection, kind, may_free_memory,
@@ -66,6 +67,10 @@ pub(super) enum Output<'a> {
     Client,
     /// To the client, but only when the statement has ended.
     Held,
+    /// Into the response of SQL over HTTP.
+    Json(&'a mut dqlite_http::Output),
+    /// The same, but no cursor sends them before the statement has ended.
+    HeldJson(&'a mut dqlite_http::Output),
     /// Nowhere: the statement runs a second time, for the digest of its rows.
     Digest,
     /// Into one message, with this limit in bytes.
@@ -91,12 +96,9 @@ pub(super) struct Executor<'a> {
     pub(super) channel: &'a Channel,
     pub(super) connection: &'a Connection,
     pub(super) functions: Functions<'a>,
-    /// Whether the running request has [`dqlite_http::WITHOUT_FOREIGN_KEYS`].
-    pub(super) skips_foreign_keys: Cell<bool>,
-    /// Whether the running request has [`dqlite_http::READ_ONLY`].
-    pub(super) is_read_only: Cell<bool>,
-    /// Whether the running request has [`dqlite_http::DELAYS_HANDOVER`].
-    pub(super) keeps_pass: Cell<bool>,
+    /// What SQL over HTTP demands for the running statement.
+    pub(super) mode: Cell<dqlite_http::Mode>,
+    serves_http: bool,
     /// True once the authorizer has seen a statement of the client that may change the session.
     is_marked: Cell<bool>,
     /// Borrowed for the whole of a statement, and passed down to what may change it.
@@ -132,9 +134,8 @@ impl<'a> Executor<'a> {
             channel,
             connection,
             functions: Functions::new(channel, connection, max_reply_bytes),
-            skips_foreign_keys: Cell::new(false),
-            is_read_only: Cell::new(false),
-            keeps_pass: Cell::new(false),
+            mode: Cell::default(),
+            serves_http: channel.serves_http(),
             is_marked: Cell::new(false),
             transaction: RefCell::default(),
             feed: Feed::new(connection, SystemTime::now).with_memory_limit(replica.memory.limit()),
@@ -142,7 +143,6 @@ impl<'a> Executor<'a> {
             format: RowFormat {
                 max_bytes: max_reply_bytes,
                 has_sized_text: channel.has_sized_text(),
-                has_declared_types: channel.http_client().is_some(),
             },
             buffer: RefCell::default(),
             digest_key: Cell::new(DigestKey::random()),
@@ -175,19 +175,13 @@ impl<'a> Executor<'a> {
         matches!(self.connection.access(), Access::ReadOnly | Access::Fresh)
     }
 
-    /// Returns true if the client is a stream of SQL over HTTP.
-    pub(super) const fn serves_http(&self) -> bool {
-        self.format.has_declared_types
-    }
-
-    /// Sends the columns of a statement as a result without rows.
-    pub(super) fn send_columns(&self, statement: &Statement<'_>) -> Result<(), Failure> {
-        let mut message = Vec::new();
-        encode_columns(statement, &mut message, self.format)?;
-
-        // A broken connection shows at the next request.
-        let _ = self.channel.send(&message);
-        Ok(())
+    /// Returns true if the open transaction has the write lock, or has written to private pages.
+    pub(super) fn has_begun_to_write(&self) -> bool {
+        match &*self.transaction.borrow() {
+            Transaction::Locked => true,
+            Transaction::Concurrent(concurrent) => concurrent.phase != Phase::Reading,
+            _ => false,
+        }
     }
 
     /// The reply to a statement without rows.
@@ -438,7 +432,7 @@ impl<'a> Executor<'a> {
     /// This must not span the whole request. A `DROP TABLE` in a concurrent transaction first runs
     /// the earlier statements again, and a DELETE among them must still cascade.
     fn with_requested_foreign_keys<T>(&self, work: impl FnOnce() -> T) -> T {
-        if self.skips_foreign_keys.get() {
+        if self.mode.get().skips_foreign_keys {
             self.connection.without_foreign_keys(work)
         } else {
             work()
@@ -453,7 +447,7 @@ impl<'a> Executor<'a> {
         &self,
         run: impl FnOnce() -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        if !self.is_read_only.get() {
+        if !self.mode.get().is_read_only {
             return run();
         }
 

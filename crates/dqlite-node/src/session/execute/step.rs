@@ -15,8 +15,8 @@ use crate::session::history::{Basis, Digest, Observed, Reply, Run};
 use crate::session::rows::{RowFormat, encode_rows};
 use crate::session::verbs::Write;
 
-/// The limit for [`Output::Held`].
-const MAX_HELD_BYTES: usize = 1 << 20;
+/// The limit for [`Output::Held`] and [`Output::HeldJson`].
+pub(super) const MAX_HELD_BYTES: usize = 1 << 20;
 
 /// The parameters of a statement, and the place for its rows.
 pub(super) struct Call<'c, 'o> {
@@ -35,7 +35,7 @@ pub(super) struct Call<'c, 'o> {
     /// The time of the last attempt, also of a failed one.
     time: Duration,
     /// The part of that time in which rows were sent. A second run sends none.
-    send_time: Duration,
+    pub(super) send_time: Duration,
 }
 
 impl<'c, 'o> Call<'c, 'o> {
@@ -76,7 +76,7 @@ impl<'c, 'o> Call<'c, 'o> {
     }
 
     pub(super) const fn is_query(&self) -> bool {
-        matches!(self.output, Output::Client | Output::Held | Output::Digest)
+        !matches!(self.output, Output::None | Output::Message(..))
     }
 }
 
@@ -133,6 +133,8 @@ impl Executor<'_> {
                 self.counters.count_rows(rows);
                 None
             }
+            Output::Json(_) | Output::HeldJson(_) => self.write_json(statement, call)?,
+            Output::Digest if self.serves_http => self.write_json(statement, call)?,
             Output::Client | Output::Held | Output::Digest => self.send_rows(statement, call)?,
         };
 

@@ -10,7 +10,7 @@ use dqlite_proto::value::tag::{
 };
 use dqlite_proto::{Code, Failure, Header, ResponseKind, rows};
 use dqlite_store::rusqlite::types::ValueRef;
-use dqlite_store::rusqlite::{Row, Statement};
+use dqlite_store::rusqlite::{Column, Row, Statement};
 
 use super::failures::{failure, of_sqlite, refused};
 
@@ -24,8 +24,6 @@ pub(super) struct RowFormat {
     pub(super) max_bytes: usize,
     /// False if the client gets text only up to its first NUL.
     pub(super) has_sized_text: bool,
-    /// True if each message begins with the declared types, which only SQL over HTTP reads.
-    pub(super) has_declared_types: bool,
 }
 
 /// The tags of the integers and texts of a column. The tags follow from the declared type.
@@ -67,15 +65,6 @@ pub(super) fn encode_rows(
 
     writer.end(statement)?;
     Ok(count)
-}
-
-/// Encodes the columns of a statement into `out`, as a result without rows.
-pub(super) fn encode_columns(
-    statement: &Statement<'_>,
-    out: &mut Vec<u8>,
-    format: RowFormat,
-) -> Result<(), Failure> {
-    RowsWriter::new(out, format).end(statement)
 }
 
 impl<'a> RowsWriter<'a> {
@@ -147,14 +136,6 @@ impl<'a> RowsWriter<'a> {
         self.columns.clear();
         // Rusqlite panics if a name or a declared type is not UTF-8.
         let put = expected_panic::catch(|| {
-            if self.format.has_declared_types {
-                let mut types = String::new();
-                for column in statement.columns() {
-                    types.extend([column.decl_type().unwrap_or_default(), "\0"]);
-                }
-                put_blob(self.out, types.as_bytes());
-            }
-
             put_u64(self.out, statement.column_count() as u64);
             for column in statement.columns() {
                 put_text(self.out, column.name().as_bytes());
@@ -162,13 +143,7 @@ impl<'a> RowsWriter<'a> {
                     .push(ColumnTags::of(column.decl_type().unwrap_or_default()));
             }
         });
-        put.ok_or_else(|| {
-            refused(format_args!(
-                "the name or the declared type of column {} is not UTF-8; rename it, as in \
-                 `WITH v (a, b) AS (SELECT * FROM t) SELECT +a, +b FROM v`",
-                self.columns.len() + 1
-            ))
-        })
+        put.ok_or_else(|| invalid_column(self.columns.len()))
     }
 
     fn end_message(&mut self, mark: u64) {
@@ -189,19 +164,43 @@ impl<'a> RowsWriter<'a> {
         if self.out.len() + bytes <= self.format.max_bytes {
             Ok(())
         } else {
-            Err(self.too_large())
+            Err(too_large(self.format.max_bytes))
         }
     }
+}
 
-    #[cold]
-    fn too_large(&self) -> Failure {
-        let message = format!(
-            "refused: a row, or the rows that a write returns, may have {} MiB at most \
-             (max_reply_bytes); select less at a time",
-            self.format.max_bytes >> 20
-        );
-        failure(Code::TOOBIG, message)
+/// The name and the declared type of each column.
+pub(super) fn columns_of<'s>(statement: &'s Statement<'_>) -> Result<Vec<Column<'s>>, Failure> {
+    let mut columns = Vec::with_capacity(statement.column_count());
+    // Rusqlite panics if a name or a declared type is not UTF-8.
+    let listed = expected_panic::catch(|| {
+        for column in statement.columns() {
+            columns.push(column);
+        }
+    });
+    match listed {
+        Some(()) => Ok(columns),
+        None => Err(invalid_column(columns.len())),
     }
+}
+
+#[cold]
+pub(super) fn too_large(max_bytes: usize) -> Failure {
+    let message = format!(
+        "refused: a row, or the rows that a write returns, may have {} MiB at most \
+         (max_reply_bytes); select less at a time",
+        max_bytes >> 20
+    );
+    failure(Code::TOOBIG, message)
+}
+
+#[cold]
+fn invalid_column(index: usize) -> Failure {
+    refused(format_args!(
+        "the name or the declared type of column {} is not UTF-8; rename it, as in \
+         `WITH v (a, b) AS (SELECT * FROM t) SELECT +a, +b FROM v`",
+        index + 1
+    ))
 }
 
 impl ColumnTags {

@@ -26,6 +26,7 @@ pub(crate) const POINT: &str = "SELECT id, name FROM point WHERE id = ?";
 const ROWS: &str = "SELECT id, name FROM point";
 pub(crate) const INSERT: &str = "INSERT INTO t (v) VALUES (?)";
 pub(crate) const ORDER: &str = "INSERT INTO orders (customer) VALUES (?)";
+pub(crate) const LONG_BATCH: usize = 100;
 
 /// Does one piece of work with a key.
 pub(crate) type Operation = Box<dyn FnMut(i64) -> Result<()> + Send>;
@@ -42,6 +43,8 @@ pub(crate) enum Work {
     Concurrent,
     /// Inserts two related rows with one batch.
     Batch,
+    /// Inserts 100 rows with one batch.
+    LongBatch,
     /// Runs the statements of `--script`.
     Script,
     /// Takes a job of the queue `bench`, and completes it.
@@ -68,6 +71,8 @@ pub(crate) enum Work {
     HttpInsert,
     /// As `batch`, over HTTP.
     HttpBatch,
+    /// As `long-batch`, over HTTP.
+    HttpLongBatch,
     /// As `point`, over HTTP.
     HttpPoint,
 }
@@ -101,6 +106,7 @@ impl Work {
             Self::EchoTransaction => bare(&[Begin, Statement, Statement, Commit]),
             Self::HttpInsert => http::insert(target),
             Self::HttpBatch => http::batch(target),
+            Self::HttpLongBatch => http::long_batch(target),
             Self::HttpPoint => http::point(target),
             Self::Insert => remote(insert),
             Self::Transaction => remote(|it, key| order(it.transaction()?, key)),
@@ -109,6 +115,7 @@ impl Work {
             }
             Self::Concurrent => remote(|it, key| order(it.concurrent_transaction()?, key)),
             Self::Batch => remote(batch),
+            Self::LongBatch => remote(long_batch),
             Self::Script => {
                 let script = Script::read(script.ok_or("the work `script` needs --script")?)?;
                 let mut connection = open()?;
@@ -170,6 +177,15 @@ fn batch(connection: &mut Connection, key: i64) -> Result<()> {
     let line = "INSERT INTO lines (order_id, article) VALUES (last_insert_rowid(), ?)";
     let batch = Batch::new().statement(ORDER, (key,))?;
     connection.run_batch(&batch.statement(line, ("tea",))?)?;
+    Ok(())
+}
+
+fn long_batch(connection: &mut Connection, key: i64) -> Result<()> {
+    let mut batch = Batch::new();
+    for _ in 0..LONG_BATCH {
+        batch = batch.statement(INSERT, (key,))?;
+    }
+    connection.run_batch(&batch)?;
     Ok(())
 }
 

@@ -391,7 +391,11 @@ impl Executor<'_> {
 
         // The rows are held back. A statement that runs again under the lock would send them twice.
         let is_query = call.is_query();
-        let output = if is_query { Output::Held } else { Output::None };
+        let output = match &mut call.output {
+            Output::Json(out) => Output::HeldJson(out),
+            _ if is_query => Output::Held,
+            _ => Output::None,
+        };
         let mut attempt = Call::new(call.sql, call.write, call.params, output, call.buffer);
         let attempted = self.step_privately(kind, is_first_write, statement, &mut attempt);
         let Attempt::Done((stepped, run)) = attempted else {

@@ -1,165 +1,7 @@
-<!doctype html>
-<html lang="en">
-<head>
-<meta charset="utf-8">
-<meta name="viewport" content="width=device-width, initial-scale=1">
-<meta name="color-scheme" content="light dark">
-<title>dqlite</title>
-<link rel="icon" href="data:image/svg+xml,%3Csvg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 32 32'%3E%3Crect width='32' height='32' rx='8' fill='%233558e0'/%3E%3Cg fill='%23fff'%3E%3Ccircle cx='16' cy='10' r='4'/%3E%3Ccircle cx='9' cy='21' r='3.2'/%3E%3Ccircle cx='23' cy='21' r='3.2'/%3E%3C/g%3E%3C/svg%3E">
-<style>
-:root {
-  --page: #f5f6f8; --card: #fff; --line: #e2e5eb; --ink: #151a23; --soft: #5a6475;
-  --accent: #3558e0; --accent-soft: #eaeefc; --good: #11734f; --good-soft: #e4f4ec;
-  --warn: #955006; --warn-soft: #fdf0dc; --bad: #b3263a; --bad-soft: #fce8ea;
-  --shadow: 0 1px 2px rgb(16 24 40 / 6%);
-  --mono: ui-monospace, "SF Mono", Menlo, Consolas, "DejaVu Sans Mono", monospace;
-}
-@media (prefers-color-scheme: dark) {
-  :root {
-    --page: #0d1016; --card: #151a22; --line: #262d39; --ink: #e8ecf3; --soft: #98a3b5;
-    --accent: #8aa6ff; --accent-soft: #1c2542; --good: #56cb95; --good-soft: #12291f;
-    --warn: #f0b45c; --warn-soft: #2d2211; --bad: #ff8792; --bad-soft: #33171c; --shadow: none;
-  }
-}
-* { box-sizing: border-box; }
-body {
-  margin: 0; background: var(--page); color: var(--ink);
-  font: 14px/1.5 system-ui, -apple-system, "Segoe UI", Roboto, "Helvetica Neue", sans-serif;
-  font-variant-numeric: tabular-nums; -webkit-font-smoothing: antialiased;
-}
-header, main { max-width: 1240px; margin: 0 auto; padding: 0 24px; }
-header { display: flex; align-items: center; gap: 12px; padding-top: 20px; padding-bottom: 20px; }
-header svg { flex: none; }
-h1 { font-size: 17px; font-weight: 650; letter-spacing: -.01em; margin: 0; }
-h2 { font-size: 13px; font-weight: 600; margin: 0; }
-#own { color: var(--soft); font: 13px var(--mono); overflow-wrap: anywhere; }
-#fresh { margin-left: auto; color: var(--soft); font-size: 13px; text-align: right; }
-main, .column { display: grid; gap: 16px; align-content: start; grid-template-columns: minmax(0, 1fr); }
-main { padding-bottom: 40px; }
-section { background: var(--card); border: 1px solid var(--line); border-radius: 12px; box-shadow: var(--shadow); min-width: 0; }
-section > h2 { padding: 14px 18px 0; }
-#verdict { display: flex; align-items: center; gap: 14px; padding: 16px 18px; }
-#verdict strong { display: block; font-size: 17px; line-height: 1.3; letter-spacing: -.01em; }
-#verdict span { color: var(--soft); overflow-wrap: anywhere; }
-.sign { flex: none; width: 36px; height: 36px; border-radius: 10px; display: grid; place-items: center; font-size: 18px; font-weight: 700; }
-.good { color: var(--good); } .warn { color: var(--warn); } .bad { color: var(--bad); }
-.sign.good { background: var(--good-soft); } .sign.warn { background: var(--warn-soft); } .sign.bad { background: var(--bad-soft); }
-#rates { display: grid; gap: 16px; grid-template-columns: repeat(4, minmax(0, 1fr)); }
-.rate { padding: 14px 18px 0; overflow: hidden; }
-.rate > h2 { padding: 0; }
-.rate h2, dt, th, .soft { color: var(--soft); font-weight: 500; }
-.rate b { display: block; font-size: 24px; font-weight: 620; letter-spacing: -.02em; line-height: 1.35; }
-.rate b small { font-size: 13px; font-weight: 500; color: var(--soft); letter-spacing: 0; margin-left: 4px; }
-.rate svg { display: block; width: calc(100% + 36px); height: 44px; margin: 6px -18px 0; }
-.rate path { vector-effect: non-scaling-stroke; }
-.stroke { fill: none; stroke: var(--accent); stroke-width: 1.6; stroke-linejoin: round; }
-.area { fill: var(--accent); opacity: .1; }
-#members { display: grid; gap: 12px; padding: 12px 18px 18px; grid-template-columns: repeat(auto-fill, minmax(min(100%, 220px), 1fr)); }
-.member { border: 1px solid var(--line); border-radius: 10px; padding: 12px 14px; min-width: 0; }
-.member.leader { border-color: var(--accent); box-shadow: inset 0 0 0 1px var(--accent); }
-.member.off { border-style: dashed; }
-.member p { margin: 0; display: flex; gap: 8px; align-items: center; justify-content: space-between; }
-.member .name { font: 600 13px/1.5 var(--mono); margin: 8px 0 6px; overflow-wrap: anywhere; }
-.badge { font-size: 12px; font-weight: 600; border-radius: 6px; padding: 1px 8px; background: var(--page); color: var(--soft); border: 1px solid var(--line); white-space: nowrap; }
-.leader .badge { background: var(--accent-soft); color: var(--accent); border-color: transparent; }
-.member .soft { font-size: 12.5px; }
-.member dl { padding: 8px 0 0; margin-top: 8px; border-top: 1px solid var(--line); font-size: 12.5px; }
-.member dl div { padding: 1px 0; }
-.member .problem { margin-top: 8px; font-size: 12.5px; overflow-wrap: anywhere; }
-dl { margin: 0; padding: 8px 18px 14px; }
-dl div { display: flex; gap: 16px; justify-content: space-between; padding: 5px 0; }
-dd { margin: 0; text-align: right; overflow-wrap: anywhere; min-width: 0; }
-table { width: 100%; border-collapse: collapse; table-layout: fixed; margin: 6px 0 10px; }
-th { text-align: left; font-size: 12.5px; }
-th, td { padding: 6px 18px; border-top: 1px solid var(--line); overflow-wrap: anywhere; }
-tr:first-child th { border-top: 0; }
-th:last-child, td:last-child { text-align: right; width: 110px; }
-.list > div { max-height: 420px; overflow: auto; margin: 6px 0 10px; }
-.list table { min-width: 1040px; margin: 0; }
-.list th { position: sticky; top: 0; background: var(--card); }
-.list th, .list td { width: auto; text-align: left; vertical-align: top; }
-.list tr > :not(:first-child) { padding-left: 0; }
-.list .number { text-align: right; }
-.held > h2::after { content: "not updated while you read"; margin-left: 12px; color: var(--soft); font-weight: 400; }
-.list small { display: block; }
-.list code { font: 12px/1.55 var(--mono); }
-.list .badge { margin-left: 8px; }
-.list .badge.warn { color: var(--warn); background: var(--warn-soft); border-color: transparent; }
-.list details { padding: 0; }
-.list summary { font-weight: 400; }
-.list pre { white-space: pre-wrap; margin: 6px 0; }
-.list .none { padding: 2px 18px 6px; overflow-wrap: anywhere; }
-.list > .none:last-child { padding-bottom: 14px; }
-.list .none.warn, #unread { color: var(--warn); }
-#unread { margin: 0; overflow-wrap: anywhere; }
-ol { list-style: none; margin: 0; padding: 8px 0 10px; max-height: 232px; overflow: auto; }
-li { display: grid; grid-template-columns: 62px 8px minmax(0, 1fr); gap: 10px; padding: 5px 18px; align-items: baseline; }
-li time { color: var(--soft); font-size: 12.5px; }
-li i { width: 7px; height: 7px; border-radius: 50%; background: currentColor; align-self: start; margin-top: 7px; }
-li i:not(.good, .warn, .bad) { color: var(--line); }
-li span { overflow-wrap: anywhere; }
-.none { padding: 8px 18px 16px; margin: 0; color: var(--soft); }
-details { padding: 12px 18px; }
-summary { cursor: pointer; font-weight: 600; font-size: 13px; }
-pre { font: 12px/1.55 var(--mono); overflow: auto; max-height: 480px; margin: 12px 0 0; }
-a { color: var(--accent); } :focus-visible { outline: 2px solid var(--accent); outline-offset: 2px; border-radius: 4px; }
-footer { color: var(--soft); font-size: 13px; display: flex; gap: 16px; flex-wrap: wrap; }
-.stale main { opacity: .55; }
-@media (min-width: 960px) {
-  main { grid-template-columns: minmax(0, 1fr) 360px; }
-  #verdict, #rates, .list, #unread, #raw, footer { grid-column: 1 / -1; }
-}
-@media (max-width: 760px) {
-  header, main { padding-left: 14px; padding-right: 14px; }
-  #rates { grid-template-columns: repeat(2, minmax(0, 1fr)); gap: 12px; }
-  .rate b { font-size: 20px; }
-  #own { display: none; }
-}
-</style>
-</head>
-<body>
-<header>
-  <svg width="28" height="28" viewBox="0 0 32 32" aria-hidden="true"><rect width="32" height="32" rx="8" fill="#3558e0"/><path d="M16 10 9 21h14z" fill="none" stroke="#fff" stroke-opacity=".55" stroke-width="1.6"/><g fill="#fff"><circle cx="16" cy="10" r="4"/><circle cx="9" cy="21" r="3.2"/><circle cx="23" cy="21" r="3.2"/></g></svg>
-  <h1>dqlite</h1><span id="own"></span><span id="fresh">connecting</span>
-</header>
-<main>
-  <section id="verdict" aria-live="polite"><div class="sign">–</div><div><strong>Connecting</strong><span>
-    <noscript>This page needs JavaScript. The same facts are at <a href="status">/status</a>.</noscript></span></div></section>
-  <div id="rates"></div>
-  <div class="column">
-    <section><h2>Cluster</h2><div id="members"></div></section>
-    <section id="news"><h2>Events</h2><ol tabindex="0" aria-label="Events"></ol></section>
-  </div>
-  <div class="column">
-    <section id="node"><h2>This node</h2><dl></dl></section>
-    <section><h2>Databases</h2><div id="databases"></div></section>
-  </div>
-  <section id="sessions" class="list"><h2>Sessions</h2><div tabindex="0" role="group" aria-label="Sessions"></div></section>
-  <section id="statements" class="list" hidden><h2>Costliest statements</h2><div tabindex="0" role="group" aria-label="Costliest statements"></div></section>
-  <p id="unread" hidden></p>
-  <section id="queues" class="list" hidden><h2>Job queues</h2><div tabindex="0" role="group" aria-label="Job queues"></div></section>
-  <section id="schedules" class="list" hidden><h2>Schedules</h2><div tabindex="0" role="group" aria-label="Schedules"></div></section>
-  <section id="failed" class="list" hidden><h2>Failed jobs</h2><div tabindex="0" role="group" aria-label="Failed jobs"></div></section>
-  <section id="leases" class="list" hidden><h2>Leases</h2><div tabindex="0" role="group" aria-label="Leases"></div></section>
-  <section id="raw"><details><summary>All values</summary><pre></pre></details></section>
-  <footer><a href="status">/status</a><a href="metrics">/metrics</a><a href="readyz">/readyz</a><a href="events">/events</a><a href="activity">/activity</a></footer>
-</main>
-<script>
-"use strict";
-// Names and texts come from other people: they enter the page through textContent only.
-const $ = selector => document.querySelector(selector);
 const PERIOD = 2000, KEPT = 150, MIN_SHOWN = 30, MAX_EVENTS = 50, MAX_LINE = 110, SVG = "http://www.w3.org/2000/svg";
 const ZONE = new Intl.DateTimeFormat("en", { timeZoneName: "short" });
 const samples = [], news = [];
-let last = 0, failures = 0, answered = Date.now(), started = 0;
-
-function el(tag, name, ...content) {
-  const made = document.createElement(tag);
-  if (name) made.className = name;
-  made.append(...content.map(one => one instanceof Node ? one : plain(one)));
-  return made;
-}
-const plain = text => String(text ?? "–").replace(/[\u0000-\u001f\u007f-\u009f\u202a-\u202e\u2066-\u2069]/g, "·");
+let members = null, last = 0, failures = 0, answered = Date.now(), started = 0;
 
 function bytes(count) {
   if (count == null) return "–";
@@ -353,7 +195,7 @@ function moment(text, now) {
   return [el("time", "", local, " ", el("span", "soft", zone)), below(seconds > 0 ? `in ${span(seconds)}` : `${span(-seconds)} ago`)];
 }
 
-function showSessions({ sessions, session_count, statements, left_out }) {
+function showSessions({ sessions, session_count, statements, application_statements, left_out }) {
   const missing = () => left_out.map(one => note(`${one.address} is left out: ${one.reason}`, "warn"));
   const lock = one => one.holds_lock ? "holds the write lock" : one.waits_for != null ? `waits for ${one.waits_for || "the write lock"}` : "";
   const progress = ({ written_bytes, replicated_bytes }) => {
@@ -378,7 +220,7 @@ function showSessions({ sessions, session_count, statements, left_out }) {
     ["Mean", 90, one => duration(one.time_s / Math.max(one.calls, 1)), "number"],
     ["Lock wait", 100, one => duration(one.lock_wait_s), "number"],
     ["Time", 110, one => duration(one.time_s), "number"],
-  ], statements, missing());
+  ], $("#statements input").checked ? statements : application_statements, missing(), statements.length ? "Only dqlite's own statements have run." : null);
 }
 
 function showJobs({ queues, node, now_ms }, { paused, schedules, failed_jobs, leases, has_error_texts, left_out, read_at_ms }) {
@@ -434,7 +276,8 @@ function showJobs({ queues, node, now_ms }, { paused, schedules, failed_jobs, le
 }
 
 // The node gathers these facts on demand, so the first answer may lack them.
-function showActivity(status, { members, databases }) {
+function showActivity(status, { members: latest, databases }) {
+  members = latest;
   if (members) showSessions(members);
   else if (!$("#sessions div").firstChild) showList("#sessions", [], [], [], "Asking the members…");
   if (databases) showJobs(status, databases);
@@ -499,8 +342,6 @@ async function refresh() {
   }
   setTimeout(refresh, Math.min(PERIOD * (failures + 1), 10000));
 }
+$("#statements input").addEventListener("change", () => members && showSessions(members));
 document.addEventListener("visibilitychange", () => { answered = Date.now(); });
 refresh();
-</script>
-</body>
-</html>

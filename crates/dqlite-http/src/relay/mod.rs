@@ -7,6 +7,8 @@
 //! The leader takes twice `max_connections` links, or fewer if it lacks descriptors, but at
 //! least 16. They take no place of a client or an operator, and close after [`IDLE_TIMEOUT`].
 
+mod link;
+
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
@@ -20,18 +22,19 @@ use dqlite_tls::stream;
 use hyper::StatusCode;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
+use self::link::Link;
+use crate::caller::Call;
 use crate::error::{Error, Refusal};
-use crate::host::{Host, Leader, Transport};
+use crate::host::{Host, Leader};
 use crate::json;
 use crate::limits::{LEADER_TIMEOUT, MAX_RESPONSE_BYTES, REQUEST_TIMEOUT};
-use crate::link::{self, Link};
 use crate::metrics::Metrics;
-use crate::reply::{Budget, Part, PartSender, Parts, Reply};
-use crate::run::Call;
+use crate::reply::{Budget, Part, Parts, Reply};
 use crate::summary::{self, Reach, Summary};
+use crate::transport::Transport;
 
 /// A bit in the endpoint of a PIPELINE: the follower has `http_drops_keep_rows`, so the leader must
 /// act as if it had that option, too.
@@ -64,11 +67,6 @@ pub(crate) struct Relay {
     host: Arc<dyn Host>,
     /// Each link with the address of its node, and the time of its last use.
     idle: Mutex<Vec<(Link, String, Instant)>>,
-    /// Each request takes one of the leader's connections. These are for requests outside
-    /// transactions.
-    places: Arc<Semaphore>,
-    /// One for each stream, or the writers that wait for a transaction would keep its COMMIT out.
-    transaction_places: Arc<Semaphore>,
     connecting: Semaphore,
     responses: Budget,
     metrics: Arc<Metrics>,
@@ -87,21 +85,13 @@ pub(crate) enum Unanswered {
 struct Exchange {
     link: Link,
     leader: String,
-    _place: OwnedSemaphorePermit,
 }
 
 impl Relay {
-    pub(crate) fn new(
-        host: Arc<dyn Host>,
-        max_streams: usize,
-        responses: Budget,
-        metrics: Arc<Metrics>,
-    ) -> Self {
+    pub(crate) fn new(host: Arc<dyn Host>, responses: Budget, metrics: Arc<Metrics>) -> Self {
         Self {
             host,
             idle: Mutex::default(),
-            places: Arc::new(Semaphore::new(max_streams.div_ceil(4))),
-            transaction_places: Arc::new(Semaphore::new(max_streams)),
             connecting: Semaphore::new(MAX_CONNECTING),
             responses,
             metrics,
@@ -165,18 +155,6 @@ impl Relay {
         body: &[u8],
         drops_keep_rows: bool,
     ) -> Result<Exchange, Refusal> {
-        let places = Arc::clone(match &call.body.baton {
-            Some(baton) if baton.contents().may_have_transaction() => &self.transaction_places,
-            _ => &self.places,
-        });
-        let Ok(Ok(place)) = timeout(LEADER_TIMEOUT, places.acquire_owned()).await else {
-            return Err(Refusal::unavailable("this node relays too many requests"));
-        };
-        // The leader may have changed during the wait.
-        if !matches!(self.host.leader(), Leader::At(now) if now == leader) {
-            return Err(Refusal::unavailable("the leader has changed"));
-        }
-
         let failed = |why| Refusal::unavailable(format_args!("the leader {leader}: {why}"));
         let connected = timeout(CONNECT_TIMEOUT, self.link_to(&leader)).await;
         let connected = connected.unwrap_or_else(|late| Err(late.into()));
@@ -185,15 +163,11 @@ impl Relay {
         let request = encode_request(call, body, drops_keep_rows).map_err(Refusal::malformed)?;
         let sent = self.while_leading(&leader, link.send(&request)).await;
         sent.map_err(failed)?;
-        Ok(Exchange {
-            link,
-            leader,
-            _place: place,
-        })
+        Ok(Exchange { link, leader })
     }
 
     /// Passes the further parts of a cursor on.
-    async fn pass_on(&self, mut exchange: Exchange, call: &Call, sender: PartSender) {
+    async fn pass_on(&self, mut exchange: Exchange, call: &Call, sender: mpsc::Sender<Part>) {
         let why = loop {
             let part = match self.receive(&mut exchange).await {
                 Ok((_, part)) => part,
@@ -201,10 +175,10 @@ impl Relay {
             };
             if part.is_last {
                 self.give_back(exchange);
-                let _gone = sender.send(Ok(part)).await;
+                let _gone = sender.send(part).await;
                 return;
             }
-            let Ok(Ok(())) = timeout(REQUEST_TIMEOUT, sender.send(Ok(part))).await else {
+            let Ok(Ok(())) = timeout(REQUEST_TIMEOUT, sender.send(part)).await else {
                 return;
             };
         };
@@ -225,7 +199,7 @@ impl Relay {
         let mut bytes = Vec::new();
         json::cursor_error(&mut bytes, &error);
         let (bytes, is_last) = (bytes.into(), true);
-        let _gone = sender.send(Ok(Part { bytes, is_last })).await;
+        let _gone = sender.send(Part { bytes, is_last }).await;
     }
 
     /// After an error, the leader may have run the request.
@@ -359,7 +333,7 @@ fn encode_request(call: &Call, body: &[u8], drops_keep_rows: bool) -> Result<Vec
         peer: &call.client.address,
         body: params.as_ref(),
     };
-    link::encode(&request, 1)
+    link::encode(&request)
 }
 
 /// The reply to a PIPELINE that does not run, because the node cannot serve its connection.

@@ -1,17 +1,21 @@
 //! Connects SQL over HTTP to this node: its options, its port, and the sessions of its streams.
 
+mod relay_link;
+mod session;
+
 use std::io;
 use std::net::TcpListener;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use dqlite_control::State;
-use dqlite_http::{Access, ClientAddress, Follower, Host, Leader, Listener, Service, Transport};
+use dqlite_http::{Access, Control, Follower, Host, Leader, Listener, Serve, Service};
+use dqlite_proto::AnyRequest;
 use dqlite_proto::database_name::check_database;
-use dqlite_proto::{AnyRequest, Response};
 use dqlite_tls::{Files, Peer, Revocations, Tls};
 use parking_lot::Mutex;
 
+use self::relay_link::RelayLink;
 use super::Shared;
 use crate::channel::{Channel, Closed};
 use crate::config::{Complaint, ExtraConfig, NodeConfig, address};
@@ -61,11 +65,12 @@ pub(super) fn listen(
 /// Answers a PIPELINE. A leader does so even if it has no `http_address` itself.
 pub(super) fn answer(
     shared: &Arc<Shared>,
-    channel: &Channel,
+    channel: &Arc<Channel>,
     request: &AnyRequest<'_>,
 ) -> Result<(), Closed> {
+    let link: Arc<dyn Follower> = Arc::new(RelayLink::new(shared, channel).ok_or(Closed)?);
     match service(shared) {
-        Ok(service) if service.answer(request, channel) => Ok(()),
+        Ok(service) if service.answer(request, &link) => Ok(()),
         Ok(_) => Err(Closed),
         Err(reason) => {
             let text = format!("start SQL over HTTP: {reason}");
@@ -76,7 +81,7 @@ pub(super) fn answer(
 }
 
 /// The threads start when they are first needed.
-fn service(shared: &Arc<Shared>) -> io::Result<Arc<Service>> {
+pub(super) fn service(shared: &Arc<Shared>) -> io::Result<Arc<Service>> {
     let mut slot = shared.http.lock();
     if let Some(service) = &*slot {
         return Ok(Arc::clone(service));
@@ -191,23 +196,14 @@ impl Host for ThisNode {
         self.state.revocations.refused()
     }
 
-    fn connect(
+    fn start_session(
         &self,
+        database: &str,
         credential: Option<Peer>,
-        client: ClientAddress,
-    ) -> io::Result<Box<dyn Transport>> {
+        control: Arc<Control>,
+        serve: Serve,
+    ) -> io::Result<()> {
         let shared = self.shared.upgrade().ok_or(io::ErrorKind::NotConnected)?;
-        Ok(Box::new(shared.connect_http_stream(credential, client)?))
-    }
-}
-
-impl Follower for Channel {
-    fn send(&self, response: &Response) -> bool {
-        self.reply(response);
-        self.flush().is_ok()
-    }
-
-    fn has_left(&self) -> bool {
-        self.is_abandoned()
+        session::start(shared, database.to_owned(), credential, control, serve)
     }
 }

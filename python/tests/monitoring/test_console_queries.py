@@ -1,0 +1,241 @@
+"""The console's page for tables and queries, in a real browser."""
+
+from __future__ import annotations
+
+import contextlib
+import csv
+import http.client
+import http.server
+import json
+import subprocess
+import sys
+import threading
+
+import pytest
+from selenium.webdriver.common.by import By
+
+import dqlite
+from dqlite.testing import free_addresses
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+SECRET = "b7e4a90c52d1436f8e0b6fd93c7a1258"
+HOSTILE = "<img src=x onerror=alert(1)>\"'&"
+NUMBERS = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n) "
+WRITE = json.dumps({"requests": [{"type": "execute", "stmt": {"sql": "CREATE TABLE hit (x)"}}]})
+
+
+class Page:
+    def __init__(self, browser, until, admin):
+        self.browser, self.until, self.admin = browser, until, admin
+        browser.get(f"http://{admin}/query")
+        until(lambda: self.text("#tables"))
+
+    def find(self, selector):
+        return self.browser.find_element(By.CSS_SELECTOR, selector)
+
+    def texts(self, selector):
+        script = "return [...document.querySelectorAll(arguments[0])].map(it => it.textContent)"
+        return self.browser.execute_script(script, selector)
+
+    def text(self, selector):
+        return "\n".join(self.texts(selector)).strip()
+
+    def start(self, sql, button="#run"):
+        self.browser.execute_script("document.querySelector('#sql').value = arguments[0]", sql)
+        self.find(button).click()
+
+    def outcome(self):
+        self.until(lambda: self.text("#outcome") != "Running…")
+        return self.text("#outcome")
+
+    def run(self, sql, button="#run"):
+        self.start(sql, button)
+        return self.outcome()
+
+
+@contextlib.contextmanager
+def two_nodes(folder, **options):
+    """Give a connection, and the admin address of a node that neither leads nor serves HTTP."""
+    *cluster, admin = free_addresses(3)
+    options["cluster"] = cluster
+    with (
+        dqlite.Node(cluster[0], folder / "n1", **options) as leader,
+        dqlite.Node(cluster[1], folder / "n2", admin_address=admin, **options) as follower,
+        leader.connect("app") as conn,
+    ):
+        conn.execute("CREATE TABLE post (id INTEGER PRIMARY KEY, title TEXT NOT NULL DEFAULT '')")
+        conn.execute("CREATE UNIQUE INDEX by_title ON post (title)")
+        conn.execute("INSERT INTO post VALUES (9007199254740993, ?)", HOSTILE)
+        follower.wait_ready(30)
+        yield conn, admin
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with two_nodes(tmp_path_factory.mktemp("console")) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def open_page(browser, until):
+    def open_page(admin):
+        def lists_database():
+            page = Page(browser, until, admin)
+            return page if page.texts("#database option")[0] == "app" else None
+
+        return until(lists_database)
+
+    yield open_page
+    browser.get("about:blank")
+
+
+@pytest.fixture
+def page(cluster, open_page):
+    return open_page(cluster[1])
+
+
+def post(admin, headers):
+    with contextlib.closing(http.client.HTTPConnection(admin, timeout=60)) as connection:
+        connection.request("POST", "/sql/pipeline?app", WRITE, headers)
+        return connection.getresponse().status
+
+
+def test_page_shows_the_columns_indexes_and_rows_of_a_table(page, cluster, until):
+    name = HOSTILE.replace('"', '""')
+    cluster[0].execute(f'CREATE VIEW "{name}" AS SELECT NULL AS "{name}", x\'00ff\', 2.0')
+    page.browser.refresh()
+    until(lambda: page.texts("#tables button") == [f"{HOSTILE}view", "post"])
+
+    page.find("#tables button:last-of-type").click()
+    assert page.outcome().startswith("1 row in")
+    assert page.texts("#rows td") == ["9007199254740993", HOSTILE]
+    assert page.texts("#columns td")[5:] == ["title", "TEXT", "yes", "''", ""]
+    assert page.texts("#indexes td") == ["by_title", "title", "yes", ""]
+
+    page.find("#tables button").click()
+    assert page.outcome().startswith("1 row in")
+    assert page.texts("#rows th")[0] == HOSTILE
+    assert page.texts("#rows td") == ["NULL", "X'00FF'", "2.0"]
+    assert not page.browser.find_elements(By.CSS_SELECTOR, "img")
+    errors = [it for it in page.browser.get_log("browser") if it["level"] == "SEVERE"]
+    assert not [it for it in errors if it["source"] != "network"]
+
+
+def test_page_writes_only_after_the_switch(page, cluster):
+    conn = cluster[0]
+    for sql in "INSERT INTO post VALUES (1, 'a')", "COMMIT; DELETE FROM post", "DROP TABLE post":
+        page.run(sql)
+        assert page.find("#outcome").get_attribute("class") == "bad", sql
+    assert conn.fetchval("SELECT count(*) FROM post") == 1
+
+    page.find("#readonly").click()
+    assert page.run("INSERT INTO post VALUES (1, 'a')").startswith("Done, 1 row changed")
+    assert "rolled this transaction back" in page.run("BEGIN IMMEDIATE")
+    assert conn.execute("DELETE FROM post WHERE id = 1").rowcount == 1
+
+    page.run("DELETE FROM post WHERE title = 'a'", "#plan")
+    assert "by_title" in page.text("#rows")
+    page.browser.refresh()
+    assert page.find("#readonly").is_selected()
+
+
+def test_result_is_bounded_and_a_query_can_be_cancelled(page, cluster, until):
+    def active():
+        with dqlite.Client([cluster[0].address]) as client:
+            return [it for it in client.sessions() if it.state == "active"]
+
+    assert page.run(NUMBERS + "SELECT i FROM n").startswith("Only the first 1,000 rows")
+    assert len(page.texts("#rows td")) == 1000
+    assert page.run(NUMBERS + "SELECT zeroblob(3000000) FROM n").startswith("Only the first 2 rows")
+    until(lambda: not active())
+
+    page.start(NUMBERS + "SELECT max(i) FROM n")
+    until(active)
+    page.find("#cancel").click()
+    assert page.outcome() == "Cancelled."
+    until(lambda: not active())
+    assert page.run("SELECT 1").startswith("1 row in")
+
+
+def test_csv_file_keeps_text_as_text(page, tmp_path, until):
+    settings = {"behavior": "allow", "downloadPath": str(tmp_path)}
+    page.browser.execute_cdp_cmd("Browser.setDownloadBehavior", settings)
+    page.run("""SELECT '=1+1' AS "@a", -5, NULL, 'a,"b"' || char(10) || 'é', 'x;=2', x'0a'""")
+    page.find("#download").click()
+
+    file = tmp_path / "result.csv"
+    until(file.exists)
+    with file.open(encoding="utf-8-sig", newline="") as lines:
+        head, row = csv.reader(lines)
+    assert head[0] == "'@a"
+    assert row == ["'=1+1", "-5", "", 'a,"b"\né', "x;'=2", "X'0A'"]
+
+
+def test_another_site_cannot_run_a_statement(page, cluster):
+    conn, admin = cluster
+    own = {"Dqlite-Credential": ""}
+    for headers in [
+        {},
+        own | {"Origin": "http://evil.example"},
+        own | {"Sec-Fetch-Site": "same-site"},
+        own | {"X-Forwarded-For": "192.0.2.1"},
+    ]:
+        assert post(admin, headers) == 403, headers
+    assert post(admin, own | {"Host": "evil.example", "Origin": "http://evil.example"}) == 421
+
+    script = """
+        const [url, body, done] = arguments;
+        const ways = [{mode: "no-cors"}, {headers: {"Dqlite-Credential": ""}}];
+        const sent = ways.map(way => fetch(url, {method: "POST", body, ...way}));
+        Promise.allSettled(sent).then(all => done(all.map(it => it.status)));
+    """
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), http.server.BaseHTTPRequestHandler) as site:
+        threading.Thread(target=site.serve_forever).start()
+        try:
+            page.browser.get(f"http://127.0.0.1:{site.server_port}/")
+            ends = page.browser.execute_async_script(script, f"http://{admin}/sql/pipeline?app", WRITE)
+        finally:
+            site.shutdown()
+    assert ends == ["fulfilled", "rejected"]
+    assert conn.fetchval("SELECT count(*) FROM sqlite_schema WHERE name = 'hit'") == 0
+
+
+def test_page_has_the_rights_of_the_entered_credential(open_page, tmp_path, until):
+    file = tmp_path / "secret"
+    file.touch(0o600)
+    file.write_text(SECRET)
+
+    def enter(*rights):
+        words = [sys.executable, "-m", "dqlite", "secret", "issue", file, "--name", "ada", *rights]
+        token = subprocess.run(words, capture_output=True, text=True, check=True).stdout
+        script = "arguments[0].value = arguments[1]; arguments[0].dispatchEvent(new Event('input'))"
+        page.browser.execute_script(script, page.find("#credential"), token.strip())
+        assert page.find("#readonly").is_selected()
+        page.find("#readonly").click()
+
+    with two_nodes(tmp_path, secret=SECRET) as (conn, admin):
+        page = open_page(admin)
+        assert "Enter a credential" in page.text("#tables")
+        assert "not accepted" in page.run("SELECT * FROM post")
+        assert post(admin, {"Dqlite-Credential": SECRET}) == 401
+
+        enter("--database", "other")
+        assert "does not cover" in page.run("SELECT * FROM post")
+
+        enter("--database", "app", "--read-only")
+        until(lambda: page.texts("#tables button") == ["post"])
+        assert "read-only" in page.run("DELETE FROM post")
+        assert conn.fetchval("SELECT count(*) FROM post") == 1
+
+        enter("--database", "app")
+        assert page.run("DELETE FROM post").startswith("Done, 1 row changed")
+
+
+def test_token_of_the_listener_opens_no_database_to_other_machines(tmp_path):
+    address, admin = free_addresses(2)
+    token = "correct horse battery"
+    options = {"admin_address": admin.replace("127.0.0.1", "0.0.0.0"), "admin_token": token}
+    with dqlite.Node(address, tmp_path, **options):
+        assert post(admin, {"Dqlite-Credential": ""}) == 401
+        assert post(admin, {"Dqlite-Credential": "", "Authorization": f"Bearer {token}"}) == 403
