@@ -1,6 +1,10 @@
 """An order service with FastAPI and SQLAlchemy that loses no request in a failover.
 
-Run it with ``DQLITE_URL="dqlite://h1:9001,h2:9001,h3:9001/shop" uvicorn orders_api:app``.
+Run ``uvicorn orders_api:app`` on three machines, each with this variable::
+
+    DQLITE_URL="dqlite://h1,h2,h3/shop?data_dir=/var/lib/shop&secret_file=/etc/shop/secret"
+
+Without ``data_dir``, the service starts no node, and uses a cluster that runs already.
 """
 
 from __future__ import annotations

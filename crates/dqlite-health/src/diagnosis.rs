@@ -199,6 +199,7 @@ fn with_leader(survey: &Survey, leader: &Answer, members: &[MemberHealth<'_>]) -
     if verdict == Verdict::Healthy && failure_tolerance == Some(0) {
         advice.push("failover takes three voters".to_owned());
     }
+    advice.extend(too_few_fixed(members));
     advice.extend(unchecked(members));
     advice.extend(unchecked_revocations(members));
     advice.extend(expiry_warnings(members));
@@ -218,6 +219,21 @@ fn too_few_voters(leader: &Answer, members: &[MemberHealth<'_>], nodes: usize) -
     let wanted = leader.raft().map_or(nodes, |raft| raft.wanted_voters);
     (voters < VOTERS_FOR_FAILOVER && nodes.min(wanted) >= VOTERS_FOR_FAILOVER)
         .then(|| format!("only {voters} of {nodes} nodes can vote"))
+}
+
+/// Elastic members make a cluster look safe, but an orchestrator may delete them all at once.
+fn too_few_fixed(members: &[MemberHealth<'_>]) -> Option<String> {
+    let is_elastic = |member: &&MemberHealth<'_>| member.report().is_some_and(|it| it.node.elastic);
+    let elastic = members.iter().filter(is_elastic).count();
+    let fixed = members.len() - elastic;
+
+    (elastic > 0 && fixed < VOTERS_FOR_FAILOVER).then(|| {
+        format!(
+            "warning: only {fixed} of {} members are fixed, so the cluster can lose its quorum \
+             together with its elastic nodes. List three nodes in the option cluster",
+            members.len()
+        )
+    })
 }
 
 /// Names the nodes that count themselves as members, while the leader does not.

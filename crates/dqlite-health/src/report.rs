@@ -65,6 +65,8 @@ pub(super) struct Node {
     pub(super) since_s: f64,
     pub(super) why: String,
     pub(super) refusal: Option<String>,
+    /// True if it leaves the cluster when it stops.
+    pub(super) elastic: bool,
 }
 
 #[derive(Clone, Debug, Deserialize)]

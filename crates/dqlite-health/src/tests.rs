@@ -425,3 +425,14 @@ async fn idle_leader_is_not_made_to_commit_for_each_survey() {
     }
     assert_eq!(cluster.0.lock()["h1:1"].commits, 1);
 }
+
+#[tokio::test]
+async fn too_few_fixed_members_beside_elastic_ones_get_a_warning() {
+    let with_elastic = |size| Cluster::new(size).set(size, ("node", "elastic"), true);
+    let few = with_elastic(3);
+    few.is(Verdict::Healthy, "only 2 of 3 members are fixed")
+        .await;
+
+    let enough = with_elastic(4).is(Verdict::Healthy, "commits").await;
+    assert!(!enough.advice.contains("fixed"), "{enough:?}");
+}

@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 /// Clients send the baton first. In a body that cannot be decoded, it is searched so far.
 pub(crate) const SEARCHED_BYTES: usize = 256;
 const ONLY_COUNTERS: &str = "n.";
+/// Comes before the random bits if the stream holds the write lock.
+const HOLDS_LOCK: &str = "!";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Baton(String);
@@ -51,6 +53,15 @@ impl Baton {
             BASE64_URL_SAFE_NO_PAD.encode_string(words.as_flattened(), &mut text);
         }
         Some(Self(text))
+    }
+
+    pub(crate) fn with_lock(mut self) -> Self {
+        self.0.insert_str(2, HOLDS_LOCK);
+        self
+    }
+
+    pub(crate) fn holds_lock(&self) -> bool {
+        self.0.get(2..).is_some_and(|it| it.starts_with(HOLDS_LOCK))
     }
 
     /// Returns true if the leader should have a stream with this baton.

@@ -18,8 +18,8 @@ pub(crate) const MAX_BODY_BYTES: usize = 16 << 20;
 /// The size of a relayed request: its body, and room for its other fields.
 pub const MAX_PIPELINE_BYTES: u64 = (MAX_BODY_BYTES + SMALL_BYTES) as u64;
 pub(crate) const MAX_RESPONSE_BYTES: usize = 64 << 20;
-/// What the bodies and the responses of all requests may have together. The requests of open
-/// transactions have one more body.
+/// What the bodies and the responses of all requests may have together. The holders of write
+/// locks have one more body.
 pub(crate) const MAX_ALL_BODIES_BYTES: usize = 2 * MAX_BODY_BYTES;
 pub(crate) const MAX_ALL_RESPONSES_BYTES: usize = 4 * MAX_RESPONSE_BYTES;
 /// A body or a response up to this size does not count there, so large ones cannot keep it out.

@@ -20,7 +20,7 @@ const MIN_PLACES: usize = 4;
 pub(crate) struct Places {
     /// For requests outside transactions.
     databases: Mutex<HashMap<String, Arc<Database>>>,
-    places_each: usize,
+    each_database: usize,
     /// One for each stream, or the writers that wait for a transaction would keep its COMMIT out.
     transactions: Arc<Semaphore>,
 }
@@ -42,7 +42,7 @@ impl Places {
         Self {
             databases: Mutex::default(),
             // The writers that three nodes let through leave a quarter of the sessions.
-            places_each: max_streams.div_ceil(4).max(MIN_PLACES),
+            each_database: max_streams.div_ceil(4).max(MIN_PLACES),
             transactions: Arc::new(Semaphore::new(max_streams)),
         }
     }
@@ -85,7 +85,7 @@ impl Places {
             return Arc::clone(database);
         }
 
-        let places = || Arc::new(Semaphore::new(self.places_each));
+        let places = || Arc::new(Semaphore::new(self.each_database));
         let database = Arc::new(Database {
             any: places(),
             queries: places(),

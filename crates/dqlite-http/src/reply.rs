@@ -115,40 +115,18 @@ impl Budget {
 impl Share {
     /// Returns false if the budget has no room for a buffer of this size.
     pub(crate) fn grow_to(&mut self, bytes: usize) -> bool {
-        let held = self
-            .permit
-            .as_ref()
-            .map_or(0, OwnedSemaphorePermit::num_permits);
-        let missing = bytes.saturating_sub(SMALL_BYTES + held);
-        if missing == 0 {
+        let Some(missing) = self.missing_for(bytes) else {
             return true;
-        }
-
-        let missing = u32::try_from(missing).unwrap_or(u32::MAX);
-        let Ok(more) = Arc::clone(&self.budget.0).try_acquire_many_owned(missing) else {
-            return false;
         };
-        match &mut self.permit {
-            Some(permit) => permit.merge(more),
-            None => self.permit = Some(more),
-        }
-        true
+        let more = Arc::clone(&self.budget.0).try_acquire_many_owned(missing);
+        more.map(|more| self.add(more)).is_ok()
     }
 
-    /// Waits until the budget has room for a buffer of this size. The share must be empty: two
-    /// that each held a half would wait for each other.
+    /// Waits until the budget has room for a buffer of this size.
     pub(crate) async fn wait_for(&mut self, bytes: usize) {
-        assert!(self.permit.is_none(), "a share waits only once");
-        let missing = u32::try_from(bytes.saturating_sub(SMALL_BYTES)).unwrap_or(u32::MAX);
-        let permit = Arc::clone(&self.budget.0).acquire_many_owned(missing).await;
-        self.permit = Some(permit.expect("a budget is never closed"));
-    }
-
-    /// Frees what a buffer of this size does not need.
-    pub(crate) fn shrink_to(&mut self, bytes: usize) {
-        if let Some(permit) = &mut self.permit {
-            let needed = bytes.saturating_sub(SMALL_BYTES);
-            drop(permit.split(permit.num_permits().saturating_sub(needed)));
+        if let Some(missing) = self.missing_for(bytes) {
+            let more = Arc::clone(&self.budget.0).acquire_many_owned(missing).await;
+            self.add(more.expect("a budget is never closed"));
         }
     }
 
@@ -171,6 +149,22 @@ impl Share {
                 _permit: permit,
             }),
             None => bytes,
+        }
+    }
+
+    fn missing_for(&self, bytes: usize) -> Option<u32> {
+        let held = self
+            .permit
+            .as_ref()
+            .map_or(0, OwnedSemaphorePermit::num_permits);
+        let missing = bytes.saturating_sub(SMALL_BYTES + held);
+        (missing > 0).then(|| u32::try_from(missing).unwrap_or(u32::MAX))
+    }
+
+    fn add(&mut self, more: OwnedSemaphorePermit) {
+        match &mut self.permit {
+            Some(permit) => permit.merge(more),
+            None => self.permit = Some(more),
         }
     }
 }

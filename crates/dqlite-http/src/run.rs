@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use dqlite_proto::Params;
-use dqlite_proto::sql::StatementKind;
 
 use crate::baton::Contents;
 use crate::error::Error;
@@ -12,7 +11,7 @@ use crate::json::{self, Counts};
 use crate::output::Wanted;
 use crate::request::{Body, Condition, Request, Sql, Step, StepOutcome, Stmt};
 use crate::statement::Statement;
-use crate::stream::{Stream, Turn};
+use crate::stream::{Begun, Stream, Turn};
 use crate::summary::{Reach, Summary};
 
 const LEFT_OPEN: &str = "the transaction is rolled back, because this request has begun it, and \
@@ -52,7 +51,7 @@ pub(crate) fn pipeline(turn: &mut Turn<'_>, body: &Body) {
         }
     }
 
-    if body.closes() && turn.has_own_transaction() {
+    if body.closes() && turn.own_transaction() != Begun::None {
         report_open_transaction(turn, last, its_result);
     }
 }
@@ -93,7 +92,7 @@ fn report_open_transaction(turn: &mut Turn<'_>, last: Last, its_result: Range<us
         // The client has an error already, which tells more.
         Last::None | Last::Failed => {}
         // `BEGIN; SELECT …; SELECT …` reads one state, and loses nothing.
-        Last::Query if !turn.has_written() => {}
+        Last::Query if turn.own_transaction() == Begun::Reading => {}
         Last::Query | Last::Other => {
             let mut failed = Vec::new();
             json::failed_request(&mut failed, &Error::input(LEFT_OPEN));
@@ -250,19 +249,21 @@ fn run_stmt(turn: &mut Turn<'_>, stmt: &Stmt, step: usize) -> Result<Last, Error
         turn.note_failed_begin();
     }
 
-    let (counts, kind) = result?;
+    let (counts, returns_rows) = result?;
     turn.out.end_statement(counts);
-    Ok(match kind {
-        StatementKind::Select | StatementKind::Values if stmt.want_rows => Last::Query,
-        _ => Last::Other,
+    Ok(if returns_rows && stmt.want_rows {
+        Last::Query
+    } else {
+        Last::Other
     })
 }
 
-fn execute(turn: &mut Turn<'_>, text: &str, stmt: &Stmt) -> Result<(Counts, StatementKind), Error> {
+/// Also returns true if the statement is of a kind that has rows.
+fn execute(turn: &mut Turn<'_>, text: &str, stmt: &Stmt) -> Result<(Counts, bool), Error> {
     let statement = Statement::only(text)?;
     let params = statement.bind(stmt)?;
     let counts = turn.execute(&statement, &params)?;
-    Ok((counts, statement.kind()))
+    Ok((counts, statement.returns_rows()))
 }
 
 /// `stored` keeps a stored text alive while the stream changes.

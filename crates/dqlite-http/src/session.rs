@@ -31,9 +31,6 @@ pub trait Session {
     /// Replaces the counters that the former stream has left.
     fn set_counters(&mut self, counters: Counters);
 
-    /// Returns true if a rollback would undo a write, or free the write lock.
-    fn has_written(&self) -> bool;
-
     /// Returns true if the session runs no more statements: it was killed, or its client has left.
     fn has_ended(&self) -> bool;
 

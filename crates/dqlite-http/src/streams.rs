@@ -231,6 +231,9 @@ impl Streams {
         let mut baton = None;
         if !call.body.closes() {
             baton = Baton::new(stream.contents(), stream.counters());
+            if stream.holds_lock() {
+                baton = baton.map(Baton::with_lock);
+            }
             if let Some(baton) = baton.as_ref().filter(|_| !stream.is_empty()) {
                 self.parked.add(baton.clone(), key, stream);
             }

@@ -6,6 +6,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use dqlite_client::fd::{self, Form};
+use dqlite_proto::params::PARAMS_MAX;
 use dqlite_proto::sql::{
     self, MixedParameters, Parameters, PositionalValues, StatementKind, TokenKind, Tokens,
 };
@@ -15,8 +16,6 @@ use pyo3::types::PyString;
 
 use crate::errors;
 
-/// The default limit of SQLite. A server may be built with another one.
-const MAX_PARAMS: usize = 32_766;
 /// The number of cached statements. When the cache is full, it is cleared.
 const MAX_CACHED_STATEMENTS: usize = 512;
 /// Longer texts are not cached.
@@ -142,8 +141,8 @@ impl Statement {
 
 fn names(py: Python<'_>, parameters: &Parameters<'_>) -> PyResult<Vec<Option<String>>> {
     let count = usize::try_from(parameters.count).unwrap_or(usize::MAX);
-    if count > MAX_PARAMS {
-        let text = format!("the statement takes {count} parameters, more than {MAX_PARAMS}");
+    if count > PARAMS_MAX {
+        let text = format!("the statement takes {count} parameters, more than {PARAMS_MAX}");
         return Err(errors::programming(py, text));
     }
     let mut names = vec![None; count];

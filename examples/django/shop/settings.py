@@ -1,4 +1,4 @@
-"""Settings for a trial on one machine. Only DATABASES and MIDDLEWARE concern dqlite."""
+"""The same settings for each machine. Only DATABASES and MIDDLEWARE concern dqlite."""
 
 import os
 
@@ -6,10 +6,12 @@ DATABASES = {
     "default": {
         "ENGINE": "dqlite.django",
         "NAME": "shop",
-        "HOST": os.environ.get("DQLITE_HOSTS", "127.0.0.1:9001"),
-        "CONN_MAX_AGE": None,
-        # The node of this machine answers reads. Writers take the write lock only for their commit.
-        "OPTIONS": {"consistency": "fresh", "transaction_mode": "CONCURRENT"},
+        # The machines of the cluster. Without any, this machine has a single node.
+        "HOST": os.environ.get("SHOP_MEMBERS", ""),
+        "OPTIONS": {
+            "data_dir": os.environ["SHOP_DATA_DIR"],
+            "secret_file": os.environ.get("SHOP_SECRET_FILE"),
+        },
     }
 }
 # Runs a request again after a conflict or a failover.

@@ -12,8 +12,8 @@ from dqlite._exception_bridge import reclassify
 
 PARSE_DECLTYPES: Final = 1
 PARSE_COLNAMES: Final = 2
-MAX_VARIABLES: Final = 32_766
-"""The number of parameters that a statement can have."""
+MAX_VARIABLES: Final = 250_000
+"""The number of parameters that a node takes for a statement."""
 
 _AS_THEY_ARE: Final = frozenset(
     {type(None), bool, int, float, str, bytes, bytearray, memoryview}

@@ -6,18 +6,19 @@
         "default": {
             "ENGINE": "dqlite.django",
             "NAME": "app",
-            "HOST": "h1:9001,h2:9001,h3:9001",
-            "CONN_MAX_AGE": None,
-            "OPTIONS": {"consistency": "fresh"},
+            "HOST": "h1,h2,h3",
+            "OPTIONS": {"data_dir": "/var/lib/app", "secret_file": "/etc/app/secret"},
         }
     }
 
-HOST may also list the path of a node's socket. Without HOST the address of the cluster comes from
-the environment (``DQLITE_URL``, ``DQLITE_HOSTS``).
+With ``data_dir``, HOST names the members of the cluster, and each of them runs a node. The node
+starts with the server's WSGI or ASGI handler. If Django loads this backend only later, as it may
+for a second alias, the node starts with the first request that uses the alias. Without HOST the
+hosts come from the environment (``DQLITE_URL``, ``DQLITE_HOSTS``).
 
-OPTIONS accepts the options of `dqlite.connect` and ``transaction_mode``. Its
-default is ``"IMMEDIATE"``: `atomic` takes the write lock at its beginning, so nobody changes what
-the block has read. ``manage.py dbshell`` passes the arguments after ``--`` to the shell.
+OPTIONS accepts the options of `dqlite.connect` and ``transaction_mode``. Without ``data_dir``,
+its default is ``"IMMEDIATE"``: `atomic` takes the write lock at its beginning, so nobody changes
+what the block has read. ``manage.py dbshell`` passes the arguments after ``--`` to the shell.
 
 .. rubric:: Transactions
 
@@ -50,8 +51,8 @@ variance are built into nodes; upstream servers lack them, and NotSupportedError
 - Time zones work for the years 1 to 9999. If a node lacks a zone, queries use Python's.
 - ``UUID7`` uses the leader's clock, is unordered within a millisecond, and takes no ``shift``.
 - Bulk operations use 999 parameters per statement.
-- A migration has no default ``timeout``, also in ``RunPython`` and ``RunSQL``. If it fails, it
-  raises its first error.
+- Only ``DQLITE_TIMEOUT`` or a URL limits the statements of a migration, also in ``RunPython`` and
+  ``RunSQL``. If a migration fails, it raises its first error.
 
 .. rubric:: Migrations
 

@@ -21,7 +21,8 @@ from typing import Any, Final
 
 import django
 from django.core.exceptions import ImproperlyConfigured
-from django.core.handlers.wsgi import WSGIRequest
+from django.core.handlers.asgi import ASGIHandler
+from django.core.handlers.wsgi import WSGIHandler, WSGIRequest
 from django.core.management.commands.migrate import Command as MigrateCommand
 from django.db.backends.base.creation import BaseDatabaseCreation
 from django.db.backends.sqlite3.base import DatabaseWrapper
@@ -180,6 +181,18 @@ def wrapping_progress(executor: Any, wrapper: Wrapper) -> Generator[None]:
 
 
 # Requests.
+
+
+def wrap_handlers(wrapper: Wrapper) -> None:
+    """Wrap the constructors of the handlers that a server makes. The test client has others."""
+    for handler in WSGIHandler, ASGIHandler:
+        _wrap(handler, "__init__", wrapper)
+
+
+def keep_open(database: Any) -> None:
+    """Let a connection outlast its request, as ``CONN_MAX_AGE = None`` does."""
+    _require(database, "close_at")
+    database.close_at = None
 
 
 def body_stream(request: Any) -> Any:

@@ -8,19 +8,30 @@ request that has begun before this module was imported is no scope, so each of i
 from __future__ import annotations
 
 import threading
-from typing import Any
+from typing import Any, Literal
 
+from django.core.handlers.asgi import ASGIHandler
+from django.core.handlers.wsgi import WSGIHandler
 from django.core.signals import request_finished, request_started
 from django.db import connections
 
 from dqlite._core.executor import Executor
 
+Server = Literal["wsgi", "asgi"]
+
 
 class _Thread(threading.local):
     has_request = False
+    server: Server | None = None
+    """The interface of the server whose request runs; None for the test client."""
 
 
 _thread = _Thread()
+
+
+def present_server() -> Server | None:
+    """Return the interface of the server whose request this thread runs, or None."""
+    return _thread.server
 
 
 def follow_request(core: Executor) -> None:
@@ -42,11 +53,17 @@ def _follow(*, has_request: bool) -> None:
             follow_request(core)
 
 
-def _started(**_: Any) -> None:
+def _started(sender: Any, **_: Any) -> None:
+    classes = getattr(sender, "__mro__", ())
+    if WSGIHandler in classes:
+        _thread.server = "wsgi"
+    else:
+        _thread.server = "asgi" if ASGIHandler in classes else None
     _follow(has_request=True)
 
 
 def _finished(**_: Any) -> None:
+    _thread.server = None
     _follow(has_request=False)
 
 

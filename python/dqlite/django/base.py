@@ -30,9 +30,10 @@ from dqlite._core.transaction_control import (
     WriteTransactionControl,
     begin_statement,
 )
+from dqlite._embedding import Embedding
 from dqlite._query_log import LoggedQuery
 from dqlite._sql.parameters import converted, is_repeatable
-from dqlite.django import _migrate, _private, _scopes
+from dqlite.django import _checks, _migrate, _private, _scopes, _server, _settings
 from dqlite.django._attempt import (
     CommitMarker,
     ReportingErrorWrapper,
@@ -42,32 +43,12 @@ from dqlite.django._attempt import (
     refuse_if_abandoned,
 )
 from dqlite.django._shared_options import shared_options
-from dqlite.django.client import DatabaseClient, hosts_in, security_in
+from dqlite.django.client import DatabaseClient
 from dqlite.django.creation import DatabaseCreation
 from dqlite.django.features import DatabaseFeatures
 from dqlite.django.introspection import DatabaseIntrospection
 from dqlite.django.operations import DatabaseOperations
 from dqlite.django.schema import DatabaseSchemaEditor
-
-_KNOWN_OPTIONS: Final = frozenset(
-    {
-        *(
-            "transaction_mode",
-            "init_command",
-            "foreign_keys",
-            "timeout",
-            "connect_timeout",
-            "busy_timeout",
-        ),
-        *("name", "tls", "statement_cache_size", "max_rows", "max_frame_bytes"),
-        *("max_buffered_bytes", "secret", "secret_file"),
-        *ReadLevel._fields,
-    }
-)
-_IGNORED_OPTIONS: Final = frozenset(
-    {"cached_statements", "check_same_thread", "detect_types", "uri"}
-)
-"""Options of Django's SQLite backend. They are accepted and have no effect."""
 
 _CONCURRENT: Final = "CONCURRENT"
 _FIRST_WRITE: Final = "FIRST_WRITE"
@@ -81,6 +62,8 @@ _NO_GUARD: Final = nullcontext()
 
 _private.check_overrides()
 _migrate.install()
+_server.install()
+_checks.install()
 
 
 class DatabaseWrapper(sqlite.DatabaseWrapper):
@@ -117,6 +100,12 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     _needs_rollback = False
     _requested_rollback: int | None = None
     """The depth of the block that the program has marked by ``set_rollback(True)``, from 0."""
+
+    def __init__(self, settings_dict: dict[str, Any], *args: Any, **kwargs: Any) -> None:
+        """Take NAME from a URL in HOST, unless the settings have one."""
+        if not settings_dict.get("NAME") and settings_dict.get("HOST"):
+            settings_dict["NAME"] = _settings.database_in_host(settings_dict)
+        super().__init__(settings_dict, *args, **kwargs)
 
     @property
     def needs_rollback(self) -> bool:
@@ -277,13 +266,11 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             text = f"settings.DATABASES[{self.alias!r}]: dqlite has no USER and no PASSWORD"
             raise ImproperlyConfigured(text)
 
-        params = {k: v for k, v in settings["OPTIONS"].items() if k not in _IGNORED_OPTIONS}
-        if unknown := sorted(params.keys() - _KNOWN_OPTIONS):
-            text = (
-                f"settings.DATABASES[{self.alias!r}]['OPTIONS'] has unknown names: "
-                f"{', '.join(unknown)}; known are {', '.join(sorted(_KNOWN_OPTIONS))}"
-            )
-            raise ImproperlyConfigured(text)
+        params = _settings.options_in(settings, self.alias)
+        _settings.apply_timeout(params)
+        cluster = _settings.embedding_of(settings, self.alias)
+        params.pop("data_dir", None)
+        params.pop("node", None)
 
         self.transaction_mode = self._checked_mode(params.pop("transaction_mode", None))
         self.init_commands = str(params.pop("init_command", "")).split(";")
@@ -297,12 +284,12 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             params["consistency"] = "fresh"
 
         if params.keys() & {"secret", "secret_file"}:
-            params["tls"] = security_in(params)
+            params["tls"] = _settings.security_in(params)
             params.pop("secret", None)
             params.pop("secret_file", None)
 
         params["database"] = str(settings["NAME"])
-        params["target"] = self._target(settings["HOST"], settings["PORT"])
+        params["target"] = cluster or _settings.target_in(settings)
         return params
 
     def _checked_mode(self, given: object) -> str:
@@ -317,9 +304,15 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             raise ImproperlyConfigured(text)
         return mode
 
-    @staticmethod
-    def _target(host: str, port: str | int) -> list[str] | None:
-        return hosts_in(host, port) or None
+    def connect(self) -> None:
+        """Open a connection. With ``data_dir``, keep it unless CONN_MAX_AGE has a limit."""
+        super().connect()
+
+        # Under ASGI, no later request could use the connection.
+        has_default = self.settings_dict["CONN_MAX_AGE"] == 0
+        is_asgi = _scopes.present_server() == "asgi"
+        if has_default and _settings.is_embedded(self.settings_dict) and not is_asgi:
+            _private.keep_open(self)
 
     def ensure_connection(self) -> None:
         """Open a connection unless there is one that this process has opened.
@@ -336,6 +329,12 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     @async_unsafe
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:
         """Connect to the leader."""
+        if isinstance(cluster := conn_params.get("target"), Embedding):
+            if _scopes.present_server() is None:
+                cluster.make_reachable()
+            else:  # the server has made its handler before Django has loaded this backend
+                _server.serve(cluster, self.alias)
+
         arguments = (dict(conn_params), self.enforces_foreign_keys)
         checked = shared_options(self.alias, arguments, partial(self._options, conn_params))
 
@@ -353,7 +352,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def _options(self, conn_params: dict[str, Any]) -> Options:
         params = dict(conn_params)
-        return options(
+        checked = options(
             params.pop("target", None),
             database=params.pop("database"),
             timeout=params.pop("timeout", ...),
@@ -365,6 +364,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             foreign_keys=self.enforces_foreign_keys,
             **params,
         )
+        # A project sets `timeout` for its requests, and a migration may take much longer.
+        return checked._replace(has_default_timeout=True) if "timeout" in conn_params else checked
 
     def _set_up_sessions(self, connection: dbapi.Connection) -> None:
         """Let each new session run the initial commands, also after a failover."""

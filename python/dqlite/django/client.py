@@ -9,9 +9,12 @@ from typing import Any
 from urllib.parse import quote
 
 from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS
 from django.db.backends.base.client import BaseDatabaseClient
 
-from dqlite._connect_options import SecretTLS, Security
+from dqlite import _native
+from dqlite._connect_options import HasTLS, SecretTLS, Security, hosts
+from dqlite.django._settings import embedding_of, is_socket, security_in, target_in
 
 
 class DatabaseClient(BaseDatabaseClient):
@@ -25,46 +28,39 @@ class DatabaseClient(BaseDatabaseClient):
     ) -> tuple[list[str], dict[str, str] | None]:
         """Return the command line. `parameters` are further arguments of ``dqlite shell``."""
         args = [sys.executable, "-m", "dqlite", "shell"]
-        tls = security_in(settings_dict["OPTIONS"])
-        hosts = hosts_in(settings_dict["HOST"], settings_dict["PORT"])
-        if addresses := ",".join(host for host in hosts if not _is_socket(host)):
-            # With `True`, the certificates come from the environment or the system.
-            args.append(f"{'dqlites' if tls is True else 'dqlite'}://{addresses}")
-        elif hosts:
-            args.append(f"dqlite+unix://{quote(hosts[0])}")
+        tls, target = security_in(settings_dict["OPTIONS"]), target_in(settings_dict)
+        if cluster := embedding_of(settings_dict, DEFAULT_DB_ALIAS):
+            target = cluster
+        if isinstance(target, HasTLS):
+            tls = tls or target.connection_tls()
+
+        given = None if target is None else hosts(target)
+        if isinstance(given, str):
+            url, secret = _native.Config.split_secret(given)
+            args.append(url)
+            tls = tls or (None if secret is None else SecretTLS.of(secret))
+        elif given:
+            args.append(_url([it if isinstance(it, str) else it[0] for it in given], tls))
         args.append(str(settings_dict["NAME"]))
+
         if isinstance(tls, SecretTLS):
             secret, file = tls
             env = {"DQLITE_SECRET": secret or "", "DQLITE_SECRET_FILE": file or ""}
             return [*args, *parameters], env
         return [*args, *_tls(tls), *parameters], None
 
-
-def security_in(options: dict[str, Any]) -> Security:
-    """Return what ``tls``, ``secret`` or ``secret_file`` of a database's OPTIONS says."""
-    tls: Security = options.get("tls")
-    secret, file = options.get("secret"), options.get("secret_file")
-    if [bool(tls), secret is not None, file is not None].count(True) > 1:
-        text = "OPTIONS of a database takes only one of tls, secret and secret_file"
-        raise ImproperlyConfigured(text)
-
-    if secret is not None:
-        return SecretTLS.of(secret)
-    if file is not None:
-        return SecretTLS(None, os.fspath(file))
-    return tls
+    def runshell(self, parameters: Any) -> None:
+        """Run the shell. A project that embeds its node starts it first, as for any command."""
+        if cluster := embedding_of(self.connection.settings_dict, self.connection.alias):
+            cluster.make_reachable()
+        super().runshell(parameters)
 
 
-def hosts_in(host: str, port: str | int) -> list[str]:
-    """Return the addresses and Unix sockets that HOST and PORT of a database name."""
-    hosts = [part.strip() for part in host.split(",") if part.strip()]
-    if not port:
-        return hosts
-    return [part if ":" in part or _is_socket(part) else f"{part}:{port}" for part in hosts]
-
-
-def _is_socket(host: str) -> bool:
-    return host.startswith("/")
+def _url(listed: list[str], tls: Security) -> str:
+    if addresses := ",".join(host for host in listed if not is_socket(host)):
+        # With `True`, the certificates come from the environment or the system.
+        return f"{'dqlites' if tls is True else 'dqlite'}://{addresses}"
+    return f"dqlite+unix://{quote(listed[0])}"
 
 
 def _tls(tls: Any) -> list[str]:

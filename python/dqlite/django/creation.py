@@ -9,6 +9,8 @@ from typing import Any, Final
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX, BaseDatabaseCreation
 
 from dqlite._native import quote_identifier
+from dqlite.django._settings import is_embedded
+from dqlite.django._test_node import move_to_test_node
 
 _OWN: Final = "name NOT LIKE 'sqlite~_%' ESCAPE '~'"
 """Excludes SQLite's own tables, such as sqlite_sequence, which cannot be dropped."""
@@ -21,15 +23,27 @@ also if an earlier run was killed or kept its database."""
 class DatabaseCreation(BaseDatabaseCreation):
     """Creates and destroys test databases.
 
-    dqlite creates a database when it is first opened. It cannot delete one, so a test database is
-    destroyed by dropping everything in it.
+    With ``data_dir`` they are on a temporary node, and otherwise on the cluster of the settings. A
+    database is created when it is first opened, and destroyed by dropping everything in it.
     """
+
+    def set_as_test_mirror(self, primary_settings_dict: dict[str, Any]) -> None:
+        """Use the test database of another alias, on that alias's node."""
+        self._leave_cluster()
+        super().set_as_test_mirror(primary_settings_dict)
+
+    def _leave_cluster(self) -> None:
+        settings = self.connection.settings_dict
+        if is_embedded(settings):
+            self.connection.close()
+            move_to_test_node(settings, self.connection.alias)
 
     def _get_test_db_name(self) -> str:
         settings = self.connection.settings_dict
         return str(settings["TEST"]["NAME"] or f"{TEST_DATABASE_PREFIX}{settings['NAME']}")
 
     def _create_test_db(self, verbosity: int, autoclobber: bool, keepdb: bool = False) -> str:
+        self._leave_cluster()
         name = self._get_test_db_name()
         has_tables = self._has_tables(name)
         if keepdb and has_tables:
@@ -62,7 +76,8 @@ class DatabaseCreation(BaseDatabaseCreation):
     def test_db_signature(self) -> tuple[Any, ...]:
         """Return a value that is equal for connections to the same test database."""
         settings = self.connection.settings_dict
-        return settings["HOST"], settings["PORT"], settings["ENGINE"], self._get_test_db_name()
+        place = (repr(settings["HOST"]), settings["OPTIONS"].get("data_dir"))
+        return *place, settings["PORT"], settings["ENGINE"], self._get_test_db_name()
 
     def _connect(self, name: str) -> Any:
         params = {**self.connection.get_connection_params(), "database": name}

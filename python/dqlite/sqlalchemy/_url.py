@@ -10,9 +10,10 @@ from urllib.parse import parse_qsl, urlencode, urlsplit
 from sqlalchemy import exc
 from sqlalchemy.engine import URL, make_url
 
-from dqlite import _native
-from dqlite._connect_options import TLS
+from dqlite import _native, exceptions
+from dqlite._connect_options import TLS, chosen_security
 from dqlite._core.transaction_control import SessionMode
+from dqlite._embedding import Embedding, embedding, take_node_options
 
 if TYPE_CHECKING:
     from dqlite._connect_options import HasHosts
@@ -70,12 +71,19 @@ def target_of(address: URL) -> tuple[Any, dict[str, Any]]:
     hosts = [*_texts(query.pop("host", ())), *",".join(_texts(query.pop("hosts", ()))).split(",")]
     hosts = [host for host in hosts if host]
     hosts = [*_first_hosts(address), *hosts]
+    data_dir, node_options = query.pop("data_dir", None), take_node_options(query)
     options = _options(query)
     _gather_tls(options)
     database = address.database or DEFAULT_DATABASE
     node = options.pop("node", None)
-    if hosts:
-        target: Any = hosts
+    if node_options and data_dir is None:
+        text = "a dqlite URL has options for a node, but starts none; add data_dir"
+        raise exc.ArgumentError(text)
+
+    if data_dir is not None:
+        target: Any = _embedded(hosts, data_dir, options, node_options)
+    elif hosts:
+        target = hosts
     elif node is not None or _nodes:
         target = _node(node or "default")
     else:
@@ -107,6 +115,17 @@ def arguments(given: Mapping[str, Any]) -> dict[str, Any]:
         del options["max_frame_bytes"]
     _gather_tls(options)
     return options
+
+
+def _embedded(
+    hosts: list[Any], data_dir: object, options: dict[str, Any], node_options: dict[str, Any]
+) -> Embedding:
+    """Return the cluster whose node the application runs."""
+    try:
+        tls = chosen_security(None, options.get("tls"), options.get("secret"))
+        return embedding(hosts, data_dir, tls, node_options)
+    except exceptions.ProgrammingError as error:
+        raise exc.ArgumentError(str(error)) from None
 
 
 def _first_hosts(address: URL) -> list[str]:
@@ -240,7 +259,7 @@ def _options(query: Mapping[str, str | Sequence[str]]) -> dict[str, Any]:
         name = _RENAMED.get(key, key)
         parse = _KNOWN.get(name) or _IGNORED.get(name)
         if parse is None:
-            known = ", ".join(sorted([*_KNOWN, "host", "hosts"]))
+            known = ", ".join(sorted([*_KNOWN, "data_dir", "host", "hosts"]))
             text = f"unknown option {key!r} in a dqlite URL; known are {known}"
             raise exc.ArgumentError(text)
         try:

@@ -20,6 +20,7 @@ from dqlite._core.consistency import ReadLevel
 from dqlite._core.transaction_control import SessionMode
 from dqlite._discovery.dial_bridge import DialBridgeThread, RedirectPolicy, reject_all
 from dqlite._discovery.leader_request import DialFunc
+from dqlite._embedding import Embedding
 from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS, OWN_PREFIX
 from dqlite.sqlalchemy import (
     _errors,
@@ -119,6 +120,13 @@ class BaseDialect(SQLiteDialect_pysqlite):
     def create_connect_args(self, url: URL) -> Any:
         """Return the target and the options of a connection."""
         target, opts = target_of(url)
+        if isinstance(target, Embedding):
+            # A machine must vote before its first request. Nothing tells a server from a script.
+            target.serve()
+            opts.setdefault("consistency", "fresh")
+            if not self._names_session_mode:
+                opts.setdefault("session_mode", "concurrent")
+
         self._choose_session_mode(opts.pop("session_mode", None))
         self._take_read_level(opts)
         return [target], opts

@@ -108,9 +108,9 @@ async def test_acquire_timeout(url):
 
 
 async def test_too_many_parameters(conn):
-    marks = ", ".join("?" * 100_000)
-    with pytest.raises(dqlite.ProgrammingError, match="100000 parameters, more than 32766"):
-        await conn.fetch(f"select {marks}", *range(100_000))
+    marks = ", ".join("?" * 300_000)
+    with pytest.raises(dqlite.ProgrammingError, match="300000 parameters, more than 250000"):
+        await conn.fetch(f"select {marks}", *range(300_000))
     assert await conn.fetchval("select 1") == 1
 
 

@@ -76,10 +76,10 @@ def test_row_of_sqlite3_is_accepted_as_row_factory(url: str, text_factory: Any) 
 
 
 def test_too_many_variables_is_the_error_of_sqlite3(url: str) -> None:
-    values = [1] * 32_767
+    values = [1] * 250_001
     sql = f"SELECT 1 IN ({','.join('?' * len(values))}) AS found"
     with closing(dqlite.dbapi.connect(url)) as conn:
-        with pytest.raises(sqlite3.OperationalError, match="more than 32766") as caught:
+        with pytest.raises(sqlite3.OperationalError, match="more than 250000") as caught:
             conn.execute(sql, values)
         assert conn.execute(sql.replace("?,", "", 1), values[1:]).fetchall() == [(1,)]
     assert caught.value.args == ("too many SQL variables",)

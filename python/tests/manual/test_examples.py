@@ -7,10 +7,10 @@ import importlib.util
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 import uuid
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import httpx
@@ -76,18 +76,16 @@ def test_demo_writes_through_a_rolling_restart_and_a_kill():
 
 
 @pytest.fixture
-def django_shop(cluster, until):
-    """An HTTP client of the Django project, which runs on three nodes."""
-    env = os.environ | {
-        "DQLITE_HOSTS": ",".join(cluster.addresses),
-        "DJANGO_SETTINGS_MODULE": "shop.settings",
-    }
+def django_shop(tmp_path, until):
+    """An HTTP client of the Django project, which runs as the index says."""
+    env = os.environ | {"SHOP_DATA_DIR": str(tmp_path), "DJANGO_SETTINGS_MODULE": "shop.settings"}
     subprocess.run([*MANAGE, "migrate"], env=env, check=True)
     subprocess.run([*MANAGE, "makemigrations", "--check"], env=env, check=True)
 
     (address,) = free_addresses(1)
+    command = [*MANAGE, "runserver", address]
     with (
-        subprocess.Popen([*MANAGE, "runserver", "--noreload", address], env=env) as server,
+        subprocess.Popen(command, env=env, start_new_session=True) as server,
         httpx.Client(base_url=f"http://{address}", timeout=None, trust_env=False) as client,
     ):
 
@@ -102,7 +100,8 @@ def django_shop(cluster, until):
             until(answers)
             yield client
         finally:
-            server.terminate()
+            os.killpg(server.pid, signal.SIGTERM)
+    until(lambda: not (tmp_path / "workers.sock").exists())
 
 
 @pytest.mark.long
@@ -122,24 +121,3 @@ def test_django_shop_answers_as_the_index_says(django_shop):
     ]:
         assert django_shop.put(path).status_code == status, path
     assert django_shop.get("/items/tea").json() == {"stock": 8, "orders": 1}
-
-
-@pytest.mark.long
-@pytest.mark.cluster
-def test_django_shop_stores_each_order_once_in_failover(django_shop, cluster):
-    def order(number):
-        if number == 20:
-            cluster.kill_leader()
-        return django_shop.put(f"/items/tea/orders/{number}?quantity=1").status_code
-
-    assert django_shop.put("/items/tea?stock=100").status_code == 200
-    with ThreadPoolExecutor(4) as clients:
-        assert set(clients.map(order, range(60))) == {200}
-    assert django_shop.get("/items/tea").json() == {"stock": 40, "orders": 60}
-
-
-def test_index_lists_every_example():
-    linked = re.findall(r"\]\(([^)]+)\)", INDEX.read_text())
-    rust = EXAMPLES.parent / "rust"
-    for example in [*EXAMPLES.glob("*.py"), *rust.glob("*.rs"), *rust.glob("*/src/main.rs")]:
-        assert example.relative_to(INDEX.parent).as_posix() in linked

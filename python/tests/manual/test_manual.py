@@ -17,7 +17,7 @@ import pytest
 
 import dqlite
 import dqlite.aio
-from dqlite.django.base import _KNOWN_OPTIONS as DJANGO_OPTIONS
+from dqlite.django._settings import KNOWN_OPTIONS as DJANGO_OPTIONS
 from dqlite.sqlalchemy._url import _KNOWN as SQLALCHEMY_OPTIONS
 from dqlite.testing import Cluster, free_addresses
 
@@ -61,6 +61,8 @@ def test_examples_run(page, addresses, tmp_path, monkeypatch):
     try:
         for example in examples(page):
             code = example.code
+            if "?data_dir=" in code:  # it needs three processes; see test_embedded_node.py
+                continue
             for documented, real in addresses.items():
                 code = code.replace(documented, real)
             with contextlib.redirect_stdout(io.StringIO()) as output:

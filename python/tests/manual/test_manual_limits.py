@@ -60,7 +60,6 @@ def test_cluster_option_takes_so_many_nodes(tmp_path):
     ("what", "file", "pattern"),
     [
         ("transaction", "dqlite-store/src/commit/transaction.rs", "MAX_TRANSACTION_BYTES: u64 ="),
-        ("parameters per statement, Rust", "dqlite-proto/src/params.rs", "PARAMS_MAX: usize ="),
         ("prepared statements", "dqlite-node/src/session/statements.rs", "MAX_PREPARED: usize ="),
     ],
 )

@@ -132,6 +132,7 @@ def test_page_writes_only_after_the_switch(page, cluster):
     page.find("#readonly").click()
     assert page.run("INSERT INTO post VALUES (1, 'a')").startswith("Done, 1 row changed")
     assert "rolled this transaction back" in page.run("BEGIN IMMEDIATE")
+    assert "no lasting effect" in page.run("PRAGMA foreign_keys = OFF")
     assert conn.execute("DELETE FROM post WHERE id = 1").rowcount == 1
 
     page.run("DELETE FROM post WHERE title = 'a'", "#plan")
@@ -190,11 +191,12 @@ def test_another_site_cannot_run_a_statement(page, cluster):
         const sent = ways.map(way => fetch(url, {method: "POST", body, ...way}));
         Promise.allSettled(sent).then(all => done(all.map(it => it.status)));
     """
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), http.server.BaseHTTPRequestHandler) as site:
+    url, handler = f"http://{admin}/sql/pipeline?app", http.server.BaseHTTPRequestHandler
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), handler) as site:
         threading.Thread(target=site.serve_forever).start()
         try:
             page.browser.get(f"http://127.0.0.1:{site.server_port}/")
-            ends = page.browser.execute_async_script(script, f"http://{admin}/sql/pipeline?app", WRITE)
+            ends = page.browser.execute_async_script(script, url, WRITE)
         finally:
             site.shutdown()
     assert ends == ["fulfilled", "rejected"]

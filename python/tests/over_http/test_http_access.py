@@ -100,13 +100,16 @@ def test_large_uploads_wait_for_their_turn(cluster_type, tmp_path, until):
         holder = cluster.stream("app")
         holder.send("CREATE TABLE t (x)", "BEGIN IMMEDIATE")
         upload = holder.execute("INSERT INTO t VALUES (length(?))", args=[blob])
-        uploads = [threads.submit(cluster.stream("app").codes, upload) for _ in range(4)]
+        waiters = [cluster.stream("app") for _ in range(4)]
+        for waiter in waiters:
+            waiter.send("BEGIN")
+        uploads = [threads.submit(it.codes, upload, "COMMIT") for it in waiters]
 
         # Two bodies have all the memory. They wait for the lock, whose holder needs memory, too.
         with cluster.client() as client:
             until(lambda: sum(it.waits_for is not None for it in client.sessions()) == 2)
         assert holder.codes(upload, "COMMIT") == ["ok", "ok"]
-        assert [it.result() for it in uploads] == [["ok"]] * 4
+        assert [it.result() for it in uploads] == [["ok", "ok"]] * 4
 
 
 @pytest.mark.parametrize(

@@ -152,12 +152,22 @@ def test_request_that_closes_its_own_open_transaction_fails(stream, begin):
 def test_close_hides_no_error_and_no_rows_of_its_transaction(stream):
     close = {"type": "close"}
     assert stream.codes("BEGIN", ONE, ONE, close) == ["ok", "ok", "SQLITE_CONSTRAINT", "ok"]
-    assert stream.codes("BEGIN", "SELECT * FROM t", close) == ["ok"] * 3
+    for begin, query in ("BEGIN IMMEDIATE", "SELECT 1"), ("BEGIN", "EXPLAIN SELECT * FROM t"):
+        assert stream.codes(begin, query, close) == ["ok"] * 3
+
+    stream.send("BEGIN", ONE, "INSERT OR ROLLBACK INTO t VALUES (1)")
+    assert stream.codes("BEGIN", ONE, close) == ["ok", "SQL_INPUT_ERROR", "ok"]
 
     # A client ends the transaction of an earlier request so.
     stream.send("BEGIN")
     assert stream.codes(ONE, close) == ["ok", "ok"]
     assert stream.column("SELECT x FROM t") == []
+
+
+def test_pragma_before_begin_defers_foreign_keys(stream):
+    stream.result("CREATE TABLE child (x REFERENCES t (x))")
+    steps = ["PRAGMA defer_foreign_keys = ON", "BEGIN", "INSERT INTO child VALUES (1)", ONE, "END"]
+    assert stream.codes(*steps) == ["ok"] * 5
 
 
 def test_stream_that_closes_after_a_failed_commit_has_no_transaction(stream):
@@ -208,7 +218,9 @@ def test_kill_ends_the_rest_of_a_request(stream, cluster, threads, until):
     assert stream.column("SELECT x FROM t") == []
 
 
-def test_script_that_has_committed_is_not_said_to_have_had_no_effect(stream, cluster, threads, until):
+def test_script_that_has_committed_is_not_said_to_have_had_no_effect(
+    stream, cluster, threads, until
+):
     other = cluster.stream(stream.database)
     queries = "SELECT count(*) FROM t;" * 400_000
     codes = threads.submit(stream.codes, {"type": "sequence", "sql": f"{ONE}; {queries} {TWO}"})

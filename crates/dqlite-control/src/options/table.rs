@@ -215,8 +215,9 @@ options! {
         /// A connection without a request for this long is closed if a transaction is open; 0
         /// disables it.
         idle_in_transaction_timeout: f64 = 300.0, Seconds(0.0, WEEK), at_runtime;
-        /// A connection is closed if the client stops in the middle of a request, or does not read
-        /// its reply, for this long; 0 disables it.
+        /// A connection is closed if the client stops in the middle of a request for this long; 0
+        /// disables it. A client that reads no rows for this long is closed only if it keeps a
+        /// writer waiting, or has passed `statement_timeout`.
         progress_timeout: f64 = 30.0, Seconds(0.0, HOUR);
         /// A statement that runs longer is interrupted; 0 disables it.
         statement_timeout: f64 = 0.0, Seconds(0.0, WEEK), at_runtime;

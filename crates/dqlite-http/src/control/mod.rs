@@ -25,6 +25,9 @@ pub trait Presence: Debug + Send + Sync {
 pub trait LockProbe: Debug + Send + Sync {
     /// Returns true if the session holds the lock, and a writer waits for it.
     fn blocks_writers(&self) -> bool;
+
+    /// Returns true if the session holds the lock.
+    fn holds_lock(&self) -> bool;
 }
 
 /// Wakes and ends one session.
@@ -120,6 +123,10 @@ impl Control {
 
     pub(crate) fn blocks_writers(&self) -> bool {
         self.lock.get().is_some_and(|probe| probe.blocks_writers())
+    }
+
+    pub(crate) fn holds_lock(&self) -> bool {
+        self.lock.get().is_some_and(|probe| probe.holds_lock())
     }
 
     /// Ends the present or the next [`Self::sleep`].

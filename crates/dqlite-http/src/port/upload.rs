@@ -31,30 +31,24 @@ pub(crate) struct Refused {
 
 /// The memory for large bodies. A body keeps its share until its request has ended.
 pub(crate) struct Budgets {
-    outside_transactions: Budget,
-    /// The other bodies may wait for the write lock of such a transaction.
-    in_transactions: Budget,
+    common: Budget,
+    /// The other bodies may wait for the write lock, so its holder must not wait for them.
+    of_lock_holders: Budget,
 }
 
 impl Budgets {
     pub(crate) fn new() -> Self {
         Self {
-            outside_transactions: Budget::new(MAX_ALL_BODIES_BYTES),
-            in_transactions: Budget::new(MAX_BODY_BYTES),
+            common: Budget::new(MAX_ALL_BODIES_BYTES),
+            of_lock_holders: Budget::new(MAX_BODY_BYTES),
         }
     }
 
-    /// Waits for the turn of a body that begins so, and may have this size.
-    async fn wait(&self, start: &[u8], size: usize) -> Result<Share, Refusal> {
-        let mut share = match Baton::find_in(start) {
-            Some(baton) if baton.contents().may_have_transaction() => self.in_transactions.share(),
-            _ => self.outside_transactions.share(),
-        };
-        match timeout(LEADER_TIMEOUT, share.wait_for(size)).await {
-            Ok(()) => Ok(share),
-            Err(_) => Err(Refusal::unavailable(
-                "other large requests have taken this node's memory for them for 10 s",
-            )),
+    /// An empty share for a body that begins so.
+    fn share_for(&self, start: &[u8]) -> Share {
+        match Baton::find_in(start) {
+            Some(baton) if baton.holds_lock() => self.of_lock_holders.share(),
+            _ => self.common.share(),
         }
     }
 }
@@ -88,11 +82,14 @@ pub(crate) async fn receive(mut body: Incoming, budgets: &Budgets) -> Result<Byt
         bytes.extend_from_slice(&data);
         if size.max(announced) > MAX_BODY_BYTES {
             refusal = Some(too_large());
-        } else if size > SMALL_BYTES && share.is_none() {
-            match budgets.wait(&bytes, length.unwrap_or(MAX_BODY_BYTES)).await {
-                Ok(given) => share = Some(given),
-                Err(late) => refusal = Some(late),
-            }
+        } else if size > SMALL_BYTES {
+            // A body with a length waits once, for all of it. Bodies that each held a part could
+            // wait for each other.
+            let share = share.get_or_insert_with(|| budgets.share_for(&bytes));
+            let waited = timeout(LEADER_TIMEOUT, share.wait_for(length.unwrap_or(size))).await;
+            refusal = waited.err().map(|_| {
+                Refusal::unavailable("other large requests have taken this node's memory for 10 s")
+            });
         }
         if refusal.is_some() {
             bytes = bytes[..size.min(SEARCHED_BYTES)].to_vec();
@@ -105,10 +102,7 @@ pub(crate) async fn receive(mut body: Incoming, budgets: &Budgets) -> Result<Byt
             refusal,
             start: bytes,
         }),
-        (None, Some(mut share)) => {
-            share.shrink_to(size);
-            Ok(share.attach(bytes))
-        }
+        (None, Some(share)) => Ok(share.attach(bytes)),
         (None, None) => Ok(bytes.into()),
     }
 }

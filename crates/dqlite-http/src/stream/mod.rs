@@ -27,7 +27,7 @@ use std::sync::Arc;
 use dqlite_proto::TransactionStatus;
 use dqlite_proto::session_state::Counters;
 
-pub(crate) use self::turn::Turn;
+pub(crate) use self::turn::{Begun, Turn};
 pub(crate) use self::worker::{Inbox, Job, Worker};
 use crate::baton::{Baton, Contents};
 use crate::error::Error;
@@ -150,6 +150,11 @@ impl Stream {
     pub(crate) fn blocks_writers(&self) -> bool {
         let worker = self.worker.as_ref();
         worker.is_some_and(|it| it.control().blocks_writers())
+    }
+
+    pub(crate) fn holds_lock(&self) -> bool {
+        let worker = self.worker.as_ref();
+        worker.is_some_and(|it| it.control().holds_lock())
     }
 
     pub(crate) const fn counters(&self) -> Counters {

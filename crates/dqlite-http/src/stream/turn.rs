@@ -30,7 +30,15 @@ pub(crate) struct Turn<'a> {
     /// Why a statement has found no leader.
     refusal: Option<Refusal>,
     may_have_committed: bool,
-    has_begun_transaction: bool,
+    begun: Begun,
+}
+
+/// The last transaction that a request has begun.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Begun {
+    None,
+    Reading,
+    Writing,
 }
 
 impl<'a> Turn<'a> {
@@ -55,7 +63,7 @@ impl<'a> Turn<'a> {
             can_move,
             refusal: None,
             may_have_committed: false,
-            has_begun_transaction: false,
+            begun: Begun::None,
         }
     }
 
@@ -64,14 +72,13 @@ impl<'a> Turn<'a> {
         self.refusal.clone().filter(|_| !self.may_have_committed)
     }
 
-    /// Returns true if a transaction is open that this request has begun.
-    pub(crate) const fn has_own_transaction(&self) -> bool {
-        self.has_begun_transaction && self.stream.has_open_transaction()
-    }
-
-    /// Returns true if a rollback would undo a write, or free the write lock.
-    pub(crate) fn has_written(&self) -> bool {
-        self.session.as_ref().is_ok_and(|it| it.has_written())
+    /// The transaction that this request has begun, if it is still open.
+    pub(crate) const fn own_transaction(&self) -> Begun {
+        if self.stream.has_open_transaction() {
+            self.begun
+        } else {
+            Begun::None
+        }
     }
 
     pub(crate) fn end(mut self) -> (Stream, Output) {
@@ -213,7 +220,13 @@ impl<'a> Turn<'a> {
         };
         let may_commit = effect.may_commit(in_transaction);
         let called = self.call(may_commit, |session, out| session.execute(&execution, out));
-        self.has_begun_transaction |= effect.may_begin() && !in_transaction;
+        self.begun = match (effect, self.begun) {
+            // A BEGIN may also replace a transaction that a failure has rolled back.
+            (Effect::Begin, _) if called.is_ok() => Begun::Reading,
+            (Effect::Savepoint, _) if !in_transaction => Begun::Reading,
+            (Effect::Write, Begun::Reading) => Begun::Writing,
+            (_, begun) => begun,
+        };
 
         // A PRAGMA acts when it is prepared, so it counts even if it fails. A stream that has lost
         // its session has nothing to keep.

@@ -124,7 +124,7 @@ impl State {
     }
 
     /// The option can change while a statement runs.
-    fn statement_timeout(&self) -> Option<Duration> {
+    pub(super) fn statement_timeout(&self) -> Option<Duration> {
         let Timing::Limited { default } = self.timing else {
             return None;
         };

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use super::reader::SlowReader;
 use super::{ClientState, Closed, State, Wait, timeout, would_block};
 use crate::status::counters::RefusalReason;
 
@@ -32,7 +33,8 @@ impl State {
             if let Some(limit) = limit.as_ref().filter(|it| it.deadline <= now) {
                 return Err(self.time_out(limit));
             }
-            let look_again = client.has_transaction().then(|| now + OPTION_INTERVAL);
+            let must_look = client.has_transaction() || self.reader.is_some();
+            let look_again = must_look.then(|| now + OPTION_INTERVAL);
             let end = limit
                 .map(|it| it.deadline)
                 .into_iter()
@@ -47,10 +49,24 @@ impl State {
             match read {
                 Ok(1..) => return Ok(()),
                 Ok(0) if self.settings.is_draining() => return Err(self.stop(client)),
-                _ if would_block(&read) => now = Instant::now(),
+                _ if would_block(&read) => {
+                    self.check_reader()?;
+                    now = Instant::now();
+                }
                 _ => return self.check_killed().and(Err(Closed)),
             }
         }
+    }
+
+    /// The end of a large result may still be in the socket.
+    fn check_reader(&mut self) -> Result<(), Closed> {
+        self.reader.take_if(|it| it.has_caught_up());
+        if self.reader.as_mut().is_some_and(SlowReader::is_dead) {
+            self.settings.counters.refuse(RefusalReason::SlowReader);
+            self.is_broken = true;
+            return Err(Closed);
+        }
+        Ok(())
     }
 
     /// Fails if a client between two requests has been silent for too long.

@@ -11,6 +11,7 @@ mod idle;
 mod input;
 mod keepalive;
 mod line;
+mod reader;
 mod sleep;
 mod socket;
 
@@ -22,12 +23,14 @@ use std::time::{Duration, Instant};
 use dqlite_http::MAX_PIPELINE_BYTES;
 use dqlite_proto::session_state::SessionState;
 use dqlite_proto::{Code, Failure, RequestKind, Response, TransactionStatus, outcome};
+use dqlite_store::LockProbe;
 use parking_lot::Mutex;
 
 use self::busy_poll::{BusyPoll, LastActive};
 use self::input::Input;
 use self::keepalive::{Guard, Holders};
 use self::line::Line;
+use self::reader::{CHECK_INTERVAL, LARGE_REPLY_BYTES, SlowReader};
 use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
 use crate::status::counters::{Counters, RefusalReason, add};
@@ -156,6 +159,10 @@ struct State {
     /// What the client had open when the current request arrived.
     client: ClientState,
     guard: Option<Guard>,
+    /// The bytes that were written since the last request.
+    replied_bytes: usize,
+    reader: Option<SlowReader>,
+    lock: Option<LockProbe>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -197,6 +204,9 @@ impl Channel {
             has_sized_text: false,
             client: ClientState::New,
             guard: None,
+            replied_bytes: 0,
+            reader: None,
+            lock: None,
         });
         Self {
             state,
@@ -208,6 +218,11 @@ impl Channel {
     /// Limits the time of each later request by `statement_timeout`, or else by `default`.
     pub(crate) fn limit_statements(&self, default: Option<Duration>) {
         self.state.lock().timing = Timing::Limited { default };
+    }
+
+    /// Lets the channel see whether a slow reader keeps writers waiting.
+    pub(crate) fn watch_lock(&self, lock: Option<LockProbe>) {
+        self.state.lock().lock = lock;
     }
 
     /// What another thread needs to end the running statement or the connection.
@@ -255,6 +270,10 @@ impl Channel {
             state.check_size()?;
         }
         state.check_killed()?;
+        // A client that has sent several requests at once may still read the first result.
+        state.reader.take_if(|it| it.has_caught_up());
+        state.replied_bytes = 0;
+
         let now = Instant::now();
         if state.output.is_empty() {
             state.unsent_since = now;
@@ -367,7 +386,14 @@ impl State {
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), Closed> {
         if !self.is_broken && !bytes.is_empty() {
-            let written = self.line.socket().and_then(|it| it.write_all(bytes));
+            self.replied_bytes = self.replied_bytes.saturating_add(bytes.len());
+            let has_session =
+                matches!(self.client, ClientState::Database) || self.client.has_transaction();
+            let written = if has_session && self.replied_bytes >= LARGE_REPLY_BYTES {
+                self.write_large_reply(bytes)
+            } else {
+                self.line.socket().and_then(|it| it.write_all(bytes))
+            };
             if would_block(&written) {
                 self.settings.counters.refuse(RefusalReason::SlowReader);
             }
@@ -375,6 +401,31 @@ impl State {
             add(&self.settings.counters.bytes_out, bytes.len());
         }
         if self.is_broken { Err(Closed) } else { Ok(()) }
+    }
+
+    /// Waits beyond `progress_timeout` for a client that lives, and is in nobody's way.
+    fn write_large_reply(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let limit = self.statement_timeout();
+        let socket = self.line.socket()?;
+        if self.reader.is_none() {
+            self.reader = SlowReader::begin(socket.handle());
+        }
+
+        let progress = self.settings.progress;
+        let mut may_wait = |stalled: Duration| {
+            if self.reader.as_mut().is_some_and(SlowReader::is_dead) {
+                return false;
+            }
+            let is_in_the_way = self
+                .lock
+                .as_ref()
+                .is_some_and(|it| it.blocked_for().is_some())
+                || limit.is_some_and(|it| self.request_begun.elapsed() >= it)
+                || self.orders.cancel.load(Ordering::Relaxed);
+            !is_in_the_way || progress.is_none_or(|it| stalled < it)
+        };
+        let interval = progress.map_or(CHECK_INTERVAL, |it| it.min(CHECK_INTERVAL));
+        socket.write_patiently(bytes, interval, &mut may_wait)
     }
 
     /// Ends the connection because the node stops. Clients without a database only ask for the

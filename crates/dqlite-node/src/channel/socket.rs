@@ -44,6 +44,12 @@ struct RawSocket {
     read_timeout: Option<Duration>,
 }
 
+struct Patient<'a> {
+    socket: &'a socket2::Socket,
+    interval: Duration,
+    may_wait: &'a mut dyn FnMut(Duration) -> bool,
+}
+
 impl Socket {
     pub(crate) fn plain(socket: impl Into<OwnedFd>) -> io::Result<Self> {
         let socket = socket2::Socket::from(socket.into());
@@ -107,18 +113,42 @@ impl Socket {
         Ok(())
     }
 
-    pub(crate) fn write_all(&mut self, mut bytes: &[u8]) -> io::Result<()> {
-        let Some(tls) = &mut self.tls else {
-            return self.raw.write_all(bytes);
-        };
-        while !bytes.is_empty() {
-            bytes = &bytes[tls.writer().write(bytes)?..];
-            while tls.wants_write() {
-                tls.write_tls(&mut self.raw)?;
-            }
-        }
-        Ok(())
+    pub(crate) fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        write_all(self.tls.as_deref_mut(), &mut self.raw, bytes)
     }
+
+    /// Ignores the timeout of the socket. After each `interval` without progress, `may_wait` gets
+    /// the time since the last progress.
+    pub(super) fn write_patiently(
+        &mut self,
+        bytes: &[u8],
+        interval: Duration,
+        may_wait: &mut dyn FnMut(Duration) -> bool,
+    ) -> io::Result<()> {
+        let mut writer = Patient {
+            socket: &self.raw.socket,
+            interval,
+            may_wait,
+        };
+        write_all(self.tls.as_deref_mut(), &mut writer, bytes)
+    }
+}
+
+fn write_all(
+    tls: Option<&mut rustls::Connection>,
+    socket: &mut dyn Write,
+    mut bytes: &[u8],
+) -> io::Result<()> {
+    let Some(tls) = tls else {
+        return socket.write_all(bytes);
+    };
+    while !bytes.is_empty() {
+        bytes = &bytes[tls.writer().write(bytes)?..];
+        while tls.wants_write() {
+            tls.write_tls(socket)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns true if a connection has ended, even if not all its data was read. With `both_ways`, the
@@ -187,6 +217,30 @@ impl Write for RawSocket {
             match send(self.socket.as_raw_fd(), bytes, MsgFlags::MSG_NOSIGNAL) {
                 Err(nix::Error::EINTR) => {}
                 sent => return Ok(sent?),
+            }
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Write for Patient<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let flags = MsgFlags::MSG_NOSIGNAL | MsgFlags::MSG_DONTWAIT;
+        let mut since = None;
+        loop {
+            match send(self.socket.as_raw_fd(), bytes, flags) {
+                Err(nix::Error::EAGAIN | nix::Error::EINTR) => {}
+                sent => return Ok(sent?),
+            }
+
+            let since = since.get_or_insert_with(Instant::now);
+            let mut asked = [PollFd::new(self.socket.as_fd(), PollFlags::POLLOUT)];
+            let timeout = PollTimeout::try_from(self.interval).unwrap_or(PollTimeout::MAX);
+            if poll(&mut asked, timeout) == Ok(0) && !(self.may_wait)(since.elapsed()) {
+                return Err(io::ErrorKind::WouldBlock.into());
             }
         }
     }

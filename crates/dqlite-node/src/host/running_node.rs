@@ -1,6 +1,7 @@
 //! A node whose replica runs: its tasks, the application's commands, and the stop.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use dqlite_control::{FromNode, State};
@@ -96,6 +97,8 @@ impl<'a> RunningNode<'a> {
                 format!("the watchdog cannot start: {reason}"),
             );
         });
+        let is_elastic = leave::is_due_at_stop(&node);
+        node.state.is_elastic.store(is_elastic, Ordering::Relaxed);
         if let Some(admin) = admin {
             admin.observe(Arc::clone(&node));
         }

@@ -52,6 +52,7 @@ const PUBLIC_FIELDS: [(&str, &[&str]); 4] = [
             "since_s",
             "refusal",
             "role",
+            "elastic",
             "extensions",
         ],
     ),

@@ -79,10 +79,6 @@ impl dqlite_http::Session for Session<'_> {
         self.executor.set_counters(counters);
     }
 
-    fn has_written(&self) -> bool {
-        self.executor.has_begun_to_write()
-    }
-
     fn has_ended(&self) -> bool {
         self.executor.channel.is_closed()
     }
@@ -106,6 +102,10 @@ impl dqlite_http::Session for Session<'_> {
 impl dqlite_http::LockProbe for LockProbe {
     fn blocks_writers(&self) -> bool {
         self.0.blocked_for().is_some()
+    }
+
+    fn holds_lock(&self) -> bool {
+        self.0.position() == Some(0)
     }
 }
 
@@ -136,6 +136,11 @@ impl Session<'_> {
         // A prepared statement notices a change when it runs. But a BEGIN reads nothing.
         let is_outside = self.executor.transaction_status() == TransactionStatus::Idle;
         if !is_outside || (self.statements.is_cached(sql) && !begins_transaction(sql)) {
+            return Ok(());
+        }
+
+        // Such a session belongs to its stream. And a read would end `PRAGMA defer_foreign_keys`.
+        if self.executor.has_changed() {
             return Ok(());
         }
 

@@ -41,7 +41,7 @@ impl LineHandle {
     }
 
     /// Returns true if a TCP socket has bytes for which the client has no room yet.
-    pub(super) fn has_unsent_bytes(&self) -> bool {
+    pub(crate) fn has_unsent_bytes(&self) -> bool {
         let Self::Socket(socket) = self else {
             return false;
         };

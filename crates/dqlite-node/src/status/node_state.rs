@@ -1,6 +1,7 @@
 //! The current state of the node. Every change is also sent as an event.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -49,6 +50,8 @@ pub(crate) struct NodeState {
     tls_failure_logged: Mutex<Option<Instant>>,
     /// The last measurement of the data directory; null before the first.
     disk_usage: Mutex<Value>,
+    /// True if the node leaves the cluster when it stops.
+    pub(crate) is_elastic: AtomicBool,
     pub(crate) sessions: Sessions,
     pub(crate) credentials: Credentials,
     pub(crate) revocations: Revocations,
@@ -134,6 +137,7 @@ impl NodeState {
             history: Mutex::default(),
             tls_failure_logged: Mutex::default(),
             disk_usage: Mutex::default(),
+            is_elastic: AtomicBool::new(false),
             sessions: Sessions::default(),
             credentials: Credentials::default(),
             revocations: Revocations::default(),
@@ -469,6 +473,7 @@ impl NodeState {
             "missing": missing,
             "copy": fields.copy,
             "role": fields.role.map(Role::name),
+            "elastic": self.is_elastic.load(Ordering::Relaxed),
             "pid": std::process::id(),
             "uptime_s": self.started.elapsed().as_secs_f64(),
             "started_s": Duration::from_millis(self.started_ms).as_secs_f64(),

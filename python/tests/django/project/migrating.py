@@ -45,17 +45,18 @@ migrate(default, migrations.RunSQL(SLOW), in_python)
 with pytest.raises(OperationalError, match=r"within 0\.\d+ s"):
     default.cursor().execute(f"INSERT INTO t {ENDLESS}")
 
-# The user's timeout and the node's do, and the migration fails with that error.
+# Neither does the user's.
+migrate(limited, migrations.RunSQL("SELECT slowly()"))
+with pytest.raises(OperationalError, match=r"within 0\.\d+ s"):
+    limited.cursor().execute(f"INSERT INTO t {ENDLESS}")
+
+# The node's timeout does, and the migration fails with that error.
 endless = migrations.RunSQL(["DELETE FROM t", f"INSERT INTO t {ENDLESS}"])
-for connection, error in (
-    (limited, r"^no answer .* within 0\.\d+ s"),
-    (default, "^interrupted: over"),
-):
-    with pytest.raises(OperationalError, match=error):
-        migrate(connection, endless)
-    assert not connection.in_atomic_block
-    assert value(connection, "PRAGMA foreign_keys") == 1
-    assert value(connection, "SELECT count(*) FROM t") == 2
+with pytest.raises(OperationalError, match=r"^interrupted: over"):
+    migrate(default, endless)
+assert not default.in_atomic_block
+assert value(default, "PRAGMA foreign_keys") == 1
+assert value(default, "SELECT count(*) FROM t") == 2
 
 
 def lose_session(*_):

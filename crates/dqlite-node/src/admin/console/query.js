@@ -11,6 +11,8 @@ const INDEXES = `SELECT _dqlite_console.name AS "Name",
   iif("unique", 'yes', '') AS "Unique", iif(partial, 'yes', '') AS "Partial"
   FROM pragma_index_list(?) AS _dqlite_console ORDER BY 1`;
 
+const NO_SETTINGS = "This has no lasting effect: each statement of the console has a connection of its own, with foreign keys on. For settings and temporary tables, use the shell.";
+
 // What the user has started last. A new action cancels the one before it.
 let running = null, listing = null;
 // The result that the download contains.
@@ -22,6 +24,7 @@ let shown = null;
 const currentTarget = () => ({ database: $("#database").value, credential: $("#credential").value.trim() });
 
 async function post(endpoint, { database, credential }, body, signal) {
+  if (!database) throw new NodeError("Choose a database first.");
   if (/[^\x20-\x7e]/.test(credential)) throw new NodeError("A credential has only ASCII characters.");
   const url = new URL(`sql/${endpoint}?${encodeURIComponent(database)}`, location.origin + location.pathname);
   const response = await fetch(url, { method: "POST", headers: { "Dqlite-Credential": credential }, body: JSON.stringify(body), signal });
@@ -71,6 +74,7 @@ async function run(target, sql, { args = [], isReadOnly = true, signal }) {
   try {
     for await (const entry of entriesOf(await post("cursor", target, { batch: { steps } }, signal))) {
       if (entry === null || (entry.type === "row" && result.rows.length === MAX_ROWS)) return { ...result, isCut: true };
+      if (entry.error?.code === "SQL_MANY_STATEMENTS") throw new NodeError("The console runs one statement at a time.");
       if (entry.error) throw new NodeError(entry.error.message);
       if (!entry.type) baton = entry.baton;
       if (entry.type === "step_begin") step = entry.step;
@@ -81,6 +85,9 @@ async function run(target, sql, { args = [], isReadOnly = true, signal }) {
       if (entry.type === "row") result.rows.push(entry.row);
       if (entry.type === "step_end") result.changes = entry.affected_row_count;
     }
+
+    // After `PRAGMA foreign_keys=OFF`, the user would drop a table and lose the rows of its children.
+    if (baton?.startsWith("s.")) throw new NodeError(NO_SETTINGS);
     return result;
   } finally {
     // A PRAGMA or a temporary table would keep the session until it expires.
@@ -278,7 +285,24 @@ function askForDatabase() {
   select.value = name || select.firstChild.value;
 }
 
-async function start() {
+async function listDatabases() {
+  try {
+    const response = await fetch(new URL("status", location.origin + location.pathname), { signal: AbortSignal.timeout(5000) });
+    if (!response.ok) throw new Error(await response.text());
+    const { databases, tls } = await response.json();
+    if ($("#database").value) return;
+
+    const names = (databases ?? []).map(({ name }) => new Option(plain(name), name));
+    $("#login").hidden = !tls;
+    $("#database").replaceChildren(...names.length ? names : [new Option("none", "")], new Option("Another…", ""));
+    listTables();
+    if (!names.length) setTimeout(listDatabases, 5000);
+  } catch (error) {
+    $("#tables").replaceChildren(el("p", "none bad", `The node has not answered (${error.message}). Reload the page.`));
+  }
+}
+
+function start() {
   document.title = "Query · dqlite";
   $("#run").addEventListener("click", runStatement);
   $("#plan").addEventListener("click", showPlan);
@@ -292,17 +316,6 @@ async function start() {
   $("#sql").addEventListener("keydown", event => {
     if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) $("#run").click();
   });
-
-  try {
-    const response = await fetch(new URL("status", location.origin + location.pathname), { signal: AbortSignal.timeout(5000) });
-    if (!response.ok) throw new Error(await response.text());
-    const { databases, tls } = await response.json();
-    const names = (databases ?? []).map(({ name }) => new Option(plain(name), name));
-    $("#login").hidden = !tls;
-    $("#database").append(...names.length ? names : [new Option("none", "")], new Option("Another…", ""));
-    listTables();
-  } catch (error) {
-    $("#tables").replaceChildren(el("p", "none bad", `The node has not answered (${error.message}). Reload the page.`));
-  }
+  listDatabases();
 }
 start();

@@ -47,7 +47,7 @@ use super::history::{Observed, Reply, Run};
 use super::open_tokens::SessionTokens;
 use super::plans::Plans;
 use super::rows::RowFormat;
-use super::transaction::{Phase, Transaction};
+use super::transaction::Transaction;
 use super::vacuum;
 use super::verbs::{
     Write, changes_triggers, for_sqlite, is_about_token, is_inspection, kind, may_free_memory,
@@ -173,15 +173,6 @@ impl<'a> Executor<'a> {
 
     pub(super) fn is_local(&self) -> bool {
         matches!(self.connection.access(), Access::ReadOnly | Access::Fresh)
-    }
-
-    /// Returns true if the open transaction has the write lock, or has written to private pages.
-    pub(super) fn has_begun_to_write(&self) -> bool {
-        match &*self.transaction.borrow() {
-            Transaction::Locked => true,
-            Transaction::Concurrent(concurrent) => concurrent.phase != Phase::Reading,
-            _ => false,
-        }
     }
 
     /// The reply to a statement without rows.

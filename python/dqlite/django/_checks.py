@@ -1,0 +1,100 @@
+# pyright: basic
+"""What ``manage.py check --deploy`` says about the settings of this backend."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, Final
+
+from django.conf import settings as project
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from django.utils.module_loading import import_string
+
+from dqlite.django._server import is_ours
+from dqlite.django._settings import Settings, embedding_of, is_embedded, options_in
+
+_MIDDLEWARE: Final = "dqlite.django.middleware.RetryMiddleware"
+_LOCKING_MODES: Final = ("IMMEDIATE", "EXCLUSIVE", "FIRST_WRITE")
+_USERS_OF_DATABASES: Final = ("django.contrib.", "django.middleware.csrf.")
+"""Django's middleware that leaves state on a request, or runs queries."""
+
+
+def install() -> None:
+    """Register the checks. Call this once."""
+    checks.register(check_deployment, deploy=True)
+
+
+def check_deployment(**_: Any) -> list[checks.CheckMessage]:
+    """Return a warning for each setting that will hurt in production."""
+    found: list[checks.CheckMessage] = []
+    aliases = [alias for alias in connections if is_ours(alias)]
+    for alias in aliases:
+        try:
+            found += _check_database(connections.settings[alias], alias)
+        except ImproperlyConfigured as error:
+            found.append(checks.Error(str(error), id="dqlite.E001"))
+
+    if aliases:
+        found += _check_place_of_middleware()
+    return found
+
+
+def _check_database(settings: Settings, alias: str) -> Iterator[checks.CheckMessage]:
+    place = f"DATABASES[{alias!r}]"
+    mode = str(options_in(settings, alias).get("transaction_mode") or "IMMEDIATE").upper()
+    cluster = embedding_of(settings, alias)
+
+    if mode in _LOCKING_MODES:
+        yield checks.Warning(
+            f"{place} has the transaction mode {mode}, so a transaction holds the write lock "
+            "across its round trips to the leader, and all other writers wait.",
+            hint=f"Set OPTIONS['transaction_mode'] to 'CONCURRENT', and add {_MIDDLEWARE}.",
+            id="dqlite.W001",
+        )
+    elif _place_of_middleware() is None:
+        yield checks.Warning(
+            f"{place} has the transaction mode {mode}, and no middleware retries a request. A "
+            "conflict with another transaction then ends it with 'database is locked'.",
+            hint=f"Put {_MIDDLEWARE!r} first in MIDDLEWARE.",
+            id="dqlite.W002",
+        )
+
+    # Under ASGI, Django cannot use a connection for a second request.
+    is_asgi = bool(getattr(project, "ASGI_APPLICATION", None))
+    if settings["CONN_MAX_AGE"] == 0 and not is_embedded(settings) and not is_asgi:
+        yield checks.Warning(
+            f"{place} keeps no connections, so each request pays for a new one.",
+            hint="Set CONN_MAX_AGE to None. Under ASGI, silence this check instead.",
+            id="dqlite.W004",
+        )
+
+    if cluster is not None and cluster.is_single:
+        yield checks.Warning(
+            f"{place} names no members, so each machine has a database of its own, without a copy.",
+            hint="List three machines in HOST.",
+            id="dqlite.W005",
+        )
+
+
+def _check_place_of_middleware() -> Iterator[checks.CheckMessage]:
+    earlier = list(project.MIDDLEWARE)[: _place_of_middleware() or 0]
+    if wrong := [path for path in earlier if path.startswith(_USERS_OF_DATABASES)]:
+        yield checks.Warning(
+            f"RetryMiddleware comes after {wrong[0]}, which then does not run again. A retry "
+            "would see the session, the user and the messages of the failed run.",
+            hint=f"Move it before {wrong[0]} in MIDDLEWARE.",
+            id="dqlite.W003",
+        )
+
+
+def _place_of_middleware() -> int | None:
+    """Return the index of `RetryMiddleware`, or of a subclass, in MIDDLEWARE."""
+    for index, path in enumerate(project.MIDDLEWARE):
+        with suppress(ImportError):  # the server reports it
+            classes = getattr(import_string(path), "__mro__", ())
+            if any(f"{it.__module__}.{it.__name__}" == _MIDDLEWARE for it in classes):
+                return index
+    return None

@@ -1,0 +1,47 @@
+# pyright: basic
+"""Starts the embedded nodes when a server loads the application.
+
+A machine must vote before its first request, so the first connection would be too late. Django has
+no signal for the start of a server, but each server makes a WSGI or an ASGI handler.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+
+from dqlite import exceptions
+from dqlite._embedding import Embedding
+from dqlite.django import _private
+from dqlite.django._settings import embedding_of, is_embedded
+
+
+def install() -> None:
+    """Wrap Django's handlers. Call this once."""
+    _private.wrap_handlers(_start_nodes)
+
+
+def serve(cluster: Embedding, alias: str) -> None:
+    """Start the node of a database, unless this server has."""
+    try:
+        cluster.serve()
+    except (exceptions.ProgrammingError, exceptions.NodeConfigError) as error:
+        text = f"settings.DATABASES[{alias!r}]: {error}"
+        raise ImproperlyConfigured(text) from None
+
+
+def is_ours(alias: str) -> bool:
+    """Return whether an alias has this backend, or a subclass of it."""
+    # Loading one of Django's own backends would need its driver.
+    if connections.settings[alias]["ENGINE"].startswith("django."):
+        return False
+    return any(it.__module__ == "dqlite.django.base" for it in type(connections[alias]).__mro__)
+
+
+def _start_nodes(original: Any, *args: Any, **kwargs: Any) -> None:
+    for alias, settings in connections.settings.items():
+        if is_embedded(settings) and is_ours(alias) and (cluster := embedding_of(settings, alias)):
+            serve(cluster, alias)
+    original(*args, **kwargs)

@@ -1,0 +1,282 @@
+"""One block of settings runs the nodes of a project. The project is the Django example."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import signal
+import socket
+import struct
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import httpx
+import pytest
+
+import dqlite
+from dqlite.testing import free_addresses
+
+pytestmark = [pytest.mark.long, pytest.mark.cluster]
+
+EXAMPLE = Path(__file__).parents[3] / "examples" / "django"
+SECRET = "b7e4a90c52d1436f8e0b6fd93c7a1258"
+MIDDLEWARE = "dqlite.django.middleware.RetryMiddleware"
+SETTINGS = """
+import json, os
+from shop.settings import *
+CHANGES = json.loads(os.environ["CHANGES"])
+DATABASES["default"] |= CHANGES.pop("default", {})
+DATABASES["default"]["OPTIONS"] |= CHANGES.pop("options", {})
+DATABASES |= {name: DATABASES["default"] | it for name, it in CHANGES.pop("aliases", {}).items()}
+globals().update(CHANGES)
+"""
+ASGI = "from django.core.asgi import get_asgi_application\napplication = get_asgi_application()\n"
+TESTS = """
+from django.test import LiveServerTestCase, TestCase
+from shop.models import Item
+
+class Stock(TestCase):
+    def test_put(self):
+        self.assertEqual(self.client.put("/items/tea?stock=3").json()["stock"], 3)
+        self.assertEqual(Item.objects.count(), 1)
+
+class Mirror(LiveServerTestCase):
+    databases = {"default", "mirror"}
+
+    def test_same_rows(self):
+        Item.objects.create(name="tea", stock=1)
+        self.assertEqual(Item.objects.using("mirror").count(), 1)
+"""
+
+
+class Machine:
+    """Runs the example's commands and servers with a data directory of its own."""
+
+    def __init__(self, folder, members=(), **changes):
+        folder.mkdir(exist_ok=True)
+        self.folder, self.data = folder, folder / "data"
+        (folder / "settings.py").write_text(SETTINGS)
+        (folder / "asgi.py").write_text(ASGI)
+        self.env = os.environ | {
+            "PYTHONPATH": os.pathsep.join([str(folder), str(EXAMPLE)]),
+            "DJANGO_SETTINGS_MODULE": "settings",
+            "SHOP_MEMBERS": ",".join(members),
+            "SHOP_DATA_DIR": str(self.data),
+            "CHANGES": json.dumps({"STATIC_URL": "/static/", **changes}),
+        }
+        (self.web,) = free_addresses(1)
+        self.server = None
+
+    def run(self, *words):
+        command = [sys.executable, *words]
+        return subprocess.run(
+            command, env=self.env, cwd=self.folder, capture_output=True, text=True, check=False
+        )
+
+    def manage(self, *words):
+        done = self.run("-m", "django", *words)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    def evaluate(self, expression):
+        code = f"from django.db import connection; print({expression})"
+        return self.manage("shell", "--no-imports", "-c", code).strip()
+
+    def start(self, server="gunicorn"):
+        host, port = self.web.split(":")
+        words = {
+            "gunicorn": ["--workers=2", f"--bind={self.web}", "shop.wsgi"],
+            "uvicorn": ["--workers=2", f"--host={host}", f"--port={port}", "asgi:application"],
+        }
+        command = [sys.executable, "-m", server, *words[server]]
+        self.server = subprocess.Popen(command, env=self.env, cwd=self.folder)
+
+    def stop(self):
+        if self.server is not None:
+            self.server.terminate()
+            self.server.wait(60)
+
+    def has_node(self):
+        return (self.data / "workers.sock").exists()
+
+    def request(self, method, path):
+        return httpx.request(method, f"http://{self.web}{path}", timeout=60, trust_env=False)
+
+    def answers(self):
+        assert self.server.poll() is None
+        with contextlib.suppress(httpx.ConnectError):
+            return self.request("GET", "/items/none").status_code == 404
+        return False
+
+
+def node_pid(machine):
+    """Return the process that listens on the socket of a machine."""
+    with socket.socket(socket.AF_UNIX) as probe, contextlib.chdir(machine.data):
+        probe.connect("node.sock")
+        return struct.unpack("3i", probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
+
+
+@pytest.fixture
+def machines(tmp_path, until):
+    members = free_addresses(3)
+    machines = []
+    for number, address in enumerate(members):
+        options = {"secret": SECRET, "node": {"address": address, "shared_linger": 5}}
+        machines.append(Machine(tmp_path / str(number), members, options=options))
+
+    yield members, machines
+    for machine in machines:
+        machine.stop()
+    until(lambda: not any(it.has_node() for it in machines))
+
+
+@pytest.mark.timeout(240)
+def test_three_machines_start_reload_and_fail_over_without_an_error(machines, until):
+    members, machines = machines
+
+    def deploy(machine, server):
+        machine.manage("migrate")
+        machine.start(server)
+        until(machine.answers)
+
+    # No server runs yet, so the commands must form the cluster.
+    with ThreadPoolExecutor() as threads:
+        list(threads.map(deploy, machines, ["gunicorn", "gunicorn", "uvicorn"]))
+    assert machines[0].request("PUT", "/items/tea?stock=100").status_code == 200
+
+    with dqlite.Client(members, secret=SECRET) as client:
+        until(lambda: sum(it.role == dqlite.Role.VOTER for it in client.cluster()) == 3)
+        leader = machines[members.index(client.leader().address)]
+
+    def order(number):
+        if number == 10:
+            machines[0].server.send_signal(signal.SIGHUP)
+        if number == 40:
+            os.kill(node_pid(leader), signal.SIGKILL)
+        return machines[number % 3].request("PUT", f"/items/tea/orders/{number}?quantity=1")
+
+    with ThreadPoolExecutor(4) as clients:
+        assert {it.status_code for it in clients.map(order, range(60))} == {200}
+    for machine in machines:
+        assert machine.request("GET", "/items/tea").json() == {"stock": 40, "orders": 60}
+
+    # A command on a machine without its server uses the others, and starts no node.
+    machines[1].stop()
+    until(lambda: not machines[1].has_node())
+    query = "connection.cursor().execute('SELECT count(*) FROM shop_order').fetchone()"
+    assert machines[1].evaluate(query) == "(60,)"
+    assert not machines[1].has_node()
+
+
+@pytest.mark.parametrize(("server", "sessions"), [("gunicorn", True), ("uvicorn", False)])
+def test_server_starts_its_node_before_a_request_and_keeps_it_at_a_reload(
+    tmp_path, until, server, sessions
+):
+    (address,) = free_addresses(1)
+    machine = Machine(tmp_path, options={"node": {"address": address}})
+    machine.manage("migrate")
+    until(lambda: not machine.has_node())
+
+    machine.start(server)
+    try:
+        until(machine.has_node)
+        until(machine.answers)
+        with dqlite.Client([address]) as client:
+            # Only WSGI can use a connection again.
+            until(lambda: any(it.database == "shop" for it in client.sessions()) == sessions)
+            before = node_pid(machine)
+            machine.server.send_signal(signal.SIGHUP)
+            until(lambda: not any(it.database == "shop" for it in client.sessions()))
+        until(machine.answers)
+        assert node_pid(machine) == before
+    finally:
+        machine.stop()
+    until(lambda: not machine.has_node())
+
+
+def test_single_node_keeps_its_data_when_its_project_moves(tmp_path, until):
+    machine = Machine(tmp_path / "here")
+    machine.manage("migrate")
+    until(lambda: not machine.has_node())
+
+    (tmp_path / "here").rename(tmp_path / "there")
+    machine = Machine(tmp_path / "there")
+    assert "No migrations to apply" in machine.manage("migrate")
+    assert "shop_item" in machine.manage("dbshell", "--", "SELECT name FROM sqlite_schema")
+    until(lambda: not machine.has_node())
+
+
+@pytest.mark.parametrize(
+    ("members", "text"),
+    [(["127.0.0.1:1", "127.0.0.1:2"], "several members"), (["no-such-host.invalid"], "no member")],
+)
+def test_server_refuses_to_guess_its_address(tmp_path, members, text):
+    machine = Machine(tmp_path, members)
+    error = machine.run("-c", "import shop.wsgi").stderr.splitlines()[-1]
+    assert "ImproperlyConfigured" in error
+    assert text in error
+    assert not machine.data.exists()
+
+
+@pytest.mark.parametrize("parallel", ["1", "2"])
+def test_tests_of_a_project_run_on_a_temporary_node(tmp_path, parallel):
+    machine = Machine(
+        tmp_path,
+        ["no-such-host.invalid"],
+        options={"secret_file": "/no/such/file"},
+        aliases={"mirror": {"TEST": {"MIRROR": "default"}}},
+    )
+    (tmp_path / "test_shop.py").write_text(TESTS)
+    assert "Ran 2 tests" in machine.manage("test", "test_shop", "--parallel", parallel)
+    assert not machine.data.exists()
+
+
+SESSIONS = "django.contrib.sessions.middleware.SessionMiddleware"
+CLIENT = {"HOST": "h1,h2,h3", "OPTIONS": {}}
+
+
+@pytest.mark.parametrize(
+    ("changes", "warnings"),
+    [
+        ({}, []),
+        ({"default": CLIENT}, ["W001", "W004"]),
+        ({"MIDDLEWARE": []}, ["W002"]),
+        ({"MIDDLEWARE": [SESSIONS, MIDDLEWARE]}, ["W003"]),
+        ({"default": {"HOST": ""}}, ["W005"]),
+    ],
+)
+def test_check_names_what_will_hurt(tmp_path, changes, warnings):
+    machine = Machine(tmp_path, ["h1", "h2", "h3"], **changes)
+    said = machine.manage("check", "--deploy")
+    assert [it[:4] for it in said.split("(dqlite.")[1:]] == warnings
+    assert "dqlite." not in machine.manage("check")
+    assert not machine.data.exists()
+
+
+@pytest.mark.parametrize("form", ["url", "socket url", "list", "hosts", "encoded"])
+def test_host_takes_each_target(tmp_path, server, database, form):
+    address = server.address
+    default = {
+        "url": {"HOST": f"dqlite://{address},{address}/{database}?timeout=9", "NAME": ""},
+        "socket url": {"HOST": f"dqlite+unix://{server.socket_path}?address={address}"},
+        "list": {"HOST": [server.socket_path, address]},
+        "hosts": {"HOST": f"{address}/{database}", "NAME": ""},
+        "encoded": {"HOST": address.replace(":", "%3A")},
+    }[form]
+    options = {"connect_timeout": "9.5", "foreign_keys": "false"}
+    machine = Machine(tmp_path, default={"NAME": database, "OPTIONS": options} | default)
+
+    with server.connect(database) as conn:
+        conn.execute("CREATE TABLE mark AS SELECT 42")
+    query = "connection.cursor().execute('SELECT * FROM mark, pragma_foreign_keys').fetchone()"
+    assert machine.evaluate(query) == "(42, 0)"
+    assert "42" in machine.manage("dbshell", "--", "SELECT * FROM mark")
+
+
+def test_timeout_is_the_wait_for_the_lock(tmp_path, server, database):
+    default = {"HOST": server.address, "NAME": database, "OPTIONS": {"timeout": 30}}
+    query = "connection.cursor().execute('PRAGMA busy_timeout').fetchone()"
+    assert Machine(tmp_path, default=default).evaluate(query) == "(30000,)"
