@@ -17,6 +17,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import parse_qsl
 
 from dqlite import _native, _platform, exceptions
 from dqlite._connect_options import Host, SecretTLS, Security
@@ -28,6 +29,7 @@ NODE_PREFIX: Final = "node."
 """In a URL, ``node.weight=2`` gives the node its option ``weight``."""
 
 _SEARCH_TIMEOUT_S: Final = 2.0
+_ELECTION_TIMEOUT_S: Final = 10.0
 _CLUSTER_TIMEOUT_S: Final = 60.0
 """How long a command waits for the other machines, which may be starting, too."""
 _SINGLE_PORT: Final = 19001
@@ -51,7 +53,11 @@ class Embedding:
         self._options = dict(options)
         if isinstance(tls, SecretTLS):
             self._options |= {"secret": tls.text} if tls.text else {"secret_file": tls.file}
-        self._tls = tls or own_tls(self._options)
+        of_node = own_tls(self._options)
+        if tls and of_node is None:
+            text = "with data_dir, TLS needs a secret, or the node's tls_cert, tls_key and tls_ca"
+            raise exceptions.ProgrammingError(text)
+        self._tls = tls or of_node
 
         self._data_dir = data_dir
         self._members = list(members)
@@ -64,9 +70,9 @@ class Embedding:
         self._nodes: list[Node] = []
 
     @property
-    def is_single(self) -> bool:
-        """Whether the settings name no members."""
-        return not self._members
+    def size(self) -> int:
+        """The number of members."""
+        return max(len(self._members), 1)
 
     def connection_targets(self) -> list[Host]:
         """Return the socket of this machine's node, and the members."""
@@ -105,9 +111,14 @@ class Embedding:
 
     def _start_if_needed(self) -> None:
         # The node of another user would leave files that the server cannot open, as after `sudo`.
-        with suppress(FileNotFoundError):
-            if self._data_dir.stat().st_uid != os.geteuid():
+        if _is_of_another_user(self._data_dir):
+            if self._has_leader(_ELECTION_TIMEOUT_S):
                 return
+            text = (
+                f"no leader is found, and the node in {self._data_dir} belongs to another user. "
+                "Start the application, or run this command as that user"
+            )
+            raise exceptions.OperationalError(text, outcome="not_sent")
 
         # A developer may delete the directory right after the command, so the node must not linger.
         if not self._members:
@@ -115,7 +126,7 @@ class Embedding:
             return
 
         is_member = self._address is not None or bool(_own_members(self._members))
-        if not is_member or self._has_leader():
+        if not is_member or self._has_leader(_SEARCH_TIMEOUT_S):
             return
 
         # `migrate && gunicorn` on all machines has no cluster, at first and after an outage.
@@ -126,9 +137,9 @@ class Embedding:
             text = f"{error}. Start the application or this command on the other members, too"
             raise exceptions.OperationalError(text, outcome="not_sent") from error
 
-    def _has_leader(self) -> bool:
+    def _has_leader(self, timeout: float) -> bool:
         try:
-            connect(self, connect_timeout=_SEARCH_TIMEOUT_S, consistency="leader").close()
+            connect(self, connect_timeout=timeout, consistency="leader").close()
         except exceptions.OperationalError:
             return False
         return True
@@ -144,6 +155,14 @@ class Embedding:
                 f"start the node of {', '.join(self._members)}: {found} an address of this "
                 "machine. Give the node its option `address`, or leave out data_dir on a machine "
                 "that should run no node"
+            )
+            raise exceptions.ProgrammingError(text)
+
+        # Each machine would take that name for its own, and keep a database of its own.
+        if _is_shared_name(own[0]):
+            text = (
+                f"start the node of {own[0]}: that name also stands for other machines. List each "
+                "member by a name of its own"
             )
             raise exceptions.ProgrammingError(text)
         return own[0]
@@ -172,8 +191,10 @@ def embedding(
     path = Path(data_dir).absolute()
 
     # Three machines that ignored these variables would each keep a database of their own.
-    is_named = hosts or os.environ.get("DQLITE_URL") or os.environ.get("DQLITE_HOSTS")
-    members = _native.Config(hosts or None).hosts if is_named else []
+    target = hosts or os.environ.get("DQLITE_URL") or os.environ.get("DQLITE_HOSTS")
+    if isinstance(target, str):
+        target, tls = _without_security(target, tls)
+    members = _native.Config(target).hosts if target else []
 
     security = tuple(tls) if isinstance(tls, tuple) else tls  # the repr hides a secret
     key = repr((members, path, security, sorted(options.items())))
@@ -192,6 +213,31 @@ def take_node_options(given: dict[str, Any]) -> dict[str, Any]:
     return taken
 
 
+def _without_security(url: str, given: Security) -> tuple[str, Security]:
+    """Take the secret out of a URL. The node needs it, too, and must not start without it."""
+    url, _, query = url.partition("?")
+    parameters = dict(parse_qsl(query))
+    if others := sorted(parameters.keys() - {"secret", "secret_file"}):
+        text = f"with data_dir, the URL takes only a secret; make {others[0]} an option"
+        raise exceptions.ProgrammingError(text)
+
+    if parameters:
+        given = given or SecretTLS(parameters.get("secret"), parameters.get("secret_file"))
+    if url.startswith("dqlites://"):
+        return url.replace("dqlites", "dqlite", 1), given or True
+    return url, given
+
+
+def _is_of_another_user(data_dir: Path) -> bool:
+    """Look at a file of the node. A volume itself may have any owner."""
+    try:
+        return (data_dir / "info.yaml").stat().st_uid != os.geteuid()
+    except PermissionError:
+        return True
+    except OSError:
+        return False
+
+
 def _single_address(data_dir: Path) -> str:
     """Return an address on which all workers agree, and which no other project has."""
     first, second, third, *_ = hashlib.sha256(os.fsencode(data_dir.resolve())).digest()
@@ -200,6 +246,13 @@ def _single_address(data_dir: Path) -> str:
 
 def _own_members(members: Sequence[str]) -> list[str]:
     return [member for member in members if any(map(_is_own, _resolved(member)))]
+
+
+def _is_shared_name(member: str) -> bool:
+    """Return whether a name has an own and a foreign address of the same family."""
+    found = _resolved(member)
+    own_families = {ip.version for ip in found if _is_own(ip)}
+    return any(ip.version in own_families and not _is_own(ip) for ip in found)
 
 
 def _is_hidden(address: str, members: Sequence[str]) -> bool:

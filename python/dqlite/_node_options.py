@@ -135,8 +135,9 @@ class NodeOptions(TypedDict, total=False):
         A connection without a request for this long is closed if a transaction is open; 0
         disables it.
     progress_timeout: seconds, 0 to 3600; default 30
-        A connection is closed if the client stops in the middle of a request, or does not read
-        its reply, for this long; 0 disables it.
+        A connection is closed if the client stops in the middle of a request for this long; 0
+        disables it. A client that reads no rows for this long is closed only if it keeps a
+        writer waiting, or has passed `statement_timeout`.
     statement_timeout: seconds, 0 to 604800; default 0
         A statement that runs longer is interrupted; 0 disables it.
     local_reads: true or false; default true

@@ -130,11 +130,10 @@ fn accept(gateway: &Gateway, request: &AnyRequest<'_>) -> Result<Arc<Call>, Refu
     }
 
     // A request is relayed only once, so it cannot circle between nodes that disagree.
-    let Gateway { host, tokens, .. } = gateway;
-    if host.leader() != Leader::Here {
+    if gateway.host.leader() != Leader::Here {
         return Err(Refusal::unavailable("the leader has changed"));
     }
-    let verified = tokens.check(&**host, token)?;
+    let verified = gateway.verify(token)?;
     Ok(Arc::new(Call {
         client: Client::new(verified.as_deref(), database, peer)?,
         body: Body::decode(endpoint, body)?,

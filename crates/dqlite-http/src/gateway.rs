@@ -20,7 +20,7 @@ use crate::reply::Reply;
 use crate::request::{Body, Endpoint};
 use crate::streams::Streams;
 use crate::summary::{self, Summary};
-use crate::tokens::Tokens;
+use crate::tokens::{Tokens, Verified};
 
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -29,7 +29,7 @@ const OLDER_LEADER: &str = "the leader's version lacks http_drops_keep_rows, so 
 
 pub(crate) struct Gateway {
     pub(crate) host: Arc<dyn Host>,
-    pub(crate) tokens: Tokens,
+    tokens: Tokens,
     pub(crate) streams: Arc<Streams>,
     pub(crate) metrics: Arc<Metrics>,
     places: Places,
@@ -54,6 +54,14 @@ impl Gateway {
             metrics,
             places: Places::new(max_streams),
             relay: Arc::new(relay),
+        }
+    }
+
+    /// Checks a token. Returns `None` in a cluster without TLS, which has no tokens.
+    pub(crate) fn verify(&self, token: &str) -> Result<Option<Arc<Verified>>, Refusal> {
+        match self.host.tls() {
+            Some(tls) => self.tokens.check(tls, self.host.revoked(), token).map(Some),
+            None => Ok(None),
         }
     }
 

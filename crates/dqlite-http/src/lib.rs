@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Streams live only on the leader, so any node takes any baton. A request runs whole on the thread
-//! of a [`Session`], which the node, a [`Host`], starts. The connection of the request moves to that
-//! thread, too; `caller` says why.
+//! of a [`Session`], which the node, a [`Host`], starts. The connection of the request moves to
+//! that thread, too; `caller` says why.
 //!
 //! Clients react to a status other than 200 by forgetting their transaction, and proxies by sending
 //! the request again. So such a status always means that nothing has run, and a lost transaction is

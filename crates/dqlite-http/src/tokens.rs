@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use dqlite_proto::database_name::check_database;
-use dqlite_tls::{Holder, Identity, Peer, Rights};
+use dqlite_tls::{Holder, Identity, Peer, Revocations, Rights, Tls};
 use hyper::StatusCode;
 use parking_lot::Mutex;
 
 use crate::error::Refusal;
-use crate::host::Host;
 
 const MAX_REMEMBERED: usize = 1024;
 
@@ -45,16 +44,13 @@ pub(crate) struct Verified {
 }
 
 impl Tokens {
-    /// Returns `None` in a cluster without TLS, which has no tokens.
     pub(crate) fn check(
         &self,
-        host: &dyn Host,
+        tls: &Tls,
+        revoked: Arc<dyn Revocations>,
         token: &str,
-    ) -> Result<Option<Arc<Verified>>, Refusal> {
-        let Some(tls) = host.tls() else {
-            return Ok(None);
-        };
-        let (identity, revoked) = (tls.identity(), host.revoked());
+    ) -> Result<Arc<Verified>, Refusal> {
+        let identity = tls.identity();
 
         let known = self.0.lock().get(token).cloned();
         if let Some(known) = known
@@ -62,7 +58,7 @@ impl Tokens {
             && known.holder.facts.dates_text(SystemTime::now()).is_none()
             && !revoked.contains(&known.holder)
         {
-            return Ok(Some(known));
+            return Ok(known);
         }
 
         let refuse = |why| {
@@ -83,7 +79,7 @@ impl Tokens {
             all.clear();
         }
         all.insert(Arc::clone(&verified.token), Arc::clone(&verified));
-        Ok(Some(verified))
+        Ok(verified)
     }
 }
 

@@ -10,13 +10,13 @@ from typing import Any, Final
 from django.conf import settings as project
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
 from django.utils.module_loading import import_string
 
-from dqlite.django._server import is_ours
+from dqlite.django._server import databases, is_ours
 from dqlite.django._settings import Settings, embedding_of, is_embedded, options_in
 
 _MIDDLEWARE: Final = "dqlite.django.middleware.RetryMiddleware"
+_MEMBERS_FOR_FAILOVER: Final = 3
 _LOCKING_MODES: Final = ("IMMEDIATE", "EXCLUSIVE", "FIRST_WRITE")
 _USERS_OF_DATABASES: Final = ("django.contrib.", "django.middleware.csrf.")
 """Django's middleware that leaves state on a request, or runs queries."""
@@ -30,10 +30,10 @@ def install() -> None:
 def check_deployment(**_: Any) -> list[checks.CheckMessage]:
     """Return a warning for each setting that will hurt in production."""
     found: list[checks.CheckMessage] = []
-    aliases = [alias for alias in connections if is_ours(alias)]
+    aliases = [alias for alias in databases() if is_ours(alias)]
     for alias in aliases:
         try:
-            found += _check_database(connections.settings[alias], alias)
+            found += _check_database(databases()[alias], alias)
         except ImproperlyConfigured as error:
             found.append(checks.Error(str(error), id="dqlite.E001"))
 
@@ -71,10 +71,11 @@ def _check_database(settings: Settings, alias: str) -> Iterator[checks.CheckMess
             id="dqlite.W004",
         )
 
-    if cluster is not None and cluster.is_single:
+    if cluster is not None and cluster.size < _MEMBERS_FOR_FAILOVER:
         yield checks.Warning(
-            f"{place} names no members, so each machine has a database of its own, without a copy.",
-            hint="List three machines in HOST.",
+            f"{place} names fewer than three members, so the loss of one machine can stop the "
+            "database. Machines that are not named together have separate databases.",
+            hint="List three machines in HOST. The manual's page Django says how to keep the data.",
             id="dqlite.W005",
         )
 

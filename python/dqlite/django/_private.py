@@ -228,6 +228,22 @@ def _check_requests() -> None:
         raise _unsupported(part)
 
 
+# Tests.
+
+
+def is_testing() -> bool:
+    """Return whether Django's test runner or pytest-django runs this process.
+
+    ``mail.outbox`` cannot tell that, because a mail backend creates it, too.
+    """
+    utilities = sys.modules.get("django.test.utils")
+    if utilities is None:
+        return "pytest_django" in sys.modules
+
+    _require(utilities, "_TestState")
+    return hasattr(utilities._TestState, "saved_data") or "pytest_django" in sys.modules
+
+
 # Tasks.
 
 

@@ -32,16 +32,25 @@ def serve(cluster: Embedding, alias: str) -> None:
         raise ImproperlyConfigured(text) from None
 
 
+def databases() -> dict[str, Any]:
+    """Return the settings of each alias, with Django's defaults."""
+    settings: Any = connections.settings
+    return settings
+
+
 def is_ours(alias: str) -> bool:
     """Return whether an alias has this backend, or a subclass of it."""
     # Loading one of Django's own backends would need its driver.
-    if connections.settings[alias]["ENGINE"].startswith("django."):
+    if databases()[alias]["ENGINE"].startswith("django."):
         return False
     return any(it.__module__ == "dqlite.django.base" for it in type(connections[alias]).__mro__)
 
 
 def _start_nodes(original: Any, *args: Any, **kwargs: Any) -> None:
-    for alias, settings in connections.settings.items():
-        if is_embedded(settings) and is_ours(alias) and (cluster := embedding_of(settings, alias)):
+    for alias, settings in databases().items():
+        # A test may import `wsgi.py`, or run a live server.
+        if is_embedded(settings) and is_ours(alias) and not _private.is_testing():
+            cluster = embedding_of(settings, alias)
+            assert cluster is not None  # noqa: S101 - an invariant
             serve(cluster, alias)
     original(*args, **kwargs)

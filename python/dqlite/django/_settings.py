@@ -8,7 +8,6 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
-from urllib.parse import parse_qsl
 
 from django.core.exceptions import ImproperlyConfigured
 
@@ -95,28 +94,15 @@ def embedding_of(settings: Settings, alias: str) -> Embedding | None:
         return None
 
     options, target = options_in(settings, alias), target_in(settings)
-    tls = security_in(options)
-    if isinstance(target, str) and "?" in target:
-        target, _, query = target.partition("?")
-        tls = _security_in_query(query, tls)
-
     try:
         members = None if target is None else hosts(target)
         data_dir = options["data_dir"]
         if isinstance(data_dir, os.PathLike):  # django-environ has a class of its own
             data_dir = os.fspath(data_dir)
-        return embedding(members, data_dir, tls, options.get("node", {}))
+        return embedding(members, data_dir, security_in(options), options.get("node", {}))
     except exceptions.ProgrammingError as error:
         text = f"settings.DATABASES[{alias!r}]: {error}"
         raise ImproperlyConfigured(text) from None
-
-
-def _security_in_query(query: str, of_options: Security) -> Security:
-    parameters = dict(parse_qsl(query))
-    if others := sorted(parameters.keys() - {"secret", "secret_file"}):
-        text = f"with data_dir, HOST names only members and a secret; move {others[0]} to OPTIONS"
-        raise ImproperlyConfigured(text)
-    return of_options or security_in(parameters)
 
 
 def target_in(settings: Settings) -> Target | None:

@@ -26,9 +26,23 @@ def move_to_test_node(settings: dict[str, Any], alias: str) -> None:
     if extensions not in _nodes:
         _nodes[extensions] = _start(extensions)
 
-    node = _nodes[extensions]
+    _move(settings, alias, _host_of(_nodes[extensions]))
+
+
+def follow_to_test_node(settings: dict[str, Any], alias: str, primary: dict[str, Any]) -> None:
+    """Move a mirror to the node of its primary alias, if that alias has moved."""
+    if any(primary["HOST"] == _host_of(node) for node in _nodes.values()):
+        _move(settings, alias, primary["HOST"])
+
+
+def _move(settings: dict[str, Any], alias: str, host: list[Any]) -> None:
+    options = options_in(settings, alias)
     kept = {name: options[name] for name in options if name not in _OF_THE_CLUSTER}
-    settings.update(HOST=[node.socket_path, node.address], PORT="", OPTIONS=kept)
+    settings.update(HOST=host, PORT="", OPTIONS=kept)
+
+
+def _host_of(node: Node) -> list[Any]:
+    return [node.socket_path, node.address]
 
 
 def _start(extensions: tuple[str, ...]) -> Node:

@@ -10,7 +10,7 @@ from django.db.backends.base.creation import TEST_DATABASE_PREFIX, BaseDatabaseC
 
 from dqlite._native import quote_identifier
 from dqlite.django._settings import is_embedded
-from dqlite.django._test_node import move_to_test_node
+from dqlite.django._test_node import follow_to_test_node, move_to_test_node
 
 _OWN: Final = "name NOT LIKE 'sqlite~_%' ESCAPE '~'"
 """Excludes SQLite's own tables, such as sqlite_sequence, which cannot be dropped."""
@@ -29,7 +29,9 @@ class DatabaseCreation(BaseDatabaseCreation):
 
     def set_as_test_mirror(self, primary_settings_dict: dict[str, Any]) -> None:
         """Use the test database of another alias, on that alias's node."""
-        self._leave_cluster()
+        wrapper = self.connection
+        wrapper.close()
+        follow_to_test_node(wrapper.settings_dict, wrapper.alias, primary_settings_dict)
         super().set_as_test_mirror(primary_settings_dict)
 
     def _leave_cluster(self) -> None:
@@ -76,7 +78,7 @@ class DatabaseCreation(BaseDatabaseCreation):
     def test_db_signature(self) -> tuple[Any, ...]:
         """Return a value that is equal for connections to the same test database."""
         settings = self.connection.settings_dict
-        place = (repr(settings["HOST"]), settings["OPTIONS"].get("data_dir"))
+        place = (repr(settings["HOST"]), str(settings["OPTIONS"].get("data_dir")))
         return *place, settings["PORT"], settings["ENGINE"], self._get_test_db_name()
 
     def _connect(self, name: str) -> Any:

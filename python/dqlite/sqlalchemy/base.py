@@ -141,6 +141,9 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def open(self, connect: Callable[..., Any], *cargs: Any, **cparams: Any) -> Any:
         """Open a connection. If any node answers reads, the first write searches the leader."""
+        if cargs and isinstance(cargs[0], Embedding):
+            _check_security(cargs[0], cparams)
+
         self._take_read_level(cparams)
         control = _transactions.EngineControl(
             cparams.pop("autocommit", self.default_autocommit),
@@ -389,6 +392,14 @@ class DqliteDialect(BaseDialect):
 
         # The arguments `isolation_level` of the engine and `autocommit` of the driver change this.
         return connection.connection.dbapi_connection.autocommit is not self.default_autocommit
+
+
+def _check_security(cluster: Embedding, cparams: dict[str, Any]) -> None:
+    """Refuse a secret in ``connect_args``, which the dialect sees only after the node's start."""
+    is_given = any(cparams.get(name) for name in ("secret", "secret_file", "tls", "tls_ca"))
+    if is_given and not cluster.connection_tls():
+        text = "with data_dir, put the secret into the URL: the node does not get connect_args"
+        raise exc.ArgumentError(text)
 
 
 def _session_mode_of_environment() -> SessionMode | None:

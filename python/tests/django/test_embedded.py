@@ -36,6 +36,7 @@ globals().update(CHANGES)
 ASGI = "from django.core.asgi import get_asgi_application\napplication = get_asgi_application()\n"
 TESTS = """
 from django.test import LiveServerTestCase, TestCase
+from shop import wsgi
 from shop.models import Item
 
 class Stock(TestCase):
@@ -209,11 +210,53 @@ def test_single_node_keeps_its_data_when_its_project_moves(tmp_path, until):
     until(lambda: not machine.has_node())
 
 
+def test_single_node_grows_into_a_cluster_as_the_manual_says(tmp_path, until):
+    members = free_addresses(3)
+
+    def machine_at(number, named):
+        node = {"address": members[number], "shared_linger": 0} if named else {}
+        return Machine(tmp_path / str(number), named, options={"node": node})
+
+    for first in machine_at(0, []), machine_at(0, members[:1]):
+        first.manage("migrate")
+        until(lambda: not (tmp_path / "0/data/workers.sock").exists())
+
+    machines = [machine_at(number, members) for number in range(3)]
+    for machine in machines:
+        machine.start()
+    try:
+        until(machines[2].answers)
+        with dqlite.Client(members) as client:
+            until(lambda: len(client.cluster()) == 3)
+    finally:
+        for machine in machines:
+            machine.stop()
+    until(lambda: not any(it.has_node() for it in machines))
+
+
+@pytest.mark.parametrize("place", ["SHOP_MEMBERS", "DQLITE_URL"])
+def test_node_gets_the_secret_of_a_url(tmp_path, until, place):
+    (address,) = free_addresses(1)
+    machine = Machine(tmp_path, options={"node": {"shared_linger": 0}})
+    machine.env[place] = f"dqlite://{address}?secret={SECRET}"
+    machine.start()
+    try:
+        until(machine.has_node)
+        dqlite.connect(address, secret=SECRET, connect_timeout=60).close()
+    finally:
+        machine.stop()
+    until(lambda: not machine.has_node())
+
+
 @pytest.mark.parametrize(
     ("members", "text"),
-    [(["127.0.0.1:1", "127.0.0.1:2"], "several members"), (["no-such-host.invalid"], "no member")],
+    [
+        (["127.0.0.1:1", "127.0.0.1:2"], "several members"),
+        (["no-such-host.invalid"], "no member"),
+        (["dqlites://127.0.0.1:1"], "TLS needs a secret"),
+    ],
 )
-def test_server_refuses_to_guess_its_address(tmp_path, members, text):
+def test_server_refuses_unclear_settings(tmp_path, members, text):
     machine = Machine(tmp_path, members)
     error = machine.run("-c", "import shop.wsgi").stderr.splitlines()[-1]
     assert "ImproperlyConfigured" in error
@@ -227,7 +270,7 @@ def test_tests_of_a_project_run_on_a_temporary_node(tmp_path, parallel):
         tmp_path,
         ["no-such-host.invalid"],
         options={"secret_file": "/no/such/file"},
-        aliases={"mirror": {"TEST": {"MIRROR": "default"}}},
+        aliases={"mirror": {"OPTIONS": {}, "TEST": {"MIRROR": "default"}}, "unused": {"NAME": "b"}},
     )
     (tmp_path / "test_shop.py").write_text(TESTS)
     assert "Ran 2 tests" in machine.manage("test", "test_shop", "--parallel", parallel)

@@ -1,6 +1,6 @@
 //! An HTTP connection that moves between the runtime and the threads of sessions.
 //!
-//! All of its work is one future: TLS, HTTP, the routes and the gateway. That future leaves a
+//! All of its work is one future: TLS, HTTP, the routes and the relay. That future leaves a
 //! request for a session in its [`Mailbox`]. Whoever polls the future then takes the request, and
 //! gives it to the session together with the future.
 

@@ -52,7 +52,7 @@ async fn run(
 
     let header = head.headers.get(CREDENTIAL_HEADER);
     let token = header.and_then(|it| it.to_str().ok()).unwrap_or_default();
-    let verified = gateway.tokens.check(&*gateway.host, token)?;
+    let verified = gateway.verify(token)?;
     let client = Client::new(verified.as_deref(), &database, from)?;
 
     let received = upload::receive(body, budgets).await;

@@ -118,7 +118,7 @@ impl Routes {
             }
             Route::Ready | Route::Version if is_get => Ok(None),
             Route::Sql(endpoint, database) if method == Method::POST => {
-                let token = self.gateway.tokens.check(host, bearer(&head.headers))?;
+                let token = self.gateway.verify(bearer(&head.headers))?;
                 let database = self.database(database, token.as_deref())?;
                 let client = Client::new(token.as_deref(), &database, &origin.address)?;
                 Ok(Some((endpoint, client)))

@@ -14,6 +14,7 @@ mod connection;
 mod databases;
 mod dump;
 mod http;
+mod http_session;
 mod listener;
 mod membership_changes;
 mod peer_streams;

@@ -131,7 +131,7 @@ impl Session<'_> {
     /// Gives a stream the schema that a new connection would read.
     ///
     /// A migration may run each statement on another session. After `DROP TABLE post` on the first,
-    /// the second would refuse `ALTER TABLE new RENAME TO post`, and EXPLAIN would miss a new index.
+    /// the second would refuse `ALTER TABLE new RENAME TO post`, and EXPLAIN would miss an index.
     fn refresh_schema_for(&mut self, sql: &str) -> Result<(), Failure> {
         // A prepared statement notices a change when it runs. But a BEGIN reads nothing.
         let is_outside = self.executor.transaction_status() == TransactionStatus::Idle;

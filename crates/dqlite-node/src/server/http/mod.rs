@@ -1,7 +1,6 @@
 //! Connects SQL over HTTP to this node: its options, its port, and the sessions of its streams.
 
 mod relay_link;
-mod session;
 
 use std::io;
 use std::net::TcpListener;
@@ -204,6 +203,6 @@ impl Host for ThisNode {
         serve: Serve,
     ) -> io::Result<()> {
         let shared = self.shared.upgrade().ok_or(io::ErrorKind::NotConnected)?;
-        session::start(shared, database.to_owned(), credential, control, serve)
+        shared.start_http_session(database.to_owned(), credential, control, serve)
     }
 }
