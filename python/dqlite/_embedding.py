@@ -74,6 +74,12 @@ class Embedding:
         """The number of members."""
         return max(len(self._members), 1)
 
+    @property
+    def is_open(self) -> bool:
+        """Whether other machines could connect without a secret or a certificate."""
+        has_secret = os.environ.get("DQLITE_SECRET") or os.environ.get("DQLITE_SECRET_FILE")
+        return not (self._tls or has_secret or all(map(_is_loopback, self._members)))
+
     def connection_targets(self) -> list[Host]:
         """Return the socket of this machine's node, and the members."""
         path = str(self._data_dir / "node.sock")
@@ -257,14 +263,14 @@ def _is_shared_name(member: str) -> bool:
 
 def _is_hidden(address: str, members: Sequence[str]) -> bool:
     """Return whether only this machine gives its own name a loopback address, as Debian does."""
-
-    def is_loopback(member: str) -> bool:
-        found = _resolved(member)
-        return bool(found) and all(ip.is_loopback for ip in found)
-
     host, _ = _split(address)
     is_name = host != "localhost" and all(str(ip) != host for ip in _resolved(address))
-    return is_name and is_loopback(address) and not all(map(is_loopback, members))
+    return is_name and _is_loopback(address) and not all(map(_is_loopback, members))
+
+
+def _is_loopback(member: str) -> bool:
+    found = _resolved(member)
+    return bool(found) and all(ip.is_loopback for ip in found)
 
 
 def _resolved(member: str) -> list[ipaddress.IPv4Address | ipaddress.IPv6Address]:

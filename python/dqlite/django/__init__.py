@@ -12,8 +12,8 @@
     }
 
 With ``data_dir``, HOST names the members of the cluster, and each of them runs a node. The node
-starts with the server's WSGI or ASGI handler. If Django loads this backend only later, as it may
-for a second alias, the node starts with the first request that uses the alias. Without HOST the
+starts with the server's WSGI or ASGI handler. If the alias is not the default one, only
+`RetryMiddleware` ensures that, because Django loads such a backend late. Without HOST the
 hosts come from the environment (``DQLITE_URL``, ``DQLITE_HOSTS``).
 
 OPTIONS accepts the options of `dqlite.connect` and ``transaction_mode``. Without ``data_dir``,

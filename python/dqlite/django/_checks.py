@@ -79,6 +79,13 @@ def _check_database(settings: Settings, alias: str) -> Iterator[checks.CheckMess
             id="dqlite.W005",
         )
 
+    if cluster is not None and cluster.is_open:
+        yield checks.Warning(
+            f"{place} has no secret, so everybody who reaches a node can read and write all data.",
+            hint="Run `dqlite secret new FILE`, and set OPTIONS['secret_file'].",
+            id="dqlite.W006",
+        )
+
 
 def _check_place_of_middleware() -> Iterator[checks.CheckMessage]:
     earlier = list(project.MIDDLEWARE)[: _place_of_middleware() or 0]

@@ -189,6 +189,14 @@ def wrap_handlers(wrapper: Wrapper) -> None:
         _wrap(handler, "__init__", wrapper)
 
 
+def is_making_handler() -> bool:
+    """Return whether a server's handler loads its middleware. Django tells a middleware nothing."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and frame.f_code.co_name != "load_middleware":
+        frame = frame.f_back
+    return frame is not None and isinstance(frame.f_locals.get("self"), (WSGIHandler, ASGIHandler))
+
+
 def keep_open(database: Any) -> None:
     """Let a connection outlast its request, as ``CONN_MAX_AGE = None`` does."""
     _require(database, "close_at")

@@ -20,7 +20,7 @@ from dqlite.django._settings import embedding_of, is_embedded
 
 def install() -> None:
     """Wrap Django's handlers. Call this once."""
-    _private.wrap_handlers(_start_nodes)
+    _private.wrap_handlers(_make_handler)
 
 
 def serve(cluster: Embedding, alias: str) -> None:
@@ -46,11 +46,16 @@ def is_ours(alias: str) -> bool:
     return any(it.__module__ == "dqlite.django.base" for it in type(connections[alias]).__mro__)
 
 
-def _start_nodes(original: Any, *args: Any, **kwargs: Any) -> None:
+def start_nodes() -> None:
+    """Start the node of each alias with ``data_dir``."""
     for alias, settings in databases().items():
         # A test may import `wsgi.py`, or run a live server.
         if is_embedded(settings) and is_ours(alias) and not _private.is_testing():
             cluster = embedding_of(settings, alias)
             assert cluster is not None  # noqa: S101 - an invariant
             serve(cluster, alias)
+
+
+def _make_handler(original: Any, *args: Any, **kwargs: Any) -> None:
+    start_nodes()
     original(*args, **kwargs)

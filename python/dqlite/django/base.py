@@ -262,9 +262,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if not settings["NAME"]:
             text = f"settings.DATABASES[{self.alias!r}] needs a NAME, the name of a database"
             raise ImproperlyConfigured(text)
-        if settings["USER"] or settings["PASSWORD"]:
-            text = f"settings.DATABASES[{self.alias!r}]: dqlite has no USER and no PASSWORD"
-            raise ImproperlyConfigured(text)
+        _settings.check_login(settings, self.alias)
 
         params = _settings.options_in(settings, self.alias)
         _settings.apply_timeout(params)

@@ -61,7 +61,7 @@ from django.http import (
 
 from dqlite import exceptions
 from dqlite._core.transaction_retry import UNSET, TransactionAttempts
-from dqlite.django import _private
+from dqlite.django import _private, _server
 from dqlite.django._attempt import Attempt, current_attempt, forbid_retry
 from dqlite.django._request_copy import SavedRequest
 from dqlite.django.base import DatabaseWrapper
@@ -111,6 +111,10 @@ class RetryMiddleware:
 
     def __init__(self, get_response: Callable[[HttpRequest], HttpResponseBase]) -> None:
         """Wrap the rest of the middleware and the view."""
+        # If no alias of dqlite is the default one, only this module has loaded the backend.
+        if _private.is_making_handler():
+            _server.start_nodes()
+
         self.get_response = get_response
         connection_created.connect(_watch_new_connection)
 

@@ -198,6 +198,18 @@ def test_server_starts_its_node_before_a_request_and_keeps_it_at_a_reload(
     until(lambda: not machine.has_node())
 
 
+def test_server_starts_the_node_of_a_second_alias(tmp_path, until):
+    options = {"data_dir": str(tmp_path / "data"), "node": {"shared_linger": 0}}
+    databases = {
+        "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
+        "second": {"ENGINE": "dqlite.django", "NAME": "app", "OPTIONS": options},
+    }
+    machine = Machine(tmp_path, DATABASES=databases)
+    done = machine.run("-c", "import os, shop.wsgi; print(os.path.exists('data/node.sock'))")
+    assert done.stdout == "True\n", done.stderr
+    until(lambda: not machine.has_node())
+
+
 def test_single_node_keeps_its_data_when_its_project_moves(tmp_path, until):
     machine = Machine(tmp_path / "here")
     machine.manage("migrate")
@@ -252,7 +264,8 @@ def test_node_gets_the_secret_of_a_url(tmp_path, until, place):
     ("members", "text"),
     [
         (["127.0.0.1:1", "127.0.0.1:2"], "several members"),
-        (["no-such-host.invalid"], "no member"),
+        (["no-such-host.invalid"], "the secret is None"),
+        ([f"dqlite://no-such-host.invalid?secret={SECRET}"], "no member"),
         (["dqlites://127.0.0.1:1"], "TLS needs a secret"),
     ],
 )
@@ -277,6 +290,7 @@ def test_tests_of_a_project_run_on_a_temporary_node(tmp_path, parallel):
     assert not machine.data.exists()
 
 
+MEMBERS_ELSEWHERE = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
 SESSIONS = "django.contrib.sessions.middleware.SessionMiddleware"
 CLIENT = {"HOST": "h1,h2,h3", "OPTIONS": {}}
 
@@ -289,10 +303,12 @@ CLIENT = {"HOST": "h1,h2,h3", "OPTIONS": {}}
         ({"MIDDLEWARE": []}, ["W002"]),
         ({"MIDDLEWARE": [SESSIONS, MIDDLEWARE]}, ["W003"]),
         ({"default": {"HOST": ""}}, ["W005"]),
+        ({"default": {"OPTIONS": {"data_dir": "data"}}}, ["W006"]),
     ],
 )
 def test_check_names_what_will_hurt(tmp_path, changes, warnings):
-    machine = Machine(tmp_path, ["h1", "h2", "h3"], **changes)
+    options = {} if "default" in changes and "OPTIONS" in changes["default"] else {"secret": SECRET}
+    machine = Machine(tmp_path, MEMBERS_ELSEWHERE, options=options, **changes)
     said = machine.manage("check", "--deploy")
     assert [it[:4] for it in said.split("(dqlite.")[1:]] == warnings
     assert "dqlite." not in machine.manage("check")

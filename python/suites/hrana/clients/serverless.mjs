@@ -21,7 +21,7 @@ assert.equal((await numbers.all()).length, 5000);
 // This driver forgets its transaction after any status but 200.
 await conn.exec("BEGIN");
 await insert.run([3, "Cy"]);
-await assert.rejects(insert.run([4, "\ud800"]), /valid Unicode/);
+await assert.rejects(insert.run([4, "x".repeat(17 << 20)]), /larger than 16 MiB/);
 await insert.run([5, "Di"]);
 await failOver();
 await assert.rejects(insert.run([6, "Ed"]), /had no effect/);
