@@ -17,19 +17,17 @@ from django.db import connections
 
 from dqlite._core.executor import Executor
 
-Server = Literal["wsgi", "asgi"]
-
 
 class _Thread(threading.local):
     has_request = False
-    server: Server | None = None
+    server: Literal["wsgi", "asgi"] | None = None
     """The interface of the server whose request runs; None for the test client."""
 
 
 _thread = _Thread()
 
 
-def present_server() -> Server | None:
+def present_server() -> Literal["wsgi", "asgi"] | None:
     """Return the interface of the server whose request this thread runs, or None."""
     return _thread.server
 

@@ -30,9 +30,17 @@ RECEIVERS = {
 }
 ALSO_IN_RUST = {"conn", "connection", "node", "pool"}
 # Names that belong to other projects, and that no source file mentions.
-FOREIGN = {"delete_rows", "enable_counts", "execute_if", "non_atomic_requests", "register_function"}
+FOREIGN = {
+    "dj_database_url",
+    "delete_rows",
+    "enable_counts",
+    "execute_if",
+    "non_atomic_requests",
+    "register_function",
+}
 FOREIGN |= {"ca_file", "max_over_time", "rule_files"}  # Prometheus
 FOREIGN |= {"include_name"}  # Alembic
+FOREIGN |= {"dj_database_url"}
 FOREIGN |= {"control_fully", "create_savepoint", "join_transaction_mode"}  # SQLAlchemy
 
 
