@@ -164,6 +164,9 @@ def test_page_shows_what_the_commands_know(browser: Any, tmp_path: Path) -> None
 
         browser.execute_script("document.querySelector('#failed summary').click()")
         shows("#failed h2, #failed pre", hostile)
+        browser.execute_script("document.querySelector('#raw summary').click()")
+        shows("#raw pre", '"diagnosis"')
+        assert HOSTILE in text("#failed pre")
         assert not browser.find_elements(By.CSS_SELECTOR, "img")
         assert "a value" not in text("main")
         for width in 1280, 360:

@@ -328,7 +328,7 @@ async function refresh() {
       sample(status);
       showVerdict(status); showRates(); showMembers(status); showNode(status); showDatabases(status);
       showActivity(status, activity);
-      if ($("details").open) $("pre").textContent = JSON.stringify(status, null, 2);
+      if ($("#raw details").open) $("#raw pre").textContent = JSON.stringify(status, null, 2);
       $("#own").textContent = plain(status.node.address);
       document.title = `${status.diagnosis.verdict} · ${plain(status.node.address)}`;
       answered = Date.now();
@@ -342,6 +342,7 @@ async function refresh() {
   }
   setTimeout(refresh, Math.min(PERIOD * (failures + 1), 10000));
 }
+for (const list of document.querySelectorAll(".list")) list.querySelector("div").ariaLabel = list.firstChild.textContent;
 $("#statements input").addEventListener("change", () => members && showSessions(members));
 document.addEventListener("visibilitychange", () => { answered = Date.now(); });
 refresh();

@@ -1,6 +1,7 @@
 "use strict";
 // Names and texts come from other people: they enter the page through textContent only.
 const $ = selector => document.querySelector(selector);
+$("link").href = `data:image/svg+xml,${encodeURIComponent(new XMLSerializer().serializeToString($("header svg")))}`;
 
 function el(tag, name, ...content) {
   const made = document.createElement(tag);
