@@ -111,7 +111,7 @@ fn chaos(arguments: &Arguments) -> Result<bool, Error> {
             return Ok(false);
         }
     }
-    let mut is_correct = true;
+    let mut failures = Vec::new();
     for (index, nodes) in arguments.nodes.iter().enumerate() {
         println!("\n{nodes} nodes, seed {seed}");
         let settings = Settings {
@@ -122,11 +122,19 @@ fn chaos(arguments: &Arguments) -> Result<bool, Error> {
         };
         let report = run(&settings, &machines, &stop)?;
         print!("{report}");
-        is_correct &= report.violations.is_empty();
+        for violation in &report.violations {
+            failures.push(format!("{nodes} nodes, seed {seed}: {violation}"));
+        }
         if is_stopped(&stop) {
             break;
         }
     }
+
+    // The end of a log may be all that its reader has, and the last cluster may have been correct.
+    for failure in &failures {
+        println!("{failure}");
+    }
+    let is_correct = failures.is_empty();
     println!("{}", if is_correct { "CORRECT" } else { "FAILED" });
     Ok(is_correct)
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use dqlite::{Config, Node, blocking};
+use dqlite::{Config, Node, Policy, blocking};
 use serde_json::Value;
 
 use super::disks::{Disk, Filling, Stall, flip_bits};
@@ -23,6 +23,8 @@ const LOG_LINES: usize = 8;
 const ROW_BYTES: usize = 1 << 20;
 /// More than the space that raft has reserved for its log, so that a full disk is felt.
 const ROWS_BEYOND_RESERVE: usize = 32;
+/// On a busy machine, a debug build needs more than the default of 30 s for 64 rows.
+const LARGE_TRANSACTION_TIMEOUT: Duration = Duration::from_mins(5);
 
 type Result<T, E = ClusterError> = std::result::Result<T, E>;
 
@@ -105,9 +107,12 @@ impl Injector<'_> {
         }
         match (step.fault, self.network) {
             (Fault::Partition, Some(network)) => network.separate(victims)?,
-            (Fault::LargeTransaction, _) => self.commit(step.rows)?,
+            (Fault::LargeTransaction, _) => {
+                let patient = Policy::default().with_timeout(LARGE_TRANSACTION_TIMEOUT);
+                self.commit(step.rows, &patient)?;
+            }
             // It may fail with the leader.
-            (Fault::FullDisk, _) => drop(self.commit(ROWS_BEYOND_RESERVE)),
+            (Fault::FullDisk, _) => drop(self.commit(ROWS_BEYOND_RESERVE, &Policy::default())),
             _ => {}
         }
         Ok(held)
@@ -229,14 +234,14 @@ impl Injector<'_> {
         ended.map(|(index, node)| (index, why(node))).collect()
     }
 
-    fn commit(&self, rows: usize) -> io::Result<()> {
+    fn commit(&self, rows: usize, policy: &Policy) -> io::Result<()> {
         let row = vec![7_u8; ROW_BYTES];
         let committed = blocking::Connection::open(&self.large).and_then(|mut connection| {
             connection.execute(
                 "CREATE TABLE IF NOT EXISTS large (id INTEGER PRIMARY KEY, data BLOB)",
                 (),
             )?;
-            connection.with_transaction(|transaction| {
+            connection.with_transaction_as(policy, None, |transaction| {
                 for id in 0..rows {
                     let sql = "INSERT OR REPLACE INTO large VALUES (?, ?)";
                     let id = i64::try_from(id).unwrap_or_default();
