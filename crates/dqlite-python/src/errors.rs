@@ -187,6 +187,8 @@ fn escape(text: &str) -> String {
 pub(crate) enum Loss {
     /// The server closed the connection, or the kernel reports it as broken.
     Connection(String),
+    /// The client has left a silent server, because another one leads.
+    Replaced(String),
     /// The server sent something that is not the protocol.
     Protocol(String),
     /// The server sends empty messages without end. Closing the socket would crash it.
@@ -211,7 +213,13 @@ impl Loss {
             .address()
             .map(|address| format!("connection to {address} lost: "));
         let reason = prefix.and_then(|prefix| whole.strip_prefix(&prefix));
-        Self::Connection(reason.unwrap_or(&whole).to_owned())
+        let reason = reason.unwrap_or(&whole).to_owned();
+
+        if error.has_left_silent_server() {
+            Self::Replaced(reason)
+        } else {
+            Self::Connection(reason)
+        }
     }
 
     /// The reason behind a protocol error.
@@ -252,7 +260,7 @@ pub(crate) fn lost(
             "DataError",
             format!("the statement gives more than max_rows = {most} rows"),
         ),
-        Loss::Connection(text) => (lost_class, {
+        Loss::Connection(text) | Loss::Replaced(text) => (lost_class, {
             format!("connection to {address} lost: {text}")
         }),
         Loss::Closed => (lost_class, {

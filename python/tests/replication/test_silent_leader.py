@@ -6,6 +6,7 @@ It stays frozen and the calls have no timeout, so a call returns only if it noti
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -29,6 +30,10 @@ def cluster(tmp_path: Path) -> Iterator[dqlite.testing.Cluster]:
         yield cluster
 
 
+async def done(result):
+    return await result if inspect.isawaitable(result) else result
+
+
 def freeze(cluster: dqlite.testing.Cluster) -> None:
     frozen = cluster.pause()
     cluster.wait_for_leader(other_than=frozen)
@@ -47,6 +52,30 @@ def test_write_has_unknown_outcome_without_reconnection(cluster):
         freeze(cluster)
         with pytest.raises(dqlite.OutcomeUnknownError, match="leads now"):
             connection.execute("INSERT INTO t VALUES (1)")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("connect", [dqlite.connect, dqlite.aio.connect], ids=["sync", "aio"])
+async def test_statement_is_not_blocked_after_two_silent_leaders(cluster, connect):
+    insert = "INSERT INTO t VALUES (1)"
+    connection = await done(connect(cluster.url("app"), timeout=None))
+    try:
+        for _ in range(2):
+            # In a transaction, the client does not send the statement to the next leader.
+            await done(connection.begin())
+            await done(connection.fetchval("SELECT count(*) FROM t"))
+            frozen = cluster.pause()
+            cluster.wait_for_leader(other_than=frozen)
+            with pytest.raises(dqlite.ConnectionFailedError, match="leads now"):
+                await done(connection.execute(insert))
+
+            cluster.resume(frozen)
+            await done(connection.rollback())
+
+        await done(connection.execute(insert))
+        assert await done(connection.fetchval("SELECT count(*) FROM t")) == 1
+    finally:
+        await done(connection.close())
 
 
 @pytest.mark.long

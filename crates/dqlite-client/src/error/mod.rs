@@ -44,6 +44,7 @@ struct Inner {
     commit: bool,
     index: Option<u64>,
     doubt: Option<Doubt>,
+    has_left_silent_server: bool,
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
 }
 
@@ -132,6 +133,13 @@ impl Error {
         &self.0.attempts
     }
 
+    /// Returns true if the client itself has ended the session, because its server was silent and
+    /// another one leads.
+    #[doc(hidden)]
+    pub fn has_left_silent_server(&self) -> bool {
+        self.0.has_left_silent_server
+    }
+
     /// Returns why the connection has found no new session, if the call had no effect. Otherwise
     /// returns this error.
     #[doc(hidden)]
@@ -167,6 +175,7 @@ impl Error {
             commit: false,
             index: None,
             doubt: None,
+            has_left_silent_server: false,
             source: None,
         }))
     }
@@ -361,10 +370,13 @@ impl Error {
             Loss::Protocol(_) => ErrorKind::Protocol,
             Loss::Interrupted => ErrorKind::Usage,
         };
+        let has_left_silent_server = matches!(why, Loss::Replaced(_));
+
         let (text, source) = why.describe(address);
         let mut error = Self::new(kind, text)
             .with_address(address)
             .with_outcome(Outcome::Unknown, Retry::No);
+        error.0.has_left_silent_server = has_left_silent_server;
         error.0.source = source;
         error
     }

@@ -5,6 +5,10 @@
 //! statement is blocked after two sessions in a row ended while it ran, if the second session began
 //! after the first one had ended and no server has answered the statement in between. An error is
 //! an answer too, and so are the first rows of a result that the caller does not read to its end.
+//!
+//! A session that the client has left because its leader was silent does not count. A crash closes
+//! the connection. But an overloaded cluster changes its leader twice in a second, and its most
+//! frequent statements would then be blocked for 10 s.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

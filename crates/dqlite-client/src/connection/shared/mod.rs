@@ -383,8 +383,10 @@ impl<D: Driver> ConnectionCore<D> {
             self.keep_for_commit(error);
         }
 
-        let record_crash = error.kind() == ErrorKind::Lost && error.outcome() != Outcome::NotSent;
-        if let Some(statement) = call.statement.filter(|_| record_crash) {
+        let may_have_crashed = error.kind() == ErrorKind::Lost
+            && error.outcome() != Outcome::NotSent
+            && !error.has_left_silent_server();
+        if let Some(statement) = call.statement.filter(|_| may_have_crashed) {
             self.config
                 .leader_cache
                 .record_crash(statement, self.opened, clock::now());

@@ -8,7 +8,7 @@ use dqlite_client::proto::{Request, RequestKind, Response, Value};
 use dqlite_client::{Config, ErrorKind, NodeInfo, Outcome, Role, connect};
 use dqlite_testkit::fake_server::{Act, FakeServer};
 
-use super::client::clients;
+use super::client::{Client, clients};
 use super::support::{config, modern, runtime, until};
 
 const SELECT: &str = "SELECT n FROM t";
@@ -108,6 +108,24 @@ fn replaced_leader_is_left() {
         assert!(error.to_string().contains("leads now"), "{error}");
     }
     assert!(cluster.servers[1].count(RequestKind::OPEN) >= 2);
+}
+
+#[test]
+fn statement_is_not_blocked_after_two_silent_leaders() {
+    for open in [Client::blocking, Client::tokio] {
+        let cluster = Cluster::start();
+        let mut client = open(&cluster.config()).unwrap();
+
+        for leader in 0..2 {
+            cluster.view().frozen = cluster.address(leader);
+            cluster.elect(leader + 1);
+            let error = client.execute(INSERT, SEVEN).unwrap_err();
+            assert!(error.to_string().contains("leads now"), "{error}");
+            client.reconnect().unwrap();
+        }
+
+        client.execute(INSERT, SEVEN).unwrap();
+    }
 }
 
 #[test]
