@@ -21,6 +21,7 @@ from urllib.parse import parse_qsl
 
 from dqlite import _native, _platform, exceptions
 from dqlite._connect_options import Host, SecretTLS, Security
+from dqlite._node.event_thread import show_warnings
 from dqlite._node_options import own_tls
 from dqlite.connection import connect
 from dqlite.node import Node
@@ -98,6 +99,8 @@ class Embedding:
 
         with self._lock:
             if not self._is_serving:
+                # Django configures only its own loggers, so nobody would hear of a full disk.
+                show_warnings()
                 self._start(self._own_address())
                 self._is_serving = self._is_reachable = True
 

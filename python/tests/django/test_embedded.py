@@ -198,6 +198,29 @@ def test_server_starts_its_node_before_a_request_and_keeps_it_at_a_reload(
     until(lambda: not machine.has_node())
 
 
+def test_server_without_logging_shows_that_a_reload_keeps_the_options(tmp_path, until, capfd):
+    (address,) = free_addresses(1)
+    machine = Machine(tmp_path, options={"node": {"address": address}})
+    machine.manage("migrate")
+    until(lambda: not machine.has_node())
+    printed = []
+
+    def has_warned():
+        printed.append(capfd.readouterr().err)
+        return "another value of weight;" in "".join(printed)
+
+    machine.start()
+    try:
+        until(machine.answers)
+        with (tmp_path / "settings.py").open("a") as settings:
+            settings.write('DATABASES["default"]["OPTIONS"]["node"]["weight"] = 3\n')
+        machine.server.send_signal(signal.SIGHUP)
+        until(has_warned)
+    finally:
+        machine.stop()
+    until(lambda: not machine.has_node())
+
+
 def test_server_starts_the_node_of_a_second_alias(tmp_path, until):
     options = {"data_dir": str(tmp_path / "data"), "node": {"shared_linger": 0}}
     databases = {
