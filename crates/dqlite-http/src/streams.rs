@@ -176,7 +176,7 @@ impl Streams {
 
         let control = stream.worker.as_ref().map(|it| Arc::clone(it.control()));
         if let Some(control) = &control {
-            control.begin_request(&call.client.address, presence, out.deadline);
+            control.begin_request(&call.client.address, Arc::clone(&presence), out.deadline);
         }
         if body.endpoint == Endpoint::Cursor {
             let forecast = run::forecast(body, &stream);
@@ -198,9 +198,15 @@ impl Streams {
             Endpoint::Cursor => run::cursor(&mut turn, body),
         }
         let refusal = turn.refusal();
-        let (stream, mut out) = turn.end();
+        let (mut stream, mut out) = turn.end();
         if let Some(control) = control {
             control.end_request();
+        }
+
+        // A BEGIN may get the write lock just after its client has left. Nobody learns the baton,
+        // so all writers would wait until the stream expires.
+        if stream.has_open_transaction() && presence.has_left() {
+            stream.lose_session(&self.metrics);
         }
 
         if let (Head::Unsent, Some(refusal)) = (out.head(), refusal) {

@@ -385,6 +385,21 @@ def test_waiting_writers_delay_no_other_database(cluster_type, tmp_path, until, 
         assert [it.result() for it in writes] == [["ok"]] * 20
 
 
+def test_client_that_leaves_as_it_gets_the_lock_keeps_no_transaction(cluster, database, until):
+    stream = cluster.stream(database, cluster.wait_for_leader())
+    body = json.dumps({"requests": [stream.execute("BEGIN IMMEDIATE")]})
+
+    with dqlite.connect(cluster.url(database)) as holder:
+        holder.execute("BEGIN IMMEDIATE")
+        with contextlib.closing(stream.connect()) as connection:
+            connection.request("POST", f"/{database}/v3/pipeline", body)
+            until(lambda: sessions(cluster, database, "active"))
+
+        # The waiter gets the lock before it looks at its socket again.
+        holder.execute("ROLLBACK")
+    until(lambda: not sessions(cluster, database))
+
+
 def test_dropped_database_does_not_fail_the_next_stream(stream, cluster):
     with cluster.client() as client:
         client.drop_database(stream.database)
