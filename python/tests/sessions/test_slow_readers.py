@@ -57,6 +57,25 @@ def test_reader_gets_all_rows_after_a_pause(addresses, tmp_path, count, secret):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("count", [1_500, 50_000], ids=["in the socket", "in the node"])
+def test_paused_reader_loses_the_write_lock_to_a_writer(addresses, tmp_path, count):
+    (address,) = addresses(1)
+    with (
+        dqlite.Node(address, tmp_path, progress_timeout=0.2),
+        dqlite.connect(f"{address}/app") as reader,
+        dqlite.connect(f"{address}/app", busy_timeout=40) as writer,
+    ):
+        reader.execute("BEGIN IMMEDIATE")
+        cursor = reader.execute(ROWS.format(count))
+        cursor.fetchone()
+
+        writer.execute("CREATE TABLE t (x)")
+        with pytest.raises(dqlite.ConnectionFailedError):
+            cursor.fetchall()
+            reader.execute("CREATE TABLE of_reader (x)")
+
+
+@pytest.mark.long
 @pytest.mark.namespaces
 @pytest.mark.needs("ip")
 @pytest.mark.parametrize("count", [1_500, 50_000], ids=["in the socket", "in the node"])

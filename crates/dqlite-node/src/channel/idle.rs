@@ -3,8 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::reader::SlowReader;
-use super::{ClientState, Closed, State, Wait, timeout, would_block};
+use super::{ClientState, Closed, State, Wait, blocks_writers, timeout, would_block};
 use crate::status::counters::RefusalReason;
 
 /// An idle transaction notices a new `idle_in_transaction_timeout` within this time.
@@ -50,7 +49,7 @@ impl State {
                 Ok(1..) => return Ok(()),
                 Ok(0) if self.settings.is_draining() => return Err(self.stop(client)),
                 _ if would_block(&read) => {
-                    self.check_reader()?;
+                    self.check_reader(begun)?;
                     now = Instant::now();
                 }
                 _ => return self.check_killed().and(Err(Closed)),
@@ -58,10 +57,18 @@ impl State {
         }
     }
 
-    /// The end of a large result may still be in the socket.
-    fn check_reader(&mut self) -> Result<(), Closed> {
+    /// The end of a large result may still be in the socket, since the time `written`.
+    fn check_reader(&mut self, written: Instant) -> Result<(), Closed> {
         self.reader.take_if(|it| it.has_caught_up());
-        if self.reader.as_mut().is_some_and(SlowReader::is_dead) {
+        let Some(reader) = &mut self.reader else {
+            return Ok(());
+        };
+        let seen = reader.observe();
+
+        // A full queue has the same size after a write as before it.
+        let stalled = seen.stalled.min(written.elapsed());
+        let has_stalled = self.settings.progress.is_some_and(|it| stalled >= it);
+        if seen.is_dead || (has_stalled && blocks_writers(self.lock.as_ref())) {
             self.settings.counters.refuse(RefusalReason::SlowReader);
             self.is_broken = true;
             return Err(Closed);

@@ -413,13 +413,10 @@ impl State {
 
         let progress = self.settings.progress;
         let mut may_wait = |stalled: Duration| {
-            if self.reader.as_mut().is_some_and(SlowReader::is_dead) {
+            if self.reader.as_mut().is_some_and(|it| it.observe().is_dead) {
                 return false;
             }
-            let is_in_the_way = self
-                .lock
-                .as_ref()
-                .is_some_and(|it| it.blocked_for().is_some())
+            let is_in_the_way = blocks_writers(self.lock.as_ref())
                 || limit.is_some_and(|it| self.request_begun.elapsed() >= it)
                 || self.orders.cancel.load(Ordering::Relaxed);
             !is_in_the_way || progress.is_none_or(|it| stalled < it)
@@ -448,6 +445,10 @@ impl State {
         Response::Failure(Failure { code, message }).encode(&mut self.output);
         self.flush().err().unwrap_or(Closed)
     }
+}
+
+fn blocks_writers(lock: Option<&LockProbe>) -> bool {
+    lock.is_some_and(|it| it.blocked_for().is_some())
 }
 
 fn would_block<T>(result: &io::Result<T>) -> bool {

@@ -27,6 +27,24 @@ pub(super) struct SlowReader {
     user_timeout: Duration,
     /// When the client's system was last seen to have answered everything.
     answered: Instant,
+    /// The size of the send queue at the last look, and when that size was first seen.
+    queued_bytes: u64,
+    moved: Instant,
+}
+
+pub(super) struct Observation {
+    /// The client's machine has been silent for the user timeout. Linux probes a window less often
+    /// the longer it is closed, so that can show four minutes late.
+    pub(super) is_dead: bool,
+    /// For how long the send queue has had its size.
+    pub(super) stalled: Duration,
+}
+
+#[derive(Default)]
+struct SendQueue {
+    bytes: u64,
+    /// The retransmissions and the probes since the last answer.
+    unanswered: u64,
 }
 
 impl SlowReader {
@@ -38,6 +56,8 @@ impl SlowReader {
             socket,
             user_timeout,
             answered: Instant::now(),
+            queued_bytes: 0,
+            moved: Instant::now(),
         })
     }
 
@@ -46,15 +66,22 @@ impl SlowReader {
         !LineHandle::Socket(Arc::clone(&self.socket)).has_unsent_bytes()
     }
 
-    /// Returns true if the client's machine has been silent for the user timeout. Linux probes a
-    /// window less often the longer it is closed, so that can show four minutes late.
-    pub(super) fn is_dead(&mut self) -> bool {
-        // Without these tables, Linux itself gives up after about half an hour.
-        let unanswered = unanswered_segments(&self.socket).unwrap_or(0);
-        if unanswered == 0 {
+    /// Asks Linux about the socket.
+    pub(super) fn observe(&mut self) -> Observation {
+        // Without its tables, Linux itself gives up on a dead client after about half an hour.
+        let queue = send_queue(&self.socket).unwrap_or_default();
+        if queue.unanswered == 0 {
             self.answered = Instant::now();
         }
-        unanswered >= MAX_UNANSWERED && self.answered.elapsed() >= self.user_timeout
+        if queue.bytes != self.queued_bytes {
+            (self.queued_bytes, self.moved) = (queue.bytes, Instant::now());
+        }
+
+        let silence = self.answered.elapsed();
+        Observation {
+            is_dead: queue.unanswered >= MAX_UNANSWERED && silence >= self.user_timeout,
+            stalled: self.moved.elapsed(),
+        }
     }
 }
 
@@ -66,25 +93,29 @@ impl Drop for SlowReader {
 }
 
 /// The option `TCP_INFO` has the same numbers, but no safe interface.
-fn unanswered_segments(socket: &socket2::Socket) -> Option<u64> {
+fn send_queue(socket: &socket2::Socket) -> Option<SendQueue> {
     let inode = fstat(socket.as_fd()).ok()?.st_ino.to_string();
     let table = if socket.local_addr().ok()?.is_ipv6() {
         "/proc/thread-self/net/tcp6"
     } else {
         "/proc/thread-self/net/tcp"
     };
-    unanswered_in(&fs::read_to_string(table).ok()?, &inode)
+    send_queue_in(&fs::read_to_string(table).ok()?, &inode)
 }
 
-/// Returns the retransmissions and the probes of a socket since its last answer. PURE.
-fn unanswered_in(table: &str, inode: &str) -> Option<u64> {
+/// Finds a socket in a table of Linux. PURE.
+fn send_queue_in(table: &str, inode: &str) -> Option<SendQueue> {
     for line in table.lines() {
-        let fields: Vec<&str> = line.split_whitespace().skip(6).take(4).collect();
-        if let [retransmissions, _user, probes, found] = fields[..]
+        let fields: Vec<&str> = line.split_whitespace().skip(4).take(6).collect();
+        if let [queues, _timer, retransmissions, _user, probes, found] = fields[..]
             && found == inode
         {
+            let (sent, _received) = queues.split_once(':')?;
             let retransmissions = u64::from_str_radix(retransmissions, 16).ok()?;
-            return Some(retransmissions + probes.parse::<u64>().ok()?);
+            return Some(SendQueue {
+                bytes: u64::from_str_radix(sent, 16).ok()?,
+                unanswered: retransmissions + probes.parse::<u64>().ok()?,
+            });
         }
     }
     None
