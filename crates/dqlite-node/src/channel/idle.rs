@@ -68,7 +68,15 @@ impl State {
         // A full queue has the same size after a write as before it.
         let stalled = seen.stalled.min(written.elapsed());
         let has_stalled = self.settings.progress.is_some_and(|it| stalled >= it);
-        if seen.is_dead || (has_stalled && blocks_writers(self.lock.as_ref())) {
+        let must_yield = has_stalled && blocks_writers(self.lock.as_ref());
+        if must_yield {
+            tracing::warn!(
+                "a transaction is rolled back: its client reads a result too slowly while a \
+                 writer waits (progress_timeout)"
+            );
+        }
+
+        if seen.is_dead || must_yield {
             self.settings.counters.refuse(RefusalReason::SlowReader);
             self.is_broken = true;
             return Err(Closed);
