@@ -110,6 +110,12 @@ def command(environment, *words):
 
 @pytest.mark.parametrize("files", ["0000", "snapshot-"])
 def test_unreadable_log_or_snapshot_names_the_way_out(stopped, unreadable, files):
+    # The last snapshot may cover the whole log, and then no segment is left.
+    node = dqlite.Node(stopped.address, stopped.data_dir)
+    with node, node.connect("app") as conn:
+        conn.execute("insert into u values (2)")
+    assert list(Path(stopped.data_dir).glob(f"{files}*"))
+
     environment = unreadable(Path(stopped.data_dir, files))
     node = dqlite.Node(stopped.address, stopped.data_dir, env=environment, **OPTIONS)
     with pytest.raises(dqlite.Error, match=r"replace this node.*ddrescue"):
