@@ -79,6 +79,20 @@ async def test_statement_is_not_blocked_after_two_silent_leaders(cluster, connec
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("connect", [dqlite.connect, dqlite.aio.connect], ids=["sync", "aio"])
+async def test_next_leader_tells_the_outcome_of_a_sent_write(cluster, connect):
+    connection = await done(connect(cluster.url("app"), timeout=None))
+    try:
+        # The first write of a session is not sent before the leader has told its position.
+        await done(connection.execute("INSERT INTO t VALUES (1)"))
+        cluster.pause()
+        await done(connection.execute("INSERT INTO t VALUES (2)"))
+        assert await done(connection.fetchval("SELECT sum(n) FROM t")) == 3
+    finally:
+        await done(connection.close())
+
+
+@pytest.mark.long
 def test_asyncio_calls_notice_next_leader(cluster):
     async def use():
         async with (

@@ -77,6 +77,6 @@ impl Loss {
     /// Returns true if the caller still wants the reply. It has given up after a timeout or an
     /// interrupt, and a server that breaks the protocol would send the same reply again.
     pub(crate) const fn leaves_question(&self) -> bool {
-        matches!(self, Self::Connection(_) | Self::Closed)
+        matches!(self, Self::Connection(_) | Self::Replaced(_) | Self::Closed)
     }
 }
