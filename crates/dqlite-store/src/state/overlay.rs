@@ -3,25 +3,31 @@
 //! The map is a radix tree. Each child carries the version of its last change, so a search for
 //! newer pages costs as much as it finds.
 
+use std::iter;
 use std::sync::Arc;
 
 use super::Content;
 
-/// A node has up to 64 children, one for each bit of its mask.
-const BITS: u32 = 6;
+/// A node has up to 16 children. A change copies the nodes above its page, and counts a reference
+/// to each of their children. Most of those counters are not in the processor's cache, so wider
+/// nodes make each commit slower.
+const BITS: u32 = 4;
+const MAX_DIGIT: u32 = (1 << BITS) - 1;
 
 #[derive(Clone, Default)]
 pub(super) struct Overlay {
-    root: Arc<Node>,
+    root: Node,
     /// The levels of nodes below the root.
     depth: u32,
 }
 
 /// A node has only the children that exist. With the mask `0b1010`, they have the digits 1 and 3.
+///
+/// The mask lies in the parent, so a search reads one block of memory for each level.
 #[derive(Clone, Default)]
 struct Node {
-    mask: u64,
-    children: Vec<Entry>,
+    mask: u16,
+    children: Arc<[Entry]>,
 }
 
 #[derive(Clone)]
@@ -34,7 +40,7 @@ struct Entry {
 #[derive(Clone)]
 enum Child {
     Page(Content),
-    Node(Arc<Node>),
+    Node(Node),
 }
 
 impl Overlay {
@@ -48,7 +54,7 @@ impl Overlay {
             return None;
         }
 
-        let mut node = &*self.root;
+        let mut node = &self.root;
         let mut depth = self.depth;
         loop {
             let index = node.find(digit(number, depth)).ok()?;
@@ -67,25 +73,25 @@ impl Overlay {
             if let Some(newest) = self.root.children.iter().map(|entry| entry.version).max() {
                 let old_root = Entry {
                     version: newest,
-                    child: Child::Node(Arc::clone(&self.root)),
+                    child: Child::Node(self.root.clone()),
                 };
-                self.root = Arc::new(Node {
+                self.root = Node {
                     mask: 1,
-                    children: vec![old_root],
-                });
+                    children: Arc::new([old_root]),
+                };
             }
             self.depth += 1;
         }
 
-        // `make_mut` copies each node of the path that another state shares.
-        let mut node = Arc::make_mut(&mut self.root);
+        // `entry` copies each node of the path that another state shares.
+        let mut node = &mut self.root;
         for depth in (1..=self.depth).rev() {
-            let entry = node.entry(digit(number, depth), || Child::Node(Arc::default()));
+            let entry = node.entry(digit(number, depth), || Child::Node(Node::default()));
             entry.version = entry.version.max(version);
             let Child::Node(next) = &mut entry.child else {
                 unreachable!("only the lowest nodes have pages");
             };
-            node = Arc::make_mut(next);
+            node = next;
         }
 
         let entry = node.entry(digit(number, 0), || Child::Page(content.clone()));
@@ -102,17 +108,17 @@ impl Overlay {
         }
 
         // Each node on the path to the last page loses the children to the right of the path.
-        let mut node = Arc::make_mut(&mut self.root);
+        let mut node = &mut self.root;
         for depth in (0..=self.depth).rev() {
             let digit = digit(last, depth);
-            node.mask &= u64::MAX >> (63 - digit);
-            node.children.truncate(node.mask.count_ones() as usize);
+            node.mask &= u16::MAX >> (MAX_DIGIT - digit);
+            node.children = node.children[..node.mask.count_ones() as usize].into();
 
             let Ok(index) = node.find(digit) else {
                 return;
             };
-            match &mut node.children[index].child {
-                Child::Node(next) => node = Arc::make_mut(next),
+            match &mut Arc::make_mut(&mut node.children)[index].child {
+                Child::Node(next) => node = next,
                 Child::Page(_) => return,
             }
         }
@@ -149,18 +155,19 @@ impl Node {
         let index = match self.find(digit) {
             Ok(index) => index,
             Err(index) => {
+                let added = iter::once(Entry {
+                    version: 0,
+                    child: create(),
+                });
+                let (before, after) = self.children.split_at(index);
+                let children = before.iter().cloned().chain(added);
+
+                self.children = children.chain(after.iter().cloned()).collect();
                 self.mask |= 1 << digit;
-                self.children.insert(
-                    index,
-                    Entry {
-                        version: 0,
-                        child: create(),
-                    },
-                );
                 index
             }
         };
-        &mut self.children[index]
+        &mut Arc::make_mut(&mut self.children)[index]
     }
 
     fn visit_newer<'a>(
@@ -170,7 +177,7 @@ impl Node {
         visit: &mut impl FnMut(u32, u64, &'a Content),
     ) {
         let mut digits_left = self.mask;
-        for entry in &self.children {
+        for entry in &*self.children {
             // The lowest bit that is left is the digit of this child.
             let number = prefix << BITS | digits_left.trailing_zeros();
             digits_left &= digits_left - 1;
@@ -188,7 +195,7 @@ impl Node {
 
 /// The part of a page's number that chooses the child at this depth; 0 is the lowest node.
 const fn digit(number: u32, depth: u32) -> u32 {
-    number >> (BITS * depth) & 63
+    number >> (BITS * depth) & MAX_DIGIT
 }
 
 #[cfg(test)]
