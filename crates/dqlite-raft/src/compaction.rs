@@ -79,6 +79,31 @@ impl Cost {
             || self.backlog_bytes >= (limits.pause_backlog_bytes / 2).saturating_mul(halves)
     }
 
+    /// The largest part of any limit that this many entries after a running snapshot have used.
+    /// At 1, they must pause, or the next snapshot is due.
+    #[expect(clippy::cast_precision_loss, reason = "an estimate")]
+    pub(crate) fn used_part(self, entries: u64, limits: Compaction) -> f64 {
+        let max_backlog_bytes = limits.pause_backlog_bytes.min(limits.after_backlog_bytes);
+        let uses = [
+            (entries, limits.after_entries.into()),
+            (self.bytes, limits.pause_bytes.min(limits.after_bytes)),
+            (self.backlog_bytes, max_backlog_bytes),
+            (self.pages, limits.after_pages),
+        ];
+
+        let mut largest = 0.0_f64;
+        for (used, limit) in uses {
+            // With a limit of 0, the node wants its snapshots at once.
+            let part = if used >= limit {
+                1.0
+            } else {
+                used as f64 / limit as f64
+            };
+            largest = largest.max(part);
+        }
+        largest
+    }
+
     const fn add(&mut self, other: Self) {
         self.bytes += other.bytes;
         self.backlog_bytes += other.backlog_bytes;
@@ -275,6 +300,34 @@ mod tests {
         let cost = Cost::of_entry(bytes, expansion, false);
         (1..=entries).for_each(|index| log.push(index, cost));
         log
+    }
+
+    #[test]
+    fn used_part_follows_the_nearest_limit() {
+        let percent = |entries, [bytes, backlog_bytes, pages]: [u64; 3], limits| {
+            let cost = Cost {
+                bytes,
+                backlog_bytes,
+                pages,
+            };
+            format!("{:.0}", 100.0 * cost.used_part(entries, limits))
+        };
+        assert_eq!(percent(0, [0, 0, 0], LIMITS), "0");
+        assert_eq!(percent(5, [100, 500, 10], LIMITS), "50");
+        assert_eq!(percent(1, [500, 500, 10], LIMITS), "50");
+        assert_eq!(percent(1, [100, 2500, 10], LIMITS), "50");
+        assert_eq!(percent(1, [100, 500, 500], LIMITS), "100");
+
+        let early_pause = Compaction {
+            pause_backlog_bytes: 1000,
+            ..LIMITS
+        };
+        assert_eq!(percent(1, [100, 500, 10], early_pause), "50");
+        let at_once = Compaction {
+            after_bytes: 0,
+            ..LIMITS
+        };
+        assert_eq!(percent(0, [0, 0, 0], at_once), "100");
     }
 
     #[test]

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_log::Entry;
 pub use dqlite_log::snapshot::Content;
+use dqlite_log::snapshot::Pace;
 
 use crate::compaction::{Compaction, Expansion};
 use crate::disk_room::DiskRoom;
@@ -85,7 +86,7 @@ pub trait Snapshot: Content + Any {
     }
     /// Makes the state durable outside raft's files, and returns the content for the snapshot file.
     /// With `None`, that file gets the whole state.
-    fn checkpoint(&self) -> io::Result<Option<Vec<u8>>> {
+    fn checkpoint(&self, _pace: &dyn Pace) -> io::Result<Option<Vec<u8>>> {
         Ok(None)
     }
     /// Returns true if a part of a loaded snapshot is lost. An older one may be better then.
@@ -214,6 +215,11 @@ pub trait Host: Send + Sync {
     /// Returns true if the process may keep more log than its limits say.
     fn has_spare_memory(&self) -> bool {
         self.has_room(0)
+    }
+    /// Returns true while the node needs the end of the running snapshot: for memory, disk space, a
+    /// repair or its stop. The thread that writes the snapshot calls this.
+    fn awaits_snapshot(&self) -> bool {
+        false
     }
     /// The state of the disk; see [`Raft::disk_writes`](crate::Raft::disk_writes).
     fn disk(&self) -> DiskFitness {

@@ -39,6 +39,7 @@ mod process;
 mod promise;
 mod read_index;
 mod simulation;
+mod spreading;
 mod stamp;
 mod status;
 mod waker;

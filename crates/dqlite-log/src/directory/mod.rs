@@ -22,7 +22,7 @@ pub(crate) const SECTOR_BYTES: usize = 512;
 pub trait Directory: Debug + Send + Sync {
     /// The names of all files.
     fn list(&self) -> io::Result<BTreeSet<String>>;
-    /// Opens a file for reading.
+    /// Opens a file for reading. The file keeps its content if it is removed meanwhile.
     fn open(&self, name: &str) -> io::Result<Box<dyn File>>;
     /// Opens a file for reads that reach the disk, even if the system has the bytes in its cache.
     fn open_uncached(&self, name: &str) -> io::Result<Box<dyn File>>;
@@ -37,6 +37,12 @@ pub trait Directory: Debug + Send + Sync {
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file if it exists.
     fn remove(&self, name: &str) -> io::Result<()>;
+    /// Like [`remove`](Self::remove), but returns the file if nobody else has it: no reader from
+    /// [`open`](Self::open), and no other name. The file keeps its space until it is dropped.
+    fn take(&self, name: &str) -> io::Result<Option<Box<dyn File>>> {
+        self.remove(name)?;
+        Ok(None)
+    }
     /// Makes the names durable.
     fn sync(&self) -> io::Result<()>;
     /// The size of a block: a power of two, and at least a sector.

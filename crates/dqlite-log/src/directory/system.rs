@@ -117,7 +117,16 @@ impl Directory for SystemDirectory {
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
-        Ok(self.open_file(name, OpenOptions::new().read(true))?)
+        let opened = self.open_file(name, OpenOptions::new().read(true))?;
+
+        // The lock tells `take` of this reader. Where locks fail, `take` returns no file either.
+        let _ = opened.file.try_lock_shared();
+
+        // `take` locks only after the removal. So if the name still exists, this lock was first.
+        match fs::symlink_metadata(self.path.join(name)) {
+            Ok(_) => Ok(opened),
+            Err(reason) => Err(context(format_args!("open {name}"), &reason)),
+        }
     }
 
     fn open_uncached(&self, name: &str) -> io::Result<Box<dyn File>> {
@@ -158,6 +167,21 @@ impl Directory for SystemDirectory {
             Err(reason) if reason.kind() == ErrorKind::NotFound => Ok(()),
             Err(reason) => Err(context(format_args!("remove {name}"), &reason)),
         }
+    }
+
+    fn take(&self, name: &str) -> io::Result<Option<Box<dyn File>>> {
+        let opened = self.open_file(name, OpenOptions::new().write(true));
+        self.remove(name)?;
+        let Ok(opened) = opened else {
+            return Ok(None);
+        };
+
+        // A copy by `cp --link` has another name for the file, and so has a symbolic link's target.
+        let has_no_name = opened.file.metadata().is_ok_and(|it| it.nlink() == 0);
+        if has_no_name && opened.file.try_lock().is_ok() {
+            return Ok(Some(opened));
+        }
+        Ok(None)
     }
 
     fn sync(&self) -> io::Result<()> {

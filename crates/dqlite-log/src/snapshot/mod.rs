@@ -9,11 +9,14 @@
 //! interrupted snapshot, and data without a description is damage.
 
 mod data;
+mod pace;
 mod read_ahead;
+mod removal;
 
 use std::io::{self, Read, Write};
 
 use self::data::Reader;
+pub use self::pace::{FullSpeed, Pace, PacedContent, Progress, Stage};
 use crate::block_writer::replace_file;
 use crate::damage::Damage;
 use crate::directory::{Directory, read_start};
@@ -127,7 +130,11 @@ pub fn compressed_bytes(content: &dyn Content) -> io::Result<u64> {
 }
 
 /// Keeps the two newest snapshots, and the segments with entries from `first_kept` on.
-pub fn remove_old_files(directory: &dyn Directory, first_kept: u64) -> io::Result<()> {
+pub fn remove_old_files(
+    directory: &dyn Directory,
+    first_kept: u64,
+    pace: &dyn Pace,
+) -> io::Result<()> {
     let names = directory.list()?;
     let newest_first = names::snapshots(&names).into_iter().rev();
     let kept: Vec<SnapshotName> = newest_first.take(2).collect();
@@ -141,6 +148,7 @@ pub fn remove_old_files(directory: &dyn Directory, first_kept: u64) -> io::Resul
 
     // The removals need no order and no sync. If a crash keeps `1-4` and loses `5-9`, or keeps half
     // of an old snapshot, the loader sees that the newest snapshot covers those files.
+    let mut old = Vec::new();
     for name in &names {
         let is_old = if let Some(SegmentName::Closed(_, last)) = SegmentName::parse(name) {
             last < first_kept
@@ -151,10 +159,10 @@ pub fn remove_old_files(directory: &dyn Directory, first_kept: u64) -> io::Resul
         };
 
         if is_old {
-            directory.remove(name)?;
+            old.push(name);
         }
     }
-    Ok(())
+    removal::remove_all(directory, &old, pace)
 }
 
 /// Removes the snapshots and the segments that are only of use if the newest snapshot is damaged.

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::Arc;
 
-use dqlite_log::snapshot::{self, Description};
+use dqlite_log::snapshot::{self, Description, FullSpeed};
 use dqlite_log::{
     Directory, Entry, EntryKind, Loaded, Member, Metadata, Position, Role, SimulatedDirectory,
     Tolerance, Writer, members,
@@ -266,7 +266,7 @@ impl Node {
             Step::Snapshot(last, first_kept) => {
                 self.writer.close_segment()?;
                 write_snapshot(directory, last)?;
-                snapshot::remove_old_files(directory, first_kept)?;
+                snapshot::remove_old_files(directory, first_kept, &FullSpeed)?;
             }
             Step::Install(last) => self
                 .writer

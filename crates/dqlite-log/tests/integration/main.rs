@@ -11,6 +11,7 @@ mod damage;
 mod history;
 mod leftovers;
 mod messages;
+mod pace;
 mod repair;
 mod snapshots;
 mod upstream;

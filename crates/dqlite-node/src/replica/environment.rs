@@ -78,6 +78,10 @@ impl Host for Environment {
         self.machine.host.memory.has_spare()
     }
 
+    fn awaits_snapshot(&self) -> bool {
+        self.machine.host.awaits_snapshot()
+    }
+
     fn has_room(&self, bytes: u64) -> bool {
         self.machine.host.memory.has_room(bytes, Need::Growth)
     }

@@ -4,10 +4,12 @@ use std::any::Any;
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use dqlite_log::{Directory, File, snapshot};
+use dqlite_log::snapshot::{self, Pace};
+use dqlite_log::{Directory, File};
 use dqlite_raft::{
     Compaction, Content, Differences, DiskRoom, Expansion, Raft, Snapshot, SnapshotTicket,
     StateMachine, WholeEntries, memory_advice,
@@ -60,6 +62,8 @@ pub(crate) struct StoreHost {
     pub(crate) gate: Gate,
     pub(crate) outcomes: Outcomes,
     pace: DraftPace,
+    /// The transactions that wait for the end of a snapshot, and a stop.
+    snapshot_waiters: AtomicUsize,
     sizes: Sizes,
 }
 
@@ -85,6 +89,7 @@ impl Machine {
         let host = Arc::new(StoreHost {
             members: KnownMembers::new(raft.clone()),
             pace: DraftPace::new(raft.clone(), sizes.snapshot_timeout),
+            snapshot_waiters: AtomicUsize::new(0),
             raft,
             directory: Arc::clone(&directory),
             page_file: Arc::clone(&page_file),
@@ -364,6 +369,27 @@ impl StoreHost {
         let needed_bytes = bytes.saturating_mul(COPIES + 1);
         bytes > self.sizes.spill_bytes && !self.memory.has_room(needed_bytes, Need::Growth)
     }
+
+    /// See [`dqlite_raft::Host::awaits_snapshot`].
+    pub(crate) fn awaits_snapshot(&self) -> bool {
+        self.snapshot_waiters.load(Ordering::Relaxed) > 0
+            || self.page_file.awaits_repair()
+            || self.space.is_short()
+            || self.raft.disk_writes().failure.is_some()
+            || !self.memory.has_spare()
+    }
+
+    /// Lets snapshots run at full speed from now on. Raft has little time to stop.
+    pub(crate) fn hurry_snapshots_for_stop(&self) {
+        self.snapshot_waiters.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Lets snapshots run at full speed during `wait`.
+    fn hurrying_snapshots(&self, wait: impl FnOnce()) {
+        self.snapshot_waiters.fetch_add(1, Ordering::Relaxed);
+        wait();
+        self.snapshot_waiters.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl dqlite_store::Host for StoreHost {
@@ -389,7 +415,9 @@ impl dqlite_store::Host for StoreHost {
         // A snapshot frees the log in memory, so a writer waits for it before it is refused.
         has_room() || {
             let deadline = Instant::now() + self.sizes.snapshot_timeout;
-            self.raft.wait_for(deadline, |it| !it.has_pending_snapshot);
+            self.hurrying_snapshots(|| {
+                self.raft.wait_for(deadline, |it| !it.has_pending_snapshot);
+            });
             has_room()
         }
     }
@@ -484,7 +512,7 @@ impl dqlite_store::Host for StoreHost {
     }
 
     fn pace_draft(&self, interrupt: &dyn Interrupt) {
-        self.pace.wait(interrupt);
+        self.hurrying_snapshots(|| self.pace.wait(interrupt));
     }
 }
 
@@ -508,7 +536,7 @@ impl StoreSnapshot {
 
     fn store_with(
         &self,
-        store: fn(&Store, &mut dqlite_store::Snapshot) -> io::Result<Vec<u8>>,
+        store: impl FnOnce(&Store, &mut dqlite_store::Snapshot) -> io::Result<Vec<u8>>,
     ) -> io::Result<(Arc<dqlite_store::Snapshot>, Vec<u8>)> {
         let _storing = self.storing.lock();
         let mut snapshot = Arc::unwrap_or_clone(self.get());
@@ -544,11 +572,11 @@ impl Snapshot for StoreSnapshot {
         self.get().unstored_bytes()
     }
 
-    fn checkpoint(&self) -> io::Result<Option<Vec<u8>>> {
+    fn checkpoint(&self, pace: &dyn Pace) -> io::Result<Option<Vec<u8>>> {
         if !self.is_paged() {
             return Ok(None);
         }
-        let (_, root) = self.store_with(Store::checkpoint)?;
+        let (_, root) = self.store_with(|store, states| store.checkpoint(states, pace))?;
         if format_mark::set(&*self.directory, Mark::PageFile)? {
             tracing::info!(
                 "the data is now in the page file (format 2); older versions open this directory \

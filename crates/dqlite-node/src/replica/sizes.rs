@@ -35,7 +35,7 @@ const MAX_CHANGED_BYTES: u64 = 128 * MIB;
 /// Less log is not worth the syncs of a snapshot, however small the data is.
 const MIN_LOG_BYTES: u64 = 4 * MIB;
 /// The number of differences that a start applies in about a second.
-const MAX_REPLAYED_PAGES: u64 = 200_000;
+const MAX_REPLAYED_PAGES: u64 = 400_000;
 /// Raft needs about half as much memory for each entry, besides its data.
 const BYTES_PER_ENTRY: u64 = 512;
 const MAX_PAUSE_BYTES: u64 = 64 * MIB;
@@ -70,6 +70,9 @@ pub(crate) struct Sizes {
     /// The size of the log after which a checkpoint is due. As much log is kept before the
     /// checkpoint.
     log_bytes: u64,
+    /// The most log between two snapshots of format 1. Each writes all data again, so it waits for
+    /// more log if the memory allows. The log counts as full at twice `pause_bytes`.
+    small_data_log_bytes: u64,
     /// The size of the changed pages after which a checkpoint into the page file is due.
     changed_bytes: u64,
     /// See [`Compaction`] for these four.
@@ -98,6 +101,7 @@ impl Sizes {
             threshold_bytes: extra.page_file_threshold_bytes.unwrap_or(default_threshold),
             cache_bytes: (extra.page_cache_bytes.or(data_bytes)).unwrap_or(UNLIMITED_CACHE_BYTES),
             log_bytes: log_bytes.min(MAX_LOG_BYTES),
+            small_data_log_bytes: pause_bytes.max(log_bytes.min(MAX_LOG_BYTES)),
             changed_bytes: (log_bytes / 2).clamp(log_bytes.min(MAX_LOG_BYTES), MAX_CHANGED_BYTES),
             after_entries: config.snapshot_threshold.min(max_entries),
             keep_entries: config.snapshot_trailing.min(max_entries.saturating_mul(2)),
@@ -109,7 +113,11 @@ impl Sizes {
 
     /// `disk_limit_bytes` is the amount of log after which the disk needs a checkpoint.
     pub(super) fn compaction(self, data: Data, disk_limit_bytes: u64) -> Compaction {
-        let max_log_bytes = self.log_bytes.min(disk_limit_bytes);
+        let log_bytes = match data {
+            Data::InMemory(_) => self.small_data_log_bytes,
+            Data::Paged(_) => self.log_bytes,
+        };
+        let max_log_bytes = log_bytes.min(disk_limit_bytes);
 
         // In memory, a changed page replaces the old one, and takes no more.
         let (after_bytes, after_backlog_bytes) = match data {
@@ -164,6 +172,7 @@ impl Sizes {
     #[cfg(test)]
     pub(crate) const fn with_log_of(mut self, bytes: u64) -> Self {
         self.log_bytes = bytes;
+        self.small_data_log_bytes = bytes;
         self.changed_bytes = bytes;
         self
     }
@@ -218,7 +227,8 @@ mod tests {
 
         assert_eq!(limits(8192 * MIB, Data::InMemory(MIB)), (4, 1000));
         assert_eq!(limits(8192 * MIB, Data::InMemory(20 * MIB)), (20, 1000));
-        assert_eq!(limits(8192 * MIB, Data::InMemory(100 * MIB)), (32, 1000));
+        assert_eq!(limits(8192 * MIB, Data::InMemory(100 * MIB)), (64, 1000));
+        assert_eq!(limits(1024 * MIB, Data::InMemory(100 * MIB)), (32, 1000));
         assert_eq!(limits(8192 * MIB, Data::Paged(900 * MIB)), (32, 128));
         assert_eq!(limits(96 * MIB, Data::Paged(900 * MIB)), (6, 6));
     }

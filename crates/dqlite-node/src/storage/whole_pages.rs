@@ -24,7 +24,7 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use dqlite_log::snapshot::{self, Content, Description};
+use dqlite_log::snapshot::{self, Content, Description, FullSpeed};
 use dqlite_log::{Directory, Entry, EntryKind, Loaded, is_lack_of_space};
 use dqlite_raft::WholeEntries;
 use dqlite_store::{PageFile, Snapshot, Store, expanded_bytes, in_database, summarize_entry};
@@ -162,9 +162,9 @@ impl Replay {
 
         // Without its log, the older snapshot cannot replace a damaged newer one. A copy can.
         if drops_covered {
-            snapshot::remove_old_files(directory, last)?;
+            snapshot::remove_old_files(directory, last, &FullSpeed)?;
             match write_snapshot(time_ms + 2) {
-                Ok(()) => snapshot::remove_old_files(directory, last)?,
+                Ok(()) => snapshot::remove_old_files(directory, last, &FullSpeed)?,
                 Err(reason) => tracing::warn!("the last snapshot has no copy: {reason}"),
             }
         }
@@ -203,7 +203,7 @@ impl Replay {
     ) -> io::Result<()> {
         let root;
         let content: &dyn Content = if self.store.page_file().is_used() {
-            root = self.store.checkpoint(state)?;
+            root = self.store.checkpoint(state, &FullSpeed)?;
             format_mark::set(directory, Mark::PageFile)?;
             &root
         } else {

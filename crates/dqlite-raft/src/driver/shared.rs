@@ -16,6 +16,7 @@ use super::offers::Offer;
 use crate::disk_writes::DiskWrites;
 use crate::error::Error;
 use crate::interface::{Change, Done, Snapshot, SnapshotTicket, WholeEntries};
+use crate::spreading::DuePart;
 use crate::status::{Peer, State, Status, Topology};
 use crate::waker::Waker;
 
@@ -66,6 +67,7 @@ pub(crate) struct Shared {
     status_changed: Condvar,
     topology: Mutex<Topology>,
     pub(crate) disk_writes: Mutex<DiskWrites>,
+    pub(crate) snapshot_due: DuePart,
     /// A client has waited for a commit since the last answer to the leader.
     pub(crate) wants_commits: AtomicBool,
     /// A read has asked for a renewal of the lease.

@@ -176,7 +176,10 @@ impl EventLoop {
 
         if let Some(job) = self.driver.take_snapshot_job() {
             let shared = Arc::clone(&self.driver.shared);
-            let write = move || shared.post(Call::SnapshotWritten(job.write()));
+            let write = move || {
+                let written = job.spread(&shared.snapshot_due);
+                shared.post(Call::SnapshotWritten(written));
+            };
             match spawn("dqlite-snapshot", write) {
                 Ok(thread) => self.snapshot_thread = Some(thread),
                 Err(reason) => self.driver.shared.post(Call::SnapshotWritten(Err(reason))),

@@ -20,11 +20,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use dqlite_log::is_lack_of_space;
+use dqlite_log::snapshot::{FullSpeed, Progress};
 
 use super::block_requests::{BlockRequest, LOST_MARK, MAX_REQUESTED_BLOCKS};
 use super::last_copy::Search;
 use super::{STEP_BYTES, closest};
-use crate::disk::{Block, Caching, Root, RootEntry, Tree, TreePosition};
+use crate::disk::{Block, Purpose, Root, RootEntry, Tree, TreePosition};
 use crate::error::in_database;
 use crate::format::snapshot::Snapshot;
 use crate::page::header;
@@ -196,10 +197,10 @@ impl CatchUp<'_, '_> {
         self.store_pages()
     }
 
-    /// Fetched pages bypass the cache, where they would replace those that queries need.
     fn store_pages(&mut self) -> io::Result<()> {
         self.unstored_bytes = 0;
-        self.store.write_pages(&mut self.snapshot, Caching::Bypass)
+        self.store
+            .write_pages(&mut self.snapshot, Purpose::CatchUp, &FullSpeed)
     }
 
     fn copy_database(&mut self, database: &RootEntry) -> io::Result<()> {
@@ -354,12 +355,10 @@ impl CatchUp<'_, '_> {
 
         let mut update = changed.update().expect("the state has changed");
         update.lost = &lost;
-        let tree = self
-            .store
-            .page_file
-            .write(&[update], Caching::Bypass)?
-            .pop();
-        *state = changed.stored_as(tree);
+        let progress = Progress::new(&FullSpeed, 0);
+        let page_file = &self.store.page_file;
+        let mut trees = page_file.write(&[update], Purpose::CatchUp, progress)?;
+        *state = changed.stored_as(trees.pop());
         Ok(())
     }
 

@@ -27,7 +27,7 @@
 //!
 //! `SnapshotJob::write` in `dqlite-raft` calls step 2 and does steps 4 and 5, on a thread of its
 //! own. The snapshot holds the new trees from step 2 until B has its name. Step 6 runs on another
-//! thread, also in the middle of the other steps.
+//! thread, also in the middle of the other steps. Step 2 rests as often as its [`Pace`] allows.
 //!
 //! * Step 2 writes only free slots, so even a torn write harms no block of A. No root names the new
 //!   blocks yet, and no free list is stored, so the first sweep after a start simply frees them.
@@ -49,9 +49,9 @@ pub(crate) mod repair;
 use std::io::{self, ErrorKind, Read};
 use std::sync::atomic::Ordering;
 
-use dqlite_log::snapshot::disk_failure;
+use dqlite_log::snapshot::{FullSpeed, Pace, Progress, disk_failure};
 
-use crate::disk::{Caching, PageFile, Root, RootEntry, Update};
+use crate::disk::{PageFile, Purpose, Root, RootEntry, Update};
 use crate::error::in_database;
 use crate::format::snapshot::Snapshot;
 use crate::invariant::invariant;
@@ -103,8 +103,12 @@ impl Store {
     ///
     /// No sweep frees the blocks of the root while the caller keeps `snapshot`.
     pub fn store_pages(&self, snapshot: &mut Snapshot) -> io::Result<Vec<u8>> {
+        self.store_pages_at(snapshot, &FullSpeed)
+    }
+
+    fn store_pages_at(&self, snapshot: &mut Snapshot, pace: &dyn Pace) -> io::Result<Vec<u8>> {
         snapshot.complete_first_pages()?;
-        self.write_pages(snapshot, Caching::Keep)?;
+        self.write_pages(snapshot, Purpose::Checkpoint, pace)?;
         self.page_file.mark_used();
 
         // Memory gives up a page only now that the page is synced.
@@ -121,8 +125,8 @@ impl Store {
     }
 
     /// Stores a snapshot whose root becomes the next snapshot file.
-    pub fn checkpoint(&self, snapshot: &mut Snapshot) -> io::Result<Vec<u8>> {
-        let root = self.store_pages(snapshot)?;
+    pub fn checkpoint(&self, snapshot: &mut Snapshot, pace: &dyn Pace) -> io::Result<Vec<u8>> {
+        let root = self.store_pages_at(snapshot, pace)?;
 
         // The next sweep finds out whether the other root needs a checkpoint, too.
         self.has_outdated_root.store(false, Ordering::Relaxed);
@@ -215,7 +219,7 @@ impl Store {
             && host.has_room(STEP_BYTES, true);
         if !stays_in_memory {
             // A node whose disk has no room starts if its memory has.
-            match self.write_pages(snapshot, Caching::Keep) {
+            match self.write_pages(snapshot, Purpose::Checkpoint, &FullSpeed) {
                 Err(_) if host.has_room(STEP_BYTES, true) => {}
                 written => return written,
             }
@@ -246,7 +250,12 @@ impl Store {
     }
 
     /// Gives each changed state of a snapshot a synced tree. After an error, no state has changed.
-    pub(crate) fn write_pages(&self, snapshot: &mut Snapshot, caching: Caching) -> io::Result<()> {
+    pub(crate) fn write_pages(
+        &self,
+        snapshot: &mut Snapshot,
+        purpose: Purpose,
+        pace: &dyn Pace,
+    ) -> io::Result<()> {
         // Even a root without databases needs the file, so the first checkpoint always creates it.
         let has_changes = snapshot.databases().any(|(_, state)| state.is_changed());
         if !has_changes && self.page_file.is_open() {
@@ -254,9 +263,14 @@ impl Store {
         }
         self.check_page_file_room(snapshot.unstored_bytes())?;
 
+        let work = snapshot.databases().map(|(_, it)| it.checkpoint_work());
+        let mut progress = Progress::new(pace, work.sum());
+
         let (mut resolved_states, mut lost_pages) = (Vec::new(), Vec::new());
         for (name, state) in snapshot.databases().filter(|(_, it)| it.is_changed()) {
-            let (resolved, lost) = state.resolved().map_err(|it| in_database(name, &it))?;
+            let (resolved, lost) = state
+                .resolved(&mut progress)
+                .map_err(|it| in_database(name, &it))?;
             resolved_states.push(resolved);
             lost_pages.push(lost);
         }
@@ -265,7 +279,10 @@ impl Store {
             let update = state.update().expect("the state has changed");
             updates.push(Update { lost, ..update });
         }
-        let mut trees = self.page_file.write(&updates, caching)?.into_iter();
+        let mut trees = self
+            .page_file
+            .write(&updates, purpose, progress)?
+            .into_iter();
 
         // The trees have the order of the updates, which is that of the changed states.
         let changed_states = snapshot.states_mut().filter(|state| state.is_changed());

@@ -27,6 +27,10 @@ impl DamageList {
         self.blocks.remove(block);
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.blocks.is_empty()
+    }
+
     pub(super) fn take(&mut self) -> BTreeSet<Block> {
         mem::take(&mut self.blocks)
     }

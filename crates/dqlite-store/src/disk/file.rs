@@ -42,6 +42,8 @@ pub struct PageFile {
     reusable_slots: AtomicU32,
     /// The slots that the running writer has written so far.
     pub(super) written_slots: AtomicU32,
+    /// The repairs that wait for `output`, or hold it.
+    repairs: AtomicU32,
     /// The number of probes so far.
     pub(super) probes: AtomicU32,
 }
@@ -122,6 +124,7 @@ impl PageFile {
             slots: AtomicU32::new(0),
             reusable_slots: AtomicU32::new(0),
             written_slots: AtomicU32::new(0),
+            repairs: AtomicU32::new(0),
             probes: AtomicU32::new(0),
         }
     }
@@ -254,7 +257,8 @@ impl PageFile {
             "a repair restores the same content"
         );
 
-        self.with_output(|output, blocks| {
+        self.repairs.fetch_add(1, Ordering::Relaxed);
+        let rewritten = self.with_output(|output, blocks| {
             for slot in block.link.slots() {
                 output.file.write_at(bytes, offset(slot))?;
             }
@@ -263,7 +267,15 @@ impl PageFile {
             // Only a synced repair ends the damage.
             lock(&blocks.damaged).remove(block);
             Ok(())
-        })
+        });
+        self.repairs.fetch_sub(1, Ordering::Relaxed);
+        rewritten
+    }
+
+    /// Returns true if a repair waits for the running writer, or will soon.
+    pub fn awaits_repair(&self) -> bool {
+        let has_damage = |blocks: &Arc<Blocks>| !lock(&blocks.damaged).is_empty();
+        self.repairs.load(Ordering::Relaxed) > 0 || self.blocks.get().is_some_and(has_damage)
     }
 
     /// Puts a block that has no slots into the cache, where readers find it for a while.

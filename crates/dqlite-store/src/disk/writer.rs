@@ -7,9 +7,12 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use dqlite_log::snapshot::Progress;
+
 use super::blocks::{Blocks, offset};
 use super::file::{Output, PageFile};
-use super::link::{Block, Link, TreePosition, inner_node_hash, page_hash};
+use super::hashes::Hashes;
+use super::link::{Block, Link, TreePosition, inner_node_hash};
 use super::space::Slots;
 use super::tree::Tree;
 use crate::invariant::invariant;
@@ -26,13 +29,20 @@ const LONG_RUN_BLOCKS: usize = 32;
 /// block.
 const SYNC_SCATTERED_BLOCKS: usize = PENDING_BLOCKS / 2;
 const SYNC_BLOCKS: usize = 4096;
+/// A writer that has time syncs after this many blocks, and rests. A sync flushes the disk's whole
+/// cache, so the next commit would otherwise pay for these blocks.
+const STEP_BLOCKS: usize = 16;
+/// The progress for writing a page and its share of the inner nodes. Reading one counts as 1.
+pub(crate) const PAGE_WORK: u64 = 4;
 
-/// Whether written pages enter the cache. Inner nodes always do, because the next write reads them.
+/// Why pages are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Caching {
-    /// For pages that leave their state after a checkpoint, and are likely to be read again soon.
-    Keep,
-    Bypass,
+pub(crate) enum Purpose {
+    /// The pages leave their state, and are likely to be read again soon. So they enter the cache.
+    Checkpoint,
+    /// The pages come from another node. They would replace those that queries need in the cache.
+    /// The member is of no use before the end, so several threads hash them.
+    CatchUp,
 }
 
 /// The difference between a state and its base.
@@ -49,7 +59,8 @@ pub(crate) struct Update<'a> {
 struct Writer<'a> {
     output: &'a mut Output,
     blocks: &'a Blocks,
-    caching: Caching,
+    purpose: Purpose,
+    progress: Progress<'a>,
     /// The blocks that have a slot, and are not written yet.
     pending: Vec<(u32, Page)>,
     /// The slots that were taken, and whose blocks are not known to be durable.
@@ -70,13 +81,15 @@ impl PageFile {
     pub(crate) fn write(
         &self,
         updates: &[Update<'_>],
-        caching: Caching,
+        purpose: Purpose,
+        progress: Progress<'_>,
     ) -> io::Result<Vec<Arc<Tree>>> {
         self.with_output(|output, blocks| {
             let mut writer = Writer {
                 output,
                 blocks,
-                caching,
+                purpose,
+                progress,
                 pending: Vec::new(),
                 unsynced_blocks: 0,
                 written_blocks: 0,
@@ -115,7 +128,13 @@ impl Writer<'_> {
         for update in updates {
             let top = TreePosition::top(update.page_count);
             let old = update.base.and_then(|base| base.block_to_keep(top));
-            tops.push(self.write_block(update, top, &update.pages, old)?);
+
+            let (purpose, hashes) = (self.purpose, Hashes::new(&update.pages));
+            let mut write = || self.write_block(update, &hashes, top, &update.pages, old);
+            tops.push(match purpose {
+                Purpose::Checkpoint => write()?,
+                Purpose::CatchUp => hashes.with_helpers(write)?,
+            });
         }
 
         self.write_pending()?;
@@ -129,6 +148,7 @@ impl Writer<'_> {
     fn write_block(
         &mut self,
         update: &Update<'_>,
+        hashes: &Hashes<'_>,
         position: TreePosition,
         pages: &[(u32, &Page)],
         old: Option<Block>,
@@ -154,9 +174,10 @@ impl Writer<'_> {
         let first_slot = self.output.space.allocate()?;
         self.record_slot(first_slot);
         let (bytes, hash) = if position.level > 0 {
-            self.write_children(update, position, pages, old)?
-        } else if let [(_, page)] = pages {
-            (Page::clone(page), page_hash(page))
+            self.write_children(update, hashes, position, pages, old)?
+        } else if let [(number, page)] = pages {
+            self.progress.add(PAGE_WORK);
+            (Page::clone(page), hashes.of(*number))
         } else {
             return Err(lacks(position));
         };
@@ -171,15 +192,20 @@ impl Writer<'_> {
             checksum: position.checksum(&bytes),
             hash,
         };
-        // The key of the cache is the content, so the entry does no harm if the write fails.
-        if position.level > 0 || self.caching == Caching::Keep {
+        // The next write reads the inner nodes. The key of the cache is the content, so the entry
+        // does no harm if this write fails.
+        if position.level > 0 || self.purpose == Purpose::Checkpoint {
             self.blocks.cache.insert(&link, &bytes, true);
         }
 
         for slot in link.slots() {
             self.pending.push((slot, Page::clone(&bytes)));
         }
-        if self.pending.len() >= PENDING_BLOCKS {
+        if self.pending.len() >= STEP_BLOCKS && self.progress.is_ahead() {
+            self.write_pending()?;
+            self.sync()?;
+            self.progress.rest();
+        } else if self.pending.len() >= PENDING_BLOCKS {
             self.flush()?;
         }
         Ok(link)
@@ -189,6 +215,7 @@ impl Writer<'_> {
     fn write_children(
         &mut self,
         update: &Update<'_>,
+        hashes: &Hashes<'_>,
         position: TreePosition,
         mut pages: &[(u32, &Page)],
         old: Option<Block>,
@@ -216,7 +243,7 @@ impl Writer<'_> {
             pages = later_pages;
 
             let old_child = old_children.get(nth).copied();
-            links.push(self.write_block(update, child, child_pages, old_child)?);
+            links.push(self.write_block(update, hashes, child, child_pages, old_child)?);
         }
         invariant(pages.is_empty(), "a tree gets each changed page");
 

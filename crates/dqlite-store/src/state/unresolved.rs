@@ -20,8 +20,10 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use dqlite_log::snapshot::Progress;
+
 use super::{Content, State};
-use crate::disk::{Block, Link, Tree, TreePosition, page_checksum};
+use crate::disk::{Block, Link, PAGE_WORK, Tree, TreePosition, page_checksum};
 use crate::page::difference::{Difference, Encoding};
 use crate::page::header;
 use crate::page::pool::{Page, PageBuffer};
@@ -31,6 +33,8 @@ use crate::sync::lock;
 pub(crate) const OVERHEAD_BYTES: u64 = 128;
 /// The number of rounds of repairs in a row after which a read error of an old page is damage.
 const LASTING_ROUNDS: u64 = 8;
+/// A checkpoint may rest after it has resolved this many differences.
+const STEP_DIFFERENCES: usize = 16;
 
 /// What an entry does to one page.
 pub(crate) enum PageChange<'a> {
@@ -98,11 +102,16 @@ impl State {
     ///
     /// Fails for an error of the system, which may pass. The checkpoint must not be written then,
     /// because it would replace the log, and only the log has the difference.
-    pub(crate) fn resolved(&self) -> io::Result<(Self, Vec<Block>)> {
+    pub(crate) fn resolved(&self, progress: &mut Progress<'_>) -> io::Result<(Self, Vec<Block>)> {
         let mut state = self.clone();
         let mut lost = Vec::new();
 
-        for (number, version, unresolved) in self.differences() {
+        for (nth, (number, version, unresolved)) in (1_usize..).zip(self.differences()) {
+            progress.add(1);
+            if nth.is_multiple_of(STEP_DIFFERENCES) {
+                progress.rest();
+            }
+
             let page = match unresolved.resolve(number, self.base.as_deref()) {
                 Ok(page) => page,
                 Err(reason) if reason.kind() == ErrorKind::InvalidData => {
@@ -117,6 +126,17 @@ impl State {
             state.overlay.insert(number, version, Content::Page(page));
         }
         Ok((state, lost))
+    }
+
+    /// The progress that a checkpoint of this state counts in all.
+    pub(crate) fn checkpoint_work(&self) -> u64 {
+        let mut work = 0;
+        self.overlay
+            .visit_newer(self.base_version, |_, _, content| match content {
+                Content::Page(_) => work += PAGE_WORK,
+                Content::Unresolved(_) => work += 1 + PAGE_WORK,
+            });
+        work
     }
 
     /// Fails for the first difference that cannot be resolved. This reads the old pages of all, so

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::{io, iter};
 
 use dqlite_log::names::PAGES;
+use dqlite_log::snapshot::FullSpeed;
 use dqlite_log::{BadBlock, Directory as _, SimulatedDirectory};
 use dqlite_store::{
     Access, BlockRequest, Connection, Error, IfExists, PAGE_BYTES, PageFile, Repair, Snapshot,
@@ -266,7 +267,9 @@ fn peer_or_drop_lets_checkpoints_go_on_after_references_during_lasting_errors() 
             target(&node, NAME).drop_database().unwrap();
         }
 
-        node.store.checkpoint(&mut node.store.snapshot()).unwrap();
+        node.store
+            .checkpoint(&mut node.store.snapshot(), &FullSpeed)
+            .unwrap();
         directory.fail_reads(PAGES, false);
         assert!(!has_peer || node.file() == peer.file());
     }
@@ -635,7 +638,7 @@ fn failed_checkpoint_returns_its_space_at_once_and_begins_no_migration() {
     let before = directory.used_bytes();
 
     node.store
-        .checkpoint(&mut node.store.snapshot())
+        .checkpoint(&mut node.store.snapshot(), &FullSpeed)
         .unwrap_err();
     assert!(directory.used_bytes() <= before + PAGE_BYTES);
     assert!(!node.store.page_file().is_used());

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use dqlite_log::names::PAGES;
-use dqlite_log::snapshot::{self, Description};
+use dqlite_log::snapshot::{self, Description, FullSpeed, Pace};
 use dqlite_log::{Directory, File, Member, Metadata, Position, Role, SimulatedDirectory};
 use dqlite_store::{
     BlockRequest, CheckPosition, Error, IfExists, PAGE_BYTES, Repair, Snapshot, Transfer,
@@ -30,14 +30,23 @@ pub(crate) fn with_pages(directory: &SimulatedDirectory, pages: usize) -> Node {
 /// Does what raft does with a snapshot. Each index must be higher than the last.
 pub(crate) fn checkpoint(node: &Node, directory: &dyn Directory, index: u64) -> io::Result<()> {
     write_root(node, directory, index)?;
-    snapshot::remove_old_files(directory, index)
+    snapshot::remove_old_files(directory, index, &FullSpeed)
 }
 
 fn write_root(node: &Node, directory: &dyn Directory, index: u64) -> io::Result<()> {
+    write_root_at(node, directory, index, &FullSpeed)
+}
+
+fn write_root_at(
+    node: &Node,
+    directory: &dyn Directory,
+    index: u64,
+    pace: &dyn Pace,
+) -> io::Result<()> {
     if index == 1 {
         Metadata::default().store(directory, 1, 0)?;
     }
-    let root = node.store.checkpoint(&mut node.store.snapshot())?;
+    let root = node.store.checkpoint(&mut node.store.snapshot(), pace)?;
     let (address, role) = ("h:1".to_owned(), Role::Voter);
     let description = Description {
         last: Position { term: 1, index },
@@ -125,6 +134,65 @@ fn checkpoint_writes_only_the_changed_page_and_the_inner_nodes_above_it() {
     assert!(restart(&directory).0.file() == node.file());
 }
 
+/// Always has time, and records its progress and the size of the page file at each rest.
+struct Leisurely<'a> {
+    directory: &'a SimulatedDirectory,
+    rests: Mutex<Vec<(f64, usize)>>,
+}
+
+impl<'a> Leisurely<'a> {
+    fn new(directory: &'a SimulatedDirectory) -> Self {
+        let rests = Mutex::default();
+        Self { directory, rests }
+    }
+}
+
+impl Pace for Leisurely<'_> {
+    fn is_ahead(&self, _: f64) -> bool {
+        true
+    }
+
+    fn rest(&self, done: f64) {
+        let bytes = self.directory.used_bytes();
+        self.rests.lock().unwrap().push((done, bytes));
+    }
+}
+
+#[test]
+fn checkpoint_with_time_writes_in_small_steps_and_stores_the_same_tree() {
+    let directory = SimulatedDirectory::new(0);
+    let node = with_pages(&directory, 1000);
+    let pace = Leisurely::new(&directory);
+    write_root_at(&node, &directory, 1, &pace).unwrap();
+
+    let rests = pace.rests.into_inner().unwrap();
+    assert!(rests.len() > 50, "{rests:?}");
+    assert!(rests.is_sorted_by(|one, next| one.0 < next.0 && one.1 <= next.1));
+    let (middle_part, middle_bytes) = rests[rests.len() / 2];
+    assert!((0.45..0.55).contains(&middle_part));
+    assert!((400..600).contains(&(middle_bytes / PAGE_BYTES)));
+
+    directory.lose_power();
+    assert!(restart(&directory).0.file() == node.file());
+}
+
+#[test]
+fn page_file_awaits_a_repair_from_a_failed_read_until_the_page_is_back() {
+    let (directory, other) = (SimulatedDirectory::new(0), SimulatedDirectory::new(1));
+    let (node, peer) = (with_pages(&directory, 100), with_pages(&other, 0));
+    peer.store.restore(&node.store.snapshot());
+    checkpoint(&node, &directory, 1).unwrap();
+    flip_bit(&directory, slot_of(&directory, &node, 50));
+
+    let node = restart(&directory).0;
+    assert!(!node.store.page_file().awaits_repair());
+    assert!(node.store.state(NAME).unwrap().page(50).is_err());
+    assert!(node.store.page_file().awaits_repair());
+
+    assert_eq!(repair(&node, Some(&peer)), [true]);
+    assert!(!node.store.page_file().awaits_repair());
+}
+
 #[test]
 fn tree_follows_every_change_of_its_height() {
     let directory = SimulatedDirectory::new(0);
@@ -148,7 +216,7 @@ fn tree_follows_every_change_of_its_height() {
 
 #[test]
 fn long_tier_crash_at_any_call_leaves_two_intact_roots() {
-    for seed in 0..150 {
+    for seed in 0..225 {
         let (directory, mut random) = (SimulatedDirectory::new(seed), Rng::with_seed(seed));
         let mut node = with_pages(&directory, 40);
         checkpoint(&node, &directory, 1).unwrap();
@@ -162,8 +230,13 @@ fn long_tier_crash_at_any_call_leaves_two_intact_roots() {
                 );
                 node.writer().script(&sql);
                 files.push(node.file());
+
                 // A node goes on after a failure.
-                let _ = checkpoint(&node, &directory, files.len() as u64 - 1);
+                let (index, spread) = (files.len() as u64 - 1, Leisurely::new(&directory));
+                let pace: &dyn Pace = if seed < 150 { &FullSpeed } else { &spread };
+                if write_root_at(&node, &directory, index, pace).is_ok() {
+                    let _ = snapshot::remove_old_files(&directory, index, pace);
+                }
                 let _ = node.store.sweep();
                 assert!(node.file() == files[files.len() - 1], "seed {seed}");
             }
@@ -238,7 +311,7 @@ fn sweep_during_a_checkpoint_sees_that_the_oldest_root_keeps_deleted_data() {
     node.store.sweep().unwrap();
     assert!(used_slots(&directory) > 6000 && node.store.wants_checkpoint());
 
-    snapshot::remove_old_files(&directory, 3).unwrap();
+    snapshot::remove_old_files(&directory, 3, &FullSpeed).unwrap();
     node.store.sweep().unwrap();
     assert!(used_slots(&directory) < 1100 && !node.store.wants_checkpoint());
 }
@@ -280,7 +353,7 @@ impl Directory for Overtaken {
     fn list(&self) -> io::Result<BTreeSet<String>> {
         let names = self.directory.list()?;
         if self.removes_root.swap(false, Ordering::SeqCst) {
-            snapshot::remove_old_files(&self.directory, 1)?;
+            snapshot::remove_old_files(&self.directory, 1, &FullSpeed)?;
         }
         Ok(names)
     }

@@ -12,8 +12,8 @@
 //!    `snapshot_trailing` or twice its usual size.
 //!
 //! The reserve file usually has 12 to 52 MiB, and 150 MiB or more if commits change many different
-//! pages. It grows five times a second, so a large entry or a burst of updates can exceed it for a
-//! moment. An entry that is already committed can take its space.
+//! pages. It grows five times a second between snapshots, so a large entry or a burst of updates
+//! can exceed it for a while. An entry that is already committed can take its space.
 //!
 //! A sweep frees dropped data only after snapshots, and those need entries. So in an idle cluster,
 //! a slow follower may return the space of a drop only after two more commits.

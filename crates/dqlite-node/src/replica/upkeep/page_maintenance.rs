@@ -95,6 +95,11 @@ impl Maintenance {
             return;
         }
 
+        // The sweep would wait for a spread checkpoint, and that time would count for its pause.
+        if !needs_space && self.replica.raft.status().has_pending_snapshot {
+            return;
+        }
+
         let swept = store.sweep();
         let (now, took) = (Instant::now(), begun.elapsed());
         tracing::debug!("swept the page file in {took:?}: {swept:?}");

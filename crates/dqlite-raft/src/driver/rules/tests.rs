@@ -1,5 +1,7 @@
 //! Plays the example of each rule to one node, in the order of the list.
 
+use std::time::Duration;
+
 use dqlite_log::message::{Message, RequestVote, SnapshotHeader};
 use dqlite_log::names::RESERVE;
 use dqlite_log::snapshot::Description;
@@ -305,7 +307,12 @@ fn snapshot_of_the_leader_waits_for_an_own_one() {
     let ticket = [*b"dqticket", 8_u64.to_le_bytes()].concat();
     let header = SnapshotHeader { term: 1, snapshot };
     let offer = Message::InstallSnapshot(header, &ticket);
+    assert!(c.driver.shared.snapshot_due.get() < 1.0);
     c.receive(A, &offer);
+    assert!(
+        c.driver.shared.snapshot_due.get() >= 1.0,
+        "the own one hurries"
+    );
     assert_eq!(c.status().applied, 8);
     assert!(!c.driver.is_receiving_snapshot());
 
@@ -314,6 +321,39 @@ fn snapshot_of_the_leader_waits_for_an_own_one() {
     c.settle();
     c.receive(A, &offer);
     assert_eq!(c.status().applied, 20);
+}
+
+#[test]
+fn snapshot_keeps_up_with_the_log_and_hurries_for_a_stop() {
+    let mut c = ScriptedNode::start(C, &VOTERS);
+    c.holds_snapshots = true;
+    c.receive_entries((A, 1), FIRST, 7, 8);
+    let at_first = c.driver.shared.snapshot_due.get();
+
+    c.receive_entries((A, 1), c.log_end(), 2, 10);
+    let later = c.driver.shared.snapshot_due.get();
+    assert!(at_first < later && later < 1.0, "{at_first}, {later}");
+
+    c.driver.close();
+    assert!(c.driver.shared.snapshot_due.get() >= 1.0);
+}
+
+#[test]
+fn spread_snapshot_that_fails_is_repeated_soon_and_at_full_speed() {
+    let mut c = ScriptedNode::start(C, &VOTERS);
+    c.holds_snapshots = true;
+    c.receive_entries((A, 1), FIRST, 7, 8);
+    c.wait(Duration::from_secs(9));
+
+    c.disk.fail_changes(0, 1);
+    c.holds_snapshots = false;
+    c.settle();
+    assert!(c.driver.snapshots.is_writing());
+    assert!(c.driver.shared.snapshot_due.get() >= 1.0);
+
+    c.wait(Duration::from_secs(1));
+    c.settle();
+    assert!(!c.driver.snapshots.is_writing());
 }
 
 #[test]

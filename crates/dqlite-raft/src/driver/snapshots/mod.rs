@@ -93,11 +93,14 @@ impl Snapshots {
     /// Returns true if the entries after the snapshot that is being written reach this many halves
     /// of a pause.
     fn reaches_pause(&self, halves: u64) -> bool {
-        let Some(pending) = &*self.pending.borrow() else {
-            return false;
-        };
-        let after = self.since_snapshot().without(pending.replaced);
-        after.reaches_pause(halves, self.limits.get())
+        let after = self.after_pending();
+        after.is_some_and(|it| it.reaches_pause(halves, self.limits.get()))
+    }
+
+    /// The cost of the entries after the snapshot that is being written.
+    fn after_pending(&self) -> Option<Cost> {
+        let replaced = self.pending.borrow().as_ref()?.replaced;
+        Some(self.since_snapshot().without(replaced))
     }
 
     /// When the pending snapshot is tried again, if its last attempt has failed.

@@ -7,6 +7,9 @@ use crate::status::{Congestion, Role};
 
 /// How often the state machine is asked for the limits of the log.
 const LIMITS_INTERVAL: Duration = Duration::from_millis(500);
+/// A spread snapshot should be written when the later entries reach this part of a limit, as with
+/// PostgreSQL's `checkpoint_completion_target`.
+const COMPLETION_TARGET: f64 = 0.9;
 
 impl Driver {
     /// Lets raft take a snapshot after the next entry if one is due.
@@ -29,6 +32,25 @@ impl Driver {
         if is_retry_due && !self.is_receiving_snapshot() {
             self.repeat_snapshot(now);
         }
+    }
+
+    /// Tells the thread that writes the snapshot how far it should be; see [`crate::spreading`].
+    pub(in crate::driver) fn publish_snapshot_due(&self) {
+        let Some(after) = self.snapshots.after_pending() else {
+            return;
+        };
+
+        // A stop, the leader's snapshot and an offer to a member each wait for the running one.
+        let is_awaited =
+            !self.is_running() || self.needs_snapshot() || !self.shared.offers.lock().is_empty();
+        let part = if is_awaited || self.has_failed_snapshot() {
+            1.0
+        } else {
+            let applied = self.raft.last_applied();
+            let entries = applied.saturating_sub(self.snapshots.newest());
+            after.used_part(entries, self.snapshots.limits.get()) / COMPLETION_TARGET
+        };
+        self.shared.snapshot_due.set(part);
     }
 
     /// Returns true while new entries must wait for the snapshot that is being written. Writers
@@ -83,14 +105,13 @@ impl Driver {
     /// Returns true if a snapshot will soon free memory.
     pub(in crate::driver) fn has_pending_snapshot(&self) -> bool {
         // A snapshot that has failed before will probably free nothing.
-        let is_failing = || {
-            self.shared
-                .disk_writes
-                .lock()
-                .failed_snapshot_bytes
-                .is_some()
-        };
-        (self.snapshots.is_writing() && !is_failing()) || self.waits_for_entry()
+        (self.snapshots.is_writing() && !self.has_failed_snapshot()) || self.waits_for_entry()
+    }
+
+    /// Returns true from the failure of a snapshot until one succeeds, or is given up.
+    pub(super) fn has_failed_snapshot(&self) -> bool {
+        let writes = self.shared.disk_writes.lock();
+        writes.failed_snapshot_bytes.is_some()
     }
 
     pub(in crate::driver) fn is_log_full(&self) -> bool {

@@ -15,8 +15,8 @@ use crate::error::Error;
 use crate::interface::Snapshot;
 use crate::libdqlite::{SnapshotWrite, WriteResult};
 
-/// The pause after a snapshot that could not be written lasts twice as long as the attempt, within
-/// these limits.
+/// The pause after a snapshot that has failed again lasts twice as long as the attempt, within
+/// these limits. The first pause is the shortest.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
@@ -159,13 +159,21 @@ impl Driver {
         };
         let (since_snapshot, limits) =
             (self.snapshots.since_snapshot(), self.snapshots.limits.get());
-        let is_log_full = since_snapshot.reaches_pause(4, limits);
+
+        // The first attempt was spread, so its time and the entries meanwhile say nothing about the
+        // disk. Otherwise one passing error would refuse all writes for 20 s.
+        let now = self.host.instant();
+        let (took, log) = if self.has_failed_snapshot() {
+            (now - began, since_snapshot)
+        } else {
+            (Duration::ZERO, pending.replaced)
+        };
+        let is_log_full = log.reaches_pause(4, limits);
         self.publish_snapshot_result(Some(job.data.unstored_bytes()), is_log_full);
         tracing::error!("{reason}");
 
         // The state of the job is dropped here. It could keep a database that is dropped next.
-        let now = self.host.instant();
-        let delay = (2 * (now - began)).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+        let delay = (2 * took).clamp(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         pending.attempt = Attempt::Planned {
             time: now + delay,
             lacks_space: is_lack_of_space(reason),
