@@ -10,7 +10,7 @@ import subprocess
 import tempfile
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -116,6 +116,17 @@ def watched_checkpoints(pids: list[int]) -> Iterator[dict[Path, Span]]:
         finally:
             is_over.set()
         watcher.result()
+
+
+def split_latencies(log: Iterable[str], spans: Collection[Span]) -> tuple[list[float], list[float]]:
+    """The milliseconds of the commits in a log of `workload`: during these spans, and outside."""
+    during: list[float] = []
+    outside: list[float] = []
+    for line in log:
+        asked, took = map(float, line.split())
+        overlaps = any(asked <= end and start <= asked + took for start, end in spans)
+        (during if overlaps else outside).append(took * 1000)
+    return during, outside
 
 
 def tool(*command: str) -> str:

@@ -190,6 +190,10 @@ def markdown(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     return "".join([first, "|---" * len(head) + "|\n", *others])
 
 
+def p99(values: Sequence[float]) -> float:
+    return sorted(values)[(len(values) - 1) * 99 // 100] if values else math.nan
+
+
 def digits(value: float, unit: str = "") -> str:
     """Two significant digits, without an exponent. The machine's noise allows no more."""
     if math.isnan(value):

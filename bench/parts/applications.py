@@ -8,11 +8,12 @@ from functools import partial
 from clusters import Nodes, our_nodes
 from measure import OURS, Bench, Results, Sides, digits, duration, rate
 from orm import ARTICLES
-from postgres import Postgres, postgres_nodes
+from postgres import POSTGRES, Postgres, postgres_nodes
 
 from parts.writes import ORDERS
 
-SESSIONS = {"Django `atomic()`": "django", "SQLAlchemy session": "sqlalchemy"}
+DJANGO = "Django `atomic()`"
+SESSIONS = {DJANGO: "django", "SQLAlchemy session": "sqlalchemy"}
 BLOG = [
     "CREATE TABLE articles (id INTEGER PRIMARY KEY, text TEXT, comments INTEGER)",
     "CREATE TABLE comments (id INTEGER PRIMARY KEY, article_id INTEGER, text TEXT)",
@@ -37,6 +38,10 @@ def applications(bench: Bench) -> None:
             for name, cluster in (ours | servers).items()
             for column, work in SESSIONS.items()
         }
+        # That is the mode of a project that embeds its nodes.
+        sides[f"{OURS}, `CONCURRENT`", DJANGO] = partial(
+            run, bench, ours[OURS], "django", bench.seconds, "--mode", "CONCURRENT"
+        )
         sessions = bench.in_turns(sides)
         bench.grid("sessions", "8 processes", sessions, rate)
         sides = {
@@ -56,6 +61,7 @@ def applications(bench: Bench) -> None:
         for (name, _), one in requests.items()
     ]
     bench.table("requests", [REQUESTS, *head], rows)
+    bench.faster(sessions, (OURS, DJANGO), POSTGRES, 1)
     for other in bench.others:
         for column in SESSIONS:
             bench.faster(sessions, (OURS, column), other, 1)

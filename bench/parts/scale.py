@@ -10,13 +10,13 @@ import subprocess
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from statistics import quantiles
 
 from clusters import DATABASE, Cluster, Nodes, directory
-from measure import OURS, Bench, Results, Sides, Taken, digits, duration, latency, rate
+from kernel import split_latencies, watched_checkpoints
+from measure import OURS, Bench, Results, Sides, Taken, digits, duration, latency, p99, rate
 from memory_group import MemoryGroup, evict
 from postgres import POSTGRES, Postgres
 
@@ -174,11 +174,11 @@ def reads(bench: Bench, cluster: LimitedNodes, tool: Path) -> list[list[str]]:
     """Cold reads, beside SQLite on a backup."""
     with ExitStack() as stack:
         file, group = directory(stack) / "backup.db", MemoryGroup(stack, LIMIT_MEBIBYTES)
-        backup = timed(run, tool, "backup", cluster.url(), "-o", file)
+        shell = group.wrap(Path(shutil.which("sqlite3") or "sqlite3"))
+        backup = backups(bench, cluster, tool, shell, file)
         leader = next(node for node in cluster.nodes if node.is_leader)
         url = f"dqlite+unix://{leader.socket_path}?address={leader.address}&database={DATABASE}"
         connection = stack.enter_context(cluster.connect())
-        shell = group.wrap(Path(shutil.which("sqlite3") or "sqlite3"))
 
         def cold(measure: Callable[[], Results]) -> Callable[[], Results]:
             return lambda: (cluster.evict(), evict(file), measure())[-1]
@@ -200,7 +200,28 @@ def reads(bench: Bench, cluster: LimitedNodes, tool: Path) -> list[list[str]]:
         [column, latency(taken[OURS, column]), SQLITE, latency(taken[SQLITE, column])]
         for column in (point, "cold scan")
     ]
-    return [["`dqlite backup`, with its check", duration(backup * 1000)], *rows]
+    return [backup, *rows]
+
+
+def backups(bench: Bench, cluster: LimitedNodes, tool: Path, shell: Path, file: Path) -> list[str]:
+    """Writes a backup to `file`. SQLite then copies that file, and checks its copy."""
+    cluster.evict()
+    ours = timed(run, tool, "backup", cluster.url(), "-o", file)
+
+    evict(file)
+    copy = file.with_name("copy.db")
+    theirs = timed(run, shell, file, f".backup '{copy}'")
+    theirs += timed(run, shell, copy, "PRAGMA integrity_check")
+    copy.unlink()
+
+    bench.target(f"backup: time over {SQLITE}", ours / theirs, 1.5, at_most=True)
+    other = "SQLite's `.backup` and `integrity_check`"
+    return [
+        "`dqlite backup`, with its check",
+        duration(ours * 1000),
+        other,
+        duration(theirs * 1000),
+    ]
 
 
 def updates(bench: Bench, cluster: LimitedNodes) -> list[list[str]]:
@@ -215,7 +236,7 @@ def updates(bench: Bench, cluster: LimitedNodes) -> list[list[str]]:
         theirs = partial(postgres.pgbench, script, WRITERS, SECONDS)
         taken = bench.in_turns({(OURS, column): ours, (POSTGRES, column): theirs})
     bench.faster(taken, (OURS, column), POSTGRES, 1)
-    during, outside = checkpoint_latencies(cluster, rows)
+    during, outside = checkpoint_latencies(bench, cluster, rows)
     bench.target("update: p99 during a checkpoint over outside", during / outside, 2, at_most=True)
     return [
         compared(taken, column, POSTGRES, rate),
@@ -223,23 +244,17 @@ def updates(bench: Bench, cluster: LimitedNodes) -> list[list[str]]:
     ]
 
 
-def checkpoint_latencies(cluster: LimitedNodes, rows: int) -> tuple[float, float]:
+def checkpoint_latencies(bench: Bench, cluster: LimitedNodes, rows: int) -> tuple[float, float]:
     """The p99 in milliseconds while any node writes a checkpoint, and while none does."""
+    pids = [node.pid for node in cluster.nodes]
+    with ExitStack() as stack, watched_checkpoints(pids) as checkpoints:
+        log = directory(stack) / "log"
+        options = ["--seconds", 6 * SECONDS, "--random-keys", rows, "--log", log]
+        run(bench.workload, "run", "update", cluster.url(), *options)
+        lines = log.read_text().splitlines()
 
-    def is_writing() -> bool:
-        threads = (it for node in cluster.nodes for it in Path(f"/proc/{node.pid}/task").iterdir())
-        with suppress(OSError):
-            return any((it / "comm").read_text().startswith("dqlite-snapshot") for it in threads)
-        return True
-
-    times: dict[bool, list[float]] = {True: [], False: []}
-    with cluster.connect() as connection:
-        was_writing, deadline = is_writing(), time.monotonic() + 6 * SECONDS
-        while time.monotonic() < deadline:
-            took = timed(connection.execute, UPDATE.format("?"), (random.randint(1, rows),))
-            had_begun, was_writing = was_writing, is_writing()
-            times[had_begun or was_writing].append(took * 1000)
-    return quantiles(times[True], n=100)[-1], quantiles(times[False], n=100)[-1]
+    during, outside = split_latencies(lines, checkpoints.values())
+    return p99(during), p99(outside)
 
 
 def sizes(cluster: LimitedNodes) -> list[list[str]]:

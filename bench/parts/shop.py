@@ -12,8 +12,8 @@ from pathlib import Path
 
 import postgres
 from clusters import directory
-from kernel import disk_bytes, limited_link, received_bytes, watched_checkpoints
-from measure import OURS, Bench, Results, Side, Sides, Taken, digits, duration, middle
+from kernel import disk_bytes, limited_link, received_bytes, split_latencies, watched_checkpoints
+from measure import OURS, Bench, Results, Side, Sides, Taken, digits, duration, middle, p99
 from postgres import POSTGRES
 
 from parts.shop_clusters import OurShop, PostgresShop
@@ -45,7 +45,7 @@ class Load:
 
 LOADS = [Load(work, clients) for work in (UPDATE, ORDER) for clients in (1, 16)]
 BUSIEST = Load(ORDER, 16)
-RATE_LIMITS = {Load(UPDATE, 1): 1.3, Load(UPDATE, 16): 1.7, Load(ORDER, 1): 1.2, BUSIEST: 1.1}
+RATE_LIMITS = {Load(UPDATE, 1): 1.3, Load(UPDATE, 16): 1.7, Load(ORDER, 1): 1.2, BUSIEST: 1.2}
 """The least rates over those of PostgreSQL, for the shop in memory."""
 
 
@@ -84,7 +84,8 @@ def large_shop(bench: Bench) -> None:
     """the same with ten times the orders, which are in the page file"""
     bench = with_long_turns(bench)
     with new_shops(bench, LARGE_FACTOR * bench.orders) as shops:
-        measure(bench, "large-shop", lambda **_: nullcontext(shops), dict.fromkeys(LOADS, 1))
+        limits = dict.fromkeys(LOADS, 1.0) | {BUSIEST: RATE_LIMITS[BUSIEST]}
+        measure(bench, "large-shop", lambda **_: nullcontext(shops), limits)
 
 
 def with_long_turns(bench: Bench) -> Bench:
@@ -169,6 +170,12 @@ def report_rates(bench: Bench, part: str, taken: Taken, limits: dict[Load, float
 
 def measure_bytes(bench: Bench, shops: Shops) -> Counted:
     """Each result is the mean of one long run, because a median would hide the checkpoints."""
+    # The page file still lacks the changes of the earlier measurements. PostgreSQL begins each run
+    # without such pages, too.
+    for one in shops.ours.values():
+        if one.has_page_file():
+            commit_until_checkpoint(one, LOADS[0], 0)
+
     counted: Counted = {}
     for load in LOADS:
         if shops.postgres:
@@ -186,19 +193,27 @@ def our_bytes(one: OurShop, load: Load, least_commits: float) -> dict[str, float
     leader, follower = one.cluster.leader(), one.follower_pid()
     received, written = received_bytes(follower), disk_bytes()
 
-    with watched_checkpoints([leader.pid]) as checkpoints:
-        commits = commit(one, load, least_commits)
-        one.settle()
+    commits, checkpoints = commit_until_checkpoint(one, load, least_commits)
     if one.cluster.leader() is not leader:
         text = "the leader has changed while bytes were counted"
         raise RuntimeError(text)
 
     return {
         "commits": commits,
-        "checkpoints": len(checkpoints),
+        "checkpoints": checkpoints,
         "follower": (received_bytes(follower) - received) / commits,
         "disk": (disk_bytes() - written) / MEMBERS / commits,
     }
+
+
+def commit_until_checkpoint(one: OurShop, load: Load, least_commits: float) -> tuple[float, int]:
+    """Runs turns until each node has written a checkpoint. Returns commits and checkpoints."""
+    with watched_checkpoints(one.pids()) as checkpoints:
+        commits = commit(one, load, least_commits)
+        while len(checkpoints) < MEMBERS:
+            commits += one.run(load.work, load.clients)["operations"]
+        one.settle()
+    return commits, round(len(checkpoints) / MEMBERS)
 
 
 def postgres_bytes(one: PostgresShop, load: Load, least_commits: float) -> dict[str, float]:
@@ -270,14 +285,7 @@ def checkpoint_latencies(bench: Bench, one: OurShop) -> Results:
             one.run(BUSIEST.work, BUSIEST.clients, log)
             lines += log.read_text().splitlines()
 
-    spans = checkpoints.values()
-    during: list[float] = []
-    outside: list[float] = []
-    for line in lines:
-        asked, took = map(float, line.split())
-        overlaps = any(asked <= end and start <= asked + took for start, end in spans)
-        (during if overlaps else outside).append(took * 1000)
-
+    during, outside = split_latencies(lines, checkpoints.values())
     return {
         "during_p99_ms": p99(during),
         "outside_p99_ms": p99(outside),
@@ -286,10 +294,6 @@ def checkpoint_latencies(bench: Bench, one: OurShop) -> Results:
         "commits_during": len(during),
         "checkpoints": len(checkpoints),
     }
-
-
-def p99(values: list[float]) -> float:
-    return sorted(values)[(len(values) - 1) * 99 // 100] if values else math.nan
 
 
 def report_latencies(bench: Bench, part: str, latencies: dict[str, Results]) -> None:
@@ -302,6 +306,8 @@ def report_latencies(bench: Bench, part: str, latencies: dict[str, Results]) -> 
     times = ["p99 during a checkpoint", "p99 outside", "longest commit"]
     bench.table(f"{part}-checkpoints", [str(BUSIEST), *times, "commits during a checkpoint"], rows)
 
+    ratio = latencies[OURS]["during_p99_ms"] / latencies[OURS]["outside_p99_ms"]
+    bench.target(f"{part}: p99 during a checkpoint over outside", ratio, 2, at_most=True)
     for other in bench.others:
         ratio = latencies[OURS]["during_p99_ms"] / latencies[other]["during_p99_ms"]
         bench.target(f"{part}: p99 during a checkpoint over {other}", ratio, 1, at_most=True)
