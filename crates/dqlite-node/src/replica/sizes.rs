@@ -138,7 +138,8 @@ impl Sizes {
             after_pages: MAX_REPLAYED_PAGES,
             keep_entries: self.keep_entries,
             keep_bytes,
-            fallback_bytes: 2 * max_log_bytes,
+            // The surplus is for the entry that makes the snapshot due.
+            fallback_bytes: max_log_bytes + self.log_bytes.min(max_log_bytes),
             pause_bytes: self.pause_bytes,
             pause_backlog_bytes: self.pause_backlog_bytes,
         }
