@@ -60,7 +60,7 @@ impl Driver {
         self.run_deferred();
         self.shared.close();
         self.publish_status();
-        self.publish_snapshot_due();
+        self.publish_due_part();
 
         self.raft.close(self);
     }

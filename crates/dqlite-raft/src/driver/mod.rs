@@ -156,7 +156,7 @@ impl Driver {
             self.publish_blocking_voters();
             self.create_both_metadata();
         }
-        self.publish_snapshot_due();
+        self.publish_due_part();
         self.serve_readers();
         self.run_deferred();
 

@@ -67,7 +67,7 @@ pub(crate) struct Shared {
     status_changed: Condvar,
     topology: Mutex<Topology>,
     pub(crate) disk_writes: Mutex<DiskWrites>,
-    pub(crate) snapshot_due: DuePart,
+    pub(crate) due_part: DuePart,
     /// A client has waited for a commit since the last answer to the leader.
     pub(crate) wants_commits: AtomicBool,
     /// A read has asked for a renewal of the lease.

@@ -177,7 +177,7 @@ impl EventLoop {
         if let Some(job) = self.driver.take_snapshot_job() {
             let shared = Arc::clone(&self.driver.shared);
             let write = move || {
-                let written = job.spread(&shared.snapshot_due);
+                let written = job.spread(&shared.due_part);
                 shared.post(Call::SnapshotWritten(written));
             };
             match spawn("dqlite-snapshot", write) {

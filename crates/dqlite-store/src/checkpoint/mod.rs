@@ -25,7 +25,7 @@
 //! | 5. The node removes old entries, and the root before A. | B, and the log from 201 |
 //! | 6. [`Store::sweep`] frees the slots that no tree reaches. | the same |
 //!
-//! `SnapshotJob::write` in `dqlite-raft` calls step 2 and does steps 4 and 5, on a thread of its
+//! The `SnapshotJob` of `dqlite-raft` calls step 2 and does steps 4 and 5, on a thread of its
 //! own. The snapshot holds the new trees from step 2 until B has its name. Step 6 runs on another
 //! thread, also in the middle of the other steps. Step 2 rests as often as its [`Pace`] allows.
 //!

@@ -307,12 +307,9 @@ fn snapshot_of_the_leader_waits_for_an_own_one() {
     let ticket = [*b"dqticket", 8_u64.to_le_bytes()].concat();
     let header = SnapshotHeader { term: 1, snapshot };
     let offer = Message::InstallSnapshot(header, &ticket);
-    assert!(c.driver.shared.snapshot_due.get() < 1.0);
+    assert!(c.driver.shared.due_part.get() < 1.0);
     c.receive(A, &offer);
-    assert!(
-        c.driver.shared.snapshot_due.get() >= 1.0,
-        "the own one hurries"
-    );
+    assert!(c.driver.shared.due_part.get() >= 1.0, "the own one hurries");
     assert_eq!(c.status().applied, 8);
     assert!(!c.driver.is_receiving_snapshot());
 
@@ -328,14 +325,14 @@ fn snapshot_keeps_up_with_the_log_and_hurries_for_a_stop() {
     let mut c = ScriptedNode::start(C, &VOTERS);
     c.holds_snapshots = true;
     c.receive_entries((A, 1), FIRST, 7, 8);
-    let at_first = c.driver.shared.snapshot_due.get();
+    let at_first = c.driver.shared.due_part.get();
 
     c.receive_entries((A, 1), c.log_end(), 2, 10);
-    let later = c.driver.shared.snapshot_due.get();
+    let later = c.driver.shared.due_part.get();
     assert!(at_first < later && later < 1.0, "{at_first}, {later}");
 
     c.driver.close();
-    assert!(c.driver.shared.snapshot_due.get() >= 1.0);
+    assert!(c.driver.shared.due_part.get() >= 1.0);
 }
 
 #[test]
@@ -349,7 +346,7 @@ fn spread_snapshot_that_fails_is_repeated_soon_and_at_full_speed() {
     c.holds_snapshots = false;
     c.settle();
     assert!(c.driver.snapshots.is_writing());
-    assert!(c.driver.shared.snapshot_due.get() >= 1.0);
+    assert!(c.driver.shared.due_part.get() >= 1.0);
 
     c.wait(Duration::from_secs(1));
     c.settle();

@@ -35,7 +35,7 @@ impl Driver {
     }
 
     /// Tells the thread that writes the snapshot how far it should be; see [`crate::spreading`].
-    pub(in crate::driver) fn publish_snapshot_due(&self) {
+    pub(in crate::driver) fn publish_due_part(&self) {
         let Some(after) = self.snapshots.after_pending() else {
             return;
         };
@@ -50,7 +50,7 @@ impl Driver {
             let entries = applied.saturating_sub(self.snapshots.newest());
             after.used_part(entries, self.snapshots.limits.get()) / COMPLETION_TARGET
         };
-        self.shared.snapshot_due.set(part);
+        self.shared.due_part.set(part);
     }
 
     /// Returns true while new entries must wait for the snapshot that is being written. Writers
