@@ -97,10 +97,15 @@ mod tests {
     fn rest_ends_when_somebody_begins_to_wait() {
         let (due, looks) = (DuePart::default(), AtomicU64::new(0));
         let is_awaited = || looks.fetch_add(1, Ordering::Relaxed) >= 2;
-        let pace = Spreading::new(&due, &is_awaited);
 
-        // After such a long step, only the clock would end the rest.
-        thread::sleep(MAX_SPREAD / MAX_REST_FACTOR);
+        // Neither the length of the step nor the clock ends this rest within an hour.
+        let (now, hour) = (Instant::now(), Duration::from_hours(1));
+        let pace = Spreading {
+            due: &due,
+            is_awaited: &is_awaited,
+            begun: now + hour,
+            step_begun: Mutex::new(now.checked_sub(hour).unwrap()),
+        };
         pace.rest(1.0);
         assert_eq!(looks.into_inner(), 3);
     }
