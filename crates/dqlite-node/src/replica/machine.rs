@@ -1,41 +1,34 @@
 //! The store as raft's state machine.
 
-use std::any::Any;
-use std::collections::BTreeSet;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use dqlite_log::snapshot::{self, Pace};
-use dqlite_log::{Directory, File};
+use dqlite_log::{Directory, snapshot};
 use dqlite_raft::{
     Compaction, Content, Differences, DiskRoom, Expansion, Raft, Snapshot, SnapshotTicket,
     StateMachine, WholeEntries, memory_advice,
 };
-use dqlite_store::{
-    BlockRequest, DiskClaim, EntryForm, Error, FetchBlocks, Interrupt, PageFile, Receipts,
-    Settings, State, Store,
-};
+use dqlite_store::{EntryForm, FetchBlocks, PageFile, Receipts, Settings, Store};
 use parking_lot::Mutex;
 
-use super::disk_space::{DiskSpace, Disks};
+use super::disk_space::DiskSpace;
 use super::draft_pace::DraftPace;
 use super::gate::Gate;
 use super::outcomes::Outcomes;
 use super::records::known_members::KnownMembers;
 use super::repairs::DamagedDatabases;
 use super::sizes::{Data, Sizes};
+use super::store_host::StoreHost;
+use super::store_snapshot::StoreSnapshot;
 use crate::config::NodeConfig;
 use crate::resources::disk_health::DiskHealth;
-use crate::resources::memory_budget::{MemoryBudget, Need};
+use crate::resources::memory_budget::MemoryBudget;
 use crate::storage::format_mark::{self, Mark};
-use crate::storage::{last_copy, whole_pages};
+use crate::storage::whole_pages;
 
-/// A commit copies its pages into an entry and into the buffer for the disk. A follower also keeps
-/// the message, and it has as much memory as its leader.
-const COPIES: u64 = 3;
 /// The leader's snapshot leaves as much room as it adds data, up to this many segments.
 const CATCH_UP_MARGIN_SEGMENTS: u64 = 4;
 
@@ -47,24 +40,6 @@ pub(crate) struct Machine {
     compresses_snapshots: bool,
     /// Set before the node accepts a stream or a client.
     differences: OnceLock<Differences>,
-}
-
-/// What the store may use.
-pub(crate) struct StoreHost {
-    raft: Raft,
-    directory: Arc<dyn Directory>,
-    page_file: Arc<PageFile>,
-    pub(super) memory: Arc<MemoryBudget>,
-    pub(super) disk: Arc<DiskHealth>,
-    pub(crate) space: DiskSpace,
-    pub(crate) damage: DamagedDatabases,
-    pub(crate) members: KnownMembers,
-    pub(crate) gate: Gate,
-    pub(crate) outcomes: Outcomes,
-    pace: DraftPace,
-    /// The transactions that wait for the end of a snapshot, and a stop.
-    snapshot_waiters: AtomicUsize,
-    sizes: Sizes,
 }
 
 impl Machine {
@@ -241,31 +216,6 @@ pub(super) fn compresses_snapshots(config: &NodeConfig) -> bool {
     config.snapshot_compression.unwrap_or(true)
 }
 
-/// The states of a snapshot that raft offers to a member.
-pub(super) fn offered_states(offer: &dyn Snapshot) -> Arc<dqlite_store::Snapshot> {
-    StoreSnapshot::of(offer).get()
-}
-
-/// Stores a snapshot that raft offers to a member, so that it has hashes. Returns it with its root.
-pub(crate) fn store_offer(
-    offer: &dyn Snapshot,
-    ask_peers: impl FnMut(BlockRequest) -> Vec<Vec<u8>>,
-) -> io::Result<(Arc<dqlite_store::Snapshot>, Vec<u8>)> {
-    let offer = StoreSnapshot::of(offer);
-
-    // The member that has just returned may be the only one with a page that is damaged here.
-    let states = offer.get();
-    states.repair_differences(ask_peers);
-    offer.host.damage.check_offer(&states)?;
-    drop(states);
-
-    // The majority may need this member. Then no entry commits before the member has the snapshot,
-    // and so no checkpoint of this node frees any space. The next checkpoint needs no room for
-    // these pages.
-    let store = || offer.store_with(Store::store_pages);
-    offer.host.space.store_with_reserve(&offer.store, store)
-}
-
 impl StateMachine for Machine {
     fn prepare_to_lead(&self, term: u64) {
         self.host.outcomes.lead(term);
@@ -360,247 +310,5 @@ impl StateMachine for Machine {
 
     fn disk_room(&self) -> DiskRoom {
         self.host.space.room()
-    }
-}
-
-impl StoreHost {
-    /// Returns true if pages of this size, which are not in memory yet, cannot form one entry.
-    pub(crate) fn lacks_memory_for_entry(&self, bytes: u64) -> bool {
-        let needed_bytes = bytes.saturating_mul(COPIES + 1);
-        bytes > self.sizes.spill_bytes && !self.memory.has_room(needed_bytes, Need::Growth)
-    }
-
-    /// See [`dqlite_raft::Host::awaits_snapshot`].
-    pub(crate) fn awaits_snapshot(&self) -> bool {
-        self.snapshot_waiters.load(Ordering::Relaxed) > 0
-            || self.page_file.awaits_repair()
-            || self.space.is_short()
-            || self.raft.disk_writes().failure.is_some()
-            || !self.memory.has_spare()
-    }
-
-    /// Lets snapshots run at full speed from now on. Raft has little time to stop.
-    pub(crate) fn hurry_snapshots_for_stop(&self) {
-        self.snapshot_waiters.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Lets snapshots run at full speed during `wait`.
-    fn hurrying_snapshots(&self, wait: impl FnOnce()) {
-        self.snapshot_waiters.fetch_add(1, Ordering::Relaxed);
-        wait();
-        self.snapshot_waiters.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-impl dqlite_store::Host for StoreHost {
-    fn entry_ready(&self) {
-        self.raft.wake();
-    }
-
-    fn may_grow(&self) -> bool {
-        self.memory.may_grow()
-    }
-
-    fn is_draining(&self) -> bool {
-        self.gate.is_closed()
-    }
-
-    fn resize_grant(&self, old_bytes: u64, new_bytes: u64) -> bool {
-        self.memory.resize_grant(old_bytes, new_bytes)
-    }
-
-    fn has_room(&self, bytes: u64, grows: bool) -> bool {
-        let need = if grows { Need::Growth } else { Need::Change };
-        let has_room = || self.memory.has_room(bytes * COPIES, need);
-        // A snapshot frees the log in memory, so a writer waits for it before it is refused.
-        has_room() || {
-            let deadline = Instant::now() + self.sizes.snapshot_timeout;
-            self.hurrying_snapshots(|| {
-                self.raft.wait_for(deadline, |it| !it.has_pending_snapshot);
-            });
-            has_room()
-        }
-    }
-
-    fn claim_disk_space(
-        &self,
-        allocation: &mut DiskClaim,
-        bytes: u64,
-        grows: bool,
-    ) -> Result<(), Error> {
-        self.space.allocate(allocation, bytes, grows)
-    }
-
-    fn allocate_piece(&self, bytes: u64, grows: bool) -> Result<DiskClaim, Error> {
-        self.space.allocate_piece(bytes, grows)
-    }
-
-    fn measure_page_file_room(&self) -> u64 {
-        self.space.measure()
-    }
-
-    fn may_begin_page_file(&self, bytes: u64) -> bool {
-        self.space.fits_page_file(bytes)
-    }
-
-    fn transaction_room_bytes(&self) -> u64 {
-        let followers_room = self.raft.status().followers_room;
-        self.space
-            .room()
-            .change_bytes
-            .min(followers_room.change_bytes)
-    }
-
-    fn lacks_disk_space(&self) -> bool {
-        self.space.is_short()
-    }
-
-    fn replay_log(&self, visit: &mut dyn FnMut(&[u8], &State)) -> io::Result<()> {
-        last_copy::replay_log(&*self.directory, &self.page_file, visit)
-    }
-
-    fn set_aside(&self, database: &[u8], state: &State) -> io::Result<()> {
-        let name = last_copy::file_name(database, self.raft.status().stored);
-        if self.directory.list()?.contains(&name) {
-            return Ok(());
-        }
-
-        let room = self.space.measure();
-        if state.bytes() > room {
-            let text = format!(
-                "the leader has lost pages of which this node may have the last copy, and the disk \
-                 has room for {} of the {} KiB of that copy; free some space, start the other \
-                 members, or drop the database",
-                room >> 10,
-                state.bytes() >> 10
-            );
-            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
-        }
-
-        last_copy::write(&*self.directory, &name, state)?;
-        tracing::warn!(
-            "the leader has lost pages of the database {:?}, so this node keeps its own, older \
-             version as the SQLite file {name} in its data directory; delete that file once the \
-             database is repaired or restored",
-            String::from_utf8_lossy(database)
-        );
-        Ok(())
-    }
-
-    fn check_members(&self) -> Result<(), String> {
-        self.members.check()
-    }
-
-    fn create_spill_file(&self) -> io::Result<Box<dyn File>> {
-        self.directory.create_unnamed()
-    }
-
-    fn temporary_file_failed(&self, reason: &io::Error) {
-        self.disk.record_bad_temporary_file(reason.to_string());
-    }
-
-    fn check_own_room_for_draft(&self, bytes: u64, grows: bool) -> Result<(), Error> {
-        self.space.check_draft(bytes, grows, Disks::Own)
-    }
-
-    fn check_room_for_draft(&self, bytes: u64, grows: bool) -> Result<(), Error> {
-        self.space.check_draft(bytes, grows, Disks::Majority)
-    }
-
-    fn allocate_draft(&self, bytes: u64, grows: bool) -> Result<DiskClaim, Error> {
-        self.space.allocate_draft(bytes, grows)
-    }
-
-    fn pace_draft(&self, interrupt: &dyn Interrupt) {
-        self.hurrying_snapshots(|| self.pace.wait(interrupt));
-    }
-}
-
-struct StoreSnapshot {
-    /// A checkpoint replaces the snapshot by an equal one that holds no pages in memory.
-    snapshot: Mutex<Arc<dqlite_store::Snapshot>>,
-    /// Held while the pages are stored. A second caller would store them again.
-    storing: Mutex<()>,
-    size: u64,
-    data_bytes: u64,
-    store: Arc<Store>,
-    host: Arc<StoreHost>,
-    directory: Arc<dyn Directory>,
-}
-
-impl StoreSnapshot {
-    fn of(snapshot: &dyn Snapshot) -> &Self {
-        let snapshot: &dyn Any = snapshot;
-        snapshot.downcast_ref().expect("the machine made it")
-    }
-
-    fn store_with(
-        &self,
-        store: impl FnOnce(&Store, &mut dqlite_store::Snapshot) -> io::Result<Vec<u8>>,
-    ) -> io::Result<(Arc<dqlite_store::Snapshot>, Vec<u8>)> {
-        let _storing = self.storing.lock();
-        let mut snapshot = Arc::unwrap_or_clone(self.get());
-        let root = store(&self.store, &mut snapshot)?;
-
-        let stored = Arc::new(snapshot);
-        let _unstored = std::mem::replace(&mut *self.snapshot.lock(), Arc::clone(&stored));
-        Ok((stored, root))
-    }
-
-    fn get(&self) -> Arc<dqlite_store::Snapshot> {
-        Arc::clone(&self.snapshot.lock())
-    }
-}
-
-impl Content for StoreSnapshot {
-    fn size(&self) -> u64 {
-        self.size
-    }
-
-    fn write_to(&self, output: &mut dyn Write) -> io::Result<()> {
-        self.get().write_to(output)
-    }
-}
-
-impl Snapshot for StoreSnapshot {
-    fn is_paged(&self) -> bool {
-        // A fetched snapshot has taken its space in the page file already.
-        self.store.is_paged(self.data_bytes) || self.snapshot.lock().has_stored_pages()
-    }
-
-    fn unstored_bytes(&self) -> u64 {
-        self.get().unstored_bytes()
-    }
-
-    fn checkpoint(&self, pace: &dyn Pace) -> io::Result<Option<Vec<u8>>> {
-        if !self.is_paged() {
-            return Ok(None);
-        }
-        let (_, root) = self.store_with(|store, states| store.checkpoint(states, pace))?;
-        if format_mark::set(&*self.directory, Mark::PageFile)? {
-            tracing::info!(
-                "the data is now in the page file (format 2); older versions open this directory \
-                 only after `dqlite convert`"
-            );
-        }
-        Ok(Some(root))
-    }
-
-    fn is_damaged(&self) -> bool {
-        self.snapshot.lock().has_lost_first_page()
-    }
-
-    fn lost_parts(&self) -> BTreeSet<Vec<u8>> {
-        self.get().with_lost_blocks()
-    }
-
-    fn store(&self, write: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
-        let space = &self.host.space;
-        space.store_snapshot(&self.store, self.data_bytes, write)
-    }
-
-    fn install(&self) {
-        self.store.restore(&self.get());
-        self.host.space.record_snapshot(self.data_bytes);
     }
 }

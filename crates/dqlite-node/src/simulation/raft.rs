@@ -11,7 +11,7 @@ use super::{Step, World};
 use crate::failure_detector::detector::Detector;
 use crate::failure_detector::evidence::Observation;
 use crate::replica::clock::{BUSY_INTERVALS, RaftTimes};
-use crate::replica::machine::store_offer;
+use crate::replica::store_snapshot::store_offer;
 
 /// The longest time that the bytes of a snapshot need.
 const FETCH_TIME: Duration = Duration::from_millis(300);

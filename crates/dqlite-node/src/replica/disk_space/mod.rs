@@ -9,7 +9,7 @@
 //!    that program would take the space.
 //! 3. While space is short, snapshots come early, and the node gives up its *fallback*: the older
 //!    snapshot and the log behind the newest one. It also does so if that log would exceed
-//!    `snapshot_trailing` or twice its usual size.
+//!    `snapshot_trailing`, or up to twice its usual size.
 //!
 //! The reserve file usually has 12 to 52 MiB, and 150 MiB or more if commits change many different
 //! pages. It grows five times a second between snapshots, so a large entry or a burst of updates

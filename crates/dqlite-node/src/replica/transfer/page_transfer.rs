@@ -37,8 +37,9 @@ use crate::channel::{Socket, Wait};
 use crate::peer::client::Stream;
 use crate::replica::Replica;
 use crate::replica::dialer::Dialer;
-use crate::replica::machine::{Machine, store_offer};
+use crate::replica::machine::Machine;
 use crate::replica::records::internal_database;
+use crate::replica::store_snapshot::store_offer;
 
 pub(crate) const SCHEMA: u8 = 3;
 /// Enough for a million databases.

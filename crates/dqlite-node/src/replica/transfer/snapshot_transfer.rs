@@ -28,7 +28,7 @@ use crate::channel::{Socket, Wait};
 use crate::peer::client::{PeerClient, Stream};
 use crate::replica::Replica;
 use crate::replica::dialer::Dialer;
-use crate::replica::machine::offered_states;
+use crate::replica::store_snapshot::offered_states;
 
 pub(crate) const SCHEMA: u8 = 2;
 const PIECE_BYTES: usize = 256 << 10;
