@@ -9,7 +9,7 @@
 //! | --- | --- |
 //! | are as large as a snapshot of format 1 | the size of the data |
 //! | take their share of the memory | [`LOG_PARTS`], for the log and for the changed pages each |
-//! | would delay a start by about a second | [`MAX_REPLAYED_PAGES`] |
+//! | would delay a start after a crash by about 2 s | [`MAX_REPLAYED_PAGES`] |
 //!
 //! A checkpoint into the page file always waits for one of the last two. The longer it waits, the
 //! more changes of a hot page share one write.
@@ -34,7 +34,7 @@ const LOG_PARTS: u64 = 16;
 const MAX_CHANGED_BYTES: u64 = 128 * MIB;
 /// Less log is not worth the syncs of a snapshot, however small the data is.
 const MIN_LOG_BYTES: u64 = 4 * MIB;
-/// The number of differences that a start applies in about a second.
+/// The number of differences that a start applies in about 2 s.
 const MAX_REPLAYED_PAGES: u64 = 400_000;
 /// Raft needs about half as much memory for each entry, besides its data.
 const BYTES_PER_ENTRY: u64 = 512;
