@@ -7,7 +7,7 @@
 //!   The snapshot must end before either, so it keeps up with the growth of the log.
 //! * **The clock.** No rest comes after [`MAX_SPREAD`].
 //!
-//! The writer never rests while anybody waits for the snapshot, nor after a failure.
+//! The writer never rests while anybody waits for the snapshot, nor after a failure or a crash.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;

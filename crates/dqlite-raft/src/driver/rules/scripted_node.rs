@@ -61,7 +61,17 @@ impl ScriptedNode {
         let disk = SimulatedDirectory::new(0);
         let empty = dqlite_log::load(&disk, &|_, _| Ok(())).unwrap();
         empty.force_members(&disk, &members).unwrap();
+        Self::start_on(own, disk)
+    }
 
+    /// Kills the node, and starts it again on its disk.
+    pub(crate) fn restart(self, own: u64) -> Self {
+        let disk = self.disk.clone();
+        drop(self);
+        Self::start_on(own, disk)
+    }
+
+    fn start_on(own: u64, disk: SimulatedDirectory) -> Self {
         let host = Arc::new(ScriptedHost::new());
         let machine = Arc::new(ScriptedMachine::default());
         let parts = Parts {

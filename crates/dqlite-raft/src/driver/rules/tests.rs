@@ -336,6 +336,26 @@ fn snapshot_keeps_up_with_the_log_and_hurries_for_a_stop() {
 }
 
 #[test]
+fn snapshot_that_a_crash_has_ended_is_repeated_at_full_speed() {
+    let mut c = ScriptedNode::start(C, &VOTERS);
+    c.holds_snapshots = true;
+    c.receive_entries((A, 1), FIRST, 7, 8);
+
+    let mut c = c.restart(C);
+    c.holds_snapshots = true;
+    c.receive_entries((A, 1), c.log_end(), 1, 9);
+    assert!(c.driver.snapshots.is_writing());
+    assert!(c.driver.shared.due_part.get() >= 1.0);
+
+    c.holds_snapshots = false;
+    c.settle();
+    c.holds_snapshots = true;
+    c.receive_entries((A, 1), c.log_end(), 7, 16);
+    assert!(c.driver.snapshots.is_writing());
+    assert!(c.driver.shared.due_part.get() < 1.0, "the next is spread");
+}
+
+#[test]
 fn spread_snapshot_that_fails_is_repeated_soon_and_at_full_speed() {
     let mut c = ScriptedNode::start(C, &VOTERS);
     c.holds_snapshots = true;

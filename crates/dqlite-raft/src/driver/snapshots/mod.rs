@@ -36,6 +36,10 @@ pub(super) struct Snapshots {
     limits: Cell<Compaction>,
     limits_read: Cell<Instant>,
     pending: RefCell<Option<PendingSnapshot>>,
+    /// True if the log of the start has made a snapshot due, until one is written. A crash may have
+    /// ended that snapshot before. If it were spread again, a node that is killed every few seconds
+    /// would never end one, and each start would take longer.
+    is_overdue: Cell<bool>,
     /// The snapshot of this node, from the closing of the segment until a thread takes it.
     pub(super) job: Cell<Option<SnapshotJob>>,
 }
@@ -69,6 +73,7 @@ impl Snapshots {
             limits: Cell::new(limits),
             limits_read: Cell::new(now),
             pending: RefCell::default(),
+            is_overdue: Cell::new(false),
             job: Cell::new(None),
         }
     }

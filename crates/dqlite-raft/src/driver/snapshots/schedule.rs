@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::driver::Driver;
+use crate::driver::{Driver, Phase};
 use crate::status::{Congestion, Role};
 
 /// How often the state machine is asked for the limits of the log.
@@ -43,7 +43,8 @@ impl Driver {
         // A stop, the leader's snapshot and an offer to a member each wait for the running one.
         let is_awaited =
             !self.is_running() || self.needs_snapshot() || !self.shared.offers.lock().is_empty();
-        let part = if is_awaited || self.has_failed_snapshot() {
+        let is_late = self.snapshots.is_overdue.get() || self.has_failed_snapshot();
+        let part = if is_awaited || is_late {
             1.0
         } else {
             let applied = self.raft.last_applied();
@@ -122,10 +123,19 @@ impl Driver {
         !self.snapshots.is_writing() && !self.is_receiving_snapshot()
     }
 
+    /// Returns true if the log had this entry at the start.
+    fn is_of_start(&self, index: u64) -> bool {
+        // The only voter applies its log before the end of that log is noted.
+        self.phase.get() == Phase::Starting || index <= self.published.restore_until.get()
+    }
+
     /// Tells raft whether it takes a snapshot once it has applied the entry `applied`.
     pub(super) fn update_snapshot_due(&self, applied: u64) {
         let limits = self.snapshots.limits.get();
         let is_due = self.snapshots.log.borrow().is_snapshot_due(applied, limits);
+        if is_due && self.is_of_start(applied) {
+            self.snapshots.is_overdue.set(true);
+        }
         self.raft
             .set_snapshot_due(is_due && self.may_take_snapshot());
     }

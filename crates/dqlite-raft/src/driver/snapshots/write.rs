@@ -140,6 +140,7 @@ impl Driver {
 
     fn finish_snapshot(&self, pending: PendingSnapshot) {
         self.publish_snapshot_result(None, false);
+        self.snapshots.is_overdue.set(false);
 
         // Raft reads the number of trailing entries only now, so it can include what members have
         // come to need during the write.
