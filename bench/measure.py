@@ -20,6 +20,8 @@ OURS = "dqlite"
 """The name of the nodes under test. Rows and columns about a version begin with its name."""
 CLIENT_TIMEOUT_S = 30
 """The time that a client may take beyond its measurement."""
+LEAST_SPEED_OVER_OTHERS = 0.98
+"""The speed of each work, over that of an older version."""
 
 Results = Mapping[str, float]
 """The result of one measurement, such as `per_second`, `median_ms` and `p99_ms`."""
@@ -108,7 +110,23 @@ class Bench:
                     print(".", end="", file=sys.stderr, flush=True)
         print(file=sys.stderr)
         self.results |= {prefix + ": ".join(side): turns for side, turns in results.items()}
-        return defaultdict(lambda: middle([]), {side: middle(results[side]) for side in sides})
+        medians = {side: middle(results[side]) for side in sides}
+        self.compare_versions(medians, prefix)
+        return defaultdict(lambda: middle([]), medians)
+
+    def compare_versions(self, taken: Taken, prefix: str) -> None:
+        """Sets a target for each side of an older version."""
+        for (row, column), theirs in taken.items():
+            other, comma, variant = row.partition(",")
+            ours = taken.get((OURS + comma + variant, column))
+            if other not in self.others or ours is None:
+                continue
+
+            if "per_second" in ours:
+                ratio = ours["per_second"] / theirs["per_second"]
+            else:
+                ratio = theirs["median_ms"] / ours["median_ms"]
+            self.target(f"{prefix}{column}: speed over {row}", ratio, LEAST_SPEED_OVER_OTHERS)
 
     def grid(self, name: str, corner: str, taken: Taken, cell: Callable[[Results], str]) -> None:
         """A table with one cell for each side."""

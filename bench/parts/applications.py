@@ -62,9 +62,6 @@ def applications(bench: Bench) -> None:
     ]
     bench.table("requests", [REQUESTS, *head], rows)
     bench.faster(sessions, (OURS, DJANGO), POSTGRES, 1)
-    for other in bench.others:
-        for column in SESSIONS:
-            bench.faster(sessions, (OURS, column), other, 1)
 
 
 def run(bench: Bench, cluster: Nodes | Postgres, work: str, seconds: float, *more: str) -> Results:

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from clusters import DATABASE, FLOOR, Nodes, directory, our_nodes
-from measure import OURS, Bench, Results, Sides, duration, latency
+from measure import Bench, Results, Sides, duration, latency
 
 import dqlite
 from dqlite.testing import free_addresses
@@ -42,8 +42,6 @@ def commit(bench: Bench) -> None:
         taken = bench.in_turns(sides)
     rows = [[name, duration(one["commit_ms"]), latency(one)] for (name, _), one in taken.items()]
     bench.table("commit", ["64 MiB", "large transaction", LONGEST], rows)
-    for other in bench.others:
-        bench.shorter(taken, (OURS, LONGEST), other, 1)
 
 
 def write_beside_commit(cluster: Nodes) -> Results:
@@ -99,8 +97,6 @@ def start(bench: Bench) -> None:
                 sides[name, column] = partial(restart, node, bench.mebibytes)
         taken = bench.in_turns(sides, most_turns=3)
     bench.grid("start", "one node", taken, latency)
-    for other in bench.others:
-        bench.shorter(taken, (OURS, column), other, 1)
 
 
 def restart(node: dqlite.Node, mebibytes: int) -> Results:

@@ -56,12 +56,6 @@ def reads(bench: Bench) -> None:
     points = {side: one for side, one in taken.items() if side not in scans}
     bench.grid("points", "point queries", points, rate)
     bench.grid("rows", "large result", scans, latency)
-    for other in bench.others:
-        for way in (UNIX, TCP):
-            ours, theirs = f"{OURS}, {way}", f"{other}, {way}"
-            bench.faster(taken, (ours, ONE), theirs, 1)
-            bench.faster(taken, (ours, MANY_CLIENTS), theirs, 1)
-            bench.shorter(taken, (ours, SCAN), theirs, 1)
     bench.faster(taken, (f"{OURS}, {UNIX}", MANY_CLIENTS), IN_PROCESS, 1)
     bench.shorter(taken, (f"{OURS}, {UNIX}", SCAN), SQLITE, 1.3)
 

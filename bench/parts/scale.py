@@ -287,8 +287,6 @@ def cached(bench: Bench) -> None:
             sides[name, "1 reader, 1 GiB"] = lambda it=command: json.loads(bench.output(it))
         taken = bench.in_turns(sides)
     bench.grid("cached", "point queries", taken, rate)
-    for other in bench.others:
-        bench.faster(taken, (OURS, "1 reader, 1 GiB"), other, 0.9)
 
 
 def compared(taken: Taken, work: str, other: str, cell: Callable[[Results], str]) -> list[str]:

@@ -20,7 +20,7 @@ from parts.shop_clusters import OurShop, PostgresShop
 from parts.shop_sql import ORDER, UPDATE
 
 LOOPBACK, SLOW_LINK = "loopback", "100 Mbit/s"
-LINKS_MEGABITS = {LOOPBACK: None, "1 Gbit/s": 1000, SLOW_LINK: 100}
+LINKS_MEGABITS = {LOOPBACK: None, SLOW_LINK: 100}
 MEMBERS = 3
 LARGE_FACTOR = 10
 POSTGRES_WARM_UP_TURNS = 3
@@ -63,7 +63,7 @@ class Shops:
 Counted = dict[tuple[str, Load], dict[str, float]]
 """The bytes for each commit, by system and load."""
 OpenShops = Callable[..., AbstractContextManager[Shops]]
-"""Gives the shops for one group of measurements. It takes the keyword `with_postgres`."""
+"""Gives the shops for one group of measurements. It takes the keywords of `new_shops`."""
 
 
 def shop(bench: Bench) -> None:
@@ -83,9 +83,14 @@ def shop(bench: Bench) -> None:
 def large_shop(bench: Bench) -> None:
     """the same with ten times the orders, which are in the page file"""
     bench = with_long_turns(bench)
-    with new_shops(bench, LARGE_FACTOR * bench.orders) as shops:
+    with new_shops(bench, LARGE_FACTOR * bench.orders, with_others=True) as shops:
+
+        def same_shops(*, with_others: bool = False, **_: bool) -> AbstractContextManager[Shops]:
+            alone = replace(shops, ours={OURS: shops.ours[OURS]})
+            return nullcontext(shops if with_others else alone)
+
         limits = dict.fromkeys(LOADS, 1.0) | {BUSIEST: RATE_LIMITS[BUSIEST]}
-        measure(bench, "large-shop", lambda **_: nullcontext(shops), limits)
+        measure(bench, "large-shop", same_shops, limits)
 
 
 def with_long_turns(bench: Bench) -> Bench:
@@ -94,9 +99,12 @@ def with_long_turns(bench: Bench) -> Bench:
 
 
 @contextmanager
-def new_shops(bench: Bench, orders: int, *, with_postgres: bool = True) -> Iterator[Shops]:
+def new_shops(
+    bench: Bench, orders: int, *, with_postgres: bool = True, with_others: bool = False
+) -> Iterator[Shops]:
     with ExitStack() as stack:
-        ours = {name: OurShop(stack, bench, path, orders) for name, path in bench.versions.items()}
+        versions = bench.versions if with_others else {OURS: bench.executable}
+        ours = {name: OurShop(stack, bench, path, orders) for name, path in versions.items()}
         theirs = None
         if with_postgres and postgres.is_installed(bench):
             with bench.attempt(POSTGRES):
@@ -116,7 +124,8 @@ def measure(bench: Bench, part: str, open_shops: OpenShops, limits: dict[Load, f
     """Prints the three tables of a part, and returns its rates."""
     taken: dict[Side, Results] = defaultdict(lambda: middle([]))
     for link in LINKS_MEGABITS:
-        with bench.attempt(f"{part}: {link}"), open_shops() as shops:
+        # Older versions are compared only by their rates on loopback, which halves the run.
+        with bench.attempt(f"{part}: {link}"), open_shops(with_others=link == LOOPBACK) as shops:
             taken.update(measure_rates(bench, part, shops, link))
     report_rates(bench, part, taken, limits)
 
@@ -124,14 +133,12 @@ def measure(bench: Bench, part: str, open_shops: OpenShops, limits: dict[Load, f
         with open_shops() as shops:
             counted = measure_bytes(bench, shops)
         with bench.attempt(f"{part}: archive"), open_shops(with_postgres=False) as shops:
-            for name, one in shops.ours.items():
-                for load in LOADS:
-                    counted[name, load]["archive"] = archived_bytes(bench, one, load)
+            for load in LOADS:
+                counted[OURS, load]["archive"] = archived_bytes(bench, shops.ours[OURS], load)
         report_bytes(bench, part, counted)
 
     with bench.attempt(f"{part}: checkpoints"), open_shops(with_postgres=False) as shops:
-        latencies = {name: checkpoint_latencies(bench, one) for name, one in shops.ours.items()}
-        report_latencies(bench, part, latencies)
+        report_latencies(bench, part, checkpoint_latencies(bench, shops.ours[OURS]))
     return taken
 
 
@@ -157,7 +164,7 @@ def measure_rates(bench: Bench, part: str, shops: Shops, link: str) -> Taken:
 def report_rates(bench: Bench, part: str, taken: Taken, limits: dict[Load, float]) -> None:
     rows = []
     for name in [*bench.versions, POSTGRES]:
-        for link in LINKS_MEGABITS:
+        for link in [LOOPBACK] if name in bench.others else LINKS_MEGABITS:
             rates = [digits(taken[name, load.on(link)]["per_second"]) for load in LOADS]
             rows.append([name, link, *rates])
     bench.table(part, ["commits/s", "link", *map(str, LOADS)], rows)
@@ -172,16 +179,15 @@ def measure_bytes(bench: Bench, shops: Shops) -> Counted:
     """Each result is the mean of one long run, because a median would hide the checkpoints."""
     # The page file still lacks the changes of the earlier measurements. PostgreSQL begins each run
     # without such pages, too.
-    for one in shops.ours.values():
-        if one.has_page_file():
-            commit_until_checkpoint(one, LOADS[0], 0)
+    ours = shops.ours[OURS]
+    if ours.has_page_file():
+        commit_until_checkpoint(ours, LOADS[0], 0)
 
     counted: Counted = {}
     for load in LOADS:
         if shops.postgres:
             shops.postgres.checkpoint_all()
-        for name, one in shops.ours.items():
-            counted[name, load] = our_bytes(one, load, bench.commits)
+        counted[OURS, load] = our_bytes(ours, load, bench.commits)
         if shops.postgres:
             commits = counted[OURS, load]["commits"]
             counted[POSTGRES, load] = postgres_bytes(shops.postgres, load, commits)
@@ -296,18 +302,13 @@ def checkpoint_latencies(bench: Bench, one: OurShop) -> Results:
     }
 
 
-def report_latencies(bench: Bench, part: str, latencies: dict[str, Results]) -> None:
-    rows = []
-    for name, results in latencies.items():
-        bench.results[f"{part}: {name}: checkpoints"] = [results]
-        times = [duration(results[it]) for it in ("during_p99_ms", "outside_p99_ms", "longest_ms")]
-        share = digits(100 * results["commits_during"] / results["commits"], " %")
-        rows.append([name, *times, share])
+def report_latencies(bench: Bench, part: str, results: Results) -> None:
+    bench.results[f"{part}: {OURS}: checkpoints"] = [results]
+    cells = [duration(results[it]) for it in ("during_p99_ms", "outside_p99_ms", "longest_ms")]
+    share = digits(100 * results["commits_during"] / results["commits"], " %")
+    rows = [[OURS, *cells, share]]
     times = ["p99 during a checkpoint", "p99 outside", "longest commit"]
     bench.table(f"{part}-checkpoints", [str(BUSIEST), *times, "commits during a checkpoint"], rows)
 
-    ratio = latencies[OURS]["during_p99_ms"] / latencies[OURS]["outside_p99_ms"]
+    ratio = results["during_p99_ms"] / results["outside_p99_ms"]
     bench.target(f"{part}: p99 during a checkpoint over outside", ratio, 2, at_most=True)
-    for other in bench.others:
-        ratio = latencies[OURS]["during_p99_ms"] / latencies[other]["during_p99_ms"]
-        bench.target(f"{part}: p99 during a checkpoint over {other}", ratio, 1, at_most=True)

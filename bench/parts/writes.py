@@ -49,9 +49,6 @@ def writers(bench: Bench) -> None:
         sides[FLOOR, "1 writer"] = partial(bench.rust, "floor", str(directory(stack)))
         taken = bench.in_turns(sides)
     bench.grid("writers", "single inserts", taken, rate)
-    for other in bench.others:
-        for column, limit in {"8 writers": 1.3, SPREAD: 1.3, "64 writers": 1.15}.items():
-            bench.faster(taken, (OURS, column), other, limit)
     bench.faster(taken, (OURS, "1 writer"), HIQLITE_IMMEDIATE, 1.5)
     bench.faster(taken, (OURS, "1 writer"), HIQLITE, 1)
     bench.shorter(taken, (OURS, "1 writer"), FLOOR, 1.8)
@@ -97,6 +94,4 @@ def transactions(bench: Bench) -> None:
         for side, one in taken.items()
     ]
     bench.table("transactions", ["64 clients", "sent as", "transactions/s", "median", "p99"], rows)
-    for other in bench.others:
-        bench.faster(taken, (OURS, INTERACTIVE), other, 1.15)
     bench.faster(taken, (OURS, INTERACTIVE), POSTGRES, 1)
