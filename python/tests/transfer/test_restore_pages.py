@@ -139,3 +139,16 @@ def test_rows_are_copied_if_the_node_declines_pages(url, conn, tmp_path):
     done = restore(create(tmp_path / "old.db"), url)
     assert "copying rows instead of pages" in done.stderr
     assert (json.loads(done.stdout)["method"], rows(url)) == ("rows", ["file"])
+
+
+@pytest.mark.parametrize("method", ["pages", "rows"])
+def test_report_counts_no_table_of_dqlite(url, conn, tmp_path, method):
+    script = "CREATE TABLE t AS SELECT 'file' v; CREATE TABLE _dqlite_tokens AS SELECT 'order' v"
+    file = create(tmp_path / "old.db", script)
+    if method == "rows":
+        conn.execute("CREATE TABLE earlier (v)")
+
+    command = [executable(), "import", file, url, "--json"]
+    report = json.loads(subprocess.check_output(command))
+    assert [report[key] for key in ("method", "tables", "rows")] == [method, 1, 1]
+    assert conn.fetchval("SELECT v FROM _dqlite_tokens") == "order"

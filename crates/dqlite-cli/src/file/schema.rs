@@ -204,6 +204,12 @@ pub(crate) fn is_own(name: &str) -> bool {
     OWN_TABLES.contains(&name) || OWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
+/// Returns true for all names of dqlite, such as those of the tables of jobs and tokens. A copy
+/// includes these tables, but its report does not count them.
+pub(crate) fn is_reserved(name: &str) -> bool {
+    name.starts_with("_dqlite_")
+}
+
 /// The condition for all rows of `sqlite_schema` that users created.
 ///
 /// SQLite tells a shadow table by its name alone. But beside `notes` with `content=notes_content`,

@@ -17,7 +17,7 @@ use crate::cli::progress::{Progress, Unit};
 use crate::cli::retry::Patience;
 use crate::file::input::Input;
 use crate::file::partial;
-use crate::file::schema::quoted;
+use crate::file::schema::{is_reserved, quoted};
 
 const NOT_A_PART: &str = ". The database has its former content or the whole dump, never a part";
 /// The pragmas of a dump that belong to the data. The others tune the file or the connection.
@@ -239,7 +239,7 @@ fn last_word(statement: &Statement<'_>) -> String {
 fn count(transaction: &mut Transaction<'_>) -> Result<Copied> {
     let mut copied = Copied::default();
     for (kind, name) in objects(transaction)? {
-        if kind != "table" {
+        if kind != "table" || is_reserved(&name) {
             continue;
         }
         copied.tables += 1;

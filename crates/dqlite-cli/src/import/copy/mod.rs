@@ -38,7 +38,7 @@ use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, Unit, counted};
 use crate::file::database::Database;
 use crate::file::reader::Reader as _;
-use crate::file::schema::{STATE_TABLE, Schema, Table};
+use crate::file::schema::{STATE_TABLE, Schema, Table, is_reserved};
 
 pub(crate) use self::target::Present;
 
@@ -159,11 +159,13 @@ impl ClusterCopy<'_> {
             connection = again.map_err(|error| attempt.explain(error))?;
         }
 
-        let (rows, refused) = match attempt.added {
-            Some(added) => (added.rows, added.refused),
-            None => (total, Vec::new()),
+        let ((tables, rows), refused, ignored) = match attempt.added {
+            Some(added) => {
+                let ignored = total.saturating_sub(added.rows + added.refused.len() as u64);
+                ((counts.len() as u64, added.rows), added.refused, ignored)
+            }
+            None => (self.count_of_users(&counts), Vec::new(), 0),
         };
-        let ignored = total.saturating_sub(rows + refused.len() as u64);
         if ignored > 0 {
             let ignored = counted(ignored, "row");
             attempt.progress.note(&format!(
@@ -174,12 +176,24 @@ impl ClusterCopy<'_> {
         let started = attempt.started.as_ref();
         Ok(Copied {
             method: Method::Rows,
-            tables: counts.len() as u64,
+            tables,
             rows,
             continued: started.is_some_and(|started| started.is_continued),
             compared: started.is_some_and(|started| started.compares),
             refused,
         })
+    }
+
+    /// The numbers of the users' tables and of their rows. `counts` has the rows of each table.
+    fn count_of_users(&self, counts: &[u64]) -> (u64, u64) {
+        let (mut tables, mut rows) = (0, 0);
+        for (table, count) in self.schema.tables.iter().zip(counts) {
+            if !is_reserved(&table.name) {
+                tables += 1;
+                rows += count;
+            }
+        }
+        (tables, rows)
     }
 
     fn connect(&self) -> Result<Connection> {

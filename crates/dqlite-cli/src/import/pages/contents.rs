@@ -18,7 +18,7 @@ pub(super) fn count(mut file: &Database) -> Result<(u64, u64)> {
     let stored = file.texts(&listed("type IN ('table', 'shadow')"))?;
     let (mut tables, mut rows) = (0, 0);
     for [kind, name, _] in schema::objects(&mut file, None)? {
-        if kind != "table" {
+        if kind != "table" || schema::is_reserved(&name) {
             continue;
         }
         tables += 1;
