@@ -69,6 +69,10 @@ fn watch(node: &NodeContext, wait: &impl Fn(Duration) -> bool) -> Option<HostErr
     let (warned, mut has_run) = (Once::new(), true);
     while wait(INTERVAL) {
         if replica.raft.status().state == dqlite_raft::State::Unavailable {
+            // A stop ends the watchdog first, and then raft. Both may have happened since the wait.
+            if !wait(Duration::ZERO) {
+                break;
+            }
             match stopped(node) {
                 Ok(verdict) => return Some(verdict),
                 Err(text) => warned.call_once(|| node.state.warn("detached", text)),
