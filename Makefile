@@ -120,6 +120,7 @@ verify-rust: lint-tools
 verify-python: build lint-tools
 	$(STAGE) ruff bash -c '$(BIN)/ruff check && $(BIN)/ruff format --check'
 	$(STAGE) "generated Python" $(BIN)/python tools/generate-python --check
+	$(STAGE) "generated reference" $(BIN)/python tools/generate-reference --check
 	$(STAGE) pyright $(BIN)/pyright
 	DJANGO_SETTINGS_MODULE=django.conf.global_settings $(STAGE) stubtest $(BIN)/python -m mypy.stubtest dqlite dqlitepy dqliteclient dqlitedbapi dqlitewire sqlalchemydqlite --concise --mypy-config-file python/tests/typing/stubtest.ini --allowlist python/tests/typing/stubtest-allow.txt
 	$(STAGE) mypy $(BIN)/mypy --strict python/tests/typing
@@ -131,11 +132,12 @@ docs: build $(BIN)/.docs-tools ## the manual and the Python API reference as a s
 	cp target/docs/README.html target/docs/index.html
 
 .PHONY: fix
-fix: lint-tools ## rewrite files: formats, what the linters can repair, generated Python, and the licences of the crates
+fix: lint-tools ## rewrite files: formats, what the linters can repair, generated Python, the API reference, and the licences of the crates
 	cargo fmt --all
 	$(BIN)/ruff check --fix
 	$(BIN)/ruff format
 	$(BIN)/python tools/generate-python
+	$(BIN)/python tools/generate-reference
 	$(BIN)/python tools/generate-licenses
 
 .PHONY: build-release

@@ -42,7 +42,7 @@ class LeaseHolder(NamedTuple):
     token: int
     """A number that rises with each holder."""
     process: str | None
-    """Its host name and process id; None for a holder of an older version."""
+    """Its host name and process id; None if the holder has not stored them."""
     value: Any
     """What it has published; None before that."""
 

@@ -104,7 +104,13 @@ _Kind: TypeAlias = Literal["read", "write", "begin", "commit", "rollback", "othe
 
 @final
 class Record(Sequence[Any]):
-    """One row: immutable, its values by position and by name."""
+    """One row of a result: an immutable sequence of values that can also be read by column name.
+
+    ``record[0]``, ``record["name"]`` and ``record[1:3]`` (a tuple) work, and so do ``keys()``,
+    ``values()``, ``items()`` and ``get()``. A name matches exactly first, then regardless of ASCII
+    case; of several columns with one name the first counts. A record is equal to the tuple of its
+    values and has the same hash. Columns are not attributes, so no column name can hide a method.
+    """
 
     def __new__(cls, cursor: Any, values: Sequence[Any]) -> Record: ...
     def __len__(self) -> int: ...

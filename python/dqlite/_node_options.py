@@ -170,8 +170,8 @@ class NodeOptions(TypedDict, total=False):
         The memory for pages of the page file. By default a quarter of `memory_limit_bytes`, or
         1 GiB without a limit.
     whole_pages: true or false; default false
-        Keeps whole pages in the log instead of their differences, as upstream and version 0.1.0
-        do. While one voter or stand-by has this option, it holds for the whole cluster.
+        Keeps whole pages in the log instead of their differences, as upstream does. While one
+        voter or stand-by has this option, it holds for the whole cluster.
     admin_token_file: path
         A file that contains the admin token. It is reloaded every `tls_reload_interval`.
     tls_revoked: list of names, IP addresses or *.DOMAIN

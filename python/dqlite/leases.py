@@ -44,8 +44,7 @@ class Lease:
     .. rubric:: Failures
 
     - A transaction holds the write lock for longer than the ttl: The node refuses a takeover while
-      renewals wait for the lock, but ``wait_until_lost()`` returns. Against waiters of version 0.1,
-      the holder has a quarter of the ttl after the transaction.
+      renewals wait for the lock, but ``wait_until_lost()`` returns.
     - The leader's clock is set back by more than a minute: A call with a short ``timeout`` counts
       the holder's silence from the time at which it first sees that step.
     - The holder forks: The parent keeps the lease, and the child cannot release it.

@@ -69,7 +69,7 @@ class Node(NodeProperties):
     reason. Threads may share a node, and processes may with ``shared=True``.
 
     A worker of a shared node adds its names to ``tls_revoked``, also those that it had when it
-    stopped, and takes none away. A supervisor of version 0.1.0 refuses a worker with other names.
+    stopped, and takes none away.
     """
 
     def __init__(

@@ -50,7 +50,6 @@ class Queue:
       was ahead starts late.
 
     Until a worker has seen the step, claims, pauses and new jobs without a delay count as due, too.
-    Workers of version 0.1 adjust nothing; one newer worker for each queue is enough.
     """
 
     def __init__(self, owner: Owner, core: QueueCore) -> None:

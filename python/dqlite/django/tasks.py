@@ -20,10 +20,6 @@ With the option ``schedules``, a worker stores the schedules of its queues at it
 - If running workers define a schedule differently, the one that started last decides.
 - A schedule with another name or queue is another schedule. Both fire while workers of both
   releases run, so remove the old one in an earlier deployment.
-- Workers of version 0.1 do not count in these rules. At its start, such a worker stores its own
-  schedules and removes all others. A newer worker restores its own within 5 s, with a cancelled or
-  overdue run. A schedule that no worker restores within an hour starts anew. When you go back to
-  0.1, stop the newer workers first, or their schedules stay.
 """
 
 from __future__ import annotations

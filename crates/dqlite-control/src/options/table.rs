@@ -255,8 +255,8 @@ options! {
         /// The memory for pages of the page file. By default a quarter of `memory_limit_bytes`, or
         /// 1 GiB without a limit.
         page_cache_bytes: Option<u64> = None, Integer(64 * KIB, 1 << 40);
-        /// Keeps whole pages in the log instead of their differences, as upstream and version 0.1.0
-        /// do. While one voter or stand-by has this option, it holds for the whole cluster.
+        /// Keeps whole pages in the log instead of their differences, as upstream does. While one
+        /// voter or stand-by has this option, it holds for the whole cluster.
         whole_pages: bool = false, Bool;
         /// A file that contains the admin token. It is reloaded every `tls_reload_interval`.
         admin_token_file: Option<PathBuf> = None, Path;
