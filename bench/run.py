@@ -23,6 +23,7 @@ from parts import (
     applications,
     chart,
     distant,
+    failover,
     large,
     machines,
     over_http,
@@ -34,6 +35,7 @@ from parts import (
 
 PARTS = {
     "machines": machines.machines,
+    "failover": failover.failover,
     "shop": shop.shop,
     "large-shop": shop.large_shop,
     "writers": writes.writers,
