@@ -22,10 +22,16 @@ from dqlite.sqlalchemy._url import _KNOWN as SQLALCHEMY_OPTIONS
 from dqlite.testing import Cluster, free_addresses
 
 ROOT = Path(__file__).parents[3]
-PAGES = sorted((ROOT / "docs").glob("*.md"))
+# The examples of these guides are whole applications, and have tests of their own.
+APPLICATIONS = {ROOT / "docs/django.md", ROOT / "docs/tutorial.md"}
+PAGES = sorted(set(ROOT.glob("docs/**/*.md")) - APPLICATIONS)
 OTHER_READMES = [ROOT / "bench/README.md", ROOT / "examples/README.md"]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *OTHER_READMES])
 PRINTED = re.compile(r"^\s*print\(.*\)  # (.+)$", re.MULTILINE)
+
+
+def name_of(document: Path) -> str:
+    return str(document.relative_to(ROOT))
 
 
 class Example(NamedTuple):
@@ -51,7 +57,7 @@ def addresses(tmp_path: Path) -> Iterator[dict[str, str]]:
 
 
 @pytest.mark.cluster
-@pytest.mark.parametrize("page", [page for page in PAGES if examples(page)], ids=lambda p: p.stem)
+@pytest.mark.parametrize("page", [page for page in PAGES if examples(page)], ids=name_of)
 def test_examples_run(page, addresses, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("DQLITE_HOSTS", ",".join(addresses[f"h{n}:9001"] for n in (1, 2, 3)))
@@ -61,7 +67,7 @@ def test_examples_run(page, addresses, tmp_path, monkeypatch):
     try:
         for example in examples(page):
             code = example.code
-            if "?data_dir=" in code:  # it needs three processes; see test_embedded_node.py
+            if "&secret_file=" in code:  # it needs three processes; see test_embedded_node.py
                 continue
             for documented, real in addresses.items():
                 code = code.replace(documented, real)
@@ -132,8 +138,10 @@ def test_pool_options_match_signature(make):
 
 def test_sqlalchemy_and_django_options_are_documented():
     in_url = {*SQLALCHEMY_OPTIONS, "host", "hosts"}
-    tables = ("sqlalchemy.md", "URL options", in_url), ("django.md", "Settings", DJANGO_OPTIONS)
-    for page, heading, names in tables:
+    for page, heading, names in [
+        ("reference/sqlalchemy.md", "URL options", in_url),
+        ("reference/django.md", "Options", DJANGO_OPTIONS),
+    ]:
         rows = table_rows(page, heading)
         listed = {name.strip("`") for row in rows for name in row[0].split(", ")}
         assert names <= listed, heading
@@ -152,7 +160,7 @@ def anchors(document: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-@pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
+@pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
 def test_links_lead_somewhere(document):
     for target in re.findall(r"\]\((?!https?:)([^)\s]+)\)", document.read_text()):
         path, _, anchor = target.partition("#")
@@ -161,9 +169,17 @@ def test_links_lead_somewhere(document):
         assert not anchor or anchor in anchors(found), target
 
 
-@pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
+@pytest.mark.parametrize("document", DOCUMENTS, ids=name_of)
 def test_named_files_exist(document):
     roots = [ROOT, ROOT / "crates", document.parent]
     named = r"`((?:crates|python|tools|docs|bench|examples|dqlite-[a-z]+)/[\w./-]+)`"
     for path in re.findall(named, document.read_text()):
         assert any((root / path).exists() for root in roots), path
+
+
+def test_only_upgrades_and_the_changelog_name_earlier_versions():
+    for document in DOCUMENTS:
+        text = document.read_text()
+        assert not re.findall(r"[Cc]ommits? `?[0-9a-f]{7,8}\b|`[0-9a-f]{7,8}`", text), document
+        if document.name not in {"CHANGELOG.md", "upgrades.md"}:
+            assert not re.findall(r"(?:[Vv]ersions? 0\.[12]\b|\b0\.[12]\.0\b)", text), document

@@ -15,7 +15,8 @@ import dqlite.aio
 from dqlite._node.diagnostics import executable
 
 ROOT = Path(__file__).parents[3]
-PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", *sorted((ROOT / "docs").glob("*.md"))]
+PAGES = [ROOT / "README.md", ROOT / "SECURITY.md"]
+PAGES += sorted([*ROOT.glob("docs/*.md"), *ROOT.glob("docs/reference/*.md")])
 HELP_TEXTS = sorted(ROOT.glob("crates/dqlite-cli/src/**/*.txt"))
 each_page = pytest.mark.parametrize("page", [*PAGES, *HELP_TEXTS], ids=lambda page: page.stem)
 
@@ -151,7 +152,7 @@ def test_licences_include_the_libraries_and_the_crates():
 
 def test_warnings_of_nodes_are_documented():
     calls = re.findall(r'\.warn\(\s*"(\w+)"', sources("crates/dqlite-node/src/**/*.rs"))
-    assert set(calls) <= set(spans(ROOT / "docs/monitoring.md"))
+    assert set(calls) <= set(spans(ROOT / "docs/reference/metrics.md"))
 
 
 def test_dot_commands_exist(server):
@@ -179,13 +180,15 @@ def test_make_test_all_runs_every_test():
 def test_each_guarantee_names_tests_that_exist():
     code = sources("crates/*/*/**/*.rs", "python/tests/**/*.py")
     defined = set(re.findall(r"(?:fn|def) (\w+)\(", code))
-    text = (ROOT / "docs/guarantees.md").read_text()
-    guarantees = re.findall(r"^- .*\n(?:  .*\n)*", text.split("## Not guaranteed")[0], re.MULTILINE)
+    promises = (ROOT / "docs/guarantees.md").read_text().split("## Not guaranteed")[0]
+    guarantees = re.findall(r"^- (?:\*\*(.+?)\.\*\*)?", promises, re.MULTILINE)
+    table = (ROOT / "docs/guarantee-tests.md").read_text()
+    rows = re.findall(r"^\| ([^|]+) \| (`.*) \|$", table, re.MULTILINE)
+
     assert guarantees
-    for guarantee in guarantees:
-        tests = set(re.findall(r"`(\w+)`", guarantee.partition("- Tests: ")[2]))
-        assert tests, guarantee
-        assert tests <= defined, guarantee
+    assert [name for name, _ in rows] == guarantees
+    for name, tests in rows:
+        assert set(re.findall(r"`(\w+)`", tests)) <= defined, name
 
 
 def test_results_of_the_readme_are_those_of_the_benchmarks():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -20,7 +21,7 @@ class Machine:
     """A working directory, and the tutorial as its reader on that machine would adapt it."""
 
     def __init__(self, directory, number, addresses, processes):
-        text = TUTORIAL.read_text().replace('address = "10.0.0.1', f'address = "10.0.0.{number}')
+        text = TUTORIAL.read_text().replace("NODE=10.0.0.1", f"NODE=10.0.0.{number}")
         host, port = addresses[f"10.0.0.{number}:8000"].split(":")
         text = text.replace("--host 10.0.0.1 --port 8000", f"--host {host} --port {port}")
         for documented, real in addresses.items():
@@ -41,9 +42,9 @@ class Machine:
         env = os.environ | self.path
         return subprocess.Popen(command, cwd=self.directory, env=env, text=True, **streams)
 
-    def start(self, start):
+    def start(self, start, **streams):
         """Leave the command with this beginning running."""
-        process = self.processes.enter_context(self.spawn(f"exec {self.block(start)}"))
+        process = self.processes.enter_context(self.spawn(f"exec {self.block(start)}", **streams))
         self.processes.callback(process.terminate)
         return process
 
@@ -57,49 +58,71 @@ class Machine:
         """Each line `$ command` is followed by its output."""
         for step in re.split(r"^\$ ", session, flags=re.MULTILINE)[1:]:
             command, _, expected = step.partition("\n")
-            assert self.output(command).strip() == expected.strip(), command
+            assert steady(self.output(command)) == steady(expected), command
+
+
+def steady(output):
+    """Leave out what differs between runs: the node that a backup has read, and times."""
+    return re.sub(r"from \S+, (a follower|the leader)|in [\d.]+ s", "", output.strip())
 
 
 @pytest.mark.long
 @pytest.mark.cluster
 @pytest.mark.needs("curl")
-def test_tutorial_survives_a_killed_leader(tmp_path, until):
+def test_tutorial_survives_a_lost_machine_and_deploys_without_an_error(tmp_path, until):
     documented = [f"10.0.0.{number}:{port}" for number in (1, 2, 3) for port in (9001, 8000)]
     addresses = dict(zip(documented, free_addresses(6), strict=True))
     with ExitStack() as processes:
         machines = [Machine(tmp_path / f"m{n}", n, addresses, processes) for n in (1, 2, 3)]
         first, second, _ = machines
-        before, after, restored = first.blocks("console")
+        before, after, backup = first.blocks("console")
+        application, users, migrations = first.blocks("python")
+        healthy, _ = first.blocks("text")
 
         def wait_for(verdict):
-            status = f"dqlite cluster status {addresses['10.0.0.2:9001']}"
-            expected = rf"(?sm)(^\S+ +(leader|voter)\b.*?){{3}}^{verdict}\b"
-            until(lambda: re.search(expected, second.output(status)), 60)
+            until(lambda: f"\n{verdict}" in second.output("dqlite cluster status"), 60)
+
+        def wait_for_server(number):
+            request = f"curl -s {addresses[f'10.0.0.{number}:8000']}/notes"
+            until(lambda: first.output(request).startswith("["), 60)
+            wait_for(healthy)
+
+        def count(condition="true"):
+            query = f"SELECT count(*) FROM notes WHERE text = 'hi' AND {condition}"
+            return int(first.output(f'dqlite shell notes -e "{query}"'))
 
         first.run("dqlite secret")
         for machine in machines:
             if machine is not first:
                 os.link(first.directory / "secret", machine.directory / "secret")
-            (machine.directory / "node.toml").write_text(*machine.blocks("toml"))
-            (machine.directory / "app.py").write_text(*machine.blocks("python"))
-        nodes = [machine.start("dqlite serve") for machine in machines]
-        wait_for("healthy")
-        first.run("dqlite shell")
-
-        for machine in machines:
-            machine.start("uvicorn")
+            (machine.directory / "app.py").write_text(application)
+        servers = [machine.start("uvicorn") for machine in machines]
         for number in (1, 2, 3):
-            request = f"curl -s {addresses[f'10.0.0.{number}:8000']}/notes"
-            until(lambda request=request: first.output(request) == "[]", 60)
+            wait_for_server(number)
         first.replay(before)
 
         first.run("dqlite cluster transfer")
-        nodes[0].kill()
+        servers[0].kill()
         second.replay(after)
         wait_for("degraded")
-        first.start("dqlite serve")
-        wait_for("healthy")
-        first.run("dqlite cluster status")
+        servers[0] = first.start("uvicorn")
+        wait_for_server(1)
+        first.replay(backup)
 
-        first.run("dqlite backup")
-        first.replay(restored)
+        (first.directory / "users.py").write_text(users)
+        load = first.start("python users.py", stdout=subprocess.PIPE)
+        deployed = re.sub(r"(?s)MIGRATIONS = .*?\n]\n", migrations, application)
+        for index, machine in enumerate(machines):
+            stored = count()
+            until(lambda stored=stored: count() > stored, 60)
+            (machine.directory / "app.py").write_text(deployed)
+            servers[index].send_signal(signal.SIGINT)
+            servers[index].wait()
+            servers[index] = machine.start("uvicorn")
+            wait_for_server(index + 1)
+
+        load.send_signal(signal.SIGINT)
+        result = re.fullmatch(r"(\d+) notes stored, 0 errors\n", load.communicate()[0])
+        assert result
+        # Ctrl-C can come between a request and its count.
+        assert count("done = 0") - int(result[1]) in {0, 1}

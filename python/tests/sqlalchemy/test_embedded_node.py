@@ -17,14 +17,6 @@ BLOCKS = re.findall(r"^```python\n(.*?)^```$", MANUAL, re.DOTALL | re.MULTILINE)
 (EXAMPLE,) = (block for block in BLOCKS if "data_dir=" in block)
 PROGRAM = re.sub(r'URL = ".*"', "import sys; URL = sys.argv[1]", EXAMPLE)
 PROGRAM += """
-class Base(sa.orm.DeclarativeBase):
-    pass
-
-class User(Base):
-    __tablename__ = "users"
-    id = sa.Column(sa.Integer, primary_key=True)
-    name = sa.Column(sa.Text)
-
 dialect = sessions.kw["bind"].dialect
 assert (dialect.session_mode, dialect.read_level.consistency) == ("concurrent", "fresh")
 
