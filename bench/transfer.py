@@ -1,6 +1,6 @@
 """Time and peak memory of imports, backups and exports, beside the shell ``sqlite3``.
 
-Prints a table of docs/performance.md. Needs an optimized executable, and for each MiB of the data
+Prints a table. Needs an optimized executable, and for each MiB of the data
 about 7 MiB of free disk space and 8 MiB of memory, because all nodes run on this machine.
 
     cargo build --locked --release -p dqlite-cli
