@@ -1,7 +1,12 @@
 """The application of `make soak`. The program `soak` starts it, and breaks the nodes meanwhile.
 
-It prints a line when its clients work. The first line of its input says that all nodes are
-upgraded. At the end of its input it stops its clients, and checks the data.
+It prints `ready` when its clients work, and when it has acted on a line of its input:
+
+- `upgraded`: All nodes have the present version.
+- `deploy`: A deployment begins. The nodes restart after its migration.
+- `deployed`: All nodes have restarted.
+
+At the end of its input it stops its clients, and checks the data.
 """
 
 import argparse
@@ -12,6 +17,7 @@ import traceback
 from pathlib import Path
 
 import django
+from deployments import Deployments
 from django.conf import settings
 from trial import DATABASE, Trial
 
@@ -38,6 +44,8 @@ def main():
         start(trial, shop.migrate, trial),
         start(trial, clients.deliver_over_http, trial, "supplier1"),
         start(trial, clients.deliver_over_http, trial, "supplier2"),
+        start(trial, clients.read_fresh, trial, "supplier3"),
+        start(trial, clients.count_visits, trial),
         start(trial, clients.ship_orders, trial),
         start(trial, clients.ship_orders, trial),
         start(trial, clients.run_schedule, trial),
@@ -45,11 +53,18 @@ def main():
         start(trial, clients.revoke_clients, trial),
         start(trial, mirror.follow),
     ]
-    print("the application works", flush=True)
+    print("ready", flush=True)
 
-    sys.stdin.readline()
-    trial.is_upgraded.set()
-    sys.stdin.read()
+    deployments = Deployments(trial)
+    actions = {
+        "upgraded": trial.is_upgraded.set,
+        "deploy": deployments.begin,
+        "deployed": deployments.end,
+    }
+    for line in sys.stdin:
+        actions[line.strip()]()
+        print("ready", flush=True)
+
     trial.is_over.set()
     # An outage that lasts until the end counts too.
     trial.note_order()
@@ -72,7 +87,7 @@ def parse_arguments():
     parser = argparse.ArgumentParser(description=__doc__)
     for name in ("--executable", "--directory", "--secret", "--archive"):
         parser.add_argument(name, type=Path, required=True)
-    for name in ("--nodes", "--http"):
+    for name in ("--nodes", "--sockets", "--http"):
         parser.add_argument(name, nargs="+", required=True)
     parser.add_argument("--duration", type=float, required=True)
     return parser.parse_args()
@@ -84,10 +99,15 @@ def set_up_django(trial):
             "default": {
                 "ENGINE": "dqlite.django",
                 "NAME": DATABASE,
-                "HOST": trial.hosts,
+                # As on the second machine, whose node is a follower for most of the time.
+                "HOST": f"{trial.sockets[1]},{trial.hosts}",
                 "CONN_MAX_AGE": 10,
                 "CONN_HEALTH_CHECKS": True,
-                "OPTIONS": {"transaction_mode": "CONCURRENT", "secret_file": trial.secret},
+                "OPTIONS": {
+                    "consistency": "fresh",
+                    "transaction_mode": "CONCURRENT",
+                    "secret_file": trial.secret,
+                },
             }
         },
         MIDDLEWARE=["dqlite.django.middleware.RetryMiddleware"],

@@ -11,6 +11,11 @@ from trial import DATABASE, Told
 # Orders wait during a migration, and a fault can strike that migration.
 MAX_OUTAGE_S = 120
 
+COUNTED = (
+    *("orders", "deliveries", "fresh reads", "visits", "scheduled jobs"),
+    *("migrations", "deployments", "revocations"),
+)
+
 # Each query returns the rows that break its rule.
 RULES = {
     "the stock differs from the orders and deliveries": f"""
@@ -24,6 +29,8 @@ RULES = {
         SELECT id FROM shop_shipment WHERE order_id NOT IN (SELECT id FROM shop_order)""",
     "a scheduled time has run twice": """
         SELECT due_at FROM shop_tick GROUP BY due_at HAVING count(*) > 1""",
+    "the migration of a deployment has run twice": """
+        SELECT number FROM shop_deployment GROUP BY number HAVING count(*) > 1""",
     "a migration has changed a review": """
         SELECT id FROM shop_review
         WHERE stars != id % 5 OR substr(text, 34) != printf('%0400d', id)""",
@@ -40,6 +47,9 @@ PLANTED_FAULTS = (
     "INSERT INTO shop_shipment (order_id) SELECT min(id) FROM shop_order",
     "INSERT INTO shop_shipment (order_id) VALUES (-1)",
     "INSERT INTO shop_tick (due_at) SELECT min(due_at) FROM shop_tick",
+    "INSERT INTO shop_deployment (number) VALUES (0)",
+    "DELETE FROM shop_deployment WHERE number = 0",
+    "UPDATE shop_visits SET total = -1",
     "UPDATE shop_review SET text = '' WHERE id = 7",
     "DELETE FROM shop_review WHERE id = 7",
 )
@@ -120,6 +130,19 @@ def _check_data(trial, data):
         if rows := data.execute(query).fetchall():
             violations.append(f"{rule}: {len(rows)} rows, such as {rows[0]}")
 
+    (deployed,) = data.execute("SELECT count(DISTINCT number) FROM shop_deployment").fetchone()
+    if deployed != trial.counts["deployments"]:
+        violations.append(f"only {deployed} migrations of deployments have run")
+
+    (visits,) = data.execute("SELECT total FROM shop_visits").fetchone()
+    if visits not in trial.possible_visits:
+        violations.append(f"{visits} visits are stored, instead of {trial.possible_visits}")
+
+    return violations + _check_ledgers(trial, data)[:20]
+
+
+def _check_ledgers(trial, data):
+    violations = []
     stored = {client: bytearray(len(ledger)) for client, ledger in trial.ledgers.items()}
     for client, number, copies in data.execute(
         "SELECT client, number, count(*) FROM (SELECT client, number FROM shop_order "
@@ -136,7 +159,7 @@ def _check_data(trial, data):
                 violations.append(f"write {number} of {client} was acknowledged, and is lost")
             if told == Told.REFUSED and is_stored:
                 violations.append(f"write {number} of {client} was refused, and is stored")
-    return violations[:20]
+    return violations
 
 
 def _check_the_checks(trial, data):
@@ -152,6 +175,6 @@ def _check_progress(trial):
     if trial.longest_outage_s > MAX_OUTAGE_S:
         trial.violate(f"no order was placed for {trial.longest_outage_s:.0f} s")
 
-    for what in ("orders", "deliveries", "scheduled jobs", "migrations", "revocations"):
+    for what in COUNTED:
         if trial.counts[what] == 0:
             trial.violate(f"there were no {what}")

@@ -1,4 +1,4 @@
-"""The work beside Django: SQL over HTTP, jobs, a schedule, the change feed and revocations."""
+"""The work beside Django: HTTP, fresh reads, receipts, jobs, the change feed and revocations."""
 
 import contextlib
 import http.client
@@ -8,11 +8,13 @@ import sqlite3
 import time
 
 from shop import ITEMS, TRACKED_TABLES
-from trial import DATABASE, Told
+from trial import DATABASE, Told, told_by
 
 import dqlite
 
 DELIVERY_PAUSE_S = 0.4
+# At most crashes, a write is in flight.
+VISIT_PAUSE_S = 0.005
 ERROR_PAUSE_S = 0.2
 # Longer than the wait for the write lock.
 HTTP_TIMEOUT_S = 20
@@ -28,13 +30,73 @@ def deliver_over_http(trial, client):
     trial.is_upgraded.wait()
 
     while trial.rest(DELIVERY_PAUSE_S):
-        item, quantity = random.randint(1, ITEMS), random.randint(1, 9)
-        steps = _transaction(
-            f"UPDATE shop_item SET stock = stock + {quantity} WHERE id = {item}",
-            "INSERT INTO shop_delivery (client, number, item_id, quantity) "
-            f"VALUES ('{client}', {len(ledger)}, {item}, {quantity})",
-        )
-        ledger.append(_post(trial, token, steps))
+        ledger.append(_deliver(trial, token, client, len(ledger)))
+
+
+def read_fresh(trial, client):
+    """Read each delivery beside each node, as soon as it is acknowledged.
+
+    The delivery goes over HTTP, so that the driver of the readers does not know of it.
+    """
+    ledger = trial.ledgers[client] = bytearray()
+    token = trial.issue(client)
+    query = "SELECT 1 FROM shop_delivery WHERE client = ? AND number = ? ORDER BY id DESC LIMIT 1"
+
+    with contextlib.ExitStack() as stack:
+        readers = {}
+        for socket in trial.sockets:
+            options = {"database": DATABASE, "secret": trial.secret, "consistency": "fresh"}
+            readers[socket] = stack.enter_context(
+                dqlite.connect([socket, *trial.addresses], **options)
+            )
+        trial.is_upgraded.wait()
+
+        while trial.rest(DELIVERY_PAUSE_S):
+            number = len(ledger)
+            ledger.append(_deliver(trial, token, client, number))
+            if ledger[number] != Told.APPLIED:
+                continue
+
+            for socket, reader in random.sample(list(readers.items()), len(readers)):
+                try:
+                    is_seen = reader.fetchval(query, client, number)
+                except dqlite.Error as error:
+                    trial.note_exception("fresh read", error)
+                    continue
+
+                trial.count("fresh reads")
+                if not is_seen:
+                    trial.violate(f"a fresh read at {socket} misses delivery {number}")
+
+
+def count_visits(trial):
+    """Write without a token. After a crash, the reply must be that of the one commit."""
+    with trial.connect() as conn:
+        while trial.rest(VISIT_PAUSE_S):
+            before = trial.possible_visits
+            try:
+                total = conn.fetchval("UPDATE shop_visits SET total = total + 1 RETURNING total")
+            except dqlite.Error as error:
+                trial.note_exception("visit", error)
+                if told_by(error) == Told.UNKNOWN:
+                    trial.possible_visits = range(before.start, before.stop + 1)
+                trial.rest(ERROR_PAUSE_S)
+                continue
+
+            trial.count("visits")
+            if total - 1 not in before:
+                trial.violate(f"visit {total} follows {before.start}: one is lost or repeated")
+            trial.possible_visits = range(total, total + 1)
+
+
+def _deliver(trial, token, client, number):
+    item, quantity = random.randint(1, ITEMS), random.randint(1, 9)
+    steps = _transaction(
+        f"UPDATE shop_item SET stock = stock + {quantity} WHERE id = {item}",
+        "INSERT INTO shop_delivery (client, number, item_id, quantity) "
+        f"VALUES ('{client}', {number}, {item}, {quantity})",
+    )
+    return _post(trial, token, steps)
 
 
 def _transaction(*statements):
@@ -77,6 +139,8 @@ def _post(trial, token, steps):
         return Told.APPLIED
 
     trial.note_error("delivery", errors[0]["code"], errors[0]["message"])
+    # A load balancer hides the network errors above, which a stopped node causes.
+    trial.forbid_in_deployment("delivery", errors[0]["message"])
     is_unknown = any(error["code"] == "DQLITE_OUTCOME_UNKNOWN" for error in errors)
     return Told.UNKNOWN if is_unknown else Told.REFUSED
 

@@ -47,6 +47,18 @@ class Tick(Table):  # noqa: DJ008 - never shown
     due_at = models.FloatField()
 
 
+class Visits(Table):  # noqa: DJ008 - never shown
+    """One row, which one client counts up without tokens."""
+
+    total = models.IntegerField()
+
+
+class Deployment(Table):  # noqa: DJ008 - never shown
+    """The migration of a deployment has run."""
+
+    number = models.IntegerField()
+
+
 class Review(Table):  # noqa: DJ008 - never shown
     """The large table, which only the migrations change."""
 
@@ -54,4 +66,4 @@ class Review(Table):  # noqa: DJ008 - never shown
     text = models.TextField()
 
 
-ALL = (Item, Order, Delivery, Shipment, Tick, Review)
+ALL = (Item, Order, Delivery, Shipment, Tick, Visits, Deployment, Review)

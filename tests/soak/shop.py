@@ -44,6 +44,7 @@ def create(trial):
         for model in models.ALL:
             editor.create_model(model)
     models.Item.objects.bulk_create(models.Item(stock=FIRST_STOCK) for _ in range(ITEMS))
+    models.Visits.objects.create(total=0)
     connection.close()
 
     # `RELEASED=` can choose version 0.1.0, which has no large transactions.
@@ -148,7 +149,9 @@ def migrate(trial):
 
     while trial.rest(trial.long_pause_s):
         try:
-            _migrate_once(states)
+            with trial.large_migration:
+                trial.begin_call()
+                _migrate_once(states)
             trial.count("migrations")
         except ERRORS as error:
             trial.note_exception("migration", error)

@@ -29,6 +29,7 @@ class Trial:
         self.secret: Path = arguments.secret
         self.archive: Path = arguments.archive
         self.addresses: list[str] = arguments.nodes
+        self.sockets: list[str] = arguments.sockets
         self.http_addresses: list[str] = arguments.http
         self.hosts = ",".join(self.addresses)
         # A short run also needs some migrations and revocations.
@@ -36,6 +37,7 @@ class Trial:
 
         self.is_upgraded = threading.Event()
         self.is_over = threading.Event()
+        self.large_migration = threading.Lock()
         self.violations: list[str] = []
         # One byte for each write of a client, so that the trial's own memory stays flat.
         self.ledgers: dict[str, bytearray] = {}
@@ -43,9 +45,12 @@ class Trial:
         self.errors = collections.Counter()
         self.examples: dict[tuple[str, str], str] = {}
         self.longest_outage_s = 0.0
+        # The values that the counter of visits can have, as far as its only writer knows.
+        self.possible_visits = range(1)
 
         self._lock = threading.Lock()
         self._last_order = None
+        self._deployment_began = None
         self._call = threading.local()
         # The program `soak` judges these, because it knows the faults and the nodes' answers.
         self._unknown_outcomes = self.directory / "unknown-outcomes"
@@ -82,6 +87,18 @@ class Trial:
         """Note when the next call of this thread begins, and whether all nodes can answer it."""
         self._call.began = time.time() if self.is_upgraded.is_set() else None
 
+    def begin_deployment(self):
+        self._deployment_began = time.time()
+
+    def end_deployment(self):
+        self._deployment_began = None
+
+    def forbid_in_deployment(self, work, text):
+        """Report the error of a call that has begun and ended within a deployment."""
+        deployment, call = self._deployment_began, getattr(self._call, "began", None)
+        if deployment is not None and call is not None and call >= deployment:
+            self.violate(f"a deployment has given an error: {work}: {text}")
+
     def count(self, what):
         with self._lock:
             self.counts[what] += 1
@@ -105,6 +122,7 @@ class Trial:
         if name := getattr(cause, "sqlite_errorname", None):
             kind += f" {name}"
         self.note_error(work, kind, str(error))
+        self.forbid_in_deployment(work, f"{kind}: {error}")
         if told_by(error) == Told.UNKNOWN:
             self._note_unknown_outcome(work, cause)
 
@@ -114,9 +132,9 @@ class Trial:
             self.violate(f"{work}: {kind}: {error}")
 
     def _note_unknown_outcome(self, work, error):
-        # An older leader keeps no receipts. The reader of the feed writes nothing.
+        # An older leader keeps no receipts. Readers write nothing.
         began = getattr(self._call, "began", None)
-        if began is None or work == "feed":
+        if began is None or work in {"feed", "fresh read"}:
             return
 
         text = " ".join(str(error).split())

@@ -3,7 +3,8 @@
 use std::fs;
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, SystemTime};
 
@@ -11,12 +12,16 @@ use crate::chaos::Error;
 use crate::chaos::unknown_outcomes::UnknownWrite;
 use crate::chaos::workloads::PYTHON_TIMEOUT;
 
+/// The application may first have to load its data, or to end a migration of the large table.
+const READY_TIMEOUT: Duration = Duration::from_mins(10);
+
 /// The process is killed when this is dropped.
 #[derive(Debug)]
 pub(super) struct Application {
     process: Child,
-    /// Passes the output on.
-    relay: Option<JoinHandle<io::Result<u64>>>,
+    /// Passes the output on, except for the lines `ready`.
+    relay: Option<JoinHandle<io::Result<()>>>,
+    ready: Receiver<()>,
 }
 
 impl Application {
@@ -26,19 +31,18 @@ impl Application {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
+        let (is_ready, ready) = mpsc::channel();
         let mut application = Self {
             process,
             relay: None,
+            ready,
         };
 
         let output = application.process.stdout.take();
-        let mut output = BufReader::new(output.ok_or(io::ErrorKind::BrokenPipe)?);
-        if output.read_line(&mut String::new())? == 0 {
-            return Err(io::Error::other("the application has not started"));
-        }
+        let output = output.ok_or(io::ErrorKind::BrokenPipe)?;
+        application.relay = Some(thread::spawn(move || relay(output, &is_ready)));
 
-        let relay = move || io::copy(&mut output, &mut io::stdout());
-        application.relay = Some(thread::spawn(relay));
+        application.wait_until_ready("its start")?;
         Ok(application)
     }
 
@@ -46,10 +50,19 @@ impl Application {
         self.process.id()
     }
 
-    /// Lets the clients begin that need the present version on all nodes.
-    pub(super) fn announce_upgrade(&mut self) -> io::Result<()> {
+    /// Sends a line, and waits until the application has acted on it.
+    pub(super) fn announce(&mut self, line: &str) -> io::Result<()> {
         let input = self.process.stdin.as_mut();
-        writeln!(input.ok_or(io::ErrorKind::BrokenPipe)?, "upgraded")
+        writeln!(input.ok_or(io::ErrorKind::BrokenPipe)?, "{line}")?;
+        self.wait_until_ready(line)
+    }
+
+    fn wait_until_ready(&self, after: &str) -> io::Result<()> {
+        self.ready.recv_timeout(READY_TIMEOUT).map_err(|reason| {
+            io::Error::other(format!(
+                "the application is not ready after {after:?}: {reason}"
+            ))
+        })
     }
 
     /// Ends the clients. Returns true if the checks of the data have passed.
@@ -62,6 +75,19 @@ impl Application {
         }
         Ok(status.success())
     }
+}
+
+fn relay(output: ChildStdout, is_ready: &Sender<()>) -> io::Result<()> {
+    for line in BufReader::new(output).lines() {
+        let line = line?;
+        if line == "ready" {
+            // Nobody waits any more if the run has failed.
+            let _ = is_ready.send(());
+        } else {
+            writeln!(io::stdout(), "{line}")?;
+        }
+    }
+    Ok(())
 }
 
 /// Reads the unknown outcomes that the application has recorded. The times count from `origin`.

@@ -1,8 +1,8 @@
 //! One long trial of all features together, on three nodes with little memory and disk.
 //!
 //! ```text
-//! rolling upgrade │ all faults of `chaos` │ the faults that end no process │ checks
-//!                                          samples of memory, disk, threads and files
+//! rolling upgrade │ deployments and all faults │ the faults that end no process │ checks
+//!                                               samples of memory, disk, threads and files
 //! ```
 //!
 //! The application works throughout, and checks the data at the end. A leak would never show in
@@ -41,6 +41,9 @@ const DISK_BYTES: u32 = 1 << 30;
 const ARCHIVE_KEEP: Duration = Duration::from_mins(5);
 /// Each step of the rolling upgrade takes this part of the time.
 const UPGRADE_PARTS: u32 = 60;
+/// The first half has this many deployments, each followed by faults.
+const DEPLOYMENTS: u32 = 6;
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The ratio of the pauses to those of `chaos`, so that a migration can end between two faults.
 const PAUSE_FACTOR: u32 = 8;
 
@@ -103,17 +106,24 @@ pub fn run(
     }
     trial.injector(&cluster, &disks)?.wait_until_complete(&[])?;
 
-    let mut application = Application::start(&mut trial.application(&addresses))?;
+    let mut application = Application::start(&mut trial.application(&cluster))?;
     let half_time = Instant::now() + settings.time / 2;
     let end = Instant::now() + settings.time;
     trial.upgrade(&mut cluster, &disks)?;
-    application.announce_upgrade()?;
+    application.announce("upgraded")?;
 
     let injector = trial.injector(&cluster, &disks)?;
     let mut faults = Fault::ALL.to_vec();
-    let mut answers = AnswerLog::default();
-    let observe = || answers.observe(cluster.nodes());
-    let mut past = trial.break_nodes(&injector, faults.clone(), half_time, observe)?;
+    let (mut answers, mut past) = (AnswerLog::default(), Vec::new());
+    for round in 0..DEPLOYMENTS {
+        trial.deploy(&injector, &mut application)?;
+
+        let left = half_time.saturating_duration_since(Instant::now());
+        let deadline = Instant::now() + left / (DEPLOYMENTS - round);
+        let schedule = Schedule::new(settings.seed + u64::from(round), NODES, faults.clone());
+        let observe = || answers.observe(cluster.nodes());
+        past.extend(trial.break_nodes(&injector, schedule, deadline, observe)?);
+    }
 
     let mut usage = Usage::default();
     faults.retain(|fault| !fault.ends_process());
@@ -121,7 +131,8 @@ pub fn run(
         usage.sample(cluster.nodes(), application.pid());
         answers.observe(cluster.nodes());
     };
-    past.extend(trial.break_nodes(&injector, faults, end, sample)?);
+    let schedule = Schedule::new(settings.seed, NODES, faults);
+    past.extend(trial.break_nodes(&injector, schedule, end, sample)?);
 
     let is_data_correct = application.finish()?;
     injector.check_processes()?;
@@ -137,10 +148,19 @@ pub fn run(
             violations.push(format!("{} has no page file", node.address()));
         }
     }
+    if !cluster.nodes().iter().any(has_answered_fresh_reads) {
+        violations.push("no follower has answered a fresh read".to_owned());
+    }
     for violation in &violations {
         println!("VIOLATION: {violation}");
     }
     Ok(is_data_correct && violations.is_empty())
+}
+
+/// A fresh read on the leader has another counter.
+fn has_answered_fresh_reads(node: &Node) -> bool {
+    let status = node.status(STATUS_TIMEOUT).unwrap_or_default();
+    status["reads"]["fresh"].as_u64().is_some_and(|it| it > 0)
 }
 
 // The cluster and its clients.
@@ -218,7 +238,7 @@ impl Trial<'_> {
         })
     }
 
-    fn application(&self, addresses: &[String]) -> Command {
+    fn application(&self, cluster: &Cluster) -> Command {
         let settings = self.settings;
         let mut command = Command::new(&settings.python);
         command.arg(&settings.application);
@@ -227,7 +247,9 @@ impl Trial<'_> {
         command.arg("--secret").arg(self.secret());
         command.arg("--archive").arg(self.archive());
         command.arg(format!("--duration={}", settings.time.as_secs()));
-        command.arg("--nodes").args(addresses);
+        command.arg("--nodes").args(cluster.addresses());
+        command.arg("--sockets");
+        command.args(cluster.nodes().iter().filter_map(Node::socket_path));
         command.arg("--http");
         command.args((0..NODES).map(|index| self.network.http_address(index)));
         command
@@ -263,17 +285,34 @@ impl Trial<'_> {
         Ok(())
     }
 
+    /// Lets each machine run a migration, and then restarts one node after the other.
+    #[expect(clippy::print_stdout, reason = "shows the progress of a program")]
+    fn deploy(&self, injector: &Injector<'_>, application: &mut Application) -> Result<(), Error> {
+        application.announce("deploy")?;
+        for index in 0..NODES {
+            injector.check_processes()?;
+            injector.cluster.stop_node(index)?;
+            injector.start(index)?;
+            injector.wait_until_complete(&[])?;
+        }
+        application.announce("deployed")?;
+
+        let seconds = self.begun.elapsed().as_secs_f64();
+        println!("{seconds:7.1} s  a deployment is complete");
+        Ok(())
+    }
+
     /// Begins and ends these faults until the deadline. Calls `sample` before each fault, when the
     /// cluster is complete and has had a pause.
     fn break_nodes(
         &self,
         injector: &Injector<'_>,
-        faults: Vec<Fault>,
+        schedule: Schedule,
         deadline: Instant,
         mut sample: impl FnMut(),
     ) -> Result<Vec<PastFault>, Error> {
         let mut past = Vec::new();
-        for step in Schedule::new(self.settings.seed, NODES, faults) {
+        for step in schedule {
             if !self.rest(step.quiet * PAUSE_FACTOR) {
                 break;
             }
