@@ -180,6 +180,7 @@ def test_named_files_exist(document):
 def test_only_upgrades_and_the_changelog_name_earlier_versions():
     for document in DOCUMENTS:
         text = document.read_text()
-        assert not re.findall(r"(?i)commits? `?[0-9a-f]{7,8}\b|`[0-9a-f]{7,8}`", text), document
+        commits = re.findall(r"\b(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,8}\b", text)
+        assert [it for it in commits if f"reports-{it}" not in text] == [], document
         if document.name not in {"CHANGELOG.md", "upgrades.md"}:
             assert not re.findall(r"(?:[Vv]ersions? 0\.[12]\b|\b0\.[12]\.0\b)", text), document
