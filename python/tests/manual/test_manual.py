@@ -27,6 +27,7 @@ APPLICATIONS = {ROOT / "docs/django.md", ROOT / "docs/tutorial.md"}
 PAGES = sorted(set(ROOT.glob("docs/**/*.md")) - APPLICATIONS)
 OTHER_READMES = [ROOT / "bench/README.md", ROOT / "examples/README.md"]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *OTHER_READMES])
+SUFFIX_OF_A_CREDENTIAL = "5f0c93e1"
 PRINTED = re.compile(r"^\s*print\(.*\)  # (.+)$", re.MULTILINE)
 
 
@@ -181,6 +182,6 @@ def test_only_upgrades_and_the_changelog_name_earlier_versions():
     for document in DOCUMENTS:
         text = document.read_text()
         commits = re.findall(r"\b(?=\d*[a-f])(?=[a-f]*\d)[0-9a-f]{7,8}\b", text)
-        assert [it for it in commits if f"reports-{it}" not in text] == [], document
+        assert set(commits) <= {SUFFIX_OF_A_CREDENTIAL}, document
         if document.name not in {"CHANGELOG.md", "upgrades.md"}:
             assert not re.findall(r"(?:[Vv]ersions? 0\.[12]\b|\b0\.[12]\.0\b)", text), document
