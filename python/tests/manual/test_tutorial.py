@@ -15,6 +15,8 @@ import pytest
 from dqlite.testing import free_addresses
 
 TUTORIAL = Path(__file__).parents[3] / "docs/tutorial.md"
+# A program inherits that SIGINT is ignored if the tests run in the background.
+CTRL_C = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)\n"
 
 
 class Machine:
@@ -109,7 +111,7 @@ def test_tutorial_survives_a_lost_machine_and_deploys_without_an_error(tmp_path,
         wait_for_server(1)
         first.replay(backup)
 
-        (first.directory / "users.py").write_text(users)
+        (first.directory / "users.py").write_text(CTRL_C + users)
         load = first.start("python users.py", stdout=subprocess.PIPE)
         deployed = re.sub(r"(?s)MIGRATIONS = .*?\n]\n", migrations, application)
         for index, machine in enumerate(machines):
