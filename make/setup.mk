@@ -50,8 +50,7 @@ $(BIN)/.lint-tools: $(BIN)/.test-tools
 	$(STAGE) "Python linters" $(BIN)/pip install --group lint
 	touch $@
 
-# The API reference imports SQLAlchemy and Django.
-$(BIN)/.docs-tools: $(BIN)/.test-tools
+$(BIN)/.docs-tools: $(BIN)/.tools
 	$(STAGE) Sphinx $(BIN)/pip install --group docs
 	touch $@
 
