@@ -134,8 +134,13 @@ class Embedding:
             self._start(self._own_address(), shared_linger=0)
             return
 
-        is_member = self._address is not None or bool(_own_members(self._members))
-        if not is_member or self._has_leader(_SEARCH_TIMEOUT_S):
+        own = _own_members(self._members) if self._address is None else [self._address]
+        if not own:
+            return
+
+        # This checks the options. A wrong one must fail `migrate`, not the reload that follows.
+        self._new_node(own[0])
+        if self._has_leader(_SEARCH_TIMEOUT_S):
             return
 
         # `migrate && gunicorn` on all machines has no cluster, at first and after an outage.
@@ -177,14 +182,17 @@ class Embedding:
         return own[0]
 
     def _start(self, address: str, **defaults: Any) -> Node:
+        node = self._new_node(address, **defaults)
+        node.start()
+        self._nodes.append(node)
+        return node
+
+    def _new_node(self, address: str, **defaults: Any) -> Node:
         if _is_hidden(address, self._members):
             defaults["bind_address"] = f"0.0.0.0:{_split(address)[1]}"
 
         options = defaults | self._options
-        node = Node(address, self._data_dir, cluster=self._members or None, shared=True, **options)
-        node.start()
-        self._nodes.append(node)
-        return node
+        return Node(address, self._data_dir, cluster=self._members or None, shared=True, **options)
 
 
 _known: Final[dict[str, Embedding]] = {}

@@ -17,7 +17,7 @@ import httpx
 import pytest
 
 import dqlite
-from dqlite.testing import free_addresses
+from dqlite.testing import Cluster, free_addresses
 
 pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
@@ -362,3 +362,17 @@ def test_timeout_is_the_wait_for_the_lock(tmp_path, server, database):
     default = {"HOST": server.address, "NAME": database, "OPTIONS": {"timeout": 30}}
     query = "connection.cursor().execute('PRAGMA busy_timeout').fetchone()"
     assert Machine(tmp_path, default=default).evaluate(query) == "(30000,)"
+
+
+def test_command_refuses_a_wrong_option_of_the_node_although_a_cluster_runs(tmp_path):
+    with Cluster(tmp_path / "cluster", size=1) as cluster:
+        address = cluster.nodes[0].address
+        options = {"node": {"archive_keep": "11d"}}
+        machine = Machine(tmp_path / "machine", [address], options=options)
+
+        done = machine.run("-m", "django", "migrate")
+
+        assert done.returncode != 0
+        assert "archive_keep" in done.stderr
+        with dqlite.connect(cluster.url("shop")) as connection:
+            assert connection.execute("SELECT name FROM sqlite_schema").fetchall() == []
