@@ -235,7 +235,7 @@ fn only_point(time: Time, found: impl Iterator<Item = Result<Point>>) -> Result<
 fn check_covered(at: Time, found: Time, following: Option<Point>) -> Result<()> {
     match following {
         None if at > found => Err(Error::NotCovered(format!(
-            "the archive ends at {found}, before {at}; without a time, that point is restored"
+            "the archive ends at {found}, before {at}; leave out the time to restore that end"
         ))),
         Some(next) if next.ends_gap() && at > next.since => Err(Error::NotCovered(format!(
             "{at} is in a gap: nothing was archived between {} and {}; both can be restored",

@@ -63,8 +63,8 @@ impl Exported {
             ),
             (
                 self.blobs,
-                "changed from blob to text; dqlite import restores blobs in an existing column \
-                 that is declared BLOB",
+                "had a blob, which the file holds as text; dqlite import restores blobs in an \
+                 existing column that is declared BLOB",
             ),
             (
                 self.invalid_texts,

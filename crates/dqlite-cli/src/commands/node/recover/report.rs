@@ -180,7 +180,7 @@ fn done(applied: &Applied, directories: usize) -> Vec<(&'static str, String)> {
             ""
         };
         let text = format!(
-            "start this node{others}; new nodes join with cluster=[\"{}\"]",
+            "start this node{others}; new nodes need {} in their list of members",
             member.address
         );
         lines.push(("what to do", text));
