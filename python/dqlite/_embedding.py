@@ -119,6 +119,11 @@ class Embedding:
         self._lock = threading.Lock()
 
     def _start_if_needed(self) -> None:
+        # A wrong option must fail `migrate`, not the reload that follows. `Node` checks them all.
+        own = _own_members(self._members) if self._address is None else [self._address]
+        if own:
+            self._new_node(own[0])
+
         # The node of another user would leave files that the server cannot open, as after `sudo`.
         if _is_of_another_user(self._data_dir):
             if self._has_leader(_ELECTION_TIMEOUT_S):
@@ -134,13 +139,7 @@ class Embedding:
             self._start(self._own_address(), shared_linger=0)
             return
 
-        own = _own_members(self._members) if self._address is None else [self._address]
-        if not own:
-            return
-
-        # This checks the options. A wrong one must fail `migrate`, not the reload that follows.
-        self._new_node(own[0])
-        if self._has_leader(_SEARCH_TIMEOUT_S):
+        if not own or self._has_leader(_SEARCH_TIMEOUT_S):
             return
 
         # `migrate && gunicorn` on all machines has no cluster, at first and after an outage.

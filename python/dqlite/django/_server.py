@@ -32,6 +32,15 @@ def serve(cluster: Embedding, alias: str) -> None:
         raise ImproperlyConfigured(text) from None
 
 
+def make_reachable(cluster: Embedding, alias: str) -> None:
+    """Prepare the first connection of a command."""
+    try:
+        cluster.make_reachable()
+    except exceptions.NodeConfigError as error:
+        text = f"settings.DATABASES[{alias!r}]: {error}"
+        raise ImproperlyConfigured(text) from None
+
+
 def databases() -> dict[str, Any]:
     """Return the settings of each alias, with Django's defaults."""
     settings: Any = connections.settings

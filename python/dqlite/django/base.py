@@ -329,7 +329,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """Connect to the leader."""
         if isinstance(cluster := conn_params.get("target"), Embedding):
             if _scopes.present_server() is None:
-                cluster.make_reachable()
+                _server.make_reachable(cluster, self.alias)
             else:  # the server has made its handler before Django has loaded this backend
                 _server.serve(cluster, self.alias)
 

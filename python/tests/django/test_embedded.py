@@ -373,6 +373,6 @@ def test_command_refuses_a_wrong_option_of_the_node_although_a_cluster_runs(tmp_
         done = machine.run("-m", "django", "migrate")
 
         assert done.returncode != 0
-        assert "archive_keep" in done.stderr
+        assert "ImproperlyConfigured: settings.DATABASES['default']: archive_keep" in done.stderr
         with dqlite.connect(cluster.url("shop")) as connection:
             assert connection.execute("SELECT name FROM sqlite_schema").fetchall() == []
