@@ -9,7 +9,8 @@ pub(crate) const WORD: usize = 8;
 /// sum of such numbers overflows.
 pub(crate) const MAX_NUMBER: u64 = 9_999_999_999_999_998;
 
-/// The checksum reverses this many bytes at a time, on the stack.
+/// The checksum reverses this many bytes at a time, on the stack. From 2 KiB on, `crc32fast` would
+/// use AVX-512 on newer processors.
 const CHUNK_BYTES: usize = 1024;
 
 /// CRC-32 with the highest bit first, and without inversion.
