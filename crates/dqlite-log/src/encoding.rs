@@ -16,7 +16,7 @@ const CHUNK_BYTES: usize = 1024;
 /// CRC-32 with the highest bit first, and without inversion.
 ///
 /// `crc32fast` has the same polynomial, but takes the lowest bit first. So it gets each byte with
-/// reversed bits, and its result is reversed too. That runs at about 4 GB/s.
+/// reversed bits, and its result is reversed too.
 ///
 /// `crc-fast` needs no reversal, but it uses AVX-512 on Intel's Skylake. That processor then lowers
 /// its clock by a quarter for all programs, and 16 writers lose 12 % of their rate.
@@ -28,14 +28,27 @@ pub(crate) fn checksum<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u32 {
     for part in parts {
         for chunk in part.chunks(CHUNK_BYTES) {
             let reversed = &mut buffer[..chunk.len()];
-            for (target, byte) in reversed.iter_mut().zip(chunk) {
-                *target = byte.reverse_bits();
-            }
+            reversed.copy_from_slice(chunk);
+            reverse_bits_of_each_byte(reversed);
             hasher.update(reversed);
         }
     }
 
     (!hasher.finalize()).reverse_bits()
+}
+
+/// This takes whole words. The compiler does not vectorize a loop over bytes in the executable, and
+/// such a loop makes a start twice as slow.
+fn reverse_bits_of_each_byte(bytes: &mut [u8]) {
+    let (words, rest) = bytes.as_chunks_mut::<WORD>();
+
+    // Reversing a word also reverses the order of its bytes. The other byte order undoes that.
+    for word in words {
+        *word = u64::from_le_bytes(*word).reverse_bits().to_be_bytes();
+    }
+    for byte in rest {
+        *byte = byte.reverse_bits();
+    }
 }
 
 /// Removes the first `N` words from the input, if it has this many.
