@@ -42,9 +42,10 @@ pub(crate) fn checksum<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u32 {
 fn reverse_bits_of_each_byte(bytes: &mut [u8]) {
     let (words, rest) = bytes.as_chunks_mut::<WORD>();
 
-    // Reversing a word also reverses the order of its bytes. The other byte order undoes that.
+    // Reversing a word also reverses the order of its bytes. The swap undoes that.
     for word in words {
-        *word = u64::from_le_bytes(*word).reverse_bits().to_be_bytes();
+        let reversed = u64::from_le_bytes(*word).reverse_bits();
+        *word = reversed.swap_bytes().to_le_bytes();
     }
     for byte in rest {
         *byte = byte.reverse_bits();
