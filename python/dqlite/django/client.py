@@ -14,6 +14,7 @@ from django.db.backends.base.client import BaseDatabaseClient
 
 from dqlite import _native
 from dqlite._connect_options import HasTLS, SecretTLS, Security, hosts
+from dqlite.django import _server
 from dqlite.django._settings import embedding_of, is_socket, security_in, target_in
 
 
@@ -52,7 +53,7 @@ class DatabaseClient(BaseDatabaseClient):
     def runshell(self, parameters: Any) -> None:
         """Run the shell. A project that embeds its node starts it first, as for any command."""
         if cluster := embedding_of(self.connection.settings_dict, self.connection.alias):
-            cluster.make_reachable()
+            _server.make_reachable(cluster, self.connection.alias)
         super().runshell(parameters)
 
 

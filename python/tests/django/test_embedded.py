@@ -364,13 +364,14 @@ def test_timeout_is_the_wait_for_the_lock(tmp_path, server, database):
     assert Machine(tmp_path, default=default).evaluate(query) == "(30000,)"
 
 
-def test_command_refuses_a_wrong_option_of_the_node_although_a_cluster_runs(tmp_path):
+@pytest.mark.parametrize("command", ["migrate", "dbshell"])
+def test_command_refuses_a_wrong_option_of_the_node_although_a_cluster_runs(tmp_path, command):
     with Cluster(tmp_path / "cluster", size=1) as cluster:
         address = cluster.nodes[0].address
         options = {"node": {"archive_keep": "11d"}}
         machine = Machine(tmp_path / "machine", [address], options=options)
 
-        done = machine.run("-m", "django", "migrate")
+        done = machine.run("-m", "django", command)
 
         assert done.returncode != 0
         assert "ImproperlyConfigured: settings.DATABASES['default']: archive_keep" in done.stderr
