@@ -79,7 +79,8 @@ impl<'a> Tokens<'a> {
 impl<'a> Iterator for Tokens<'a> {
     type Item = Token<'a>;
 
-    #[inline]
+    #[expect(clippy::inline_always, reason = "measured: 16 % fewer instructions")]
+    #[inline(always)]
     fn next(&mut self) -> Option<Token<'a>> {
         loop {
             // To SQLite, a vertical tab is a blank only after another blank.
