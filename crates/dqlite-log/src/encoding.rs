@@ -38,7 +38,7 @@ pub(crate) fn checksum<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u32 {
 }
 
 /// This takes whole words. The compiler does not vectorize a loop over bytes in the executable, and
-/// such a loop makes a start twice as slow.
+/// a start takes 60 % longer with such a loop.
 fn reverse_bits_of_each_byte(bytes: &mut [u8]) {
     let (words, rest) = bytes.as_chunks_mut::<WORD>();
 
