@@ -177,10 +177,23 @@ def test_transaction_whose_changes_cannot_be_stored_is_rolled_back(db):
 
 
 @pytest.mark.slow
-def test_statement_over_128_mib_reports_its_table_as_altered(db):
+def test_statement_over_128_mib_gives_its_rows(db):
     db.execute("INSERT INTO t VALUES (1, zeroblob(70000000)), (2, zeroblob(70000001))")
-    assert db.fetchval("SELECT count(*) FROM t") == 2
-    assert [(one.changes, one.altered) for one in db.changes()] == [([], ["t"])]
+
+    (transaction,) = db.changes()
+    assert [len(change.new["v"]) for change in transaction.changes] == [70000000, 70000001]
+    assert transaction.altered == []
+
+
+@pytest.mark.slow
+def test_statement_over_400_mib_reports_its_table_as_altered(db):
+    db.execute("INSERT INTO t VALUES (1, zeroblob(70000000)), (2, zeroblob(70000001))")
+    db.execute("INSERT INTO t VALUES (3, zeroblob(70000002))")
+    cursor = db.change_cursor()
+
+    # The old and the new rows count.
+    assert db.execute("UPDATE t SET v = zeroblob(length(v) + 3)").rowcount == 3
+    assert [(len(one.changes), one.altered) for one in db.changes(cursor)] == [(0, ["t"])]
 
 
 def test_retention_is_bounded_and_keeps_whole_transactions(db):
