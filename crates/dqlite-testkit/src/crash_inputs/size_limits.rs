@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::{Cost, Fixture, Newcomer, Row, TestBed};
-use crate::raw_client::{Answer, text, word};
+use crate::raw_client::{text, word};
 
 pub(super) const ROWS: &[Row] = &[
     Row::new(
@@ -86,10 +86,10 @@ fn newcomer_to_600_mb(bed: &mut TestBed) {
             break answer;
         }
     };
-    bed.refused("ASSIGN", &answer);
-    let explained = matches!(&answer, Answer::Failure(why) if why.message.contains("500 MiB"));
-    bed.check("the failure says why", explained);
-    // The failed attempt has no lasting effect.
+    // Raft promotes only a member that has caught up. Upstream sends all data in one message, which
+    // the newcomer drops. Our nodes send the pages in parts.
+    bed.fine("ASSIGN", &answer);
+
     bed.writes(3);
     let answer = bed.dial().ask_message(14, 0, &word(newcomer.id()));
     bed.fine("REMOVE", &answer);
