@@ -189,6 +189,10 @@ fn run_with(seed: u64, versions: Versions, is_traced: bool) -> History {
         let mut processes = world.servers.iter().flat_map(|it| &it.process);
         processes.all(|it| !it.machine.host.space.has_allocations())
     });
+
+    // A write that no disk had stored above can commit during the last wait. Its client has the
+    // reply before the followers apply the entry.
+    world.run_until("the replicas have not caught up", World::is_caught_up);
     world.check_replicas();
     world.history.record_end(world.planned);
     world.history

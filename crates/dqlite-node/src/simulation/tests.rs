@@ -144,6 +144,11 @@ fn long_tier_failing_disks_spoil_spills() {
 }
 
 #[test]
+fn long_tier_replicas_are_checked_after_a_late_commit() {
+    assert!(run(534, false).counts.writes > 0);
+}
+
+#[test]
 fn long_tier_rare_storage_faults_have_a_way_out() {
     let first_page_behind_a_full_log = 10_510;
     let draft_of_a_dropped_database = 12_438;
