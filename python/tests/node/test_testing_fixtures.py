@@ -45,6 +45,9 @@ def test_pytest_plugin(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text('pytest_plugins = ["dqlite.testing"]\n')
     (tmp_path / "test_it.py").write_text(SUITE)
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", str(tmp_path)]
+    # Without its own directory, pytest deletes the files of earlier runs before it exits.
+    # A failed run leaves gigabytes, and deleting them can take longer than the timeout.
+    command.append(f"--basetemp={tmp_path / 'temporary'}")
     run = subprocess.run(
         command, cwd=tmp_path, capture_output=True, text=True, timeout=55, check=False
     )
