@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dqlite_raft::Change;
+use dqlite_raft::{Change, Role};
 
 use super::pages::check_roots;
 use super::scenario::{Scenario, Versions};
@@ -13,8 +13,13 @@ const FOR_EVER: Duration = Duration::from_hours(1);
 
 /// Idle clusters of three with good clocks, and with different timing.
 fn clusters() -> impl Iterator<Item = World> {
+    clusters_of(3)
+}
+
+fn clusters_of(members: usize) -> impl Iterator<Item = World> {
     let worlds = (0..).map(|seed| World::new(seed, Versions::Current, false));
-    let fits = |world: &World| world.scenario.members == 3 && world.scenario.has_good_clocks();
+    let fits =
+        move |world: &World| world.scenario.members == members && world.scenario.has_good_clocks();
     worlds.filter(fits).take(30).map(|mut world| {
         world.form_cluster();
         world.phase = Phase::Quiet;
@@ -160,6 +165,38 @@ fn long_tier_voter_with_the_longer_log_and_the_older_term_is_elected() {
         world.network.repair();
         let has_leader = |world: &World| world.servers.iter().any(|it| it.status().is_elected());
         world.run_until("two of three elect no leader", has_leader);
+    }
+}
+
+/// The number of voters in the log of a server.
+fn voters_known_to(world: &mut World, server: usize) -> usize {
+    let members = world.servers[server].running().raft.topology().members;
+    members.iter().filter(|it| it.role == Role::Voter).count()
+}
+
+#[test]
+fn long_tier_new_voter_votes_although_it_lacks_its_promotion() {
+    for mut world in clusters_of(4).take(10) {
+        world.run_for(ms(300));
+        let members = world.servers[LEADER].running().raft.topology().members;
+        let stand_by = members.iter().find(|it| it.role == Role::StandBy);
+        let id = stand_by.expect("the fourth member has a copy").id;
+        let newcomer = (1..4).find(|it| world.servers[*it].id == Some(id)).unwrap();
+
+        // Only the two former voters learn of the promotion. They need a third vote of four.
+        separate(&mut world, LEADER, newcomer);
+        let raft = &world.servers[LEADER].running().raft;
+        raft.change(Change::Assign(id, Role::Voter), Box::new(drop));
+        world.settle(LEADER);
+        world.turn_off(LEADER, FOR_EVER);
+        world.run_for(ms(100));
+        for server in 1..4 {
+            let expected = if server == newcomer { 3 } else { 4 };
+            assert_eq!(voters_known_to(&mut world, server), expected);
+        }
+
+        let has_leader = |world: &World| world.servers.iter().any(|it| it.status().is_elected());
+        world.run_until("three of four voters elect no leader", has_leader);
     }
 }
 

@@ -1,10 +1,11 @@
 //! Orders of lasting faults that random runs seldom reach.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_log::BadBlock;
 use dqlite_log::names::PAGES;
+use dqlite_log::{BadBlock, BadWrite};
 use dqlite_raft::{Differences, StateMachine as _};
 use dqlite_store::{Access, BlockRequest, Connection, Error, Host as _, PendingCommit};
 
@@ -166,6 +167,24 @@ fn long_tier_abandoned_draft_leaves_its_room_to_the_next_one() {
 }
 
 #[test]
+fn long_tier_transaction_fails_if_its_spill_has_other_bytes() {
+    for bad in [BadWrite::Lost, BadWrite::Damaged(BadBlock::WrongBytes)] {
+        let mut world = node_with_room_for_one_draft();
+        let directory = &world.servers[ONLY].disk.directory;
+        directory.spoil_unnamed_write(100, bad);
+        let spoiled = begin_large(&mut world, "first");
+        assert!(!world.servers[ONLY].disk.directory.awaits_unnamed_write());
+
+        // The page belongs to the middle of the blob, so SQLite itself never reads it again.
+        let result = commit(&mut world, &spoiled);
+        assert!(
+            matches!(&result, Err(Error::Spill(it)) if it.kind() == ErrorKind::InvalidData),
+            "a transaction with a wrong page gives {result:?}"
+        );
+    }
+}
+
+#[test]
 fn long_tier_full_follower_frees_a_dropped_database_although_no_later_entry_fits() {
     for mut world in clusters_with_rows(Trouble::OtherProgram, 300) {
         fill_disk(&world, FOLLOWER, 64 << 10);
@@ -226,6 +245,35 @@ fn long_tier_follower_without_free_space_gets_the_state_between_a_drop_and_new_d
 
         world.await_replicas();
         assert!(world.read_bulk(FOLLOWER));
+    }
+}
+
+#[test]
+fn long_tier_follower_whose_attempt_has_failed_gets_the_newest_state() {
+    let fetched_index = |world: &mut World| {
+        let ticket = world.servers[FOLLOWER].running().ticket;
+        ticket.map(|ticket| ticket.index)
+    };
+
+    for mut world in clusters_with_rows(Trouble::OtherProgram, 30) {
+        // The follower needs a snapshot, and has no room for the new rows.
+        world.servers[FOLLOWER].is_kept_off = true;
+        world.kill(FOLLOWER, Duration::ZERO);
+        world.grow_bulk("a large disk refuses rows", 300);
+        world.make_checkpoints(4);
+        fill_disk(&world, FOLLOWER, 0);
+        world.start_all();
+        world.insist("no snapshot is offered", |it| fetched_index(it).is_some());
+        let first = fetched_index(&mut world);
+
+        // No data is dropped, so only the failure ends the offer. While an offer lasts, the leader
+        // keeps all of its log after the offer.
+        world.commit_elsewhere("a full follower stops the others");
+        world.run_for(Duration::from_secs(10));
+        assert!(
+            fetched_index(&mut world) > first,
+            "a failed offer is never renewed"
+        );
     }
 }
 
