@@ -143,7 +143,7 @@ impl World {
     }
 
     /// Restarts the nodes with a threshold that their data exceeds. The page file may not fit.
-    fn upgrade_on_full_disks(&mut self) {
+    pub(super) fn upgrade_on_full_disks(&mut self) {
         self.scenario.thresholds = &[0];
         for server in 0..self.scenario.members {
             self.kill(server, Duration::ZERO);

@@ -10,7 +10,7 @@ use dqlite_raft::{Differences, StateMachine as _};
 use dqlite_store::{Access, BlockRequest, Connection, Error, Host as _, PendingCommit};
 
 use super::bulk::{BULK, Bulk, Change, Outcome};
-use super::{Storage, Trouble};
+use super::{NO_PAGE_FILE, Storage, Trouble};
 use crate::simulation::World;
 use crate::simulation::clients::{open, query};
 use crate::simulation::scenario::Versions;
@@ -51,12 +51,12 @@ fn fill_disk(world: &World, follower: usize, left_bytes: usize) {
     directory.set_capacity(Some(directory.used_bytes() + left_bytes));
 }
 
-/// A node whose disk has room for the spills of two large transactions, and for one draft.
-fn node_with_room_for_one_draft() -> World {
+/// An idle cluster of one, whose page file begins at one of these sizes of the data.
+fn single_node(thresholds: &'static [u64]) -> World {
     let mut world = World::new(0, Versions::Current, false);
     world.adapt_scenario(Trouble::SmallDisks);
     world.scenario.members = 1;
-    world.scenario.thresholds = &[0];
+    world.scenario.thresholds = thresholds;
     world.scenario.spill_pages = Some(6);
     world.scenario.write_time = Duration::from_millis(1);
     world.storage = Some(Storage {
@@ -67,6 +67,12 @@ fn node_with_room_for_one_draft() -> World {
     world.form_cluster();
     world.storage().request_share = 0.0;
     world.run_for(Duration::from_secs(1));
+    world
+}
+
+/// A node whose disk has room for the spills of two large transactions, and for one draft.
+fn node_with_room_for_one_draft() -> World {
+    let mut world = single_node(&[0]);
 
     let reserve_bytes = usize::try_from(world.scenario.sizes(0).disk_reserve_bytes).unwrap();
     let directory = &world.servers[ONLY].disk.directory;
@@ -182,6 +188,40 @@ fn long_tier_transaction_fails_if_its_spill_has_other_bytes() {
             "a transaction with a wrong page gives {result:?}"
         );
     }
+}
+
+#[test]
+fn long_tier_migration_waits_until_the_page_file_leaves_the_reserve() {
+    let machine = |world: &mut World| Arc::clone(&world.servers[ONLY].running().machine);
+    let mut world = single_node(NO_PAGE_FILE);
+    world.create_bulk();
+    world.grow_bulk("a large disk refuses rows", 100);
+
+    // The pages would fit, but half of them would take the space of the reserve.
+    let half_bytes = machine(&mut world).store.bytes() / 2;
+    let mut capacity = world.servers[ONLY].disk.directory.used_bytes() + LARGE_BYTES;
+    world.insist("the page file always fits", |world| {
+        capacity -= 32 << 10;
+        let directory = &world.servers[ONLY].disk.directory;
+        directory.set_capacity(Some(capacity));
+        let space = &machine(world).host.space;
+        space.measure();
+        !space.fits_page_file(half_bytes)
+    });
+
+    world.upgrade_on_full_disks();
+    let has_begun = machine(&mut world).store.page_file().is_used();
+    assert!(!has_begun, "a migration takes the reserve");
+
+    world.servers[ONLY]
+        .disk
+        .directory
+        .set_capacity(Some(1 << 30));
+    world.insist("a migration does not begin on a large disk", |world| {
+        world.change_bulk(Change::Update(2));
+        machine(world).store.page_file().is_used()
+    });
+    assert!(world.read_bulk(ONLY));
 }
 
 #[test]
