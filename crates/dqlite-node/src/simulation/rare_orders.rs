@@ -11,11 +11,11 @@ use super::{Phase, World};
 const LEADER: usize = 0;
 const FOR_EVER: Duration = Duration::from_hours(1);
 
-/// Idle clusters of three with good clocks, and with different timing.
 fn clusters() -> impl Iterator<Item = World> {
     clusters_of(3)
 }
 
+/// Idle clusters with good clocks, and with different timing.
 fn clusters_of(members: usize) -> impl Iterator<Item = World> {
     let worlds = (0..).map(|seed| World::new(seed, Versions::Current, false));
     let fits =

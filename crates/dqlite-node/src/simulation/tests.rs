@@ -145,7 +145,8 @@ fn long_tier_failing_disks_spoil_spills() {
 
 #[test]
 fn long_tier_replicas_are_checked_after_a_late_commit() {
-    assert!(run(534, false).counts.writes > 0);
+    let commit_during_the_last_wait = 534;
+    assert!(run(commit_during_the_last_wait, false).counts.writes > 0);
 }
 
 #[test]

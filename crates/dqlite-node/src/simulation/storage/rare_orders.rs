@@ -213,10 +213,8 @@ fn long_tier_migration_waits_until_the_page_file_leaves_the_reserve() {
     let has_begun = machine(&mut world).store.page_file().is_used();
     assert!(!has_begun, "a migration takes the reserve");
 
-    world.servers[ONLY]
-        .disk
-        .directory
-        .set_capacity(Some(1 << 30));
+    let directory = &world.servers[ONLY].disk.directory;
+    directory.set_capacity(Some(1 << 30));
     world.insist("a migration does not begin on a large disk", |world| {
         world.change_bulk(Change::Update(2));
         machine(world).store.page_file().is_used()
