@@ -90,6 +90,17 @@ def test_node_outlives_killed_workers_and_ends_with_their_server(tmp_path, addre
     until(lambda: not Path(f"/proc/{first}").exists())
 
 
+def test_node_ends_with_a_server_that_nobody_has_waited_for(tmp_path, addresses, until):
+    command = [sys.executable, "-c", SERVER, *addresses(1), tmp_path]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server:
+        server.stdin.write(b"\n")
+        server.stdin.close()
+        node = int(server.stdout.readline())
+
+        until(lambda: not Path(f"/proc/{node}").exists())
+        assert "zombie" in Path(f"/proc/{server.pid}/status").read_text()
+
+
 def test_killed_node_and_killed_supervisor_are_started_again(worker, until):
     events = []
     nodes = worker(), worker(on_event=events.append)
@@ -116,6 +127,7 @@ def test_other_options_are_refused_or_logged(worker, addresses, caplog, until):
         worker(address=addresses(1)[0])
     assert worker(weight=3).pid == first.pid
     until(lambda: "another value of weight;" in caplog.text)
+    assert "to each program that starts the node" in caplog.text
 
 
 def test_worker_adds_its_revoked_names_and_takes_none_away(worker, until):

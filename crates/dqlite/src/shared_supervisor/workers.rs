@@ -8,8 +8,6 @@ use std::time::{Duration, Instant};
 
 use dqlite_control::options::{SharingOptions, find};
 use dqlite_control::{AnyToNode, FromNode, Options, Refusal, State, write};
-use nix::errno::Errno;
-use nix::sys::signal::kill;
 use nix::unistd::Pid;
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -17,6 +15,7 @@ use serde_json::Value;
 use super::refuse;
 use crate::node::Node;
 use crate::shared_state::{Event, REVOKED_OPTION, StartProgress};
+use crate::supervisor::process_state::has_ended;
 use crate::supervisor::sharing::{Join, ToWorker};
 
 pub(super) struct Workers<'a> {
@@ -57,8 +56,9 @@ impl<'a> Workers<'a> {
     pub(super) fn admit(&mut self, id: u64, stream: UnixStream, join: &Join) {
         let differing = differing(self.options, &join.options);
         let text = format!(
-            "the shared node runs with another value of {}; to change that, stop its workers \
-             and their server",
+            "the shared node runs with another value of {}; to change that, give the new value \
+             to each program that starts the node, also to a migration tool, and then stop the \
+             node's workers and their server",
             differing.join(", ")
         );
         let essential = ["address", "admin_token", "secret", "tls_"];
@@ -113,9 +113,9 @@ impl<'a> Workers<'a> {
 
     /// Returns true while a worker uses the node, or a reload may still bring a worker.
     pub(super) fn need_node(&mut self) -> bool {
-        let (now, is_alive) = (Instant::now(), |pid| kill(pid, None) != Err(Errno::ESRCH));
+        let now = Instant::now();
         self.awaited
-            .retain(|parent, until| now < *until && is_alive(*parent));
+            .retain(|parent, until| now < *until && !has_ended(*parent));
         !self.joined.is_empty() || !self.awaited.is_empty()
     }
 

@@ -14,6 +14,7 @@
 mod child_process;
 mod in_flight_record;
 mod process_monitor;
+pub(crate) mod process_state;
 mod restart_policy;
 pub(crate) mod sharing;
 mod wake_pipe;

@@ -11,6 +11,7 @@ use nix::sys::signal::Signal;
 
 use super::child_process::{ChildProcess, LogTail, ProcessOutput};
 use super::in_flight_record::SharedRecord;
+use super::process_state::is_paused;
 use super::restart_policy::ProcessExit;
 use super::wake_pipe::drain;
 use crate::checked_options::SupervisorPlan;
@@ -412,14 +413,4 @@ impl<'a> ProcessMonitor<'a> {
             EndPhase::Running | EndPhase::Killed => MAX_WAIT,
         }
     }
-}
-
-/// Returns true if the process is stopped by SIGSTOP or a debugger.
-fn is_paused(pid: u32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The second field is the command in parentheses, which may contain any characters.
-    let state = stat
-        .rsplit_once(')')
-        .and_then(|(_, rest)| rest.trim_start().chars().next());
-    matches!(state, Some('T' | 't'))
 }
