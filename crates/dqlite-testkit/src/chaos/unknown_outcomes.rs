@@ -62,6 +62,8 @@ struct Answers {
 pub struct Verdict {
     by_reason: BTreeMap<&'static str, u64>,
     answers: Answers,
+    /// True if the answers are incomplete, so that they can prove no violation.
+    is_unchecked: bool,
     /// What a correct cluster and its clients do not do.
     pub violations: Vec<String>,
 }
@@ -107,6 +109,7 @@ impl AnswerLog {
 pub fn judge(writes: &[UnknownWrite], faults: &[PastFault], log: &AnswerLog) -> Verdict {
     let mut verdict = Verdict {
         answers: log.total(),
+        is_unchecked: log.is_incomplete,
         ..Verdict::default()
     };
 
@@ -118,7 +121,7 @@ pub fn judge(writes: &[UnknownWrite], faults: &[PastFault], log: &AnswerLog) -> 
             others.push(write);
         }
     }
-    if log.is_incomplete {
+    if verdict.is_unchecked {
         return verdict;
     }
 
@@ -185,7 +188,15 @@ impl fmt::Display for Verdict {
         writeln!(
             f,
             "\nanswers of the nodes: {committed} committed, {absent} absent, {unknown} unknown"
-        )
+        )?;
+
+        if self.is_unchecked {
+            writeln!(
+                f,
+                "these outcomes are NOT CHECKED: a node has not told its answers"
+            )?;
+        }
+        Ok(())
     }
 }
 
@@ -268,9 +279,11 @@ mod tests {
     #[test]
     fn node_without_counters_may_have_answered() {
         let mut log = log(0, 0);
+        assert!(!judge(&[], &[], &log).to_string().contains("NOT CHECKED"));
         log.record((1, Some(2)), &Value::Null);
 
         assert!(passes(&[write(1, 2)], &[], &log));
+        assert!(judge(&[], &[], &log).to_string().contains("NOT CHECKED"));
     }
 
     #[test]
