@@ -119,7 +119,8 @@ class Embedding:
         self._lock = threading.Lock()
 
     def _start_if_needed(self) -> None:
-        # A wrong option must fail `migrate`, not the reload that follows. `Node` checks them all.
+        # A misspelled option must fail `migrate`, not the reload that follows. `Node` checks names
+        # and types. It opens no file and no archive, whose keys a cron job may lack.
         own = _own_members(self._members) if self._address is None else [self._address]
         if own:
             self._new_node(own[0])
