@@ -124,6 +124,8 @@ fn last_node_of_three_continues_with_all_rows_and_new_nodes_join() {
     assert_eq!(plan["applied"], false);
     assert_eq!((&plan["voters"], &plan["compared"]), (&3.into(), &1.into()));
     assert_eq!(plan["may_miss_writes"], true);
+    let advice = expect(0, &["recover", text(&path)]);
+    assert!(advice.contains("a continuous backup can have"), "{advice}");
     assert_eq!(contents(&path), before, "a plan changes nothing");
 
     let done = json(0, &["recover", text(&path), "--apply", "--json"]);

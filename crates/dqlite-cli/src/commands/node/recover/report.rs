@@ -31,6 +31,11 @@ impl Advice<'_> {
         print_table(&["directory", "node", "log ends at", ""], &rows)?;
         let mut lines = vec![("", String::new()), ("recovers", shown(&best.path))];
         lines.push(("may miss", self.missing(best)));
+        if applied.is_none() && self.plan.may_miss_writes() {
+            let text = "a continuous backup can have them; save it first: \
+                 `dqlite restore ARCHIVE DATABASE -o FILE`";
+            lines.push(("", text.to_owned()));
+        }
         lines.extend(damaged_pages(best));
         match applied {
             Some(applied) => lines.extend(done(applied, self.directories.len())),
