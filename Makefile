@@ -29,9 +29,9 @@ HAS_TESTS := $(BUILT)/.has-tests
 # Prints one line with the time of a command. Its output goes to target/logs, and is shown if it fails.
 STAGE := tools/stage
 # The last commit that counts as released.
-RELEASED := ae8cb237
+RELEASED := 6e1904e4
 # Those before it, which only `make test-all` checks.
-RELEASED_BEFORE := a7e9b047 8937a087 c9ceebe
+RELEASED_BEFORE := ae8cb237 a7e9b047 8937a087 c9ceebe
 # The nodes of these commits do not know the page file.
 RELEASED_WITHOUT_PAGE_FILE := 8937a087 c9ceebe
 # The nodes of this commit load libdqlite at run time.
