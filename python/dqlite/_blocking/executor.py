@@ -13,6 +13,7 @@ from dqlite import _native, exceptions
 from dqlite._blocking.callback_savepoints import CallbackSavepoints
 from dqlite._blocking.connection_lock import ConnectionLock, refuse_nested_call
 from dqlite._connect_options import Options, Timeout, seconds_left
+from dqlite._core import enclosing
 from dqlite._core.executor import DELAYED_COMMITS, RUN, Executor
 from dqlite._core.functions import Callee
 from dqlite._core.session.waiting import Allowed
@@ -113,7 +114,8 @@ class BlockingExecutor(Executor):
         is_watched = self.readonly or self.loggers or self.trace is not None or self.on_success
         is_checked = self.statement_checks or self.options.consistency == "linearizable"
         needs_steps = DELAYED_COMMITS or (control and control.manual) or self.must_list_objects
-        if is_watched or is_checked or needs_steps:
+        follows_keys = self.must_enforce_keys or self.fate.implied is not None
+        if is_watched or is_checked or needs_steps or follows_keys or self.belongs_to_thread:
             return finish(self.perform(projection, sql, args, timeout, control))
         seconds, lock, begun = self.seconds(timeout), self.lock, monotonic()
         deadline = None if seconds is None else begun + seconds
@@ -421,6 +423,14 @@ class BlockingExecutor(Executor):
         except BaseException:
             self._after_signal(session, sql)
             raise
+
+    def _note_thread_has_lock(self) -> None:
+        enclosing.enter_until_end(self)
+
+    async def _run_statement_checks(self, sql: str, deadline: float | None) -> None:
+        await super()._run_statement_checks(sql, deadline)
+        if self.belongs_to_thread:
+            await enclosing.refuse_lock_of_thread(self, sql, deadline)
 
     def _allowed(self) -> Allowed:
         call = self._calls.get(threading.get_ident()) if self._calls else None

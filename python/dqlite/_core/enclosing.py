@@ -1,7 +1,11 @@
 """The transactions that enclose the running code, and cannot end before it returns.
 
-A nested `run_transaction` on another connection must not wait for their write lock. Only the same
-thread or task counts. A new task inherits the context, but its creator may not wait for it.
+A nested `run_transaction` on another connection must not wait for their write lock. Nor must a
+second alias of Django, or a second session of SQLAlchemy.
+
+Only the same thread or task counts, in the same context. A new task inherits the context, but its
+creator may not wait for it. And FastAPI gives a thread another request, in another context, while
+the session of the former request has yet to commit.
 """
 
 from __future__ import annotations
@@ -49,6 +53,12 @@ def enter(core: Executor, is_open: Callable[[], bool], orm_pool: object = None) 
     still_open = [other for other in _ENCLOSING.get() if other.is_open()]
     _ENCLOSING.set((*still_open, entered))
     return entered
+
+
+def enter_until_end(core: Executor) -> None:
+    """Like `enter`, for the open transaction of a framework, which has no block of ours."""
+    fate = core.fate
+    enter(core, lambda: core.fate is fate and not (core.closed or core.broken))
 
 
 def leave(entered: Enclosing) -> None:
@@ -115,14 +125,41 @@ def lock_error(holder: Enclosing) -> exceptions.BusyError:
     return exceptions.BusyError(text, outcome="not_sent", retry="no")
 
 
-async def _check_statement(core: Executor, sql: str, deadline: float | None) -> None:
-    """Raise if `sql` would wait for the lock of an enclosing transaction."""
-    before = core.fate.lock
-    after = write_lock.state_after(before, sql)
-    is_first_write = before == "deferred" and after == "deferred_written"
-    commits_writes = before == "concurrent_written" and _native.statement_verb(sql) == "commit"
-    if not (is_first_write or commits_writes or (after == "held" and before != "held")):
+async def refuse_lock_of_thread(core: Executor, sql: str, deadline: float | None) -> None:
+    """Raise if `sql` would wait for a lock that only the waiting thread can release."""
+    holder = await _awaited_transaction(core, sql, deadline)
+    if holder is None:
         return
+
+    options = holder.core.options
+    text = (
+        f"database is locked: this thread holds the write lock of {options.config.database!r} in "
+        f"a transaction of another connection ({options.name!r}), so it would wait for itself. "
+        "The statement has not run; use that connection or session, or end its transaction first"
+    )
+    code = _native.code_names()["SQLITE_BUSY"]
+    raise exceptions.BusyError(text, code, outcome="not_sent", retry="no")
+
+
+async def _check_statement(core: Executor, sql: str, deadline: float | None) -> None:
+    holder = await _awaited_transaction(core, sql, deadline)
+    if holder is not None:
+        raise lock_error(holder)
+
+
+async def _awaited_transaction(
+    core: Executor, sql: str, deadline: float | None
+) -> Enclosing | None:
+    """Return the enclosing transaction for whose lock `sql` would wait, or None."""
+    before = core.fate.lock
+    if before == "held":
+        return None
+
+    locks_at_write = before == "deferred" or not core.in_transaction
+    is_first_write = locks_at_write and write_lock.changes_rows(sql)
+    commits_writes = before == "concurrent_written" and _native.statement_verb(sql) == "commit"
+    if not (is_first_write or commits_writes or write_lock.state_after(before, sql) == "held"):
+        return None
 
     for other in transactions():
         if other.core is core or not _is_same_database(core, other.core):
@@ -130,8 +167,9 @@ async def _check_statement(core: Executor, sql: str, deadline: float | None) -> 
         if not await _holds_lock(other, asker=core):
             continue
         if is_first_write and not _has_only_main(await core.inspect(_SCHEMAS, deadline)):
-            return
-        raise lock_error(other)
+            return None
+        return other
+    return None
 
 
 def _is_same_database(one: Executor, other: Executor) -> bool:

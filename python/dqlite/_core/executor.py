@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, Timeout, deadline_after
+from dqlite._core import foreign_keys
 from dqlite._core.session.attempts import Attempts
 from dqlite._core.session.waiting import RUN, UNSENT
 from dqlite._core.transaction_control import TransactionControl, check_readonly
@@ -57,6 +58,13 @@ class Fate:
         self.is_of_block = False
         """Whether a block has begun the transaction, which then has no rows of other callers."""
         self.lock: LockState = "unknown"
+        self.implied: foreign_keys.Implied | None = None
+        """None unless the driver has begun the transaction, and the program may not know that."""
+
+    def note_implicit_begin(self, control: TransactionControl, sql: str) -> None:
+        """Take note that the driver has begun the transaction for `sql`."""
+        if not control.expects_begin(sql):
+            self.implied = foreign_keys.implied_after("only_read", sql)
 
 
 class Executor(Attempts):
@@ -77,6 +85,10 @@ class Executor(Attempts):
         """Called with each statement that `perform` has run, under the lock."""
         self.fate = Fate()
         """That of the open transaction, or of the next one."""
+        self.must_enforce_keys = False
+        """Whether a ``PRAGMA foreign_keys = ON`` waits for the end of the transaction."""
+        self.belongs_to_thread = False
+        """Whether the thread that takes the write lock also ends the transaction."""
 
     async def perform(
         self,
@@ -112,11 +124,10 @@ class Executor(Attempts):
                 self.start_statement()
                 if self.readonly:
                     check_readonly(sql)
+                if self.must_enforce_keys or self.fate.implied is not None:
+                    await self._follow_foreign_keys(sql, deadline)
                 if control is not None and control.manual:
-                    begin = control.implicit_begin(sql, in_transaction=self.in_transaction)
-                    if begin is not None:
-                        await self._run_implied(begin, deadline)
-                        self._follow_transaction(begin)
+                    begin = await self._begin_for(sql, control, deadline)
                 if self.trace is not None:
                     with self.observing():
                         self.trace(shown_text(sql, args))
@@ -214,6 +225,7 @@ class Executor(Attempts):
         begin = control.implicit_begin(sql, in_transaction=self.in_transaction)
         if begin is not None:
             await self.perform(RUN, begin, ())
+            self.fate.note_implicit_begin(control, sql)
         return begin is not None
 
     def withdraws_begin(self, control: TransactionControl | None, error: BaseException) -> bool:
@@ -292,6 +304,42 @@ class Executor(Attempts):
             return _SESSION_LOST
         return _SESSION_LOST if answer is UNSENT else answer
 
+    async def _begin_for(
+        self, sql: str, control: TransactionControl, deadline: float | None
+    ) -> str | None:
+        """Send the BEGIN that must precede `sql`, and return it. The caller has the lock."""
+        begin = control.implicit_begin(sql, in_transaction=self.in_transaction)
+        if begin is not None:
+            await self._run_implied(begin, deadline)
+            self._follow_transaction(begin)
+            self.fate.note_implicit_begin(control, sql)
+        return begin
+
+    async def _follow_foreign_keys(self, sql: str, deadline: float | None) -> None:
+        """Apply the rules of `foreign_keys` before a statement."""
+        if self.must_enforce_keys and not self.in_transaction:
+            await self._run_implied(foreign_keys.ENFORCE, deadline)
+            self.must_enforce_keys = False
+
+        fate = self.fate
+        if fate.implied is None:
+            return
+        wanted = foreign_keys.requested_enforcement(sql)
+        if wanted is None:
+            fate.implied = foreign_keys.implied_after(fate.implied, sql)
+            return
+
+        cell = self.projections.cell(0)
+        if wanted == bool(await self._attempt(cell, foreign_keys.ARE_ENFORCED, (), deadline)):
+            self.must_enforce_keys = False
+        elif fate.implied == "only_read":
+            await self._run_implied("COMMIT", deadline)
+            self._follow_transaction("COMMIT")
+        elif wanted:
+            self.must_enforce_keys = True
+        else:
+            raise foreign_keys.refusal()
+
     async def _run_implied(self, sql: str, deadline: float | None) -> None:
         if self.trace is not None:
             with self.observing():
@@ -309,6 +357,9 @@ class Executor(Attempts):
             timer.over(self.loggers, self.address, answer)
         return answer
 
+    def _note_thread_has_lock(self) -> None:
+        """Take note that the transaction of this thread has taken the write lock."""
+
     def _follow_success(self, sql: str) -> None:
         self._follow_transaction(sql)
         self.follow_savepoints(sql)
@@ -323,8 +374,10 @@ class Executor(Attempts):
         fate = self.fate
         if self.in_transaction:
             fate.state = "open"
-            if succeeded is not None:
+            if succeeded is not None and fate.lock != "held":
                 fate.lock = state_after(fate.lock, succeeded)
+                if self.belongs_to_thread and fate.lock == "held":
+                    self._note_thread_has_lock()
         elif fate.state == "open":
             verb = None if succeeded is None else _native.statement_verb(succeeded)
             self.fate = Fate()

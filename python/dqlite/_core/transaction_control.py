@@ -56,11 +56,11 @@ def check_readonly(sql: str) -> None:
 def check_read_only_mode(sql: str) -> None:
     """Raise ReadOnlyError for a statement that the session mode ``read_only`` refuses."""
     verb = _native.statement_verb(sql)
-    if is_transactional_write(sql) or _changes_file(verb, sql):
+    if is_transactional_write(sql) or changes_file(verb, sql):
         _refuse_in_read_only_mode(verb)
 
 
-def _changes_file(verb: str, sql: str) -> bool:
+def changes_file(verb: str, sql: str) -> bool:
     """Return whether a statement that begins no transaction writes to the database."""
     found = pragma(sql) if verb == "pragma" else None
     if found is None:
@@ -176,6 +176,13 @@ class TransactionControl:
         if self._session_mode != "auto":
             return begin_statement(self._session_mode)
         return begin_statement(level) if writes or verb not in _READING else "BEGIN DEFERRED"
+
+    def expects_begin(self, sql: str) -> bool:
+        """Return whether a program for ``sqlite3`` expects the BEGIN that precedes `sql`.
+
+        Its transaction ignores ``PRAGMA foreign_keys``. For other ones, see `foreign_keys`.
+        """
+        return self._session_mode == "auto" and _native.begins_transaction(sql)
 
     def withdraws_begin(self, error: BaseException) -> bool:
         """Return whether an implicit BEGIN is rolled back after this error of its statement.

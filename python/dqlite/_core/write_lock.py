@@ -35,13 +35,14 @@ def state_after(state: LockState, sql: str) -> LockState:
     if state == "unknown":
         return _AFTER_BEGIN.get(sql, "unknown")
     if state == "deferred":
-        return "deferred_written" if _changes_rows(sql) else state
-    if state == "concurrent" and _changes_rows(sql):
+        return "deferred_written" if changes_rows(sql) else state
+    if state == "concurrent" and changes_rows(sql):
         return "concurrent_written"
     if state in {"concurrent", "concurrent_written"} and sql == TAKE_WRITE_LOCK:
         return "held"
     return state
 
 
-def _changes_rows(sql: str) -> bool:
+def changes_rows(sql: str) -> bool:
+    """Return whether a statement needs the lock, unless its table is temporary or attached."""
     return _native.statement_verb(sql) in _CHANGES_OF_ROWS
