@@ -1,4 +1,4 @@
-"""The same settings for each machine. Only DATABASES and MIDDLEWARE concern dqlite."""
+"""The same settings for each machine. Only DATABASES concerns dqlite."""
 
 import os
 
@@ -11,11 +11,12 @@ DATABASES = {
         "OPTIONS": {
             "data_dir": os.environ["SHOP_DATA_DIR"],
             "secret_file": os.environ.get("SHOP_SECRET_FILE"),
+            # Code runs once, but writers take turns. As on PostgreSQL, a plain read and save can
+            # lose an update.
+            "isolation_level": "read committed",
         },
     }
 }
-# Runs a request again after a conflict or a failover.
-MIDDLEWARE = ["dqlite.django.middleware.RetryMiddleware"]
 
 ALLOWED_HOSTS = ["127.0.0.1", "localhost"]
 INSTALLED_APPS = ["shop"]

@@ -1,4 +1,4 @@
-"""Two views: the middleware retries the first, and a token protects the second."""
+"""Two views: the first is plain Django, and the second also survives a crash of the leader."""
 
 from http import HTTPStatus
 
@@ -42,9 +42,7 @@ def order(request: HttpRequest, name: str, key: str) -> JsonResponse:
 
 
 def _place_order(name: str, quantity: int) -> None:
-    # Only what a transaction has read can conflict. This one never reads the stock, so orders of
-    # the same item do not conflict.
-    wanted = get_object_or_404(Item.objects.only("id"), name=name)
+    wanted = get_object_or_404(Item, name=name)
     available = Item.objects.filter(id=wanted.id, stock__gte=quantity)
     if not available.update(stock=F("stock") - quantity):
         raise SoldOutError

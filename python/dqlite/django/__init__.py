@@ -7,34 +7,39 @@
             "ENGINE": "dqlite.django",
             "NAME": "app",
             "HOST": "h1,h2,h3",
-            "OPTIONS": {"data_dir": "/var/lib/app", "secret_file": "/etc/app/secret"},
+            "OPTIONS": {
+                "data_dir": "/var/lib/app",
+                "secret_file": "/etc/app/secret",
+                "isolation_level": "read committed",
+            },
         }
     }
 
 With ``data_dir``, HOST names the members of the cluster, and each of them runs a node. The node
-starts with the server's WSGI or ASGI handler. If the alias is not the default one, only
-`RetryMiddleware` ensures that, because Django loads such a backend late. Without HOST the
+starts with the server's WSGI or ASGI handler. If the alias is not the default one, add
+``"dqlite.django"`` to INSTALLED_APPS, because Django loads such a backend late. Without HOST the
 hosts come from the environment (``DQLITE_URL``, ``DQLITE_HOSTS``).
 
-OPTIONS accepts the options of `dqlite.connect` and ``transaction_mode``. Without ``data_dir``,
-its default is ``"IMMEDIATE"``: `atomic` takes the write lock at its beginning, so nobody changes
-what the block has read. ``manage.py dbshell`` passes the arguments after ``--`` to the shell.
+OPTIONS accepts the options of `dqlite.connect` and either ``isolation_level`` or
+``transaction_mode``. At READ COMMITTED, `atomic` takes the write lock at its first write or
+``select_for_update()``. ``manage.py dbshell`` passes the arguments after ``--`` to the shell.
 
 .. rubric:: Transactions
 
-Django's own blocks take the lock at the start in each mode, unless they are inside another block.
-So ``get_or_create()``, ``delete()``, ``add()``, sessions and the admin have no conflicts. With
-``"CONCURRENT"``, the leader learns locks by the first query of a block. With ``ATOMIC_REQUESTS``,
+With ``"CONCURRENT"``, Django's own blocks take the lock at the start, unless they are inside
+another block. So ``get_or_create()``, ``delete()``, ``add()``, sessions and the admin have no
+conflicts. The leader learns locks by the first query of a block. With ``ATOMIC_REQUESTS``,
 that query often loads the session, so all views can wait for the same learned lock.
 
 The outermost ``atomic()`` raises a caught error that has ended its transaction as
 ``OperationalError``, unless the block has called ``set_rollback(True)``. Django's database cache
 catches such errors.
 
-In autocommit mode, ``select_for_update()`` is a plain read. After ``set_autocommit(False)`` it
-takes the write lock, unless the transaction is deferred. In every mode, a transaction is deferred
-if it begins with a savepoint, as an ``atomic()`` does that comes first after
-``set_autocommit(False)`` or a commit.
+READ COMMITTED also applies after ``set_autocommit(False)``. In the other modes,
+``select_for_update()`` is a plain read under autocommit. After ``set_autocommit(False)`` it takes
+the write lock, unless the transaction is deferred. In these modes, a transaction is deferred if it
+begins with a savepoint, as an ``atomic()`` does that comes first after ``set_autocommit(False)`` or
+a commit.
 
 As on SQLite, ``set_autocommit(True)`` commits an open transaction, also one whose ``commit()`` has
 timed out. After a conflict or a failover, it raises until the program has called ``rollback()``.

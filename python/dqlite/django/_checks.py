@@ -13,11 +13,26 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
 from dqlite.django._server import databases, is_ours
-from dqlite.django._settings import Settings, embedding_of, is_embedded, options_in
+from dqlite.django._settings import (
+    Settings,
+    embedding_of,
+    is_embedded,
+    is_read_committed,
+    options_in,
+)
 
 _MIDDLEWARE: Final = "dqlite.django.middleware.RetryMiddleware"
 _MEMBERS_FOR_FAILOVER: Final = 3
-_LOCKING_MODES: Final = ("IMMEDIATE", "EXCLUSIVE", "FIRST_WRITE")
+_LOCKS_AT_START: Final = "each atomic() block makes all writers wait, even if it only reads"
+_PRICE_OF_LOCKING_MODE: Final = {
+    "IMMEDIATE": _LOCKS_AT_START,
+    "EXCLUSIVE": _LOCKS_AT_START,
+    "FIRST_WRITE": "code that asks whether it can use select_for_update() takes no lock",
+}
+_USE_READ_COMMITTED: Final = (
+    "Set OPTIONS['isolation_level'] to 'read committed', without a transaction_mode. As on "
+    "PostgreSQL, a block that reads a row and saves it then needs select_for_update()."
+)
 _USERS_OF_DATABASES: Final = ("django.contrib.", "django.middleware.csrf.")
 """Django's middleware that leaves state on a request, or runs queries."""
 
@@ -47,20 +62,8 @@ def _check_database(settings: Settings, alias: str) -> Iterator[checks.CheckMess
     mode = str(options_in(settings, alias).get("transaction_mode") or "IMMEDIATE").upper()
     cluster = embedding_of(settings, alias)
 
-    if mode in _LOCKING_MODES:
-        yield checks.Warning(
-            f"{place} has the transaction mode {mode}, so a transaction holds the write lock "
-            "across its round trips to the leader, and all other writers wait.",
-            hint=f"Set OPTIONS['transaction_mode'] to 'CONCURRENT', and add {_MIDDLEWARE}.",
-            id="dqlite.W001",
-        )
-    elif _place_of_middleware() is None:
-        yield checks.Warning(
-            f"{place} has the transaction mode {mode}, and no middleware retries a request. A "
-            "conflict with another transaction then ends it with 'database is locked'.",
-            hint=f"Put {_MIDDLEWARE!r} first in MIDDLEWARE.",
-            id="dqlite.W002",
-        )
+    if not is_read_committed(settings):
+        yield from _check_mode(mode, place)
 
     # Under ASGI, Django cannot use a connection for a second request.
     is_asgi = bool(getattr(project, "ASGI_APPLICATION", None))
@@ -84,6 +87,22 @@ def _check_database(settings: Settings, alias: str) -> Iterator[checks.CheckMess
             f"{place} has no secret, so everybody who reaches a node can read and write all data.",
             hint="Run `dqlite secret new FILE`, and set OPTIONS['secret_file'].",
             id="dqlite.W006",
+        )
+
+
+def _check_mode(mode: str, place: str) -> Iterator[checks.CheckMessage]:
+    if mode in _PRICE_OF_LOCKING_MODE:
+        yield checks.Warning(
+            f"{place} has the transaction mode {mode}, so {_PRICE_OF_LOCKING_MODE[mode]}.",
+            hint=_USE_READ_COMMITTED,
+            id="dqlite.W001",
+        )
+    elif _place_of_middleware() is None:
+        yield checks.Warning(
+            f"{place} has the transaction mode {mode}, so a conflict with another transaction "
+            "ends a request with 'database is locked'.",
+            hint=_USE_READ_COMMITTED,
+            id="dqlite.W002",
         )
 
 

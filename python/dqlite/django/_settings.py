@@ -3,29 +3,47 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import cache
 from typing import Any, Final
 
 from django.core.exceptions import ImproperlyConfigured
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import SecretTLS, Security, Target, hosts
+from dqlite._core import read_committed
 from dqlite._core.consistency import ReadLevel
 from dqlite._embedding import Embedding, embedding, take_node_options
 
 Settings = Mapping[str, Any]
 
-ADVISED: Final = {"consistency": "fresh", "transaction_mode": "CONCURRENT"}
-"""The defaults of settings with ``data_dir``."""
+CONCURRENT: Final = "CONCURRENT"
+FIRST_WRITE: Final = "FIRST_WRITE"
+"""The transaction mode in which `atomic` begins its transaction with the first write.
+
+Reads before that do not wait for writers. But others may change what was read, so a block that
+saves it overwrites their change without an error. The level READ COMMITTED has this mode.
+"""
+
+_EMBEDDED_DEFAULTS: Final = {"consistency": "fresh", "transaction_mode": CONCURRENT}
+_UNNAMED_MODE: Final = (
+    "DATABASES[%r] has data_dir and names no mode, so its transactions are concurrent. After a "
+    "conflict, an atomic() block fails with 'database is locked', or RetryMiddleware runs the "
+    "request again, with its mails and payments. For code that must run once, set "
+    "OPTIONS['isolation_level'] to 'read committed', and remove RetryMiddleware. To keep this "
+    "mode without the warning, set OPTIONS['transaction_mode'] to 'CONCURRENT'."
+)
 
 _SECONDS: Final = ("timeout", "connect_timeout", "busy_timeout", "max_staleness")
 _SWITCHES: Final = ("foreign_keys", "leader_fallback", "tls")
 KNOWN_OPTIONS: Final = frozenset(
     {
-        *("data_dir", "node", "transaction_mode", "init_command", "name", "secret", "secret_file"),
+        *("data_dir", "node", "init_command", "name", "secret", "secret_file"),
+        *("isolation_level", "transaction_mode"),
         *("statement_cache_size", "max_rows", "max_frame_bytes", "max_buffered_bytes"),
         *_SECONDS,
         *_SWITCHES,
@@ -57,7 +75,42 @@ def options_in(settings: Settings, alias: str) -> dict[str, Any]:
         raise ImproperlyConfigured(text)
 
     _convert_texts(options)
-    return {**ADVISED, **options} if "data_dir" in options else options
+    if "isolation_level" in options:
+        _check_isolation_level(options, place)
+        options["transaction_mode"] = FIRST_WRITE
+    return {**_EMBEDDED_DEFAULTS, **options} if "data_dir" in options else options
+
+
+def _check_isolation_level(options: Mapping[str, Any], place: str) -> None:
+    level = options["isolation_level"]
+    if not read_committed.is_read_committed(level):
+        text = (
+            f"{place}['isolation_level'] can only be 'read committed', got {level!r}. "
+            "For serializable transactions, set transaction_mode instead"
+        )
+        raise ImproperlyConfigured(text)
+
+    mode = options.get("transaction_mode", FIRST_WRITE)
+    if str(mode).upper() != FIRST_WRITE:
+        text = f"{place} has both isolation_level and the transaction_mode {mode!r}; remove one"
+        raise ImproperlyConfigured(text)
+
+
+def is_read_committed(settings: Settings) -> bool:
+    """Return whether the settings choose the isolation level READ COMMITTED."""
+    return read_committed.is_read_committed(settings.get("OPTIONS", {}).get("isolation_level"))
+
+
+def warn_of_unnamed_mode(settings: Settings, alias: str) -> None:
+    """Log what can repeat or fail if only ``data_dir`` has chosen the mode; once for each alias."""
+    names_mode = settings["OPTIONS"].keys() & {"isolation_level", "transaction_mode"}
+    if is_embedded(settings) and not names_mode:
+        _warn_once(alias)
+
+
+@cache
+def _warn_once(alias: str) -> None:
+    logging.getLogger("dqlite.django").warning(_UNNAMED_MODE, alias)
 
 
 def _convert_texts(options: dict[str, Any]) -> None:
@@ -72,13 +125,16 @@ def _convert_texts(options: dict[str, Any]) -> None:
 
 def apply_timeout(options: dict[str, Any]) -> None:
     """Let ``timeout`` also mean what it does for SQLite: how long a writer waits for the lock."""
-    timeout = options.get("timeout")
-    if not isinstance(timeout, (int, float)) or "busy_timeout" in options:
+    if "busy_timeout" in options:
         return
 
-    if timeout == 0:
+    timeout, has_level = options.get("timeout"), "isolation_level" in options
+    if not isinstance(timeout, (int, float)) or timeout < 0:
+        if has_level:
+            options["busy_timeout"] = read_committed.BUSY_TIMEOUT_S
+    elif timeout == 0:
         options["busy_timeout"] = options.pop("timeout")
-    elif timeout > _DEFAULT_BUSY_TIMEOUT_S:
+    elif has_level or timeout > _DEFAULT_BUSY_TIMEOUT_S:
         # The wait must end first, so that its error is "database is locked".
         options["busy_timeout"], options["timeout"] = timeout, timeout + 1
 

@@ -27,7 +27,6 @@ from dqlite._core.session.session_state import confirming
 from dqlite._core.transaction_control import (
     LEGACY_TRANSACTION_CONTROL,
     TAKE_WRITE_LOCK,
-    WriteTransactionControl,
     begin_statement,
 )
 from dqlite._embedding import Embedding
@@ -42,21 +41,15 @@ from dqlite.django._attempt import (
     note_writer,
     refuse_if_abandoned,
 )
+from dqlite.django._driver import DriverConnection
+from dqlite.django._settings import CONCURRENT, FIRST_WRITE
 from dqlite.django._shared_options import shared_options
 from dqlite.django.client import DatabaseClient
 from dqlite.django.creation import DatabaseCreation
 from dqlite.django.features import DatabaseFeatures
 from dqlite.django.introspection import DatabaseIntrospection
-from dqlite.django.operations import DatabaseOperations
+from dqlite.django.operations import FOR_UPDATE, DatabaseOperations
 from dqlite.django.schema import DatabaseSchemaEditor
-
-_CONCURRENT: Final = "CONCURRENT"
-_FIRST_WRITE: Final = "FIRST_WRITE"
-"""The transaction mode in which `atomic` begins its transaction with the first write.
-
-Reads before that do not wait for writers. But others may change what was read, so a block that
-saves it overwrites their change without an error.
-"""
 
 _NO_GUARD: Final = nullcontext()
 
@@ -241,6 +234,12 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """Commit, unless `RetryMiddleware` has replaced the run that began the transaction."""
         refuse_if_abandoned()
         super().commit()
+        self._early_savepoints = {}
+
+    def rollback(self) -> None:
+        """Roll back the transaction, and forget its savepoints."""
+        super().rollback()
+        self._early_savepoints = {}
 
     def _check_commit(self, depth: int) -> None:
         if self._requested_rollback == depth:
@@ -269,6 +268,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         cluster = _settings.embedding_of(settings, self.alias)
         params.pop("data_dir", None)
         params.pop("node", None)
+        params.pop("isolation_level", None)
 
         self.transaction_mode = self._checked_mode(params.pop("transaction_mode", None))
         self.init_commands = str(params.pop("init_command", "")).split(";")
@@ -292,12 +292,12 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def _checked_mode(self, given: object) -> str:
         mode = str(given or "IMMEDIATE").upper()
-        if mode not in {*self.transaction_modes, _CONCURRENT, _FIRST_WRITE}:
+        if mode not in {*self.transaction_modes, CONCURRENT, FIRST_WRITE}:
             known = ", ".join(repr(mode) for mode in sorted(self.transaction_modes))
             text = (
                 f"settings.DATABASES[{self.alias!r}]['OPTIONS']['transaction_mode'] is improperly "
                 f"configured to '{given}'. Use one of {known}, or None. "
-                f"{_CONCURRENT!r} is accepted, too, and {_FIRST_WRITE!r}, which can lose updates."
+                f"{CONCURRENT!r} is accepted, too, and {FIRST_WRITE!r}, which can lose updates."
             )
             raise ImproperlyConfigured(text)
         return mode
@@ -332,14 +332,13 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
                 _server.make_reachable(cluster, self.alias)
             else:  # the server has made its handler before Django has loaded this backend
                 _server.serve(cluster, self.alias)
+            _settings.warn_of_unnamed_mode(self.settings_dict, self.alias)
 
         arguments = (dict(conn_params), self.enforces_foreign_keys)
         checked = shared_options(self.alias, arguments, partial(self._options, conn_params))
 
-        control = WriteTransactionControl(LEGACY_TRANSACTION_CONTROL, None)
-        connection = dbapi.Connection(checked, control)
-        connection._core.is_managed = True  # noqa: SLF001 - of this package
-        connection._core.set_migrating(migrating=self._is_migrating)  # noqa: SLF001 - as above
+        connection = DriverConnection(checked)
+        connection._core.set_migrating(migrating=self._is_migrating)  # noqa: SLF001 - ours
         self._set_up_sessions(connection)
         _scopes.follow_request(connection._core)  # noqa: SLF001 - as above
 
@@ -391,23 +390,30 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def take_write_lock(self) -> None:
         """Take the write lock for a transaction that has not begun yet, or is concurrent."""
-        if self.get_autocommit():
-            return
-        if not self._driver.in_transaction:
-            with self.cursor() as cursor:
-                cursor.execute("BEGIN IMMEDIATE")
-        elif self.is_concurrent():
+        sql = self.lock_statement()
+        if sql == TAKE_WRITE_LOCK:
             wrapped: Any = self.wrap_database_errors
             with wrapped:
-                self._driver.execute(TAKE_WRITE_LOCK)
+                self._driver.execute(sql)
+        elif sql is not None:
+            with self.cursor() as cursor:
+                cursor.execute(sql)
+
+    def lock_statement(self) -> str | None:
+        """Return the statement that takes the write lock, or None if none must be sent."""
+        if self.get_autocommit():
+            return None
+        if not self._driver.in_transaction:
+            return "BEGIN IMMEDIATE"
+        return TAKE_WRITE_LOCK if self.is_concurrent() else None
 
     def is_concurrent(self) -> bool:
         """Return whether transactions write without the write lock."""
-        return self.transaction_mode == _CONCURRENT
+        return self.transaction_mode == CONCURRENT
 
     def disable_constraint_checking(self) -> bool:
         """Stop enforcing foreign keys; return False inside `atomic`, where this is impossible."""
-        if self._is_before_first_write():
+        if self.in_atomic_block and self._is_before_first_write():
             self.take_write_lock()  # else the setting would change, and nothing would restore it
 
         return super().disable_constraint_checking()
@@ -439,6 +445,13 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         return False
 
     def _set_autocommit(self, autocommit: bool) -> None:
+        self._driver.is_in_atomic = False
+
+        # By the rules of sqlite3, a first `atomic` could conflict, and would commit at its end.
+        if not autocommit and _settings.is_read_committed(self.settings_dict):
+            self._driver.begin_at_first_write()
+            return
+
         wrapped: Any = self.wrap_database_errors
         with wrapped:
             self._driver.autocommit = LEGACY_TRANSACTION_CONTROL
@@ -446,7 +459,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def _implicit_mode(self) -> str:
         """Return the mode of the transaction that a write begins when autocommit is off."""
-        if self.transaction_mode == _FIRST_WRITE or self._request_needs_lock():
+        if self.transaction_mode == FIRST_WRITE or self._request_needs_lock():
             return "IMMEDIATE"
         return self.transaction_mode or "IMMEDIATE"
 
@@ -457,11 +470,11 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
         if self._must_not_conflict():
             self._begin_with_lock()
-        elif self.transaction_mode == _FIRST_WRITE:
-            self._driver.isolation_level = "IMMEDIATE"
-            self._driver.autocommit = False
+        elif self.transaction_mode == FIRST_WRITE:
+            self._driver.begin_at_first_write()
+            self._driver.is_in_atomic = True
         elif self.is_concurrent():
-            self.cursor().execute(begin_statement(_CONCURRENT))
+            self.cursor().execute(begin_statement(CONCURRENT))
         else:
             super()._start_transaction_under_autocommit()
 
@@ -507,17 +520,17 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         return any(other["NAME"] == name for other in others)
 
     def _may_conflict(self) -> bool:
-        return self.transaction_mode in {_CONCURRENT, "DEFERRED"}
+        return self.transaction_mode in {CONCURRENT, "DEFERRED"}
 
     def _is_before_first_write(self) -> bool:
-        driver = self.connection and self._driver
-        return bool(driver and driver.autocommit is False and not driver.in_transaction)
+        return self.connection is not None and self._driver.is_before_first_write
 
     def _savepoint(self, sid: str) -> None:
         """Create a savepoint. Before the first write, the beginning of the transaction is one."""
         if self._is_before_first_write():
             self._early_savepoints = {**self._early_savepoints, sid: sys.exc_info()[1]}
         else:
+            self._forget_early_savepoint(sid)  # names repeat after `clean_savepoints()`
             super()._savepoint(sid)
 
     def _savepoint_rollback(self, sid: str) -> None:
@@ -539,18 +552,21 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def _savepoint_commit(self, sid: str) -> None:
         if sid in self._early_savepoints:
-            self._early_savepoints = {
-                other: error for other, error in self._early_savepoints.items() if other != sid
-            }
+            self._forget_early_savepoint(sid)
         else:
             super()._savepoint_commit(sid)
+
+    def _forget_early_savepoint(self, sid: str) -> None:
+        self._early_savepoints = {
+            other: error for other, error in self._early_savepoints.items() if other != sid
+        }
 
     def _reads_locally(self) -> bool:
         return self.read_level is not None and self.read_level.consistency in {"local", "fresh"}
 
     @property
-    def _driver(self) -> dbapi.Connection:
-        return cast("dbapi.Connection", self.connection)
+    def _driver(self) -> DriverConnection:
+        return cast("DriverConnection", self.connection)
 
 
 class CursorWrapper(dbapi.Cursor):
@@ -564,6 +580,8 @@ class CursorWrapper(dbapi.Cursor):
     def execute(self, query: str, params: Any = None, **_: Any) -> Any:
         """Run one statement; without parameters the text is sent unchanged."""
         refuse_if_abandoned()
+        if isinstance(query, str) and FOR_UPDATE in query:
+            self._take_write_lock()
         self._choose_connection(query)
 
         with self._confirming(), self._guarding(query):
@@ -573,6 +591,12 @@ class CursorWrapper(dbapi.Cursor):
                 text = query % {name: f":{name}" for name in params}
                 return super().execute(text, _bindable_by_name(params))
             return super().execute(_converted(query), _bindable_in_order(params))
+
+    def _take_write_lock(self) -> None:
+        # The backend's own method would convert an error that Django's cursor converts again.
+        sql = self.backend and self.backend.lock_statement()
+        if sql is not None:
+            self.execute(sql)
 
     def _choose_connection(self, query: str) -> None:
         self._connection, self._own = self._own or self._connection, None

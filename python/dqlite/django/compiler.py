@@ -30,6 +30,15 @@ class SQLCompiler(compiler.SQLCompiler):
             self.connection.take_write_lock()
         return _with_fallback(self.connection, partial(super().execute_sql, *args, **kwargs))
 
+    def as_sql(self, *args: Any, **kwargs: Any) -> Any:
+        """Return the SQL and its parameters. A subquery that asks for a lock gets a mark."""
+        sql, params = super().as_sql(*args, **kwargs)
+
+        is_marked = self.connection.features.has_select_for_update
+        if self.query.select_for_update and self.query.subquery and not is_marked:
+            sql = f"{sql} {self.connection.ops.for_update_sql()}"
+        return sql, params
+
     def compile(self, node: Any) -> Any:
         """Return the SQL of an expression and its parameters."""
         expression = compiled(node, self, self.connection)

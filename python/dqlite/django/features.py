@@ -10,6 +10,7 @@ from django.db.backends.sqlite3 import features as sqlite
 from django.utils.functional import cached_property
 
 from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS
+from dqlite.django._settings import is_read_committed
 from dqlite.django.skips import SKIPS
 
 
@@ -24,12 +25,25 @@ class DatabaseFeatures(sqlite.DatabaseFeatures):
     supports_json_field: Any = True
     can_introspect_json_field = True
     has_json_object_function = True
-    has_select_for_update = False
     closed_cursor_error_class = InterfaceError
     supports_regex_backreferencing = False
     supports_uuid7_function: Any = True
     max_query_params: Any = 999
     """The size of Django's batches. Servers accept more, but a request has at most 64 MiB."""
+
+    def __init__(self, connection: Any) -> None:
+        """Report ``select_for_update()`` at READ COMMITTED, because programs ask before they lock.
+
+        The other modes do not report it: Django would then refuse it outside a transaction.
+        """
+        super().__init__(connection)
+
+        has_locks = is_read_committed(connection.settings_dict)
+        self.has_select_for_update = has_locks
+        self.has_select_for_update_nowait = has_locks
+        self.has_select_for_update_skip_locked = has_locks
+        self.has_select_for_update_of = has_locks
+        self.has_select_for_no_key_update = has_locks
 
     @cached_property
     def supports_aggregate_order_by_clause(self) -> bool:

@@ -7,7 +7,8 @@
 
 The transactions of the next run take the write lock at the start. If several aliases have the same
 ``NAME``, that applies only to those that have tried to write in the request. A connection that
-cannot write takes no lock. Each retry is logged to ``dqlite.django`` at level ``INFO``.
+cannot write takes no lock. Each retry is logged to ``dqlite.django``: at level ``INFO`` for GET,
+HEAD, OPTIONS and TRACE, and as a warning for POST and the other methods.
 
 A request never runs again once it has:
 
@@ -70,6 +71,7 @@ __all__ = ["RetryMiddleware"]
 
 _MAX_ATTEMPTS: Final = 8
 _TIMEOUT_S: Final = 30.0
+_SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})
 _REPEATABLE_SESSION_ENGINES: Final = frozenset(
     {"django.contrib.sessions.backends.db", "django.contrib.sessions.backends.signed_cookies"}
 )
@@ -155,7 +157,7 @@ class RetryMiddleware:
                 return response
 
             run.attempt.is_abandoned = True
-            _log.info("running %s %r again: %s", request.method, request.path, run.attempt.failure)
+            _log_retry(request, run.attempt.failure)
             time.sleep(run.pause)
             saved.restore()
 
@@ -198,6 +200,17 @@ class RetryMiddleware:
             # A view can make a request of its own, with a test client for example.
             if run.attempt.is_final:
                 forbid_retry()
+
+
+def _log_retry(request: HttpRequest, failure: Exception | None) -> None:
+    level, text = logging.INFO, "running %s %r again: %s"
+    if request.method not in _SAFE_METHODS:
+        level = logging.WARNING
+        text += (
+            ". Its effects outside the database can repeat. To run requests once, set "
+            "OPTIONS['isolation_level'] to 'read committed', and remove RetryMiddleware"
+        )
+    _log.log(level, text, request.method, request.path, failure)
 
 
 def _external_session(request: HttpRequest) -> Any:

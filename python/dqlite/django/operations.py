@@ -15,6 +15,9 @@ from django.db.backends.sqlite3 import operations as sqlite
 from dqlite.django import temporal, time_zones
 from dqlite.django.expressions import Compiled, named
 
+FOR_UPDATE: Final = "/* FOR UPDATE */"
+"""SQLite has no such clause. A cursor takes the write lock for a statement with this comment."""
+
 _ARGUMENTS: Final = ("\0a", "\0b")
 """Stand for arguments in an expression. SQL cannot contain NUL."""
 
@@ -23,6 +26,10 @@ class DatabaseOperations(sqlite.DatabaseOperations):
     """SQLite's operations, in plain SQL; a built-in function is preferred to a subquery."""
 
     compiler_module = "dqlite.django.compiler"
+
+    def for_update_sql(self, *args: Any, **kwargs: Any) -> str:
+        """Return the same mark for each kind of lock: a database has only its write lock."""
+        return FOR_UPDATE
 
     def date_extract_sql(self, lookup_type: str, sql: str, params: Any) -> Any:
         """Return a part of a date."""

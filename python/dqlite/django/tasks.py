@@ -319,14 +319,34 @@ def _error_of(text: str) -> TaskError:
 
 
 @contextmanager
+def _begun_atomic(alias: str) -> Generator[None]:
+    """Enter `atomic` with an open transaction, so that the guard of the job is a part of it."""
+    database: Any = connections[alias]
+    is_outermost = not (database.in_atomic_block or database.has_open_transaction())
+
+    block: Any = transaction.atomic(alias)
+    with block:
+        if not database.has_open_transaction():
+            database.take_write_lock()
+        yield
+
+    # At READ COMMITTED without AUTOCOMMIT, the block was only a savepoint.
+    if is_outermost and database.has_open_transaction():
+        try:
+            database.commit()
+        except BaseException:
+            database.rollback()
+            raise
+
+
+@contextmanager
 def _atomic_after_wait(alias: str) -> Generator[None]:
     """Enter `atomic`, however long a migration has the write lock. An error would fail the task."""
     deadline = time.monotonic() + _native.JOB_LOCK_TIMEOUT
     with ExitStack() as stack:
         while True:
-            block: Any = transaction.atomic(alias)
             try:
-                stack.enter_context(block)
+                stack.enter_context(_begun_atomic(alias))
                 break
             except OperationalError as error:
                 is_locked = isinstance(error.__cause__, exceptions.BusyError)

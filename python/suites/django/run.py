@@ -2,7 +2,7 @@
 
 Usage: run.py SOURCE [arguments of runtests.py]. SOURCE is the unpacked source distribution. The
 default test labels are those of `LABELS`; with them, the tests of the backend for tasks run too.
-The variable DQLITE_SUITE_MODE sets the transaction mode.
+The variable DQLITE_SUITE_MODE sets the transaction mode, or the level ``read_committed``.
 """
 
 from __future__ import annotations

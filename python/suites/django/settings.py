@@ -8,7 +8,8 @@ _HOST = os.environ["DQLITE_SUITE_HOST"]
 
 _MODE = os.environ.get("DQLITE_SUITE_MODE")
 _COMMON = {"ENGINE": "dqlite.django", "HOST": _HOST}
-_OPTIONS = {"transaction_mode": _MODE} if _MODE else {}
+_OPTION = "isolation_level" if _MODE == "read_committed" else "transaction_mode"
+_OPTIONS = {_OPTION: _MODE} if _MODE else {}
 
 DATABASES = {
     "default": {**_COMMON, "NAME": "django", "OPTIONS": {**_OPTIONS}},

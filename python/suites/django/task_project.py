@@ -18,6 +18,7 @@ settings.configure(
             "NAME": "tasks",
             "HOST": os.environ["DQLITE_SUITE_HOST"],
             "AUTOCOMMIT": os.environ.get("AUTOCOMMIT") != "off",
+            "OPTIONS": json.loads(os.environ.get("OPTIONS", "{}")),
         }
     },
     INSTALLED_APPS=["dqlite.django"],

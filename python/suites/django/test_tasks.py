@@ -373,6 +373,18 @@ class Tasks(unittest.TestCase):
         rows = connection.cursor().execute("SELECT * FROM log").fetchall()
         self.assertEqual(rows, [("fails over", 2)])
 
+    def test_atomic_task_commits_at_read_committed(self):
+        command = [*WORKER, "--backend=atomic", "--burst"]
+        level = json.dumps({"isolation_level": "read committed"})
+        for autocommit in "on", "off":
+            write.enqueue("raises")
+            write.enqueue(autocommit)
+            env = {**os.environ, "AUTOCOMMIT": autocommit, "OPTIONS": level}
+            subprocess.run(command, env=env, check=True, timeout=WAIT_TIMEOUT_S)
+
+        rows = connection.cursor().execute("SELECT * FROM log").fetchall()
+        self.assertEqual(rows, [("on", 1), ("off", 1)])
+
     def test_atomic_task_writes_once(self):
         results = [write.enqueue("raises"), write.enqueue("killed")]
         command = [*WORKER, "--backend=atomic"]

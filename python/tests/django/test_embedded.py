@@ -221,15 +221,36 @@ def test_server_without_logging_shows_that_a_reload_keeps_the_options(tmp_path, 
     until(lambda: not machine.has_node())
 
 
-def test_server_starts_the_node_of_a_second_alias(tmp_path, until):
+@pytest.mark.parametrize(
+    "changes", [{"MIDDLEWARE": [MIDDLEWARE]}, {"INSTALLED_APPS": ["dqlite.django"]}], ids=str
+)
+def test_server_starts_the_node_of_a_second_alias(tmp_path, until, changes):
     options = {"data_dir": str(tmp_path / "data"), "node": {"shared_linger": 0}}
     databases = {
         "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
         "second": {"ENGINE": "dqlite.django", "NAME": "app", "OPTIONS": options},
     }
-    machine = Machine(tmp_path, DATABASES=databases)
+    machine = Machine(tmp_path, DATABASES=databases, **changes)
     done = machine.run("-c", "import os, shop.wsgi; print(os.path.exists('data/node.sock'))")
     assert done.stdout == "True\n", done.stderr
+    until(lambda: not machine.has_node())
+
+
+@pytest.mark.parametrize(
+    ("named", "mode", "warnings"),
+    [
+        ({}, "CONCURRENT", 1),
+        ({"transaction_mode": "CONCURRENT"}, "CONCURRENT", 0),
+        ({"isolation_level": "read committed"}, "FIRST_WRITE", 0),
+    ],
+)
+def test_server_warns_once_if_data_dir_has_chosen_the_mode(tmp_path, until, named, mode, warnings):
+    options = {"data_dir": "data", "node": {"shared_linger": 0}, **named}
+    machine = Machine(tmp_path, default={"OPTIONS": options})
+    start = "import shop.wsgi; from django.db import connection; connection.connect()"
+    done = machine.run("-c", f"{start}; print(connection.transaction_mode)")
+
+    assert (done.stdout.strip(), done.stderr.count("names no mode")) == (mode, warnings)
     until(lambda: not machine.has_node())
 
 
@@ -316,6 +337,7 @@ def test_tests_of_a_project_run_on_a_temporary_node(tmp_path, parallel):
 MEMBERS_ELSEWHERE = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
 SESSIONS = "django.contrib.sessions.middleware.SessionMiddleware"
 CLIENT = {"HOST": "h1,h2,h3", "OPTIONS": {}}
+UNNAMED_MODE = {"OPTIONS": {"data_dir": "data", "secret": SECRET}}
 
 
 @pytest.mark.parametrize(
@@ -323,10 +345,11 @@ CLIENT = {"HOST": "h1,h2,h3", "OPTIONS": {}}
     [
         ({}, []),
         ({"default": CLIENT}, ["W001", "W004"]),
-        ({"MIDDLEWARE": []}, ["W002"]),
+        ({"default": UNNAMED_MODE}, ["W002"]),
+        ({"default": UNNAMED_MODE, "MIDDLEWARE": [MIDDLEWARE]}, []),
         ({"MIDDLEWARE": [SESSIONS, MIDDLEWARE]}, ["W003"]),
         ({"default": {"HOST": ""}}, ["W005"]),
-        ({"default": {"OPTIONS": {"data_dir": "data"}}}, ["W006"]),
+        ({"default": {"OPTIONS": {"data_dir": "data"}}, "MIDDLEWARE": [MIDDLEWARE]}, ["W006"]),
     ],
 )
 def test_check_names_what_will_hurt(tmp_path, changes, warnings):
@@ -334,6 +357,7 @@ def test_check_names_what_will_hurt(tmp_path, changes, warnings):
     machine = Machine(tmp_path, MEMBERS_ELSEWHERE, options=options, **changes)
     said = machine.manage("check", "--deploy")
     assert [it[:4] for it in said.split("(dqlite.")[1:]] == warnings
+    assert ("RetryMiddleware" in said) == (warnings == ["W003"])
     assert "dqlite." not in machine.manage("check")
     assert not machine.data.exists()
 

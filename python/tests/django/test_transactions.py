@@ -16,6 +16,7 @@ import dqlite
 from dqlite.testing import free_addresses
 
 PROGRAM = Path(__file__).parent / "project" / "transactions.py"
+AT_FIRST_WRITE = PROGRAM.with_name("read_committed.py")
 
 Check = Callable[..., None]
 
@@ -32,10 +33,10 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dqlite.Node]:
 def check(node: dqlite.Node) -> Check:
     """Runs checks in one process, with these OPTIONS."""
 
-    def run(*checks: str, **options: object) -> None:
+    def run(*checks: str, program: Path = PROGRAM, **options: object) -> None:
         command = [
             sys.executable,
-            str(PROGRAM),
+            str(program),
             node.address,
             uuid.uuid4().hex,
             json.dumps(options),
@@ -145,3 +146,36 @@ def test_concurrent_mode_loses_no_update(check: Check) -> None:
 @pytest.mark.long
 def test_commit_can_be_repeated_after_a_timeout_of_the_lock(check: Check) -> None:
     check("autocommit_after_timeout", transaction_mode="CONCURRENT")
+
+
+def test_read_committed_has_no_conflict_and_obeys_locks_and_rollbacks(check: Check) -> None:
+    check(
+        *("lock_in_subquery", "reported_locks", "rollback_undoes_each_first_write"),
+        *("lost_race_of_an_insert", "manual_transaction", "each_block_runs_once"),
+        "settings_are_checked",
+        program=AT_FIRST_WRITE,
+        isolation_level="read committed",
+    )
+
+
+def test_read_committed_begins_at_the_first_write_and_keeps_errors(check: Check) -> None:
+    check(
+        *("lock_at_first_write", "lock_without_autocommit", "update_or_create", "savepoints"),
+        *("foreign_keys", "caught_error_is_raised_at_the_end", "caught_error_is_raised_by_commit"),
+        isolation_level="read committed",
+    )
+
+
+@pytest.mark.parametrize("mode", ["FIRST_WRITE", "CONCURRENT"])
+def test_subquery_takes_its_lock(check: Check, mode: str) -> None:
+    check("lock_in_subquery", program=AT_FIRST_WRITE, transaction_mode=mode)
+
+
+def test_first_write_mode_obeys_each_rollback(check: Check) -> None:
+    name = "rollback_undoes_each_first_write"
+    check(name, program=AT_FIRST_WRITE, transaction_mode="FIRST_WRITE")
+
+
+@pytest.mark.parametrize("options", [{}, {"isolation_level": "read committed"}], ids=str)
+def test_thread_does_not_wait_for_its_own_lock(check: Check, options: dict) -> None:
+    check("second_alias_fails_at_once", program=AT_FIRST_WRITE, **options)

@@ -1,4 +1,4 @@
-"""The views of the guide to Django run on its settings for development, and print what it says."""
+"""The views of the guide to Django run on its settings for development, and do what it says."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ SETTINGS, _, *CODE = re.findall(r"^```python\n(.*?)^```$", GUIDE, re.DOTALL | re
 
 DEVELOPMENT = """
 del DATABASES["default"]["HOST"]
-DATABASES["default"]["OPTIONS"] = {"data_dir": "data"}
+del DATABASES["default"]["OPTIONS"]["secret_file"]
+DATABASES["default"]["OPTIONS"]["data_dir"] = "data"
 INSTALLED_APPS, ROOT_URLCONF, ALLOWED_HOSTS = ["shop"], "__main__", ["testserver"]
 """
 MODELS = """
@@ -38,15 +39,14 @@ Item.objects.bulk_create([Item(name="tea", stock=0), Item(name="milk", stock=0)]
 """
 AFTER = """
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 from django.db.models import F
-from django.db.models.signals import pre_save
 from django.test import Client
 from django.urls import path
 
 urlpatterns = [path(view.__name__ + "/<name>", view) for view in (order, order_with_mail)]
-urlpatterns += [path("move/<source>/<target>", move)]
 
 def deliver(name):
     rival = threading.Thread(
@@ -55,21 +55,17 @@ def deliver(name):
     rival.start()
     rival.join()
 
-def cause_one_conflict(**_):
-    pre_save.disconnect(cause_one_conflict)
-    deliver("tea")
+with ThreadPoolExecutor(4) as threads:
+    urls = ["/order/tea", "/order_with_mail/tea"] * 5
+    answers = threads.map(lambda url: Client().post(url), urls)
+    assert sorted(it.json()["stock"] for it in answers) == list(range(10))
 
-for url, stock in [("/order/tea", 109), ("/order_with_mail/tea", 208)]:
-    pre_save.connect(cause_one_conflict)
-    assert Client().post(url).json() == {"stock": stock}
-
-assert Client().post("/move/tea/milk").status_code == 200
-assert stock_after_delivery(SimpleNamespace(deliver=deliver), "milk") == 110
+assert stock_after_delivery(SimpleNamespace(deliver=deliver), "milk") == 100
 """
 
 
 @pytest.mark.cluster
-def test_conflict_loses_no_update_and_repeats_only_the_view(tmp_path):
+def test_simultaneous_views_lose_no_update_and_run_once(tmp_path):
     (tmp_path / "shop").mkdir()
     (tmp_path / "shop/models.py").write_text(MODELS)
     (tmp_path / "settings.py").write_text(SETTINGS + DEVELOPMENT)
@@ -79,4 +75,4 @@ def test_conflict_loses_no_update_and_repeats_only_the_view(tmp_path):
     command = [sys.executable, "program.py"]
     printed = subprocess.check_output(command, cwd=tmp_path, env=env, text=True)
 
-    assert f"this view prints:\n\n```text\n{printed}```" in GUIDE
+    assert (printed.count("all other writers wait"), printed.count("nobody waits")) == (5, 5)

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any
-from unittest import mock
+from unittest import TestCase, mock
 
 import django
 import pytest
@@ -145,6 +145,15 @@ def conflict_is_retried_with_the_lock() -> None:
     connection.close()
     send(work)
     assert (runs[1:], hooks, logged()) == (["locked"], [2], 1)
+
+
+def repeated_post_is_a_warning() -> None:
+    """A GET should have no effects, so its retry is only information."""
+    for method, level in ("POST", "WARNING"), ("GET", "INFO"):
+        prepare(write_beside_rival)
+        with TestCase().assertLogs("dqlite.django") as logs:
+            Client().generic(method, "/atomic")
+        assert [it.levelname for it in logs.records] == [level]
 
 
 def failover_is_retried() -> None:
@@ -551,6 +560,7 @@ def main() -> None:
     """Run all checks."""
     other.executescript("CREATE TABLE counter AS SELECT 0 AS n; CREATE TABLE log (x)")
     conflict_is_retried_with_the_lock()
+    repeated_post_is_a_warning()
     failover_is_retried()
     run_atomic_that_only_reads_is_no_effect()
     attempts_are_limited()

@@ -50,14 +50,14 @@ class Item(models.Model):  # noqa: DJ008 - never shown
         app_label = "shop"
 
 
-def main() -> None:
+def main(checks: dict[str, Any]) -> None:
     """Run each check on a table with one row."""
     with connection.schema_editor() as editor:
         editor.create_model(Item)
     for check in CHECKS:
         Item.objects.all().delete()
         Item.objects.create(name="first")
-        globals()[check]()
+        checks[check]()
     connection.close()
 
 
@@ -609,4 +609,4 @@ def token_has_its_time() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    main(globals())

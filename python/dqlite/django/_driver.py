@@ -1,0 +1,79 @@
+# pyright: basic
+"""The driver's connection, on which `atomic` may begin its transaction only at the first write.
+
+Each way to write must begin that transaction. Otherwise the write would outlast a rollback.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from dqlite import dbapi
+from dqlite._connect_options import Options
+from dqlite._core.transaction_control import (
+    LEGACY_TRANSACTION_CONTROL,
+    WriteTransactionControl,
+    begin_statement,
+    changes_file,
+)
+from dqlite._native import statement_verb
+from dqlite._sql.text import pragma
+
+
+class DriverConnection(dbapi.Connection):
+    """A connection whose own blocks are savepoints inside `atomic`, also before its first write."""
+
+    is_in_atomic = False
+
+    def __init__(self, checked: Options) -> None:
+        """Start in autocommit mode; nothing is sent."""
+        super().__init__(checked, _Control(LEGACY_TRANSACTION_CONTROL, None))
+        self._core.is_managed = True
+        self._core.belongs_to_thread = True
+
+    def begin_at_first_write(self) -> None:
+        """Let queries run alone until a write begins an immediate transaction."""
+        self.isolation_level = "IMMEDIATE"
+        self.autocommit = False
+
+    @property
+    def is_before_first_write(self) -> bool:
+        """Whether Django has a transaction that the node does not know yet."""
+        return self.autocommit is False and not self.in_transaction
+
+    def transaction(self, *args: Any, **options: Any) -> Any:
+        """Return a block; see `dqlite.Connection.transaction`."""
+        if not options.get("readonly"):
+            self._begin_for_atomic()
+        return super().transaction(*args, **options)
+
+    def run_transaction(self, *args: Any, **options: Any) -> Any:
+        """Run a function in a block; see `dqlite.Connection.run_transaction`."""
+        self._begin_for_atomic()
+        return super().run_transaction(*args, **options)
+
+    def _begin_for_atomic(self) -> None:
+        if self.is_in_atomic and self.is_before_first_write:
+            self.execute(begin_statement("immediate"))
+
+
+class _Control(WriteTransactionControl):
+    __slots__ = ()
+
+    def implicit_begin(self, sql: str, *, in_transaction: bool) -> str | None:
+        if self.autocommit is False and not in_transaction and _is_transactional_pragma(sql):
+            return begin_statement("immediate")
+        return super().implicit_begin(sql, in_transaction=in_transaction)
+
+    def expects_begin(self, sql: str) -> bool:
+        """Return True: Django has asked for the transaction, and checks the effect of a PRAGMA."""
+        return True
+
+
+def _is_transactional_pragma(sql: str) -> bool:
+    """Return whether a rollback undoes this PRAGMA."""
+    found = pragma(sql) if statement_verb(sql) == "pragma" else None
+    if found is None:
+        return False
+    defers_keys = found.name == "defer_foreign_keys" and found.value is not None
+    return defers_keys or changes_file("pragma", sql)
