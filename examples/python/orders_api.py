@@ -21,7 +21,10 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from dqlite.sqlalchemy import run_async_transaction, url
 
-engine = create_async_engine(url(os.environ["DQLITE_URL"], sqlite=True))
+# Sessions have no conflicts, but writers take turns. As on PostgreSQL, a plain read and save can
+# lose an update. `run_async_transaction` prevents that, and retries after a crash of the leader.
+address = url(os.environ["DQLITE_URL"], sqlite=True)
+engine = create_async_engine(address, isolation_level="READ COMMITTED")
 sessions = async_sessionmaker(engine, expire_on_commit=False)
 
 
@@ -75,11 +78,8 @@ async def order(new: NewOrder, idempotency_key: Annotated[str, Header()]) -> dic
 @app.get("/items/{number}")
 async def stock(number: int) -> dict[str, int]:
     """Return the stock of an item."""
-
-    async def read(session: AsyncSession) -> Item | None:
-        return await session.get(Item, number)
-
-    item = await run_async_transaction(sessions, read, mode="auto")
+    async with sessions() as session:
+        item = await session.get(Item, number)
     if item is None:
         raise HTTPException(404, "no such item")
     return {"stock": item.stock}

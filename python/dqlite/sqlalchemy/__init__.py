@@ -16,6 +16,9 @@ after a failover. An engine survives a fork, and several ``asyncio.run()`` calls
 
 .. rubric:: Transactions
 
+With ``isolation_level="READ COMMITTED"``, a transaction has no conflicts, also in
+``begin_nested()``. Its rollback undoes nested blocks and writes that begin with ``WITH``.
+
 ``isolation_level`` is set in ``create_engine`` or in execution options. The recipes in SQLAlchemy's
 SQLite documentation work too: ``connect_args={"autocommit": False}``, or ``isolation_level = None``
 on the driver with ``BEGIN`` in a ``begin`` event. `run_transaction` and the execution option
@@ -23,7 +26,7 @@ on the driver with ``BEGIN`` in a ``begin`` event. `run_transaction` and the exe
 
 ``with_for_update()``, which ``sqlite://`` ignores, takes the write lock. It takes none inside an
 open deferred transaction: after a read with ``SERIALIZABLE`` or ``session_mode=deferred``, and
-after a ``begin_nested()`` that has begun the transaction.
+after a ``begin_nested()`` that has begun the transaction, which it never does at READ COMMITTED.
 
 After a failover, a ``Connection`` gets its isolation level and session mode back with its next
 statement. A raw cursor before that lacks them.

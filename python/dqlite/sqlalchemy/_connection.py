@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 from dqlite._blocking.executor import BlockingExecutor
 from dqlite._connect_options import Options
 from dqlite._core.executor import Executor
+from dqlite._core.transaction_control import TransactionControl
 from dqlite._discovery.dial_bridge import DialBridgeThread
 from dqlite.dbapi.connection import Connection
 
@@ -33,9 +34,23 @@ async def async_driver_connection(session: AsyncSession) -> async_dbapi.Connecti
 def session_state(connection: Any) -> Executor:
     """Return the state of the session that serves a ``Connection`` of SQLAlchemy."""
     # The pool's own `driver_connection` is None after `detach`.
-    driver = connection.dialect.get_driver_connection(connection.connection.dbapi_connection)
-    core: Executor = driver._core  # noqa: SLF001 - of this package
+    return executor_of(connection.connection.dbapi_connection)
+
+
+def executor_of(driver: Any) -> Executor:
+    """Return the executor of a driver's connection, or of its adapter for asyncio."""
+    core: Executor = _unadapted(driver)._core  # noqa: SLF001 - of this package
     return core
+
+
+def control_of(driver: Any) -> TransactionControl | None:
+    """Return the rules by which a driver's connection begins transactions, if it is one of ours."""
+    implicit = getattr(_unadapted(driver), "_implicit", None)
+    return None if implicit is None else implicit()
+
+
+def _unadapted(driver: Any) -> Any:
+    return getattr(driver, "driver_connection", driver)
 
 
 class EngineConnection(Connection):

@@ -7,6 +7,7 @@ from typing import Any
 
 from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
 
+from dqlite import _native
 from dqlite._core.consistency import ReadLevel, connection_for
 from dqlite._core.coordination.migration_lease import ON_LEADER
 from dqlite._core.session.session_state import confirming
@@ -44,10 +45,9 @@ class DqliteExecutionContext(SQLiteExecutionContext):
 
     def prepare_connection(self) -> None:
         """Run before each statement, where SQLAlchemy handles the errors of the driver."""
-        dialect: Any = self.dialect
         if getattr(self.compiled, "is_for_update", False):
             self._take_write_lock()
-        elif dialect.protects_child_rows:
+        elif _native.statement_verb(self.statement or "") == "drop":
             self._protect_child_rows()
 
     def at_level(self) -> AbstractContextManager[None]:
@@ -86,23 +86,32 @@ class DqliteExecutionContext(SQLiteExecutionContext):
     def _take_write_lock(self) -> None:
         _migrations.commit_delayed(self.root_connection)
 
-        driver = self._driver
+        driver, core = self._driver, session_state(self.root_connection)
         if not driver.in_transaction:
             if _transactions.begins_at_write(driver):
                 _foreign_keys.fetch(driver, "BEGIN IMMEDIATE")
-        elif driver.session_mode == "concurrent" or driver.isolation_level == "CONCURRENT":
+                core.fate.implied = "needed"
+            return
+
+        if driver.session_mode == "concurrent" or driver.isolation_level == "CONCURRENT":
             _foreign_keys.fetch(driver, TAKE_WRITE_LOCK)
+        if core.fate.implied is not None:
+            core.fate.implied = "needed"
 
     def _protect_child_rows(self) -> None:
         table = _foreign_keys.dropped_table(self.statement or "")
         if table is None:
             return
 
-        self.drops_table = True
-        _migrations.commit_delayed(self.root_connection)
-        if self._driver.in_transaction:
+        dialect: Any = self.dialect
+        self.drops_table = dialect.protects_child_rows
+        if self.drops_table:
+            _migrations.commit_delayed(self.root_connection)
+
+        # In a transaction, SQLite may have ignored the program's own `PRAGMA foreign_keys = OFF`.
+        if self._driver.in_transaction and not _migrations.only_delays(self.root_connection):
             _foreign_keys.check_drop(self._driver, table)
-        else:
+        elif self.drops_table:
             _foreign_keys.suspend(self._driver, "transaction")
 
     @property

@@ -65,8 +65,8 @@ def check_drop(connection: Any, table: str) -> None:
         if fetch(connection, rows):
             text = (
                 f"DROP TABLE {table} would delete or change rows of {child}, which refers to it. "
-                "Drop the table at the beginning of a transaction, or connect with foreign_keys=0 "
-                "and without a listener that runs PRAGMA foreign_keys = ON"
+                "To keep these rows, run PRAGMA foreign_keys = OFF before the transaction's first "
+                "write. Otherwise delete the rows of the table before you drop it"
             )
             raise exceptions.IntegrityError(text, outcome="not_sent", retry="no")
 

@@ -20,10 +20,11 @@ from dqlite._core.coordination.migration_lease import (
     wait_for_write_lock,
 )
 from dqlite._core.delayed_commit import DelayedCommit, cannot_notice
+from dqlite._core.enclosing import current_caller
 from dqlite._core.executor import Executor
 from dqlite._core.transaction_control import TransactionControl, is_transactional_write
 from dqlite.sqlalchemy import _private
-from dqlite.sqlalchemy._connection import session_state
+from dqlite.sqlalchemy._connection import control_of, session_state
 from dqlite.sqlalchemy._transactions import begins_at_write
 
 _MIGRATING: Final = "dqlite_migrating"
@@ -61,7 +62,7 @@ def end(_connection: Any, record: Any) -> None:
 @contextmanager
 def running_alone(connection: Any) -> Generator[None]:
     """Wait for other runs of migrations, and keep them out until the block and its commit end."""
-    with _errors_of_sqlalchemy():
+    with errors_of_sqlalchemy():
         run = _start_run(connection)
     if run is None:
         yield
@@ -69,7 +70,7 @@ def running_alone(connection: Any) -> Generator[None]:
 
     try:
         yield
-        with _errors_of_sqlalchemy():
+        with errors_of_sqlalchemy():
             run.succeed()
     except BaseException:
         run.fail()
@@ -123,6 +124,22 @@ def commit_delayed(connection: Any) -> None:
         _RUNS[connection].commit_delayed()
 
 
+def only_delays(connection: Any) -> bool:
+    """Return whether the open transaction has only DDL that the program takes for committed."""
+    return has_lease(connection) and _RUNS[connection].only_delays
+
+
+def is_caller_migrating() -> bool:
+    """Return whether a run waits for this thread or task, which so must not wait for its lease."""
+    thread, task = current_caller()
+    return any(run.caller in {(thread, task), (thread, None)} for run in list(_RUNS.values()))
+
+
+def waiting_function(connection: Any) -> Wait:
+    """Return the function that runs a coroutine of this ``Connection``'s executor."""
+    return _private.await_ if connection.dialect.is_async else finish
+
+
 def roll_back_after_ddl(dialect: Any, pooled: Any) -> bool:
     """Roll back what follows the delayed DDL of a revision. Return False if there is no such DDL.
 
@@ -152,6 +169,11 @@ class _Run:
         """The last one, which may have ended."""
         self._has_returned = False
         """Whether Alembic has returned, and only the transaction of its caller is left."""
+        self.caller = current_caller()
+
+    @property
+    def only_delays(self) -> bool:
+        return self._delayed is not None and self._delayed.state == "delayed"
 
     @contextmanager
     def guarding(self, connection: Any, sql: str, *, may_delay: bool) -> Generator[None]:
@@ -213,6 +235,8 @@ class _Run:
         is_delayed = may_delay and not driver_begins and begins_at_write(control)
 
         with self._lease.guarding(core, sql, is_autocommit=not (driver_begins or is_delayed)):
+            if driver_begins:
+                core.fate.note_implicit_begin(control, sql)
             try:
                 yield
             except Exception as error:
@@ -233,6 +257,7 @@ class _Run:
         """Run a statement after delayed ones, whose transaction has passed the guard."""
         if control.implicit_begin(sql, in_transaction=False) is not None:
             self._wait(delayed.begin_savepoint())
+            delayed.core.fate.note_implicit_begin(control, sql)
 
         try:
             with delayed.passing():
@@ -261,7 +286,7 @@ class _Run:
 def _start_run(connection: Any) -> _Run | None:
     """Wait until the connection may migrate. Return None if it does so without a new lease."""
     core = session_state(connection)
-    wait: Wait = _private.await_ if connection.dialect.is_async else finish
+    wait = waiting_function(connection)
 
     if has_lease(connection) or connection.connection.dbapi_connection.session_mode == "read_only":
         return None
@@ -278,13 +303,14 @@ def _start_run(connection: Any) -> _Run | None:
 
 def _control(connection: Any) -> TransactionControl:
     """Return the rules by which the driver of a ``Connection`` begins transactions."""
-    driver = connection.dialect.get_driver_connection(connection.connection.dbapi_connection)
-    control: TransactionControl = driver._implicit()  # noqa: SLF001 - of this package
+    control = control_of(connection.connection.dbapi_connection)
+    assert control is not None  # noqa: S101 - an invariant
     return control
 
 
 @contextmanager
-def _errors_of_sqlalchemy() -> Generator[None]:
+def errors_of_sqlalchemy() -> Generator[None]:
+    """Wrap the errors of a block that calls the driver outside a statement of SQLAlchemy."""
     try:
         yield
     except exceptions.Error as error:

@@ -15,15 +15,17 @@ import asyncio
 import importlib
 from collections import deque
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from functools import cache, wraps
 from types import SimpleNamespace
 from typing import Any, Final
 
-from sqlalchemy import util
+from sqlalchemy import Connection, util
 from sqlalchemy.connectors import asyncio as connectors
 from sqlalchemy.dialects.sqlite.aiosqlite import AsyncAdapt_aiosqlite_connection
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 from sqlalchemy.event import registry
+from sqlalchemy.sql import ddl
 from sqlalchemy.util import concurrency
 
 from dqlite import exceptions
@@ -145,6 +147,32 @@ def reactivate(connection: Any, transaction: Any) -> None:
     _require(transaction, "is_active")
     connection._transaction = transaction
     transaction.is_active = True
+
+
+def wrap_creation(block: Callable[[Any, Any, Any], AbstractContextManager[None]]) -> None:
+    """Run ``create_all`` and ``create(checkfirst=True)`` in ``block(connection, item, tables)``."""
+    _require(Connection, "_run_ddl_visitor")
+    _require(ddl, "SchemaGenerator")
+    owner: Any = Connection
+    original = owner._run_ddl_visitor
+
+    @wraps(original)
+    def run_visitor(self: Any, visitorcallable: Any, element: Any, **kw: Any) -> Any:
+        if visitorcallable is not ddl.SchemaGenerator or not kw.get("checkfirst"):
+            return original(self, visitorcallable, element, **kw)
+
+        if kw.get("tables") is not None:
+            kw["tables"] = list(kw["tables"])  # an iterator would serve only the block
+        with block(self, element, kw.get("tables")):
+            return original(self, visitorcallable, element, **kw)
+
+    owner._run_ddl_visitor = run_visitor
+
+
+def is_temporary(table: Any) -> bool:
+    """Return whether a ``Table`` is created as a temporary one."""
+    _require(table, "_prefixes")
+    return any(prefix.upper() in {"TEMP", "TEMPORARY"} for prefix in table._prefixes)
 
 
 def wrap_run_migrations(wrapper: Callable[..., None]) -> None:

@@ -2,6 +2,7 @@
 
 Both dialects follow the attributes ``autocommit`` and ``isolation_level`` of ``sqlite3``, so that
 SQLAlchemy's recipes for SQLite work. An isolation level of SQLAlchemy is a value of ``autocommit``.
+READ COMMITTED has the dialect's default value, and the session mode ``auto``.
 """
 
 from __future__ import annotations
@@ -9,7 +10,13 @@ from __future__ import annotations
 import enum
 from typing import Any, Final, NamedTuple
 
-from dqlite._core.transaction_control import TransactionControl
+from dqlite import _native
+from dqlite._core.transaction_control import (
+    TransactionControl,
+    begin_statement,
+    is_transactional_write,
+)
+from dqlite._sql.text import CHANGING
 
 
 class Autocommit(enum.IntEnum):
@@ -28,7 +35,19 @@ class EngineControl(TransactionControl):
     Each session mode but ``auto`` begins with the first statement, unless ``autocommit`` is True.
     """
 
-    __slots__ = ("_given",)
+    __slots__ = ("_given", "early_savepoints", "wants_read_committed")
+
+    def __init__(self, autocommit: bool | int, isolation_level: str | None) -> None:
+        """Start without an isolation level of SQLAlchemy."""
+        super().__init__(autocommit, isolation_level)
+        self.wants_read_committed = False
+        self.early_savepoints: tuple[str, ...] = ()
+        """The savepoints from before the first write, oldest first. They were never sent."""
+
+    @property
+    def is_read_committed(self) -> bool:
+        """Whether that level applies. A session mode, as of `run_transaction`, overrides it."""
+        return self.wants_read_committed and begins_at_write(self) and not begins_at_read(self)
 
     @property
     def autocommit(self) -> bool | int:
@@ -45,6 +64,24 @@ class EngineControl(TransactionControl):
     def is_legacy(self) -> bool:
         """Whether transactions begin as in ``sqlite3`` before Python 3.12."""
         return super().is_legacy and self.session_mode == "auto"
+
+    def implicit_begin(self, sql: str, *, in_transaction: bool) -> str | None:
+        """Return the BEGIN that must precede `sql`, or None."""
+        begin = super().implicit_begin(sql, in_transaction=in_transaction)
+        if in_transaction or not self.is_read_committed:
+            return begin
+
+        # sqlite3 commits `WITH ... UPDATE` at once, and a first savepoint at its release. It also
+        # commits DDL at once, and programs rely on that. But a savepoint must be able to undo DDL.
+        verb = _native.statement_verb(sql)
+        is_nested_write = bool(self.early_savepoints) and is_transactional_write(sql)
+        if begin is not None or verb in CHANGING or verb == "savepoint" or is_nested_write:
+            return begin_statement("immediate")
+        return None
+
+    def expects_begin(self, sql: str) -> bool:
+        """Return whether a program for ``sqlite3`` expects the BEGIN that precedes `sql`."""
+        return not self.is_read_committed and super().expects_begin(sql)
 
     def begin_before(self, verb: str, *, writes: bool) -> str | None:
         """Return the BEGIN that must precede a statement outside a transaction, or None."""

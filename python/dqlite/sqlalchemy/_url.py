@@ -12,6 +12,7 @@ from sqlalchemy.engine import URL, make_url
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import TLS, chosen_security
+from dqlite._core.read_committed import READ_COMMITTED, is_read_committed
 from dqlite._core.transaction_control import SessionMode
 from dqlite._embedding import Embedding, embedding, take_node_options
 
@@ -202,13 +203,19 @@ def _choice(*words: str) -> Callable[[str], str]:
     return parse
 
 
+def _isolation_level(text: str) -> str:
+    if is_read_committed(text):
+        return READ_COMMITTED
+    return _choice("deferred", "immediate", "concurrent", "exclusive")(text)
+
+
 _KNOWN: Final[Mapping[str, Callable[[str], Any]]] = {
     "timeout": _seconds,
     "statement_timeout": _seconds,
     "connect_timeout": _seconds,
     "busy_timeout": _seconds,
     "session_mode": _choice(*get_args(SessionMode)),
-    "isolation_level": _choice("deferred", "immediate", "concurrent", "exclusive"),
+    "isolation_level": _isolation_level,
     "detect_types": int,
     "ddl_types": _choice("safe", "native"),
     "foreign_keys": _boolean,

@@ -17,18 +17,21 @@ from sqlalchemy.engine.characteristics import ConnectionCharacteristic
 from dqlite import __version__, dbapi, exceptions
 from dqlite._connect_options import HasHosts, Options, options
 from dqlite._core.consistency import ReadLevel
+from dqlite._core.read_committed import BUSY_TIMEOUT_S, READ_COMMITTED, is_read_committed
 from dqlite._core.transaction_control import SessionMode
 from dqlite._discovery.dial_bridge import DialBridgeThread, RedirectPolicy, reject_all
 from dqlite._discovery.leader_request import DialFunc
 from dqlite._embedding import Embedding
 from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS, OWN_PREFIX
 from dqlite.sqlalchemy import (
+    _create_all,
     _errors,
     _foreign_keys,
     _migrations,
     _options,
     _pool_events,
     _private,
+    _read_committed,
     _transactions,
 )
 from dqlite.sqlalchemy._connection import EngineConnection, session_state
@@ -52,6 +55,13 @@ _LOST_UPDATES: Final = (
     "transactions that read a row and then update it can overwrite each other without an error; "
     "sqlalchemy-dqlite prevents that. Add session_mode=immediate to the URL for its behaviour, or "
     "session_mode=auto to keep this one without the warning."
+)
+_UNNAMED_MODE: Final = (
+    "This engine has data_dir and names no mode, so each session is a concurrent transaction. A "
+    "session sees no later commits, and its own commit fails with 'database is locked' if a row "
+    "has changed that it has read. For code that does not retry, add "
+    "isolation_level=read_committed to the URL. To keep this mode without the warning, add "
+    "session_mode=concurrent."
 )
 
 # The logger "dqlite" has a NullHandler, so a program that configures no logging would see nothing.
@@ -87,13 +97,23 @@ class BaseDialect(SQLiteDialect_pysqlite):
     default_autocommit: ClassVar[int]
     """The ``autocommit`` of new connections."""
     protects_child_rows = False
-    """Whether DROP TABLE keeps the rows of child tables although foreign keys are enforced."""
+    """Whether a DROP TABLE outside a transaction suspends the foreign keys."""
+    is_embedded = False
+    """Whether the URL has ``data_dir``."""
+    names_busy_timeout = False
+    """Whether the program has chosen the wait for the write lock."""
     has_built_in_functions = True
     """Whether the server of the first connection has REGEXP; upstream servers do not."""
 
     def __init__(self, session_mode: SessionMode | None = None, **kw: Any) -> None:
         """Accept arguments of ``create_engine``; options in the URL take precedence."""
         _private.check_overrides()
+        _create_all.install()
+
+        # SQLAlchemy compares the argument with the name that a connection reports.
+        self._is_read_committed = is_read_committed(kw.get("isolation_level"))
+        if self._is_read_committed:
+            kw["isolation_level"] = READ_COMMITTED
         super().__init__(**kw)
 
         self.session_mode: SessionMode = "auto"
@@ -106,6 +126,21 @@ class BaseDialect(SQLiteDialect_pysqlite):
         if mode is not None:
             self.session_mode = check_session_mode(mode)
             self._names_session_mode = True
+
+    def _take_modes(self, opts: dict[str, Any]) -> None:
+        """Use the session mode and the level READ COMMITTED of a URL or of ``connect_args``."""
+        self._choose_session_mode(opts.pop("session_mode", None))
+        if is_read_committed(opts.get("isolation_level")):
+            del opts["isolation_level"]
+            self._is_read_committed = True
+
+        if not self._names_session_mode:
+            self.session_mode = self._default_session_mode()
+        elif self._is_read_committed:
+            _read_committed.refuse_other_mode(self.session_mode)
+
+    def _default_session_mode(self) -> SessionMode:
+        return "concurrent" if self.is_embedded and not self._is_read_committed else "auto"
 
     @classmethod
     def import_dbapi(cls) -> Any:
@@ -120,14 +155,14 @@ class BaseDialect(SQLiteDialect_pysqlite):
     def create_connect_args(self, url: URL) -> Any:
         """Return the target and the options of a connection."""
         target, opts = target_of(url)
+        self.is_embedded = isinstance(target, Embedding)
+        self._take_modes(opts)
+
         if isinstance(target, Embedding):
             # A machine must vote before its first request. Nothing tells a server from a script.
             target.serve()
             opts.setdefault("consistency", "fresh")
-            if not self._names_session_mode:
-                opts.setdefault("session_mode", "concurrent")
 
-        self._choose_session_mode(opts.pop("session_mode", None))
         self._take_read_level(opts)
         return [target], opts
 
@@ -151,6 +186,9 @@ class BaseDialect(SQLiteDialect_pysqlite):
         )
         is_lazy = self._reads_locally()
         options = self.driver_options(cparams)
+        self.names_busy_timeout = "busy_timeout" in options
+        if self._is_read_committed:
+            options = {"busy_timeout": BUSY_TIMEOUT_S, **options}
         if self.read_level.consistency == "fresh":
             options = {**options, "consistency": "fresh"}
         return connect(*cargs, control=control, is_lazy=is_lazy, **options)
@@ -160,12 +198,20 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def connect(self, *cargs: Any, **cparams: Any) -> Any:
         """Open a connection; ``connect_args`` may contain ``creator_fn``."""
-        self._choose_session_mode(cparams.pop("session_mode", None))
+        self._take_modes(cparams)
         detect_types = cparams.pop("detect_types", None)
         connection = self._driver_connection(cargs, cparams)
         if detect_types is not None:
             self.get_driver_connection(connection).detect_types = detect_types
-        return prepare(connection, self.session_mode)
+
+        prepare(connection, self.session_mode)
+        self._set_default_level(connection)
+        return connection
+
+    def _set_default_level(self, connection: Any) -> None:
+        # A program with ``connect_args={"autocommit": True}`` never commits.
+        if self._is_read_committed and connection.autocommit is not True:
+            self.set_isolation_level(connection, READ_COMMITTED)
 
     def _driver_connection(self, cargs: tuple[Any, ...], cparams: dict[str, Any]) -> Any:
         creator = cparams.pop("creator_fn", None)
@@ -179,10 +225,25 @@ class BaseDialect(SQLiteDialect_pysqlite):
             _pool_events.register(engine.pool, is_async=cls.is_async)
 
     def initialize(self, connection: Any) -> None:
-        """Learn what the server supports."""
+        """Learn what the server supports, and warn if only ``data_dir`` has chosen the mode."""
         super().initialize(connection)
         found = connection.exec_driver_sql(HAS_BUILT_IN_FUNCTIONS).scalar_one()
         self.has_built_in_functions = bool(found)
+
+        # The dialect sees ``connect_args`` only with the first connection.
+        if self.is_embedded and not self._has_chosen_begin(connection):
+            _log.warning(_UNNAMED_MODE)
+
+    def _has_chosen_begin(self, connection: Any) -> bool:
+        """Return whether any setting of the engine says when its transactions begin."""
+        if self._names_session_mode or self._is_read_committed:
+            return True
+        options = connection.engine.get_execution_options()
+        if {"dqlite_session_mode", "isolation_level"} & options.keys():
+            return True
+
+        # The arguments `isolation_level` of the engine and `autocommit` of the driver change this.
+        return connection.connection.dbapi_connection.autocommit is not self.default_autocommit
 
     def on_connect(self) -> Any:
         """Return None. The functions that SQLite's dialect registers are built into nodes."""
@@ -198,7 +259,20 @@ class BaseDialect(SQLiteDialect_pysqlite):
         base: Any = super()
         return _without_own(base.get_view_names(connection, *args, **kw))
 
+    def set_engine_execution_options(self, engine: Any, opts: Any) -> None:
+        """Let each connection of an engine have these options."""
+        self._check_level(engine, opts)
+        super().set_engine_execution_options(engine, opts)
+
+    def _check_level(self, owner: Any, options: Any) -> None:
+        """Refuse READ COMMITTED for an engine or a ``Connection`` that names a session mode."""
+        if is_read_committed(options.get("isolation_level")):
+            of_engine = self.session_mode if self._names_session_mode else "auto"
+            mode = owner.get_execution_options().get("dqlite_session_mode", of_engine)
+            _read_committed.refuse_other_mode(mode)
+
     def _set_connection_characteristics(self, connection: Any, characteristics: Any) -> None:
+        self._check_level(connection, characteristics)
         _options.restore(connection)
         super()._set_connection_characteristics(  # pyright: ignore[reportUnknownMemberType]
             connection, characteristics
@@ -231,6 +305,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def do_commit(self, dbapi_connection: Any) -> None:
         """Commit, and enforce foreign keys again if a DROP TABLE has suspended that."""
+        _read_committed.forget_savepoints(dbapi_connection.dbapi_connection)
         watched = watched_commit(dbapi_connection)
         try:
             super().do_commit(dbapi_connection)
@@ -249,14 +324,25 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def do_rollback(self, dbapi_connection: Any) -> None:
         """Roll back, and enforce foreign keys again if a DROP TABLE has suspended that."""
+        _read_committed.forget_savepoints(dbapi_connection.dbapi_connection)
         if not _migrations.roll_back_after_ddl(self, dbapi_connection):
             super().do_rollback(dbapi_connection)
         _foreign_keys.resume(dbapi_connection.dbapi_connection, "transaction")
         _migrations.after_transaction(dbapi_connection)
 
+    def do_savepoint(self, connection: Any, name: str) -> None:
+        """Create a savepoint. At READ COMMITTED, none is sent before the first write."""
+        if connection.invalidated or not _read_committed.begin_early_savepoint(connection, name):
+            super().do_savepoint(connection, name)
+
     def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
         """Roll back to a savepoint. A broken transaction has none left, and its commit raises."""
-        if not session_state(connection).broken:
+        if session_state(connection).broken:
+            return
+
+        if _read_committed.end_early_savepoint(connection, name):
+            _read_committed.undo_all_writes(connection)
+        else:
             super().do_rollback_to_savepoint(connection, name)
 
     def do_release_savepoint(self, connection: Any, name: str) -> None:
@@ -264,19 +350,29 @@ class BaseDialect(SQLiteDialect_pysqlite):
         error = _errors.commit_error(connection) if connection.invalidated else None
         if error is not None:
             raise error
-        super().do_release_savepoint(connection, name)
+
+        is_intact = not connection.invalidated and not session_state(connection).broken
+        if not (is_intact and _read_committed.end_early_savepoint(connection, name)):
+            super().do_release_savepoint(connection, name)
 
     def get_isolation_level_values(self, dbapi_connection: Any) -> Any:
         """Return the supported isolation levels."""
-        return ["SERIALIZABLE", "AUTOCOMMIT"]
+        return [READ_COMMITTED, "SERIALIZABLE", "AUTOCOMMIT"]
 
     def set_isolation_level(self, dbapi_connection: Any, level: Any) -> None:
         """Set a level. With SERIALIZABLE, a transaction begins with its first statement."""
         _transactions.set_level(dbapi_connection, level)
+        if level == READ_COMMITTED:
+            _read_committed.enter(self, dbapi_connection)
+        else:
+            _read_committed.leave(self, dbapi_connection)
 
     def reset_isolation_level(self, dbapi_conn: Any) -> None:
         """Return to the level of the engine, or to none: SERIALIZABLE is not the same as none."""
         _transactions.clear_level(dbapi_conn)
+        _read_committed.leave(self, dbapi_conn)
+
+        self._set_default_level(dbapi_conn)
         if _private.has_isolation_level(self):
             super().reset_isolation_level(dbapi_conn)  # pyright: ignore[reportUnknownMemberType]
 
@@ -372,7 +468,8 @@ class DqliteDialect(BaseDialect):
 
     def connect(self, *cargs: Any, **cparams: Any) -> Any:
         """Open a connection. As in sqlalchemy-dqlite, a variable gives the default session mode."""
-        if not self._names_session_mode and "session_mode" not in cparams:
+        self._take_modes(cparams)
+        if not (self._names_session_mode or self.is_embedded or self._is_read_committed):
             self._choose_session_mode(_session_mode_of_environment())
         return super().connect(*cargs, **cparams)
 
@@ -381,17 +478,9 @@ class DqliteDialect(BaseDialect):
         super().initialize(connection)
 
         scheme = connection.engine.url.drivername
-        if scheme in _SCHEMES_OF_SQLALCHEMY_DQLITE and not self._has_chosen_begin(connection):
+        has_mode = self.is_embedded or self._has_chosen_begin(connection)
+        if scheme in _SCHEMES_OF_SQLALCHEMY_DQLITE and not has_mode:
             _log.warning(_LOST_UPDATES, scheme)
-
-    def _has_chosen_begin(self, connection: Any) -> bool:
-        """Return whether any setting of the engine says when its transactions begin."""
-        options = connection.engine.get_execution_options()
-        if self._names_session_mode or {"dqlite_session_mode", "isolation_level"} & options.keys():
-            return True
-
-        # The arguments `isolation_level` of the engine and `autocommit` of the driver change this.
-        return connection.connection.dbapi_connection.autocommit is not self.default_autocommit
 
 
 def _check_security(cluster: Embedding, cparams: dict[str, Any]) -> None:

@@ -56,13 +56,13 @@ class SQLiteDialect_dqlite(BaseDialect):  # noqa: N801 - SQLAlchemy's naming sch
         elif "timeout" in given:
             text = f"timeout is the wait for the write lock and must be in seconds, got {wait!r}"
             raise exc.ArgumentError(text)
-        # A program that enforces foreign keys with a PRAGMA gets the DROP TABLE of SQLite.
+        # A program that enforces foreign keys with a PRAGMA also switches them off by itself.
         self.protects_child_rows = bool(options["foreign_keys"])
         return options
 
     def get_isolation_level_values(self, dbapi_connection: Any) -> Any:
-        """Return the isolation levels of SQLite."""
-        return ["READ UNCOMMITTED", "SERIALIZABLE", "AUTOCOMMIT"]
+        """Return the supported isolation levels, and the one that only SQLite has."""
+        return ["READ UNCOMMITTED", *super().get_isolation_level_values(dbapi_connection)]
 
 
 class SQLiteDialect_dqlite_aio(AsyncioDriver, SQLiteDialect_dqlite):  # noqa: N801 - as above

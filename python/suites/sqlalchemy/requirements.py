@@ -64,7 +64,11 @@ class Requirements(SuiteRequirements):
     def get_isolation_levels(self, config: Any) -> dict[str, object]:
         """Return the supported isolation levels."""
         of_sqlite = ["READ UNCOMMITTED"] if config.db.name == "sqlite" else []
-        return {"default": "SERIALIZABLE", "supported": [*of_sqlite, "SERIALIZABLE", "AUTOCOMMIT"]}
+        is_read_committed = config.db.url.query.get("isolation_level") == "read_committed"
+        return {
+            "default": "READ COMMITTED" if is_read_committed else "SERIALIZABLE",
+            "supported": [*of_sqlite, "READ COMMITTED", "SERIALIZABLE", "AUTOCOMMIT"],
+        }
 
 
 def _switch(is_open: bool) -> property:

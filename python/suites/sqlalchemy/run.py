@@ -2,7 +2,7 @@
 
 Usage: run.py [--variants NAME,...] [arguments of pytest]. It tests the SQLAlchemy version that
 Python imports, by default in all variants. The last line of each is the summary of pytest.
-The variable DQLITE_SUITE_MODE sets the session mode.
+The variable DQLITE_SUITE_MODE sets the session mode, or the level ``read_committed``.
 """
 
 from __future__ import annotations
@@ -39,7 +39,8 @@ def main() -> int:
         parser.error(f"unknown variant {unknown[0]!r}; known are {', '.join(VARIANTS)}")
     (address,) = free_addresses(1)
     mode = os.environ.get("DQLITE_SUITE_MODE")
-    query = f"?session_mode={mode.lower()}" if mode else ""
+    option = "isolation_level" if mode == "read_committed" else "session_mode"
+    query = f"?{option}={mode.lower()}" if mode else ""
     status = 0
     with (
         tempfile.TemporaryDirectory(prefix="dqlite-suite-") as directory,

@@ -11,6 +11,7 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.util import greenlet_spawn
 
+from dqlite._embedding import Embedding
 from dqlite.sqlalchemy import url as sa_url
 
 
@@ -45,6 +46,13 @@ class Engines:
 @pytest.fixture(params=["dqlite", "dqlite-aio", "sqlite", "sqlite-aio"])
 def engines(request: pytest.FixtureRequest, url: str) -> Engines:
     return Engines(request.param, url)
+
+
+@pytest.fixture
+def embedded(tmp_path, monkeypatch):
+    """The option ``data_dir``, with the module's node in place of a new one."""
+    monkeypatch.setattr(Embedding, "serve", lambda _: None)
+    return f"data_dir={tmp_path}"
 
 
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:

@@ -311,3 +311,50 @@ def test_session_on_the_bind_commits_with_the_revision(upgrade, conn):
     with pytest.raises(ZeroDivisionError):
         upgrade(revision)
     assert (has_column(conn), name(conn), has_version(conn)) == (False, "old", False)
+
+
+MODES = ["", "&session_mode=concurrent", "&isolation_level=read_committed"]
+
+
+def drop_name():
+    with op.batch_alter_table("parent") as batch:
+        batch.drop_column("name")
+
+
+@pytest.fixture
+def enforcing_listener(conn):
+    """Each engine enforces foreign keys by a PRAGMA, and Alembic has a version to read."""
+
+    def enforce(driver, _record):
+        driver.execute("PRAGMA foreign_keys = ON")
+
+    conn.execute("CREATE TABLE alembic_version (version_num TEXT)")
+    sa.event.listen(sa.Engine, "connect", enforce)
+    yield
+    sa.event.remove(sa.Engine, "connect", enforce)
+
+
+@pytest.mark.usefixtures("enforcing_listener")
+@pytest.mark.parametrize("options", MODES)
+def test_revision_that_switches_foreign_keys_off_keeps_child_rows(upgrade, conn, options):
+    def revision():
+        op.execute("PRAGMA foreign_keys = OFF")
+        drop_name()
+        op.execute("PRAGMA foreign_keys = ON")
+
+    upgrade(revision, options)
+    assert conn.fetchval("SELECT count(*) FROM child") == 1
+    assert conn.fetchval("SELECT count(*) FROM pragma_table_info('parent')") == 1
+
+
+@pytest.mark.usefixtures("enforcing_listener")
+@pytest.mark.parametrize("options", MODES)
+def test_revision_that_switches_them_off_too_late_is_refused(upgrade, conn, options):
+    def revision():
+        op.execute(RENAME)
+        op.execute("PRAGMA foreign_keys = OFF")
+        drop_name()
+
+    with pytest.raises(sa.exc.DBAPIError, match="first write"):
+        upgrade(revision, options)
+    assert conn.fetchval("SELECT count(*) FROM child") == 1

@@ -18,10 +18,11 @@ BLOCKS = re.findall(r"^```python\n(.*?)^```$", MANUAL, re.DOTALL | re.MULTILINE)
 PROGRAM = re.sub(r'URL = ".*"', "import sys; URL = sys.argv[1]", EXAMPLE)
 PROGRAM += """
 dialect = sessions.kw["bind"].dialect
-assert (dialect.session_mode, dialect.read_level.consistency) == ("concurrent", "fresh")
+assert (dialect.session_mode, dialect.read_level.consistency) == ("auto", "fresh")
 
 create = sa.text("CREATE TABLE IF NOT EXISTS users AS SELECT 1 AS id, '' AS name")
-run_transaction(sessions, lambda session: session.execute(create))
+with sessions.begin() as session:
+    session.execute(create)
 for _ in range(20):
     print(app.test_client().post("/users/1/shout").text.count("!"), flush=True)
 input()
@@ -47,6 +48,21 @@ def test_example_of_the_manual_forms_a_cluster_and_loses_no_update(tmp_path, unt
             program.communicate("\n", timeout=90)
     assert sorted(seen) == list(range(1, 61))
     until(lambda: not list(tmp_path.glob("*/workers.sock")))
+
+
+def test_leader_is_reached_through_its_socket_without_the_option_address(tmp_path, until):
+    (member,) = free_addresses(1)
+    url = f"sqlite+dqlite://{member}/app?data_dir={tmp_path}&node.shared_linger=0"
+    program = f"""
+import dqlite, sqlalchemy as sa
+with sa.create_engine({url!r}).begin() as conn:
+    conn.exec_driver_sql("create table t(a)")
+    print(*(it.peer for it in dqlite.Client({member!r}).sessions() if it.database == "app"))
+"""
+    peers = subprocess.check_output([sys.executable, "-c", program], text=True)
+    assert peers.strip()
+    assert "127.0.0.1" not in peers
+    until(lambda: not (tmp_path / "workers.sock").exists())
 
 
 def test_options_of_a_node_need_its_directory():

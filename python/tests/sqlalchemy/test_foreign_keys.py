@@ -183,3 +183,39 @@ def test_foreign_keys_are_enforced_unless_switched_off(engine: sa.Engine, url: s
 def test_search_for_drop_table_ends_on_deeply_indented_sql(engine: sa.Engine) -> None:
     with engine.connect() as c:
         assert c.exec_driver_sql(" " * 200 + "/* a */" * 200 + "SELECT 7").scalar_one() == 7
+
+
+def enforcement(connection):
+    return connection.exec_driver_sql("PRAGMA foreign_keys").scalar_one()
+
+
+@pytest.mark.usefixtures("engine")
+@pytest.mark.parametrize("mode", ["concurrent", "deferred", "immediate"])
+def test_pragma_after_reads_takes_effect(engines, mode):
+    with engines(f"session_mode={mode}&foreign_keys=1").connect() as c:
+        for value, expected in ("= OFF", 0), ("('yes')", 1), ("= -1", 0), ("= 2", 1):
+            c.execute(author.select()).all()
+            sa.inspect(c).get_columns("author")
+            c.exec_driver_sql(f"PRAGMA foreign_keys {value}")
+            assert enforcement(c) == expected
+
+        c.execute(author.select()).all()
+        c.exec_driver_sql("PRAGMA foreign_keys = ON")
+        assert c.connection.dbapi_connection.in_transaction
+
+
+@pytest.mark.usefixtures("engine")
+@pytest.mark.parametrize("query", ["session_mode=concurrent", "isolation_level=read_committed"])
+def test_pragma_after_a_write_or_a_lock_is_refused_or_waits_for_the_end(engines, query):
+    with engines(f"{query}&foreign_keys=1").connect() as c:
+        for first in author.update().values(name="bob"), author.select().with_for_update():
+            c.execute(first)
+            with pytest.raises(exc.OperationalError, match="cannot switch foreign keys off"):
+                c.exec_driver_sql("PRAGMA foreign_keys = OFF")
+            c.rollback()
+
+            c.exec_driver_sql("PRAGMA foreign_keys = OFF")
+            c.execute(first)
+            c.exec_driver_sql("PRAGMA foreign_keys = ON")
+            c.rollback()
+            assert (enforcement(c), c.scalar(sa.select(author.c.name))) == (1, "ann")

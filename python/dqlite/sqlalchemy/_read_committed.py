@@ -1,0 +1,94 @@
+"""The isolation level READ COMMITTED on a connection of an engine.
+
+`dqlite._core.read_committed` has the rule, and `EngineControl` says which statement begins.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from sqlalchemy import exc
+
+from dqlite._core.read_committed import BUSY_TIMEOUT_S
+from dqlite.sqlalchemy import _foreign_keys, _migrations, _options
+from dqlite.sqlalchemy._connection import control_of, executor_of, session_state
+from dqlite.sqlalchemy._transactions import EngineControl
+
+
+def refuse_other_mode(mode: object) -> None:
+    """Raise ArgumentError if settings with this level also name a session mode."""
+    if str(mode).lower() != "auto":
+        text = f"the isolation level READ COMMITTED cannot have session_mode={mode}; remove one"
+        raise exc.ArgumentError(text)
+
+
+def enter(dialect: Any, driver: Any) -> None:
+    """Give a driver's connection this level."""
+    control = control_of(driver)
+    if not isinstance(control, EngineControl):
+        text = "READ COMMITTED needs connections that the dialect opens; use a URL, not a creator"
+        raise exc.ArgumentError(text)
+
+    control.wants_read_committed = True
+    driver.autocommit = dialect.default_autocommit
+    if driver.session_mode == dialect.session_mode:
+        driver.session_mode = "auto"  # in place of the default that `data_dir` has chosen
+
+    # `leave` keeps these settings. A new wait would cost each checkout a round trip.
+    core = executor_of(driver)
+    core.belongs_to_thread = not dialect.is_async
+    if not (dialect.names_busy_timeout or core.options.sends_busy_timeout):
+        core.set_busy_timeout(BUSY_TIMEOUT_S)
+
+
+def leave(dialect: Any, driver: Any) -> None:
+    """End this level, if the connection has it. The caller restores ``autocommit``."""
+    control = control_of(driver)
+    if not isinstance(control, EngineControl) or not control.wants_read_committed:
+        return
+
+    control.wants_read_committed = False
+    if driver.session_mode == "auto":
+        driver.session_mode = dialect.session_mode
+
+
+def begin_early_savepoint(connection: Any, name: str) -> bool:
+    """Note a savepoint before the first write. Return False if the savepoint must be sent."""
+    _options.restore(connection)
+    control = control_of(connection.connection.dbapi_connection)
+    if not isinstance(control, EngineControl) or not control.is_read_committed:
+        return False
+
+    with _migrations.errors_of_sqlalchemy():
+        _migrations.commit_delayed(connection)
+    if session_state(connection).in_transaction:
+        return False
+
+    control.early_savepoints += (name,)
+    return True
+
+
+def end_early_savepoint(connection: Any, name: str) -> bool:
+    """Forget a savepoint and the later ones. Return False if the savepoint was sent."""
+    control = control_of(connection.connection.dbapi_connection)
+    if not isinstance(control, EngineControl) or name not in control.early_savepoints:
+        return False
+
+    names = control.early_savepoints
+    control.early_savepoints = names[: names.index(name)]
+    return True
+
+
+def undo_all_writes(connection: Any) -> None:
+    """Roll back to an early savepoint. The next write begins a new transaction."""
+    driver = connection.connection.dbapi_connection
+    with _migrations.errors_of_sqlalchemy():
+        driver.rollback()
+    _foreign_keys.resume(driver, "transaction")
+
+
+def forget_savepoints(driver: Any) -> None:
+    """Take note that SQLAlchemy's transaction has ended."""
+    control = control_of(driver)
+    if isinstance(control, EngineControl):
+        control.early_savepoints = ()
