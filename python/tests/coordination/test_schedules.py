@@ -144,7 +144,7 @@ def test_schedule_that_a_worker_cannot_compute_does_not_stop_the_queue(conn):
     assert "no such time zone" in conn.fetchval("SELECT error FROM _dqlite_schedules")
 
 
-@pytest.fixture(params=["a7e9b047", "ae8cb237"])
+@pytest.fixture(params=["a7e9b047", "ae8cb237", "6e1904e4"])
 def stored(request, url, tmp_path) -> dict:
     """Fill the database with the tables that a released commit wrote; return their `facts.json`.
 

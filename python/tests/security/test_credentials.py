@@ -137,7 +137,7 @@ def test_read_only_credential_changes_nothing(node, secret):
             client.drop_database("app")
 
 
-@pytest.mark.parametrize("commit", ["a7e9b047", "ae8cb237"])
+@pytest.mark.parametrize("commit", ["a7e9b047", "ae8cb237", "6e1904e4"])
 def test_credential_of_a_released_commit_keeps_its_rights_and_its_name(commit, node, secret, until):
     """The library of that commit made it valid for 7,000 years; the command allows only ten."""
     text = (Path(__file__).parents[1] / f"stored_data/{commit}-credential.txt").read_text().strip()
