@@ -6,6 +6,7 @@ import asyncio
 import re
 import socket
 import threading
+import time
 import traceback
 
 import pytest
@@ -43,6 +44,28 @@ def test_locked_database_keeps_its_message_and_names_the_holder(holder, server, 
         r"its transaction began [\d.]+ s ago \(idle in transaction, 3 MiB written\)",
         "".join(traceback.format_exception(error)),
     )
+
+
+def test_time_with_the_lock_leaves_out_the_holders_own_wait(holder, server, database, until):
+    with (
+        server.connect(database, busy_timeout=50) as second,
+        server.connect(database, busy_timeout=0) as third,
+        dqlite.Client(server.address) as client,
+    ):
+        waiting = threading.Thread(target=second.execute, args=["BEGIN IMMEDIATE"])
+        waiting.start()
+        until(lambda: any(it.waits_for for it in client.sessions()))
+        time.sleep(0.4)
+        holder.execute("ROLLBACK")
+        waiting.join()
+
+        time.sleep(0.1)
+        with pytest.raises(dqlite.BusyError) as caught:
+            third.execute("DELETE FROM t")
+
+    (note,) = caught.value.__notes__
+    age, held = re.search(r"began (\S+) s ago .* has had the lock for (\S+) s", note).groups()
+    assert 0.1 <= float(held) < float(age) - 0.2
 
 
 def test_other_clients_get_the_message_of_sqlite(holder, server, database):

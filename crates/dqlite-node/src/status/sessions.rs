@@ -58,6 +58,14 @@ pub(crate) struct Blocker {
     pub(crate) waited: Duration,
 }
 
+/// A session that holds a write lock.
+#[derive(Debug)]
+pub(crate) struct LockHolder {
+    pub(crate) session: SessionInfo,
+    /// Its transaction can be much older, if it has read or waited before.
+    pub(crate) held_for: Duration,
+}
+
 /// Keeps a session in the list until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Listed<'a> {
@@ -250,14 +258,17 @@ impl Listed<'_> {
     }
 
     /// The other session that holds the write lock of this session's database.
-    pub(crate) fn lock_holder(&self) -> Option<SessionInfo> {
-        let holds_lock = |other: &Arc<Session>| {
-            other.identity.database == *self.database
-                && !Arc::ptr_eq(other, &self.session)
-                && other.handles.lock.as_ref().and_then(LockProbe::position) == Some(0)
-        };
-        let holder = self.sessions.snapshot().into_iter().find(holds_lock)?;
-        Some(holder.describe())
+    pub(crate) fn lock_holder(&self) -> Option<LockHolder> {
+        for other in self.sessions.snapshot() {
+            if other.identity.database == *self.database
+                && !Arc::ptr_eq(&other, &self.session)
+                && let Some(held_for) = other.handles.lock.as_ref().and_then(LockProbe::held_for)
+            {
+                let session = other.describe();
+                return Some(LockHolder { session, held_for });
+            }
+        }
+        None
     }
 
     /// For a session that copies databases, at the start and at the end of a request.

@@ -49,6 +49,8 @@ struct Queue {
     /// How many of them are preemptible.
     preemptible: usize,
     last_number: u64,
+    /// When the present holder has got the lock.
+    held_since: Option<Instant>,
     /// From the first to the last time at which a writer has waited for the present holder.
     waits: Option<Range<Instant>>,
 }
@@ -109,7 +111,7 @@ impl WriteLock {
         timeout: Duration,
         interrupt: &dyn Interrupt,
     ) -> Option<WriteGuard> {
-        // A writer that finds the lock free reads no clock, and reports no wait.
+        // A writer that finds the lock free reports no wait.
         let guard = self.enqueue(kind);
         if !self.is_closed() && guard.is_first() {
             return Some(guard);
@@ -226,6 +228,7 @@ impl WriteLock {
         lock(&self.rowids).end_write();
 
         // The remaining waiters wait for a new holder from now on.
+        queue.held_since = queue.writers.front().map(|_| Instant::now());
         queue.waits = None;
         if queue.writers.len() > 1 {
             queue.note_wait();
@@ -286,6 +289,8 @@ impl WriteLock {
 
         if queue.writers.len() > 1 {
             queue.note_wait();
+        } else {
+            queue.held_since = Some(Instant::now());
         }
 
         WriteGuard {
@@ -329,14 +334,15 @@ impl LockProbe {
             .position(|writer| writer.thread.id() == self.thread)
     }
 
+    /// For how long this connection has held the lock, without its own wait for it.
+    pub fn held_for(&self) -> Option<Duration> {
+        let since = self.queue_while_holding()?.held_since?;
+        Some(since.elapsed())
+    }
+
     /// For how long writers have waited for this connection, if it holds the lock.
     pub fn blocked_for(&self) -> Option<Duration> {
-        let queue = lock(&self.write_lock.queue);
-        let holder = queue.writers.front()?;
-        if holder.thread.id() != self.thread || self.write_lock.is_closed() {
-            return None;
-        }
-
+        let queue = self.queue_while_holding()?;
         let waits = queue.waits.as_ref()?;
         if queue.writers.len() > 1 {
             return Some(waits.start.elapsed());
@@ -345,6 +351,12 @@ impl LockProbe {
         // All waiters have given up.
         let may_return = waits.end.elapsed() < RETRY_TIME;
         may_return.then(|| waits.end - waits.start)
+    }
+
+    fn queue_while_holding(&self) -> Option<MutexGuard<'_, Queue>> {
+        let queue = lock(&self.write_lock.queue);
+        let is_first = queue.writers.front()?.thread.id() == self.thread;
+        (is_first && !self.write_lock.is_closed()).then_some(queue)
     }
 }
 
