@@ -92,7 +92,9 @@ impl Gateway {
             }
         };
 
-        let mut deadline = Instant::now() + LEADER_TIMEOUT;
+        // The search begins with the first failure. A write may have waited for the lock and
+        // for a drain until then, and must still reach the successor.
+        let mut first_failure = None;
         let reply = loop {
             let answered = match self.host.leader() {
                 Leader::Here => match run_here(Arc::clone(call)).await {
@@ -110,8 +112,12 @@ impl Gateway {
 
             match answered {
                 Ok(reply) => break reply,
-                Err(Unanswered::Refused(it)) if it.is_passing() && Instant::now() < deadline => {}
-                Err(Unanswered::Refused(refusal)) => break self.refuse(call, refusal).await,
+                Err(Unanswered::Refused(refusal)) => {
+                    let searched = first_failure.get_or_insert_with(Instant::now).elapsed();
+                    if !refusal.is_passing() || searched >= LEADER_TIMEOUT {
+                        break self.refuse(call, refusal).await;
+                    }
+                }
                 Err(Unanswered::OlderLeader) => {
                     let refusal = Refusal::unavailable(OLDER_LEADER);
                     break refuse_body(
@@ -127,7 +133,7 @@ impl Gateway {
                 }
                 // A query runs once more. If it has crashed the leader, it must not crash them all.
                 Err(Unanswered::Lost(_)) if call.body.baton.is_none() && !was_lost => {
-                    (was_lost, deadline) = (true, Instant::now() + LEADER_TIMEOUT);
+                    (was_lost, first_failure) = (true, Some(Instant::now()));
                 }
                 Err(Unanswered::Lost(why)) => {
                     break self.refuse(call, Refusal::unavailable(why)).await;

@@ -429,6 +429,18 @@ def test_new_leader_fails_only_transactions(own_cluster):
     assert transaction.column("SELECT x FROM t WHERE x < 10") == ["3"]
 
 
+@pytest.mark.long
+def test_write_reaches_the_successor_after_a_long_wait_for_the_lock(own_cluster, threads, until):
+    with dqlite.connect(own_cluster.url("app")) as holder, own_cluster.client() as client:
+        holder.execute("BEGIN IMMEDIATE")
+        codes = threads.submit(own_cluster.stream("app").codes, TWO)
+        until(lambda: sessions(own_cluster, "app", "active"))
+
+        time.sleep(9)  # with the drain, this is longer than a node searches for the leader
+        client.transfer(own_cluster.follower().id)
+        assert codes.result() == ["ok"]
+
+
 def test_stopping_follower_answers_the_request_that_it_has_relayed(own_cluster, threads, until):
     follower = own_cluster.follower()
     holder = own_cluster.stream("app", own_cluster.leader())
