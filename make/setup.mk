@@ -8,8 +8,8 @@ build-tests:
 	touch target/debug/.has-tests
 
 # The shell is compared with sqlite3, a browser opens the console, the tutorial uses curl, strace
-# watches a backup sync, promtool checks the alert rules, gpg signs a mirror, and wheels are
-# installed in a new venv.
+# watches a backup sync, promtool checks the alert rules, HAProxy runs its file in deploy/, gpg
+# signs a mirror, and wheels are installed in a new venv.
 .PHONY: test-tools
 test-tools: $(BIN)/.test-tools
 	apt-cache show libdqlite0 >/dev/null 2>&1 || $(STAGE) "package lists" $(AS_ROOT) apt-get update
@@ -17,6 +17,7 @@ test-tools: $(BIN)/.test-tools
 	  $(STAGE) "Debian packages" $(APT_INSTALL) sqlite3 chromium chromium-driver iproute2 curl strace xz-utils gpg gpg-agent
 	$(PYTHON) -c 'import ensurepip' 2>/dev/null || $(STAGE) python3-venv $(APT_INSTALL) python3-venv
 	command -v promtool >/dev/null || $(MAKE) $(BIN)/promtool
+	command -v haproxy >/dev/null || $(MAKE) $(BIN)/haproxy
 	$(MAKE) $(BIN)/sqlite3-recover
 
 # Debian 12 has it in the package of the server, whose installation would start a service.
@@ -25,6 +26,15 @@ $(BIN)/promtool: | $(BIN)/.tools
 	$(STAGE) promtool bash -c "cd $$folder && { apt-get download promtool || apt-get download prometheus; }"; \
 	dpkg-deb --extract "$$folder"/*.deb "$$folder/files"; \
 	install -m 755 "$$folder/files/usr/bin/promtool" $@
+
+# Its package would start a service, too. So only the libraries that it needs are installed.
+$(BIN)/haproxy: | $(BIN)/.tools
+	folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; \
+	$(STAGE) HAProxy bash -c "cd $$folder && apt-get download haproxy"; \
+	$(STAGE) "libraries of HAProxy" $(AS_ROOT) apt-get satisfy -qq -y --no-install-recommends \
+	  "$$(dpkg-deb --field "$$folder"/*.deb Depends)"; \
+	dpkg-deb --extract "$$folder"/*.deb "$$folder/files"; \
+	install -m 755 "$$folder/files/usr/sbin/haproxy" $@
 
 # The tests of `backup --salvage` run `.recover`.
 $(BIN)/sqlite3-recover: | $(BIN)/.tools

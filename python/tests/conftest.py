@@ -30,6 +30,7 @@ WAIT_TIMEOUT_S = 45
 
 INSTALL_COMMANDS = {
     "chromedriver": "sudo apt-get install chromium chromium-driver",
+    "haproxy": "make .venv/bin/haproxy",
     "ip": "sudo apt-get install iproute2",
     "promtool": "make .venv/bin/promtool",
     "sqlite3-recover": "make .venv/bin/sqlite3-recover",

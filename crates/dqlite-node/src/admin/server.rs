@@ -43,7 +43,7 @@ const CONNECTION_LIFETIME: Duration = Duration::from_mins(1);
 /// Longer than a statement of the console may take, with its waits for a leader.
 const SQL_TIMEOUT: Duration = Duration::from_mins(2);
 /// The paths whose status needs no credential.
-const PROBES: [&str; 2] = ["/livez", "/readyz"];
+const PROBES: [&str; 3] = ["/livez", "/readyz", "/leader"];
 
 #[derive(Debug)]
 struct Server {
@@ -284,7 +284,7 @@ impl Server {
     }
 }
 
-/// The status of a page without its reasons, which name members and their addresses.
+/// The status of a page without its body and headers, which name members and their addresses.
 fn verdict_only(page: &Page) -> Page {
     let body = if page.status().is_success() {
         "ok\n"
@@ -298,7 +298,7 @@ fn refused(refusal: Refusal) -> Page {
     let (status, reason) = match refusal {
         Refusal::Unencrypted => (
             StatusCode::FORBIDDEN,
-            "this page needs https://; only /livez and /readyz do not\n",
+            "this page needs https://; only /livez, /readyz and /leader do not\n",
         ),
         Refusal::Token => (
             StatusCode::UNAUTHORIZED,

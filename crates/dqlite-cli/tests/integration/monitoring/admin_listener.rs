@@ -269,7 +269,8 @@ fn probes_need_no_token_and_give_no_reason_without_it() {
     assert_eq!(get(&admin, "/livez"), (200, "ok\n".to_owned()));
     let refused = (503, "failed; the reason needs a credential\n".to_owned());
     assert_eq!(get(&admin, "/readyz"), refused);
-    for path in ["/", "/leader", "/status", "/metrics", "/events", "/livez/"] {
+    assert_eq!(get(&admin, "/leader"), refused);
+    for path in ["/", "/status", "/metrics", "/events", "/livez/"] {
         assert_eq!(get(&admin, path).0, 401, "{path}");
     }
 
@@ -288,6 +289,35 @@ fn probes_need_no_token_and_give_no_reason_without_it() {
     let is_accepted = || (with("another long token") == 200).then_some(()).ok_or(());
     await_that("new token", is_accepted).unwrap();
     assert_eq!(with(TOKEN), 401);
+}
+
+#[test]
+fn leader_page_gives_no_address_without_the_token() {
+    let admins = RefCell::new(Vec::new());
+    let admin = |builder: NodeBuilder| {
+        let address = ports::free_address().unwrap();
+        admins.borrow_mut().push(address.clone());
+        builder.admin_address(&address).option("admin_token", TOKEN)
+    };
+    let cluster = Cluster::start_with(EXECUTABLE.as_ref(), 3, admin).unwrap();
+    let leader = cluster.wait_for_leader().unwrap();
+    let address = cluster.address(leader);
+
+    let anonymous = "GET /leader HTTP/1.1\r\nHost: a";
+    let with_token = format!("{anonymous}\r\nAuthorization: Bearer {TOKEN}");
+    for (index, admin) in admins.into_inner().iter().enumerate() {
+        let names_leader = || {
+            let (_, head, body) = request(admin, &with_token);
+            let is_named = head.contains(&address) && body.contains(&address);
+            is_named.then_some(()).ok_or(head)
+        };
+        await_that("the leader's address", names_leader).unwrap();
+
+        let (status, head, body) = request(admin, anonymous);
+        assert_eq!(status, if index == leader { 200 } else { 503 });
+        assert!(!head.contains(&address), "{head}");
+        assert!(!body.contains(&address), "{body}");
+    }
 }
 
 /// The first line of the answer over HTTPS.
