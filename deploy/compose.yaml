@@ -15,7 +15,7 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: [no-new-privileges:true]
-  stop_grace_period: 15s
+  stop_grace_period: 20s
   healthcheck:
     test: [CMD, dqlite, healthcheck, /data/node]
     interval: 2s

@@ -89,8 +89,8 @@ class NodeOptions(TypedDict, total=False):
         election timeouts.
     handover_on_stop: true or false; default true
         Transfers leadership and the role of voter before the node stops.
-    handover_timeout: seconds, 0 to 60; default 3
-        The timeout of that transfer.
+    handover_timeout: seconds, 0 to 60; default 8
+        The timeout of that transfer. It includes up to 5 s for open writing transactions.
     secret: text
         A secret that all nodes and clients of the cluster share. It enables TLS without
         certificate files. `dqlite secret new` creates one. The default is `DQLITE_SECRET`.
@@ -153,7 +153,7 @@ class NodeOptions(TypedDict, total=False):
         HTTP. By default there is none. Beyond loopback it needs TLS or `admin_token`.
     admin_token: text
         A token of at least 16 characters that requests to `admin_address` must contain, except
-        those for `/livez` and `/readyz`. With it they need no client certificate.
+        those for `/livez`, `/readyz` and `/leader`. With it they need no client certificate.
     log_level: error, warn, info, debug, trace; default info
         The minimum log level.
     trace_sql: off, error, warn, info, debug, trace; default off
@@ -224,7 +224,7 @@ class NodeOptions(TypedDict, total=False):
         loads its data.
     ready_grace: seconds, 0 to 3600; default 1
         How long a start then waits for the node to become ready.
-    stop_timeout: seconds, 1 to 3600; default 10
+    stop_timeout: seconds, 1 to 3600; default 15
         The timeout for a node to stop. After that its process is killed.
     restart: on-crash, never; default on-crash
         Restarts the process after a crash.

@@ -33,9 +33,9 @@ EXECUTABLE: Final = _platform.EXECUTABLE
 """The executable in this package."""
 
 START_TIMEOUT_S: Final = 30.0
-STOP_TIMEOUT_S: Final = 10.0
-EXIT_TIMEOUT_S: Final = 5.0
-HANDOVER_TIMEOUT_S: Final = 3.0
+STOP_TIMEOUT_S: Final = 15.0
+EXIT_TIMEOUT_S: Final = STOP_TIMEOUT_S
+HANDOVER_TIMEOUT_S: Final = 8.0
 LEAVE_TIMEOUT_S: Final = 30.0
 ANSWER_TIMEOUT_S: Final = 5.0
 EVENTS_TIMEOUT_S: Final = 1.0
@@ -181,7 +181,7 @@ class Node(NodeProperties):
     def stop(self, timeout: float | None = None) -> Stopped:
         """Transfer leadership, close connections, and stop the process.
 
-        After `timeout` seconds (default: the option `stop_timeout`, 10) the process is killed; no
+        After `timeout` seconds (default: the option `stop_timeout`, 15) the process is killed; no
         committed write is lost. Idempotent; any thread may call it. A ``shared`` node keeps running
         for its other workers, and this call does not wait for its end.
         """

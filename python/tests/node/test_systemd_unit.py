@@ -49,7 +49,7 @@ def test_systemd_never_gives_up_and_waits_for_the_disk():
 def test_systemd_waits_longer_than_stop_timeout():
     Path("n.toml").write_text("stop_timeout = '5m'")
     for unit, expected in [
-        (print_unit(*NODE), "30"),
+        (print_unit(*NODE), "35"),
         (print_unit(*NODE, "n.toml"), "320"),
         (print_unit(*NODE, "--stop-timeout", "1h"), "3620"),
         (print_unit(*NODE, DQLITE_NODE_STOP_TIMEOUT="40.5"), "61"),

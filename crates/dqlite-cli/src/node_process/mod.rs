@@ -35,8 +35,8 @@ use self::parent_watch::Parent;
 
 /// The number of events, and of commands, that can wait.
 const QUEUE_LENGTH: usize = 1024;
-/// The timeout of a stop after SIGTERM.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of a stop after SIGTERM: the default of `stop_timeout`.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the process waits for the reader of its last message.
 const LAST_MESSAGE_TIMEOUT: Duration = Duration::from_millis(500);
 

@@ -170,8 +170,8 @@ options! {
         offline_after: f64 = 10.0, Seconds(0.5, HOUR);
         /// Transfers leadership and the role of voter before the node stops.
         handover_on_stop: bool = true, Bool;
-        /// The timeout of that transfer.
-        handover_timeout: f64 = 3.0, Seconds(0.0, 60.0);
+        /// The timeout of that transfer. It includes up to 5 s for open writing transactions.
+        handover_timeout: f64 = 8.0, Seconds(0.0, 60.0);
         /// A secret that all nodes and clients of the cluster share. It enables TLS without
         /// certificate files. `dqlite secret new` creates one. The default is `DQLITE_SECRET`.
         secret: Option<String> = None, Secret;
@@ -233,7 +233,7 @@ options! {
         /// HTTP. By default there is none. Beyond loopback it needs TLS or `admin_token`.
         admin_address: Option<String> = None, ListenAddress;
         /// A token of at least 16 characters that requests to `admin_address` must contain, except
-        /// those for `/livez` and `/readyz`. With it they need no client certificate.
+        /// those for `/livez`, `/readyz` and `/leader`. With it they need no client certificate.
         admin_token: Option<String> = None, Secret;
         /// The minimum log level.
         log_level: LogLevel = LogLevel::Info, Keyword(LogLevel::KEYWORDS), at_runtime;
@@ -318,7 +318,7 @@ options! {
         /// How long a start then waits for the node to become ready.
         ready_grace: f64 = 1.0, Seconds(0.0, HOUR);
         /// The timeout for a node to stop. After that its process is killed.
-        stop_timeout: f64 = 10.0, Seconds(1.0, HOUR);
+        stop_timeout: f64 = 15.0, Seconds(1.0, HOUR);
         /// Restarts the process after a crash.
         restart: RestartPolicy = RestartPolicy::OnCrash, Keyword(RestartPolicy::KEYWORDS);
         /// The node stays down after more than this number of crashes within this number of

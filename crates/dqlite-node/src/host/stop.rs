@@ -9,6 +9,9 @@ use super::commands::CommandHandler;
 use crate::command::{Bye, Command};
 use crate::status::node_state::NodeState;
 
+/// What a handover leaves for the later steps, unless that is more than half of the stop.
+const TIME_AFTER_HANDOVER: Duration = Duration::from_secs(5);
+
 /// The timeouts of the steps of a stop.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StopPlan {
@@ -49,10 +52,11 @@ impl StopPlan {
         }
     }
 
-    /// Divides the time: up to half for the handover, the rest for draining and for raft.
+    /// Divides the time between the handover, the draining of connections, and raft.
     pub(crate) fn within(handover: bool, deadline: Duration) -> Self {
+        let for_handover = deadline.saturating_sub(TIME_AFTER_HANDOVER);
         Self {
-            handover: handover.then_some(deadline / 2),
+            handover: handover.then_some(for_handover.max(deadline / 2)),
             drain: (deadline / 8).min(Duration::from_secs(1)),
             raft: (deadline / 4).min(Duration::from_secs(2)),
             total: deadline,
@@ -117,6 +121,7 @@ mod tests {
         for (plan, deadline) in [
             within(Duration::from_millis(100)),
             within(Duration::from_secs(10)),
+            within(Duration::from_secs(15)),
             (StopPlan::orphaned(), Duration::from_secs(3)),
         ] {
             let follows = plan.time_as_follower(Duration::from_secs(5));

@@ -81,9 +81,8 @@ async fn give(
         // It may be the only other voter.
         plan.leadership.extend(successor);
 
-        // The drains of all attempts share half of the remaining time.
         let time = deadline.saturating_duration_since(Instant::now());
-        node.replica.resources.gate.allow(time / 2);
+        node.replica.resources.gate.allow(time_for_drains(time));
         let next = give_leadership(&mut leader, &plan.leadership, &members, deadline).await?;
         given = HandoverResult {
             leadership: true,
@@ -94,6 +93,11 @@ async fn give(
         become_spare(node).await;
     }
     Ok(given)
+}
+
+/// The part of a handover's remaining time that the drains of all its attempts share.
+fn time_for_drains(time: Duration) -> Duration {
+    time.saturating_sub(REQUEST_TIMEOUT).max(time / 2)
 }
 
 async fn find_leader(node: &NodeContext) -> Option<LeaderClient> {
@@ -286,6 +290,14 @@ async fn become_spare(node: &NodeContext) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn drains_leave_time_for_the_transfer() {
+        for (time, drains) in [(1000, 500), (3000, 1500), (7000, 5000)] {
+            let found = time_for_drains(Duration::from_millis(time));
+            assert_eq!(found, Duration::from_millis(drains));
+        }
+    }
 
     #[test]
     fn followers_are_preferred_for_transfer() {

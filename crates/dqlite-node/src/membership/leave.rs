@@ -176,7 +176,10 @@ async fn advance(node: &NodeContext, tried: &mut bool, left: Duration) -> Result
             if std::mem::replace(tried, true) {
                 tokio::time::sleep(RETRY.min(left)).await;
             }
-            let given = handover::run(node, true, left / 2).await;
+
+            // A follower may leave after a failed handover. A leader cannot, and must drain.
+            let limit = if leader.id == node.id { left } else { left / 2 };
+            let given = handover::run(node, true, limit).await;
             given.map(|_| false).map_err(LeaveError::Temporary)
         }
         // The leader answers after the commit, so the list is not read again. That could fail for

@@ -12,8 +12,8 @@ use nix::fcntl::{Flock, FlockArg};
 use crate::error::HostError;
 use crate::time::unix_ms;
 
-/// How long to wait for a process that is stopping.
-const DRAINING_WAIT: Duration = Duration::from_secs(10);
+/// How long to wait for a process that is stopping: the default of `stop_timeout`.
+const DRAINING_WAIT: Duration = Duration::from_secs(15);
 /// How long to wait for any other process, which may be about to notice that its application has
 /// ended.
 const LIVE_WAIT: Duration = Duration::from_millis(500);

@@ -56,7 +56,7 @@ fn count(client: &mut RawClient) -> Option<Value> {
     client.query("SELECT count(*) FROM t").cell().cloned()
 }
 
-/// A drain ends after a second. So a busy machine can need several attempts to act within one.
+/// A drain has a deadline. So a busy machine can need several attempts to act within one.
 fn within_a_drain(attempt: impl Fn() -> bool) {
     assert!((0..5).any(|_| attempt()), "no transaction has finished");
 }

@@ -46,7 +46,8 @@ pub(crate) enum MembershipChange {
 
 /// A new voter must first catch up.
 const PROMOTION_TIMEOUT: Duration = Duration::from_mins(1);
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// A leader drains for up to 5 s before it transfers.
+const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE_FIRST: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 

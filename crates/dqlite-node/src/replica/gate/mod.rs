@@ -19,10 +19,10 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::Notify;
 
-use self::state::{Admission, Drain, GateState};
+use self::state::{Admission, DRAIN_TIMEOUT, Drain, GateState};
 
 /// A drain and a transfer take less, unless raft's thread hangs.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = DRAIN_TIMEOUT.saturating_add(Duration::from_secs(9));
 /// A waiter looks this often whether its request is cancelled.
 const CANCEL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -103,18 +103,7 @@ impl Gate {
         };
         self.drains.fetch_add(1, Ordering::Relaxed);
 
-        let drained = async {
-            loop {
-                // In the other order, the last transaction could end unnoticed in between.
-                let changed = self.changed.notified();
-                if self.state.lock().is_drained(drain) {
-                    return;
-                }
-                changed.await;
-            }
-        };
-        let deadline = drain.deadline.into();
-        if tokio::time::timeout_at(deadline, drained).await.is_err() {
+        if !self.wait_until_drained(drain).await {
             self.expired_drains.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(
                 "a transaction is still open after the drain, and is rolled back if it writes"
@@ -137,6 +126,26 @@ impl Gate {
             ("expired_drains", &self.expired_drains),
         ];
         totals.map(|(name, counter)| (name, counter.load(Ordering::Relaxed)))
+    }
+
+    /// Returns false if the drain has expired.
+    async fn wait_until_drained(&self, drain: Drain) -> bool {
+        loop {
+            // In the other order, the last transaction could end unnoticed in between.
+            let changed = self.changed.notified();
+            let expiry = {
+                let state = self.state.lock();
+                if state.is_drained(drain) {
+                    return true;
+                }
+                state.expiry(drain)
+            };
+
+            if Instant::now() >= expiry {
+                return false;
+            }
+            let _elapsed = tokio::time::timeout_at(expiry.into(), changed).await;
+        }
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut GateState) -> T) -> T {

@@ -3,8 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// The longest drain. A transaction that has only read for this time is not waited for at all.
-pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest drain. A writer may call a payment service before it commits, and a rollback would
+/// not undo the charge.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a drain waits for transactions that have only read. One that was open for this time
+/// before the drain is not waited for at all.
+pub(crate) const READER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A drain has this time even after earlier ones have used up their shared limit. Otherwise one
 /// long transaction would make the next attempt end all short ones.
 const MIN_DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
@@ -102,8 +106,17 @@ impl GateState {
     /// An old transaction that only reads is probably a report, which finishes on the former
     /// leader. A young one may still write.
     pub(crate) fn is_drained(&self, drain: Drain) -> bool {
-        let is_old = |since| drain.begun.saturating_duration_since(since) >= DRAIN_TIMEOUT;
+        let is_old = |since| drain.begun.saturating_duration_since(since) >= READER_TIMEOUT;
         (self.passes.values()).all(|holder| !holder.may_write && is_old(holder.since))
+    }
+
+    /// When the drain gives up on the transactions that are open now.
+    pub(crate) fn expiry(&self, drain: Drain) -> Instant {
+        if self.passes.values().any(|holder| holder.may_write) {
+            drain.deadline
+        } else {
+            drain.deadline.min(drain.begun + READER_TIMEOUT)
+        }
     }
 
     /// Undoes one [`Self::close`]. The wait of its drain has ended at `drained`.
@@ -154,6 +167,20 @@ mod tests {
     }
 
     #[test]
+    fn only_a_writer_gets_the_whole_drain() {
+        let (mut gate, now) = (GateState::default(), Instant::now());
+        let [writer, reader] = [(); 2].map(|()| pass(&mut gate, now));
+        gate.set_may_write(reader, false);
+
+        let drain = gate.close(now);
+        assert_eq!(gate.expiry(drain), now + Duration::from_secs(5));
+        gate.leave(writer);
+        assert_eq!(gate.expiry(drain), now + Duration::from_secs(1));
+        gate.set_may_write(reader, true);
+        assert_eq!(gate.expiry(drain), now + Duration::from_secs(5));
+    }
+
+    #[test]
     fn gate_opens_after_the_last_of_two_transfers() {
         let (mut gate, now) = (GateState::default(), Instant::now());
         let [first, second] = [gate.close(now), gate.close(now)];
@@ -176,7 +203,7 @@ mod tests {
             (0, 500, 300, 2000),
             (2100, 2300, 2300, 4000),
             (4100, 4150, 4150, 5000),
-            (9000, 10_000, 9000, 9000),
+            (9000, 14_000, 9000, 9000),
         ] {
             let drain = gate.close(at(begun));
             assert_eq!(drain.deadline, at(deadline), "the attempt at {begun}");

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_raft::{Change, Error};
 
-use crate::replica::gate::state::{DRAIN_TIMEOUT, Drain, GateState};
+use crate::replica::gate::state::{DRAIN_TIMEOUT, Drain, GateState, READER_TIMEOUT};
 use crate::simulation::scenario::pick;
 use crate::simulation::{Step, World};
 
@@ -36,9 +36,11 @@ impl World {
         let drain = host.gate.close(now);
         host.handover = Some(Handover::Draining(drain));
 
-        let limit = self.servers[server].true_time(drain.deadline - now);
         self.plan_step(Duration::ZERO, server, Step::Sessions);
-        self.plan_step(limit, server, Step::Sessions);
+        for limit in [READER_TIMEOUT, drain.deadline - now] {
+            let limit = self.servers[server].true_time(limit);
+            self.plan_step(limit, server, Step::Sessions);
+        }
     }
 
     /// Takes the next step of a handover. Returns false if that must wait.
@@ -53,7 +55,7 @@ impl World {
         match *handover {
             Some(Handover::Draining(drain)) => {
                 let has_expired = !gate.is_drained(drain);
-                if has_expired && now < drain.deadline {
+                if has_expired && now < gate.expiry(drain) {
                     return false;
                 }
 
