@@ -66,6 +66,10 @@ class Embedding:
         if not members:
             self._address = self._address or _single_address(data_dir)
 
+        self._socket = str(data_dir / "node.sock")
+        self._behind_socket = self._address
+        """The member behind the socket. Without it, a client cannot tell that its node leads."""
+
         self._lock = threading.Lock()
         self._is_serving = self._is_reachable = False
         self._nodes: list[Node] = []
@@ -83,10 +87,10 @@ class Embedding:
 
     def connection_targets(self) -> list[Host]:
         """Return the socket of this machine's node, and the members."""
-        path = str(self._data_dir / "node.sock")
-        if self._address is None:
-            return [path, *self._members]
-        return [(path, self._address), *dict.fromkeys([self._address, *self._members])]
+        own = self._behind_socket
+        if own is None:
+            return [self._socket, *self._members]
+        return [(self._socket, own), *dict.fromkeys([own, *self._members])]
 
     def connection_tls(self) -> Security:
         """Return the secret or the certificates."""
@@ -124,6 +128,10 @@ class Embedding:
         own = _own_members(self._members) if self._address is None else [self._address]
         if own:
             self._new_node(own[0])
+
+        # The socket replaces that address. A command of another user may need the network instead.
+        if len(own) == 1 and os.access(self._socket, os.W_OK):
+            self._behind_socket = own[0]
 
         # The node of another user would leave files that the server cannot open, as after `sudo`.
         if _is_of_another_user(self._data_dir):
@@ -185,6 +193,7 @@ class Embedding:
         node = self._new_node(address, **defaults)
         node.start()
         self._nodes.append(node)
+        self._behind_socket = address
         return node
 
     def _new_node(self, address: str, **defaults: Any) -> Node:
