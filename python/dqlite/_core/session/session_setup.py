@@ -194,7 +194,14 @@ class SessionSetup(Waiting):
         if transaction is None:
             barrier = self.options.consistency == "linearizable"
             await self._send_first(session, begin, deadline, barrier=barrier)
-        elif not session.carry(transaction):
+            return
+
+        try:
+            is_carried = session.carry(transaction)
+        except exceptions.Error as error:
+            self.give_up_begin(error)  # the leader is too old, and would be so in each attempt
+            raise
+        if not is_carried:
             raise _lost_in_set_up(session)
 
     def _replace_session(self, session: _native.Connection) -> None:
