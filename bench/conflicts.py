@@ -35,7 +35,7 @@ from sqlalchemy.dialects.sqlite import insert
 
 import dqlite
 import dqlite.sqlalchemy.sqlite
-from dqlite.testing import free_addresses
+from dqlite.testing import Cluster, free_addresses
 
 CLIENTS = 8
 ROWS = 100
@@ -287,6 +287,7 @@ class Side(NamedTuple):
     address: str
     mode: str
     has_middleware: bool = False
+    consistency: str = "leader"
 
 
 class Tally(NamedTuple):
@@ -310,7 +311,8 @@ process: dict[str, Any] = {}
 
 def create_database(side: Side) -> None:
     """Gives Django's connection a new database with its rows."""
-    name, options = uuid.uuid4().hex, {"transaction_mode": side.mode}
+    name = uuid.uuid4().hex
+    options = {"transaction_mode": side.mode, "consistency": side.consistency}
     connection.settings_dict.update(HOST=side.address, NAME=name, OPTIONS=options)
     with connection.schema_editor() as editor:
         for model in apps.get_models():
@@ -348,7 +350,7 @@ def django_client(work: str, side: Side) -> Callable[[Turn], None]:
 def sqlalchemy_client(work: str, side: Side) -> Callable[[Turn], None]:
     name = connection.settings_dict["NAME"]
     url = f"sqlite+dqlite://{side.address}/{name}?session_mode={side.mode.lower()}"
-    engine = sa.create_engine(url)
+    engine = sa.create_engine(f"{url}&consistency={side.consistency}")
     sa.event.listen(engine, "after_cursor_execute", lambda *_: time.sleep(PAUSE_S))
 
     def call(turn: Turn) -> None:
@@ -438,6 +440,7 @@ def main() -> None:
     parser.add_argument("--turns", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=3, help="of each turn")
     parser.add_argument("--other", type=Path, help="another executable, for one more column")
+    parser.add_argument("--fresh", action="store_true", help="one more column, beside a follower")
     given = parser.parse_args()
 
     with ExitStack() as stack:
@@ -453,6 +456,11 @@ def main() -> None:
             Side("`CONCURRENT`", address, "CONCURRENT"),
             Side("with the middleware", address, "CONCURRENT", has_middleware=True),
         ]
+        if given.fresh:
+            folder = stack.enter_context(tempfile.TemporaryDirectory())
+            cluster = stack.enter_context(Cluster(folder))
+            near = next(node for node in cluster.nodes if node is not cluster.leader())
+            sides.append(Side("`fresh`, follower", near.address, "CONCURRENT", consistency="fresh"))
         if given.other:
             sides.append(Side("other, `CONCURRENT`", start(executable=given.other), "CONCURRENT"))
 

@@ -732,7 +732,10 @@ class Connection:
     def has_replies(self) -> bool:
         """Whether a result is unfinished, or the reply to a cancelled statement is missing."""
     def near_transaction(self) -> NearTransaction | None:
-        """Return the transaction of a near session, or the one that a lost session carried."""
+        """Return the transaction of a near session, or the one that a lost session carried.
+
+        A near session adds the evidence for a move during its next statement, the ROLLBACK.
+        """
     def carry(self, transaction: NearTransaction) -> bool:
         """Continue a transaction with the next statement. Return False if the session has ended."""
     def settings(self) -> list[str]:

@@ -111,6 +111,7 @@ pub use crate::sqlite::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};
 pub use crate::sqlite::view::pending::PendingCommit;
 pub use crate::sqlite::view::preemptible_lock::LockOutcome;
 pub use crate::state::State;
+pub use crate::state::fingerprint::Fingerprint;
 pub use crate::store::{
     Access, Expansion, INTERNAL_DATABASE, PragmaKind, PragmaRule, Settings, Statistics, Store,
     is_draft,

@@ -339,8 +339,10 @@ async def all_or_nothing(
             core, "immediate", force_rollback=False, timeout=timeout, is_part_of_call=True
         )
         try:
-            async with block:
-                return await send()
+            # The savepoint is retried if it meets a former leader, and the executions are not.
+            with core.announcing_write():
+                async with block:
+                    return await send()
         except BaseException as error:
             if block.is_savepoint:
                 await core.end_if_aborted(error, timeout)

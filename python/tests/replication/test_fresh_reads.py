@@ -7,7 +7,10 @@ import socket
 import subprocess
 import sys
 import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import sqlalchemy as sa
@@ -58,6 +61,14 @@ class Machine:
             leader.sendall(b"".join(requests))
             with leader.makefile("rb") as replies:
                 assert wire.decode(replies.read(40), "replies")[-1].name == "RESULT"
+
+    def hand_over(self):
+        """Make the third node the leader. The former one keeps running."""
+        former = self.cluster.wait_for_leader()
+        third = next(node for node in self.cluster.nodes if node not in (former, self.node))
+        with self.cluster.client() as client:
+            client.transfer(third.id)
+        self.cluster.wait_for_leader(other_than=former)
 
     def total(self, name):
         return self.node.status()["reads"][name]
@@ -244,6 +255,252 @@ def test_changed_result_is_a_conflict_and_commits_nothing(machine, reader, mode)
         copy_count()
     assert raised.value.retry == "transaction"
     assert not reader.in_transaction
+    assert reader.fetchval(COUNT) == 1
+
+
+def read_random_values(conn):
+    conn.fetch("select a, random(), randomblob(3) from t where id = 1 order by random()")
+
+
+def read_the_time(conn):
+    conn.fetch("select a, julianday('now') from t where id = 1")
+    time.sleep(0.002)
+
+
+def read_too_many_random_bytes(conn):
+    conn.fetch("select a, randomblob(300000) from t")
+
+
+def read_too_often(conn):
+    for _ in range(1001):
+        conn.fetch("select a from t")
+
+
+def read_through_a_function(conn):
+    conn.create_function("same", 1, lambda value: value)
+    conn.fetch("select same(a) from t")
+
+
+COMPARED_BY_RESULTS = [read_random_values, read_the_time]
+COMPARED_BY_PAGES = [read_too_many_random_bytes, read_too_often, read_through_a_function]
+
+
+@pytest.mark.parametrize("mode", ["deferred", "concurrent"])
+@pytest.mark.parametrize("read", COMPARED_BY_RESULTS + COMPARED_BY_PAGES)
+def test_writer_of_another_table_is_no_rival(machine, reader, mode, read):
+    machine.writer.execute("create table other(a)")
+    machine.insert()
+
+    def write():
+        with reader.transaction(mode):
+            read(reader)
+            machine.writer.execute("insert into other values (zeroblob(10000))")
+            reader.execute(INSERT)
+
+    write()  # the wait ignores errors
+    machine.await_near(write)
+
+
+@pytest.mark.parametrize("read", COMPARED_BY_RESULTS)
+def test_writer_of_another_row_is_no_rival_of_times_and_random_values(machine, reader, read):
+    machine.insert()
+
+    def write():
+        with reader.transaction("concurrent"):
+            read(reader)
+            read(reader)
+            machine.insert()
+            reader.execute(INSERT)
+            machine.insert()
+
+    write()  # the wait ignores errors
+    machine.await_near(write)
+
+
+@pytest.mark.parametrize("mode", ["deferred", "concurrent"])
+@pytest.mark.parametrize("read", COMPARED_BY_RESULTS + COMPARED_BY_PAGES)
+@pytest.mark.parametrize("moment", ["before the move", "after the move"])
+def test_update_of_a_rival_is_never_lost(machine, reader, mode, read, moment):
+    machine.insert()
+
+    def overwrite():
+        with reader.transaction(mode):
+            read(reader)
+            if moment == "after the move":
+                reader.fetch("select changes()")
+            machine.writer.execute("update t set a = 'rival'")
+            reader.execute("update t set a = 'own'")
+
+    with pytest.raises(dqlite.OperationalError, match="locked"):
+        overwrite()
+    assert reader.fetchval("select a from t") == "rival"
+
+
+def test_table_that_was_missing_and_is_made_by_a_rival_is_a_conflict(machine, reader):
+    def write():
+        with reader.transaction("concurrent"):
+            with pytest.raises(dqlite.OperationalError, match="no such table"):
+                reader.fetch("select * from later")
+            machine.writer.execute("create table later(a)")
+            read_through_a_function(reader)
+            reader.execute(INSERT)
+
+    with pytest.raises(dqlite.OperationalError, match="locked"):
+        write()
+
+
+def test_replacement_of_the_database_is_a_conflict(machine, reader):
+    client, empty = machine.cluster.client(), f"{machine.database}-empty"
+    client.copy_database(machine.database, empty)
+    machine.insert()
+
+    def write():
+        with reader.transaction("concurrent"):
+            read_through_a_function(reader)
+            client.copy_database(empty, machine.database, replace=True)
+            reader.execute(INSERT)
+
+    with client, pytest.raises(dqlite.OperationalError, match="locked"):
+        write()
+    assert reader.fetchval(COUNT) == 0
+
+
+@pytest.mark.parametrize("read", [read_too_many_random_bytes, read_through_a_function])
+def test_savepoints_move_without_the_queries(machine, reader, read):
+    machine.insert()
+    with reader.transaction("concurrent"):
+        reader.execute("savepoint a")
+        read(reader)
+        for sql in ("savepoint b", "savepoint c", "rollback to B", "savepoint a", "release a"):
+            reader.execute(sql)
+        reader.execute(INSERT)
+
+        with pytest.raises(dqlite.OperationalError, match="no such savepoint"):
+            reader.execute("release c")
+        reader.execute("release b")
+        reader.execute("rollback to a")
+    assert reader.fetchval(COUNT) == 1
+
+
+async def test_task_without_a_rival_has_no_conflict(machine):
+    options = {"database": machine.database, "consistency": "fresh"}
+    async with dqlite.create_pool(machine.hosts, **options) as pool:
+        for query in ("select randomblob(300000)", "select random() from t"):
+            async with pool.acquire() as conn, conn.transaction("concurrent"):
+                await conn.fetch(query)
+                await conn.execute(INSERT)
+
+
+@pytest.mark.parametrize("connections", ["kept", "new"])
+def test_popular_row_has_few_conflicts(machine, connections):
+    machine.writer.execute("insert into t values (1, 0)")
+    options = {"database": machine.database, "consistency": "fresh"}
+    runs = []
+
+    def increment(conn):
+        runs.append(conn.fetchval("select a from t"))
+        time.sleep(0.003)
+        conn.execute("update t set a = a + 1")
+
+    def work(count):
+        with dqlite.connect(machine.hosts, **options) as conn:
+            for _ in range(count):
+                conn.run_transaction(increment, mode="concurrent")
+
+    counts = [25] * 4 if connections == "kept" else [1] * 100
+    with ThreadPoolExecutor(4) as threads:
+        list(threads.map(work, counts))  # the time to learn
+        runs.clear()
+        list(threads.map(work, counts))
+    assert len(runs) <= 120
+
+
+def test_machine_of_the_leader_moves_no_transaction(machine, relay_of, tmp_path):
+    relay = relay_of(tmp_path / "near.sock", machine.cluster.wait_for_leader().address)
+    try:
+        with dqlite.connect(relay.url(machine.database), consistency="fresh") as conn:
+            conn.execute("begin deferred")
+            conn.fetchval(COUNT)
+            conn.execute(INSERT)
+            conn.execute("commit")
+    finally:
+        relay.close()
+    assert relay.heard.count(COUNT.encode()) == 1
+
+
+def test_move_to_an_older_leader_fails_at_once(machine, relay_of, tmp_path):
+    relay = relay_of(tmp_path / "leader.sock", machine.cluster.wait_for_leader().address)
+    targets = [str(machine.node.socket_path), *relay.connection_targets()]
+    machine.hosts = SimpleNamespace(connection_targets=lambda: targets)
+    try:
+        with machine.connect(timeout=3600) as conn:
+            conn.execute(INSERT)
+
+            def begin():
+                conn.rollback()
+                conn.execute("begin deferred")
+                conn.fetchval(COUNT)
+
+            machine.await_near(begin)
+            relay.hides_capabilities = True
+            relay.lose(b"delete", arrives=False)
+            with pytest.raises(dqlite.OperationalError, match="too old") as raised:
+                conn.execute("delete from t")
+            assert raised.value.retry == "transaction"
+
+            with pytest.raises(dqlite.OperationalError, match="must be rolled back"):
+                conn.execute("delete from t")
+            conn.rollback()
+    finally:
+        relay.close()
+    assert machine.writer.fetchval(COUNT) == 1
+
+
+WRITES_OF_SETS = [
+    lambda conn: conn.executemany("insert into t(a) values (?)", iter([(1,), (2,)])),
+    lambda conn: conn.fetchmany("insert into t(a) values (?) returning id", [(1,), (2,)]),
+    lambda conn: conn.bulk_load("t", [(None, 1), (None, 2)]),
+]
+
+
+@pytest.mark.long
+def test_first_write_of_many_sets_follows_the_leader(fragile):
+    with fragile.connect() as conn:
+        conn.execute(INSERT)
+        for write in WRITES_OF_SETS:
+            fragile.hand_over()
+            fragile.await_near(lambda: conn.fetchval(COUNT))
+            with conn.transaction("concurrent"):
+                read_through_a_function(conn)
+                write(conn)
+        assert conn.fetchval(COUNT) == 7
+
+
+@pytest.mark.long
+async def test_first_write_of_many_sets_by_a_task_follows_the_leader(fragile):
+    conn = await dqlite.aio.connect(fragile.hosts, database="app", consistency="fresh")
+    async with conn:
+        await conn.execute(INSERT)
+        for write in WRITES_OF_SETS:
+            fragile.hand_over()
+            fragile.connect().close()
+            async with conn.transaction("concurrent"):
+                await conn.fetchval(COUNT)
+                await write(conn)
+        assert await conn.fetchval(COUNT) == 7
+
+
+@pytest.mark.parametrize("write", WRITES_OF_SETS)
+def test_conflict_at_a_write_of_many_sets_commits_nothing(machine, reader, write):
+    def work():
+        with reader.transaction("concurrent"):
+            reader.fetchval(COUNT)
+            machine.insert()
+            write(reader)
+
+    with pytest.raises(dqlite.OperationalError, match="locked") as raised:
+        work()
+    assert raised.value.retry == "transaction"
     assert reader.fetchval(COUNT) == 1
 
 

@@ -135,6 +135,10 @@ impl Handshake {
 
     fn leader_named(&mut self, session: &mut Session, leader: &str) -> Progress {
         let itself = Address::advertised(leader).is_ok_and(|leader| self.address.is_named(&leader));
+        if itself && session.is_near() {
+            // The first transaction of a process would otherwise move from this node to itself.
+            self.config.remember(&self.address);
+        }
         if itself || self.goal.any || self.is_local {
             return self.open_database(session);
         }

@@ -138,6 +138,8 @@ const fn class(kind: RequestKind) -> Option<Class> {
         | Kind::OUTCOME
         | Kind::SCOPE
         | Kind::REPEAT
+        | Kind::EVIDENCE
+        | Kind::MOVE
         | Kind::RETURN => Class::Session,
         Kind::DUMP
         | Kind::SALVAGE

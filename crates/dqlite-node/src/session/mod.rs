@@ -8,6 +8,7 @@
 mod batch;
 mod bind;
 mod consistency;
+mod evidence;
 mod execute;
 pub(crate) mod failures;
 pub(crate) mod feed;
@@ -34,7 +35,7 @@ use std::time::Duration;
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::message::RequestEffect;
 use dqlite_proto::{Code, Failure, ParamsRef, RequestKind, Response, TransactionStatus, outcome};
-use dqlite_store::{Access, Connection};
+use dqlite_store::{Access, Connection, Inputs};
 use tokio::runtime::Handle;
 
 use self::consistency::{Consistency, Subject};
@@ -137,6 +138,8 @@ pub(crate) struct Session<'a> {
     holder_detail: HolderDetail,
     /// Why the last REPEAT has failed, until a statement has reported it.
     failed_repeat: Option<Failure>,
+    /// At the level `fresh`: the times and random values that the open transaction has got.
+    near_inputs: Inputs,
 }
 
 impl<'a> Session<'a> {
@@ -166,6 +169,7 @@ impl<'a> Session<'a> {
             log: StatementLog::new(&settings.live, settings.in_flight.as_deref(), listed),
             holder_detail,
             failed_repeat: None,
+            near_inputs: Inputs::default(),
         }
     }
 
@@ -189,6 +193,8 @@ impl<'a> Session<'a> {
                 | Kind::OUTCOME
                 | Kind::SCOPE
                 | Kind::REPEAT
+                | Kind::EVIDENCE
+                | Kind::MOVE
         )
     }
 
@@ -208,11 +214,11 @@ impl<'a> Session<'a> {
             self.executor.begin_request();
         }
 
-        let mut result = self.dispatch(request);
+        let mut result = self.dispatch_keeping_inputs(request);
         // The first read after an installed snapshot fails before its first row. Only a local
         // session outlives a snapshot, and its requests have no effects.
         if self.executor.is_local() && result.as_ref().is_err_and(|it| it.code == Code::SCHEMA) {
-            result = self.dispatch(request);
+            result = self.dispatch_keeping_inputs(request);
         }
         self.executor.shrink_plans();
 
@@ -283,7 +289,8 @@ impl<'a> Session<'a> {
             RequestKind::BARRIER => self.barrier(),
             RequestKind::RESUME | RequestKind::OUTCOME => self.resume(request),
             RequestKind::WAIT => self.wait(&mut body),
-            RequestKind::REPEAT => self.repeat(request),
+            RequestKind::EVIDENCE => self.give_evidence(),
+            RequestKind::REPEAT | RequestKind::MOVE => self.repeat(request),
             RequestKind::SCOPE => {
                 self.consistency.set_scope(self.checked(body.u64())? != 0);
                 self.reply(&Response::Empty)

@@ -1,19 +1,45 @@
-//! Answers REPEAT: continues a transaction that has begun on another node.
+//! Moves a transaction: the near node answers EVIDENCE, and the leader MOVE or REPEAT.
 //!
-//! The client has sent its first write together with this request. So a failure leaves the
+//! The client has sent its first write together with the move. So a failure leaves the
 //! transaction aborted, and that write gets the failure. Without an aborted transaction, the write
 //! would commit on its own.
 
-use dqlite_proto::fresh::{Digest, DigestKey, Step};
+use dqlite_proto::fresh::{Digest, DigestKey, Moved, Step, evidence_reply};
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{AnyRequest, Code, Failure, RequestKind, Response, TransactionStatus};
+use dqlite_store::Inputs;
 
 use super::Session;
+use super::evidence::{Evidence, ReadPages};
 use super::execute::Output;
 use super::failures::{self, failure, refused};
 use super::verbs::kind;
 use crate::channel::Request;
 
+// The near node.
+impl Session<'_> {
+    pub(super) fn dispatch_keeping_inputs(&mut self, request: &Request) -> Result<(), Failure> {
+        if !self.executor.has_near_transaction() {
+            self.near_inputs = Inputs::default();
+            return self.dispatch(request);
+        }
+
+        // Missing values only give the leader other results, and it then compares the pages.
+        let (result, inputs) = Inputs::record(|| self.dispatch(request));
+        self.near_inputs.append(inputs.unwrap_or_default());
+        result
+    }
+
+    pub(super) fn give_evidence(&self) -> Result<(), Failure> {
+        let evidence = Evidence {
+            inputs: self.near_inputs.clone(),
+            pages: self.executor.read_pages(),
+        };
+        self.reply(&evidence_reply(evidence.encode()))
+    }
+}
+
+// The leader.
 impl Session<'_> {
     pub(super) fn repeat(&mut self, request: &Request) -> Result<(), Failure> {
         self.refuse_if_local()?;
@@ -39,18 +65,18 @@ impl Session<'_> {
 
     fn run_steps(&mut self, request: &Request) -> Result<(), Failure> {
         let malformed = || refused("the request is malformed");
-        let Ok(AnyRequest::Repeat {
-            first_key,
-            second_key,
-            steps,
-        }) = AnyRequest::decode(request.header(), &request.body)
-        else {
-            return Err(malformed());
+        let decoded = AnyRequest::decode(request.header(), &request.body);
+        let moved = decoded
+            .ok()
+            .and_then(|it| Moved::of(&it))
+            .ok_or_else(malformed)?;
+        let Evidence { inputs, pages } = match moved.evidence {
+            Some(bytes) => Evidence::decode(bytes).ok_or_else(malformed)?,
+            None => Evidence::default(),
         };
-        let steps = Step::decode_all(steps).ok_or_else(malformed)?;
 
         // Only the transaction may make digests with the client's key, and no step may commit.
-        let Some((begin, others)) = steps.split_first() else {
+        let Some((begin, others)) = moved.steps.split_first() else {
             return Err(self.executor.count_conflict(None, cannot_repeat()));
         };
         if self.executor.transaction_status() != TransactionStatus::Idle
@@ -62,22 +88,50 @@ impl Session<'_> {
 
         self.log.begin(RequestKind::REPEAT, begin.sql);
         self.confirm()?;
-        let key = DigestKey([first_key, second_key]);
-        self.executor.set_digest_key(key);
-
+        self.executor.set_digest_key(moved.key);
         self.run_step(begin)?;
-        for step in others {
+
+        let changed = inputs.supply(|| self.first_changed_query(moved.key, others))?;
+        if moved.has_queries && changed.is_none() {
+            return Ok(());
+        }
+
+        // A result can differ on the same data, too: two sessions may choose different plans.
+        self.confirm()?;
+        if self.executor.has_only_read() && self.executor.adopt_reads(&pages)? {
+            return Ok(());
+        }
+
+        let conflict = match (changed, pages) {
+            (Some(sql), _) => failures::other_result_on_leader(sql),
+            (None, ReadPages::Known(_)) => changed_pages(),
+            (None, ReadPages::Unknown | ReadPages::None) => cannot_repeat(),
+        };
+        Err(self.executor.count_conflict(changed, conflict))
+    }
+
+    /// Runs the queries until one has another result, and all statements about savepoints.
+    fn first_changed_query<'s>(
+        &mut self,
+        key: DigestKey,
+        steps: &[Step<'s>],
+    ) -> Result<Option<&'s str>, Failure> {
+        let mut changed = None;
+        for step in steps {
+            if changed.is_some() && !kind(step.sql).controls_transaction() {
+                continue;
+            }
+
             let digest = match self.run_step(step) {
                 Ok(digest) => digest,
                 Err(failure) if self.is_reply(&failure) => Digest::of_failure(key, &failure),
                 Err(failure) => return Err(failure),
             };
             if digest != step.digest {
-                let conflict = failures::other_result_on_leader(step.sql);
-                return Err(self.executor.count_conflict(Some(step.sql), conflict));
+                changed.get_or_insert(step.sql);
             }
         }
-        Ok(())
+        Ok(changed)
     }
 
     /// Returns the digest of the statement's reply.
@@ -120,6 +174,13 @@ const fn may_repeat(kind: StatementKind) -> bool {
         kind,
         Select | Values | Savepoint | Release | RollbackTo | Begin
     )
+}
+
+fn changed_pages() -> Failure {
+    let message = "database is locked: this transaction has begun on another node, and another \
+                   transaction has since changed a page that it has read; the transaction was \
+                   rolled back, so run it again";
+    failure(Code::BUSY_SNAPSHOT, message)
 }
 
 fn cannot_repeat() -> Failure {

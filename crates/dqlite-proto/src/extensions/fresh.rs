@@ -7,7 +7,9 @@
 //! | request | to | purpose |
 //! |---|---|---|
 //! | SCOPE | the near node | Begins or ends a scope. |
-//! | REPEAT | the leader | Continues a transaction that has begun on the near node. |
+//! | EVIDENCE | the near node | Asks what the open transaction has read. |
+//! | MOVE | the leader | Continues a transaction that has begun on the near node. |
+//! | REPEAT | the leader | The same without evidence, if a node is older or the near one is lost. |
 //!
 //! # Invariants
 //!
@@ -23,15 +25,23 @@
 //!
 //! A transaction without the write lock begins on the near node, and reads one snapshot there. The
 //! client records its statements, each with the [`Digest`] of its reply. Before the first write, it
-//! sends them to the leader:
+//! asks the near node for *evidence*: the times and random values that the queries have got, and a
+//! hash of the pages that they have read. It sends both to the leader:
 //!
 //! ```text
-//! REPEAT   for each statement: its digest, its text, the number of its parameters, the parameters
+//! the evidence
+//! for each statement: its digest, its text, the number of its parameters, the parameters
 //! ```
 //!
-//! The leader runs the statements again, and so has an ordinary transaction with all its reads. If
-//! a digest differs, the leader rolls back. The write is on its way by then, so REPEAT always
-//! succeeds, and the next statement gets the conflict.
+//! The transaction could have begun on the leader's state, and goes on there, in two cases:
+//!
+//! 1. The statements have the same digests when the leader runs them with those values. The leader
+//!    then has an ordinary transaction with all its reads.
+//! 2. The pages are the same. They then count as read on the leader, and must still be the same at
+//!    the first write. This needs no queries, so it also serves those that cannot be compared.
+//!
+//! Otherwise the leader rolls back. The write is on its way by then, so the move always succeeds,
+//! and the next statement gets the conflict.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::time::Duration;
@@ -39,6 +49,8 @@ use std::time::Duration;
 use siphasher::sip::SipHasher13;
 
 use crate::error::{Failure, Violation};
+use crate::membership::File;
+use crate::message::{AnyRequest, Response};
 use crate::outcome::FailureKind;
 use crate::params::{Params, ParamsRef};
 use crate::result_code::Code;
@@ -113,7 +125,65 @@ impl Digest {
     }
 }
 
-/// A statement of a REPEAT.
+/// The reply to EVIDENCE. Only nodes know the meaning of its bytes, which fill whole words.
+pub fn evidence_reply(evidence: Vec<u8>) -> Response {
+    Response::Files(vec![File {
+        name: "evidence".to_owned(),
+        content: evidence.into(),
+    }])
+}
+
+/// The transaction of a MOVE or a REPEAT.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Moved<'a> {
+    /// The key of the digests.
+    pub key: DigestKey,
+    /// Its statements, from its BEGIN on.
+    pub steps: Vec<Step<'a>>,
+    /// False if the steps lack the queries.
+    pub has_queries: bool,
+    /// The reply of the near node.
+    pub evidence: Option<&'a [u8]>,
+}
+
+impl<'a> Moved<'a> {
+    /// Returns `None` if the request is malformed, or of another kind.
+    pub fn of(request: &AnyRequest<'a>) -> Option<Self> {
+        match *request {
+            AnyRequest::Repeat {
+                first_key,
+                second_key,
+                steps,
+            } => Some(Self {
+                key: DigestKey([first_key, second_key]),
+                steps: Step::decode_all(steps)?,
+                has_queries: true,
+                evidence: None,
+            }),
+            AnyRequest::Move {
+                first_key,
+                second_key,
+                has_queries,
+                steps,
+            } => {
+                let (first, steps) = steps.split_at(1)?;
+                let ValueRef::Blob(evidence) = first.values().next()? else {
+                    return None;
+                };
+                Some(Self {
+                    key: DigestKey([first_key, second_key]),
+                    steps: Step::decode_all(steps)?,
+                    has_queries: has_queries == 1,
+                    evidence: Some(evidence),
+                })
+            }
+            _ => None,
+        }
+    }
+}
+
+/// A statement of a MOVE or a REPEAT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Step<'a> {
     /// The digest of its reply on the near node.

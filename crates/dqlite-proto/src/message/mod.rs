@@ -327,6 +327,19 @@ requests! {
             /// The statements of the transaction, from its BEGIN on. None cause a conflict.
             steps: ParamsRef<'a> = ParamsRef::NONE,
         }
+        /// Asks the near node what the open transaction has read; see [`fresh`](crate::fresh).
+        45 EVIDENCE Evidence [Database] -> FILES, Read
+        /// A REPEAT with the reply to an EVIDENCE.
+        46 MOVE Move [Database] -> EMPTY, Read {
+            /// The first half of the key of the digests.
+            first_key: u64 = 0,
+            /// The second half.
+            second_key: u64 = 0,
+            /// 0: the steps are only the BEGIN and the open savepoints. 1: they are complete.
+            has_queries: u64 = 0,
+            /// The evidence as a blob, and then the steps.
+            steps: ParamsRef<'a> = ParamsRef::NONE,
+        }
     }
     also {
         /// The short form of ASSIGN that means voter.
@@ -409,7 +422,8 @@ impl<'a> AnyRequest<'a> {
             | Self::ExecSql { params, .. }
             | Self::QuerySql { params, .. }
             | Self::Batch { statements: params }
-            | Self::Repeat { steps: params, .. } => *params,
+            | Self::Repeat { steps: params, .. }
+            | Self::Move { steps: params, .. } => *params,
             _ => ParamsRef::NONE,
         }
     }

@@ -22,6 +22,7 @@
 //! then it would take effect after it was reported as not sent.
 
 mod calls;
+mod contention;
 mod following;
 mod near;
 mod near_transaction;
@@ -205,7 +206,7 @@ enum Purpose {
     ProbeQuery(Code),
     /// Requests the position of the statement before it.
     PositionOfStatement,
-    /// The request after it must not run without it: a BARRIER, DEFINE, RESUME, SCOPE or REPEAT.
+    /// The request after it must not run without it: BARRIER, DEFINE, RESUME, SCOPE, REPEAT, MOVE.
     Precondition,
 }
 

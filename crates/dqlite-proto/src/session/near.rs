@@ -2,18 +2,19 @@
 //!
 //! [`fresh`](crate::fresh) explains the level. A driver does the I/O, in these steps:
 //!
-//! 1. It asks [`Route::of`] for each statement.
+//! 1. It asks [`Route::of`] for each statement, and in a transaction [`Session::moves_before`].
 //! 2. For the near node, it opens a session, and calls [`Session::read_near`] before the OPEN. It
 //!    calls [`Session::set_scope`] if the scope has changed, and whenever the last statement has
 //!    run on the leader.
 //! 3. If the near node [refuses](crate::fresh::Refusal) a statement, or its session is lost, the
 //!    statement goes to the leader.
 //! 4. Before a statement goes to the leader, the driver ends the results and the transaction of the
-//!    near session. It passes the [transaction](Session::near_transaction) to [`Session::carry`].
+//!    near session. It passes the [transaction](Session::begin_move) to [`Session::carry`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::contention::{Fate, Group};
 use super::near_transaction::{Ending, NearTransaction, Recorder};
 use super::statement_class::{Class, takes_lock};
 use super::transaction::Transaction;
@@ -21,6 +22,7 @@ use super::{Pending, Purpose, Session, Ticket};
 use crate::error::Violation;
 use crate::message::{AnyRequest, RequestEffect, RequestKind, Response};
 use crate::outcome::FailureKind;
+use crate::params::Params;
 use crate::sql::StatementKind;
 
 /// The settings after which a query can have another result. The near session lacks all settings.
@@ -31,6 +33,10 @@ const QUERY_SETTINGS: [&str; 5] = [
     "short_column_names",
     "trusted_schema",
 ];
+
+/// After this many moved transactions in a row that have only read, a connection reads on the near
+/// node, whatever conflicts other connections have.
+const MAX_NEEDLESS_MOVES: u8 = 3;
 
 /// Grows with each commit of this process, before the program learns of it. A program expects to
 /// see such a write, also if it has used another connection, as Django does for a second alias.
@@ -74,9 +80,36 @@ pub(super) struct NearReads {
 pub(super) struct Attachment {
     /// The session has had a temporary object, an attached database, or a setting for queries.
     is_customized: bool,
-    /// The last transaction has had a conflict. Its retry begins on the leader, because a query
-    /// such as `SELECT random()` would cause a conflict in each move.
+    /// The last transaction has had a conflict. Its retry begins on the leader, because a move
+    /// without evidence can fail each time, as after `SELECT random()`.
     has_conflict: bool,
+    /// The open transaction, if it is a concurrent one from the near node, and its fate so far.
+    moved: Option<(Group, Fate)>,
+    needless_moves: u8,
+}
+
+impl Attachment {
+    /// Follows the reply to a statement, and learns from the end of a moved transaction.
+    fn follow(&mut self, class: &Class, is_conflict: bool) {
+        self.has_conflict |= is_conflict;
+        let Some((group, so_far)) = &mut self.moved else {
+            return;
+        };
+
+        let fate = match class {
+            _ if is_conflict => Fate::Conflict,
+            Class::Commit | Class::Rollback | Class::Begin(_) | Class::Lock => *so_far,
+            Class::Write => return *so_far = Fate::Wrote,
+            _ => return,
+        };
+        group.learn(fate);
+
+        self.moved = None;
+        self.needless_moves = match fate {
+            Fate::OnlyRead => self.needless_moves.saturating_add(1),
+            Fate::Wrote | Fate::Conflict => 0,
+        };
+    }
 }
 
 impl Route {
@@ -133,6 +166,36 @@ impl Session {
         self.near.as_ref()?.recorder.transaction().map(Arc::new)
     }
 
+    /// Returns true if the open transaction should move before a statement that could run here:
+    /// transactions that begin with it have many conflicts.
+    pub fn moves_before(&mut self, kind: StatementKind, sql: &str, leader: Option<&Self>) -> bool {
+        let group = match &mut self.near {
+            Some(near) if !kind.controls_transaction() => near.recorder.choose_group(sql),
+            _ => None,
+        };
+
+        let only_reads =
+            leader.is_some_and(|it| it.attachment.needless_moves >= MAX_NEEDLESS_MOVES);
+        group.is_some_and(Group::is_contended) && !only_reads
+    }
+
+    /// Returns the open transaction, and queues the request for its evidence. Read the outstanding
+    /// replies before the leader [carries](Self::carry) it, and run no more queries here.
+    pub fn begin_move(&mut self) -> Option<Arc<NearTransaction>> {
+        let transaction = self.near_transaction()?;
+
+        // An older node gives no evidence, and neither does a lost session.
+        if transaction.needs_evidence()
+            && self.check(&AnyRequest::Evidence).is_ok()
+            && let Ok(ticket) = self.enqueue(&AnyRequest::Evidence, 0, Purpose::Unwanted)
+            && let Some(near) = &mut self.near
+        {
+            near.recorder
+                .expect_evidence(ticket, Arc::clone(&transaction));
+        }
+        Some(transaction)
+    }
+
     /// Queues a SCOPE before a request that reads, if the node needs one.
     pub(super) fn tell_scope(&mut self, next: RequestKind) -> Result<(), Violation> {
         // A PREPARE can take the state of a transaction, when it connects a virtual table.
@@ -165,7 +228,14 @@ impl Session {
     /// [transaction](super::Successor::near_transaction) again.
     pub fn carry(&mut self, transaction: Arc<NearTransaction>) -> Result<(), Violation> {
         if !self.is_lost() {
-            self.queue_repeat(&transaction.request())?;
+            let mut tuple = Params::new();
+            match transaction.request_with_evidence(&mut tuple)? {
+                Some(request) if self.capabilities.supports(request.kind()) => {
+                    self.queue_repeat(&request)?;
+                }
+                _ => self.queue_repeat(&transaction.request())?,
+            }
+            self.attachment.moved = transaction.group.map(|group| (group, Fate::OnlyRead));
         }
 
         if let Some(succession) = &mut self.succession {
@@ -246,6 +316,9 @@ impl Session {
         let has_called = self.has_called(head.ticket);
         if let Some(near) = &mut self.near {
             let ending = match response {
+                Some(Response::Files(files)) if let [file] = files.as_slice() => {
+                    return near.recorder.receive_evidence(head.ticket, &file.content);
+                }
                 Some(Response::Failure(failure)) => {
                     Ending::Failed(failure, self.status_after_failure)
                 }
@@ -264,8 +337,10 @@ impl Session {
             COMMITS.fetch_add(1, Ordering::AcqRel);
         }
 
-        if let Some(Response::Failure(failure)) = response {
-            self.attachment.has_conflict |= failure.kind() == FailureKind::BusySnapshot;
-        }
+        let is_conflict = matches!(
+            response,
+            Some(Response::Failure(failure)) if failure.kind() == FailureKind::BusySnapshot
+        );
+        self.attachment.follow(&head.class, is_conflict);
     }
 }

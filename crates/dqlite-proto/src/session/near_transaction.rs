@@ -1,16 +1,20 @@
 //! Records a transaction on the near node, so that the leader can repeat it. PURE.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, OnceLock};
 
 use super::Ticket;
+use super::contention::Group;
+use super::statement_class::Class;
 use crate::encoding::WORD;
-use crate::error::Failure;
+use crate::error::{Failure, Violation};
 use crate::extensions::fresh::{Digest, DigestKey, Refusal, Step};
 use crate::extensions::transaction_status::TransactionStatus;
 use crate::message::AnyRequest;
 use crate::outcome::FailureKind;
 use crate::params::{Params, ParamsRef};
 use crate::sql::{self, StatementKind};
+use crate::value::ValueRef;
 
 /// The leader does not repeat a transaction that exceeds one of these limits.
 const MAX_STATEMENTS: usize = 1000;
@@ -22,16 +26,33 @@ const MAX_RESULT_BYTES: usize = 16 << 20;
 pub struct NearTransaction {
     key: DigestKey,
     pub(super) begin: Box<str>,
-    /// `None` if the program has seen something that the leader cannot compare. The transaction
-    /// then has a conflict there.
+    /// `None` if the program has seen something that the leader cannot compare. Only the evidence
+    /// can then avoid a conflict.
     steps: Option<Params>,
+    /// The open savepoints, the outermost first.
+    savepoints: Vec<Savepoint>,
+    /// Set when the near node answers, which can be after the driver has taken the transaction.
+    evidence: OnceLock<Box<[u8]>>,
+    /// True once a query was sent.
+    has_read: bool,
+    /// Only a concurrent transaction has one, from its first query on.
+    pub(super) group: Option<Group>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Savepoint {
+    name: Box<[u8]>,
+    sql: Box<str>,
 }
 
 /// Follows the statements of a near session.
 #[derive(Debug)]
 pub(super) struct Recorder {
     key: DigestKey,
+    database: Box<str>,
     open: Option<NearTransaction>,
+    /// The outstanding EVIDENCE, and its transaction.
+    moving: Option<(Ticket, Arc<NearTransaction>)>,
     statements: usize,
     result_bytes: usize,
     /// The outstanding statements of a transaction, its BEGIN included.
@@ -59,6 +80,11 @@ pub(super) enum Ending<'a> {
 }
 
 impl NearTransaction {
+    /// Returns false if the steps are only the BEGIN and savepoints, as before most first writes.
+    pub(super) const fn needs_evidence(&self) -> bool {
+        self.has_read || self.steps.is_none()
+    }
+
     /// The REPEAT. It has no steps if the transaction cannot be repeated.
     pub(super) fn request(&self) -> AnyRequest<'_> {
         let DigestKey([first_key, second_key]) = self.key;
@@ -68,13 +94,63 @@ impl NearTransaction {
             steps: self.steps.as_ref().map_or(ParamsRef::NONE, Params::as_ref),
         }
     }
+
+    /// The MOVE, whose values go into the empty `tuple`. `None` without evidence.
+    pub(super) fn request_with_evidence<'t>(
+        &self,
+        tuple: &'t mut Params,
+    ) -> Result<Option<AnyRequest<'t>>, Violation> {
+        let Some(evidence) = self.evidence.get() else {
+            return Ok(None);
+        };
+        tuple.push(ValueRef::Blob(evidence))?;
+
+        if let Some(steps) = &self.steps {
+            tuple.extend(steps);
+        } else {
+            let step = |sql| Step {
+                digest: Digest::NO_ROWS,
+                sql,
+                params: ParamsRef::NONE,
+            };
+            step(&self.begin).push_to(tuple)?;
+            for savepoint in &self.savepoints {
+                step(&savepoint.sql).push_to(tuple)?;
+            }
+        }
+
+        let DigestKey([first_key, second_key]) = self.key;
+        Ok(Some(AnyRequest::Move {
+            first_key,
+            second_key,
+            has_queries: self.steps.is_some().into(),
+            steps: Params::as_ref(tuple),
+        }))
+    }
+
+    fn follow_savepoints(&mut self, sql: &str) {
+        let find = |name: &[u8]| self.savepoints.iter().rposition(|it| *it.name == *name);
+        match Class::of(sql) {
+            Class::Savepoint(name) => self.savepoints.push(Savepoint {
+                name,
+                sql: sql.into(),
+            }),
+            Class::Release(name) if let Some(at) = find(&name) => self.savepoints.truncate(at),
+            Class::RollbackTo(name) if let Some(at) = find(&name) => {
+                self.savepoints.truncate(at.saturating_add(1));
+            }
+            _ => {}
+        }
+    }
 }
 
 impl Recorder {
     pub(super) fn new() -> Self {
         Self {
             key: DigestKey::random(),
+            database: Box::default(),
             open: None,
+            moving: None,
             statements: 0,
             result_bytes: 0,
             running: VecDeque::new(),
@@ -96,8 +172,29 @@ impl Recorder {
         Some(transaction)
     }
 
+    /// Returns the group of a concurrent transaction, if this will be its first query.
+    pub(super) fn choose_group(&mut self, query: &str) -> Option<Group> {
+        let transaction = self.open.as_mut()?;
+        if transaction.has_read || !sql::is_begin_concurrent(&transaction.begin) {
+            return None;
+        }
+        transaction.group = Some(Group::of(&self.database, query));
+        transaction.group
+    }
+
+    pub(super) fn expect_evidence(&mut self, ticket: Ticket, transaction: Arc<NearTransaction>) {
+        self.moving = Some((ticket, transaction));
+    }
+
+    pub(super) fn receive_evidence(&mut self, ticket: Ticket, evidence: &[u8]) {
+        if let Some((_, transaction)) = self.moving.take_if(|it| it.0 == ticket) {
+            transaction.evidence.get_or_init(|| evidence.into());
+        }
+    }
+
     pub(super) fn queued(&mut self, ticket: Ticket, request: &AnyRequest<'_>) {
         let (sql, kind) = match *request {
+            AnyRequest::Open { name, .. } => return self.database = name.into(),
             AnyRequest::Prepare { sql } => return self.preparing.push_back((ticket, sql.into())),
             AnyRequest::Finalize { statement } => return drop(self.prepared.remove(&statement)),
             AnyRequest::ExecSql { sql, .. } => (sql, kind_of(sql)),
@@ -113,6 +210,9 @@ impl Recorder {
             _ => return,
         };
 
+        if let Some(transaction) = &mut self.open {
+            transaction.has_read |= !kind.controls_transaction();
+        }
         self.running.push_back(Running {
             ticket,
             kind,
@@ -171,7 +271,16 @@ impl Recorder {
                     key: self.key,
                     begin: running.sql.clone(),
                     steps: Some(Params::new()),
+                    savepoints: Vec::new(),
+                    evidence: OnceLock::new(),
+                    has_read: !self.running.is_empty(),
+                    group: None,
                 });
+            }
+            StatementKind::Savepoint | StatementKind::Release | StatementKind::RollbackTo => {
+                if let Some(transaction) = &mut self.open {
+                    transaction.follow_savepoints(&running.sql);
+                }
             }
             _ => {}
         }

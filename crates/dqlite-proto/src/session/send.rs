@@ -60,6 +60,8 @@ impl Session {
             | AnyRequest::Outcome { .. }
             | AnyRequest::Scope { .. }
             | AnyRequest::Repeat { .. }
+            | AnyRequest::Evidence
+            | AnyRequest::Move { .. }
             | AnyRequest::Barrier => self.check_open(),
             AnyRequest::Return { .. } => Err(Violation::Harmful("RETURN without a call")),
             AnyRequest::Resume { .. } => Err(Violation::Harmful("RESUME")),

@@ -12,6 +12,8 @@ const MAX_BYTES: usize = 256 << 10;
 
 thread_local! {
     static MODE: RefCell<Option<Mode>> = const { RefCell::new(None) };
+    /// The values of another node. They take the place of the sources, so a recording gets them.
+    static SUPPLIED: RefCell<Option<Inputs>> = const { RefCell::new(None) };
 }
 
 /// The values that one statement has read, in their order for each source.
@@ -51,14 +53,57 @@ impl Inputs {
         result
     }
 
+    /// Gives these values to the statements of `work`, which may [record](Self::record) them.
+    pub fn supply<T>(self, work: impl FnOnce() -> T) -> T {
+        SUPPLIED.set(Some(self));
+        let result = work();
+        SUPPLIED.set(None);
+        result
+    }
+
+    /// Adds the values of a later statement, unless they are too many.
+    pub fn append(&mut self, later: Self) {
+        if self.bytes() + later.bytes() <= MAX_BYTES {
+            for (values, later) in self.0.iter_mut().zip(later.0) {
+                values.extend(later);
+            }
+        }
+    }
+
+    /// The values of each source. Nodes of different versions exchange them.
+    pub fn to_sources(&self) -> [Vec<u8>; 4] {
+        self.0.clone().map(Vec::from)
+    }
+
+    /// The reverse of [`Self::to_sources`].
+    pub fn from_sources(sources: [Vec<u8>; 4]) -> Self {
+        Self(sources.map(VecDeque::from))
+    }
+
     /// The size of the values.
     pub fn bytes(&self) -> usize {
         self.0.iter().map(VecDeque::len).sum()
+    }
+
+    fn take_next(&mut self, source: Source, value: &mut [u8]) {
+        // A second run that reads more than the first one keeps the new value.
+        let recorded = &mut self.0[source as usize];
+        if recorded.len() >= value.len() {
+            recorded
+                .read_exact(value)
+                .expect("the queue has enough bytes");
+        }
     }
 }
 
 /// Records a new value, or replaces it with the value of the first run.
 pub(crate) fn exchange(source: Source, value: &mut [u8]) {
+    SUPPLIED.with_borrow_mut(|supplied| {
+        if let Some(inputs) = supplied {
+            inputs.take_next(source, value);
+        }
+    });
+
     MODE.with_borrow_mut(|mode| match mode {
         Some(Mode::Recording(inputs)) => {
             if inputs.bytes() + value.len() > MAX_BYTES {
@@ -68,15 +113,7 @@ pub(crate) fn exchange(source: Source, value: &mut [u8]) {
                 inputs.0[source as usize].extend(&*value);
             }
         }
-        Some(Mode::Repeating(inputs)) => {
-            // A second run that reads more than the first one keeps the new value.
-            let recorded = &mut inputs.0[source as usize];
-            if recorded.len() >= value.len() {
-                recorded
-                    .read_exact(value)
-                    .expect("the queue has enough bytes");
-            }
-        }
+        Some(Mode::Repeating(inputs)) => inputs.take_next(source, value),
         None => {}
     });
 }

@@ -38,6 +38,7 @@ use crate::sqlite::view::pending::PendingCommit;
 use crate::sqlite::view::preemptible_lock::LockOutcome;
 use crate::sqlite::view::schema_guard::SchemaGuard;
 use crate::sqlite::view::{Deference, View, Writes};
+use crate::state::fingerprint::Fingerprint;
 use crate::store::{Access, PragmaRule, Store};
 use crate::sync::lock;
 
@@ -289,6 +290,18 @@ impl Connection {
         // A transaction that has read only temporary tables would still take a new state.
         let state = self.sqlite.transaction_state(Some(rusqlite::MAIN_DB));
         state == Ok(rusqlite::TransactionState::Read) && !self.is_writing()
+    }
+
+    /// Describes the pages that the open transaction has read. `None` without [`Access::Fresh`] or
+    /// a state, and if the pages are too many or damaged.
+    pub fn fingerprint(&self) -> Option<Fingerprint> {
+        lock(&self.view).fingerprint()
+    }
+
+    /// Returns true if the open transaction has a committed state with these pages. They then count
+    /// as pages that it has read.
+    pub fn adopt_reads(&self, reads: &Fingerprint) -> bool {
+        self.has_read_state() && lock(&self.view).adopt_reads(reads)
     }
 
     /// Puts this receipt into the entry of each later commit.

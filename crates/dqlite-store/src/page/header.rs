@@ -181,14 +181,16 @@ pub(crate) fn stored(written: &Bytes, before: &Bytes) -> Page {
 
 /// Returns true if two first pages differ only in the size of the file and its free pages.
 pub(crate) fn is_same_content(one: &Bytes, other: &Bytes) -> bool {
-    let parts = [
-        0..CHANGE_COUNTER,
-        SCHEMA_VERSION..VERSION_VALID_FOR,
-        SCHEMA_TABLE.start..PAGE_BYTES,
-    ];
-    parts
-        .into_iter()
-        .all(|part| one[part.clone()] == other[part])
+    content(one) == content(other)
+}
+
+/// The parts of a first page that [`is_same_content`] compares.
+pub(crate) fn content(page: &Bytes) -> [&[u8]; 3] {
+    [
+        &page[..CHANGE_COUNTER],
+        &page[SCHEMA_VERSION..VERSION_VALID_FOR],
+        &page[SCHEMA_TABLE.start..],
+    ]
 }
 
 /// Reads a number of SQLite's file format.

@@ -15,6 +15,7 @@
 //!
 //! Only the methods that return `io::Result` read the disk, and raft's thread calls none of them.
 
+pub(crate) mod fingerprint;
 mod first_page;
 mod overlay;
 pub(crate) mod read_set;

@@ -82,8 +82,9 @@ class NearReads(LostReplies):
         if self.closed or self._has_failed_commit or self._lost_objects is not None:
             return "leader"
         if self.in_transaction:
-            stays = self.is_near and not self.broken
-            return _native.route(sql, None, self.session) if stays else "leader"
+            moves = self._announced_writes > 0 and _native.statement_verb(sql) == "savepoint"
+            stays = self.is_near and not self.broken and not moves
+            return _native.route(sql, self._parked, self.session) if stays else "leader"
 
         # `on_connect` may define functions, or make temporary tables.
         leader = self.leader_session
@@ -116,7 +117,7 @@ class NearReads(LostReplies):
         return session
 
     async def _open_near(self, deadline: float | None) -> bool:
-        """Replace the near session, and park the new one. Return False if no node accepts it."""
+        """Replace the near session, and park the new one. Return whether it should be used."""
         self.park_near()
         if self._parked is not None:
             self._parked.terminate()
@@ -135,7 +136,7 @@ class NearReads(LostReplies):
             session.limit_replies(self._max_reply_bytes)
         session.use_functions(self.callee.table.definitions, self.callee)
         self._parked = session
-        return True
+        return not self.options.config.is_beside_leader
 
     def _is_refusal(self, session: _native.Connection, error: exceptions.Error) -> bool:
         """Return whether the leader runs the statement instead. A failing node is then avoided."""

@@ -118,6 +118,8 @@ class SessionState:
         """The other one of the two sessions."""
         self._is_moving = False
         """Whether a transaction is on its way from the near node to the leader."""
+        self._announced_writes = 0
+        """The number of open `announcing_write` blocks."""
         self._scopes = 0
         self._told_scope: bool | None = None
         """Whether the near session is in a scope. None if its next read must ask the leader."""
@@ -223,6 +225,15 @@ class SessionState:
         self.is_routed = self.is_near or (is_fresh and not self.options.config.is_beside_leader)
         if self.is_routed != was_routed:
             self.settings_changed()
+
+    @contextlib.contextmanager
+    def announcing_write(self) -> Generator[None]:
+        """Let a SAVEPOINT in this block move a transaction of the near node to the leader."""
+        self._announced_writes += 1
+        try:
+            yield
+        finally:
+            self._announced_writes -= 1
 
     @contextlib.contextmanager
     def read_scope(self) -> Generator[None]:

@@ -256,6 +256,16 @@ async fn follower_answers_fresh_reads_until_a_transaction_writes() {
         assert_eq!(names(&mut *scope).await.len(), 2 * round + 2);
     }
 
+    // The rest of this result stays unread, so the leader compares pages.
+    let large = "SELECT a.id, zeroblob(300) FROM t a, t b, t c";
+    let mut transaction = sqlx::Connection::begin(&mut reader).await.unwrap();
+    sqlx::query(large)
+        .fetch_one(&mut *transaction)
+        .await
+        .unwrap();
+    insert(&mut *transaction, "own").await.unwrap();
+    transaction.commit().await.unwrap();
+
     let status = follower.status(Duration::from_mins(1)).unwrap();
     assert!(status["reads"]["fresh"].as_u64() > Some(0));
 }

@@ -7,7 +7,7 @@
 
 use dqlite::blocking::{Connection, Pool, Transaction};
 use dqlite::{Behavior, Config, Consistency, Retry, pool};
-use dqlite_testkit::cluster::await_that;
+use dqlite_testkit::cluster::{await_that, pause};
 use dqlite_testkit::raw_client::RawClient;
 
 use crate::fixtures::trio::{Program, TIMEOUT, Trio};
@@ -157,6 +157,109 @@ fn transaction_moves_to_the_leader_and_loses_no_update() {
 }
 
 #[test]
+fn transaction_that_moves_by_its_pages_has_a_conflict_only_with_a_rival() {
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Rival {
+        None,
+        BeforeMove,
+        AfterMove,
+    }
+
+    let (trio, near, _) = start();
+    let mut writer = other_process(&trio);
+
+    for rival in [Rival::None, Rival::BeforeMove, Rival::AfterMove] {
+        let mut reader = Connection::open(&beside(&trio, near)).unwrap();
+        let mut transaction = begin(&mut reader, true);
+        for _ in 0..1001 {
+            transaction.query_scalar::<i64>(COUNT, ()).unwrap();
+        }
+
+        if rival == Rival::AfterMove {
+            transaction
+                .query_scalar::<i64>("SELECT changes()", ())
+                .unwrap();
+        }
+        if rival != Rival::None {
+            writer.run(INSERT).unwrap();
+        }
+
+        let result = transaction
+            .execute(INSERT, ())
+            .and_then(|_| transaction.commit());
+        let expected = (rival != Rival::None).then_some(Retry::Transaction);
+        assert_eq!(result.err().map(|it| it.retry()), expected, "{rival:?}");
+    }
+}
+
+#[test]
+fn only_writers_with_many_conflicts_leave_the_near_node() {
+    const POPULAR: &str = "SELECT count(*) AS popular FROM ledger";
+
+    let (trio, near, mut reader) = start();
+    let mut writer = other_process(&trio);
+    let reads_near = |reader: &mut Connection, query: &str| {
+        let before = total(&trio, near, "fresh");
+        let mut transaction = begin(reader, true);
+        transaction.query_scalar::<i64>(query, ()).unwrap();
+        transaction.commit().unwrap();
+        total(&trio, near, "fresh") > before
+    };
+
+    for _ in 0..5 {
+        let mut loser = Connection::open(&beside(&trio, near)).unwrap();
+        let mut transaction = begin(&mut loser, true);
+        transaction.query_scalar::<i64>(POPULAR, ()).unwrap();
+        writer.run(INSERT).unwrap();
+        transaction
+            .execute(INSERT, ())
+            .and_then(|_| transaction.commit())
+            .unwrap_err();
+    }
+
+    // Another query stays, and a connection that only reads returns.
+    let await_near = |reader: &mut Connection, query| {
+        await_that(query, || reads_near(reader, query).then_some(()).ok_or(())).unwrap();
+    };
+    await_near(&mut reader, "SELECT count(*) AS calm FROM ledger");
+    let mut reader = Connection::open(&beside(&trio, near)).unwrap();
+    assert!(!reads_near(&mut reader, POPULAR));
+    await_near(&mut reader, POPULAR);
+}
+
+#[test]
+fn transaction_moves_without_evidence_from_a_frozen_node() {
+    let (mut trio, near, mut reader) = start();
+
+    let mut transaction = begin(&mut reader, true);
+    transaction.query_scalar::<i64>(COUNT, ()).unwrap();
+    pause(trio.node(near)).unwrap();
+    transaction.execute(INSERT, ()).unwrap();
+    transaction.commit().unwrap();
+
+    trio.kill(near);
+    assert_eq!(count(&mut reader), 1);
+}
+
+#[test]
+fn first_write_of_many_sets_follows_the_leader() {
+    let (trio, near, mut reader) = start();
+    let [_, followers @ ..] = trio.by_role();
+    trio.make_leader(followers.into_iter().find(|it| *it != near).unwrap());
+    await_near_read(&trio, near, &mut reader);
+
+    let mut transaction = begin(&mut reader, true);
+    transaction
+        .query_scalar::<i64>("SELECT random() / 2 + count(*) FROM ledger", ())
+        .unwrap();
+    transaction
+        .execute_many("INSERT INTO ledger VALUES (?)", [(1,), (2,)])
+        .unwrap();
+    transaction.commit().unwrap();
+    assert_eq!(count(&mut reader), 2);
+}
+
+#[test]
 fn leader_answers_while_the_near_node_is_down_and_until_it_has_its_snapshot() {
     let (mut trio, near, mut reader) = start();
 
@@ -195,6 +298,21 @@ async fn tasks_read_on_the_near_node_and_move_their_transactions() {
         transaction.commit().await.unwrap();
     }
     assert!(total(&trio, near, "fresh") > reads_before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn abandoned_result_is_no_conflict() {
+    let (trio, near, _) = tokio::task::block_in_place(start);
+    let mut reader = dqlite::connect(&beside(&trio, near)).await.unwrap();
+    let endless = "WITH RECURSIVE n(i) AS (SELECT count(*) FROM ledger UNION ALL SELECT i FROM n) \
+                   SELECT i, zeroblob(300) FROM n";
+
+    for _ in 0..5 {
+        let mut transaction = reader.transaction_with(Behavior::Deferred).await.unwrap();
+        drop(transaction.query_stream(endless, ()).await.unwrap());
+        transaction.execute(INSERT, ()).await.unwrap();
+        transaction.commit().await.unwrap();
+    }
 }
 
 /// Reads and moves transactions while this member is the leader, and while it is the near node.

@@ -126,7 +126,9 @@ impl<D: Driver> ConnectionCore<D> {
                 self.close_near();
                 return Ok(false);
             }
-            Route::Near if !needs_leader && self.go_near(deadline).await => {
+            Route::Near
+                if !needs_leader && !self.moves_before(plan) && self.go_near(deadline).await =>
+            {
                 if mem::take(&mut self.near.has_new_scope) {
                     self.driver.session_mut().set_scope(self.near.scopes > 0);
                 }
@@ -134,6 +136,13 @@ impl<D: Driver> ConnectionCore<D> {
             Route::Near | Route::Leader => self.go_to_leader(deadline).await?,
         }
         Ok(true)
+    }
+
+    fn moves_before(&mut self, plan: &Plan<'_>) -> bool {
+        let leader = self.near.parked.as_ref().map(|it| it.driver.session());
+        self.driver
+            .session_mut()
+            .moves_before(plan.kind(), plan.sql(), leader)
     }
 
     fn place(&self) -> Place<'_> {
@@ -189,6 +198,11 @@ impl<D: Driver> ConnectionCore<D> {
                 cache: Cache::new(MAX_PREPARED),
                 opened: clock::now(),
             }));
+
+            // Only now is it known which node is the near one.
+            if self.config.is_beside_leader() {
+                return false;
+            }
         }
 
         // The leader may have shown a later state than the scope has confirmed.
@@ -200,12 +214,13 @@ impl<D: Driver> ConnectionCore<D> {
     /// Makes the session with the leader the current one, and ready. It continues a transaction of
     /// the near node. The near session must be [settled](Self::settle_near).
     pub(super) async fn go_to_leader(&mut self, deadline: Instant) -> Result<()> {
-        let Some(transaction) = self.driver.session().near_transaction() else {
+        let Some(transaction) = self.driver.session_mut().begin_move() else {
             self.park_near();
             return self.driver.ready(deadline).await;
         };
 
         // The transaction stays where it is if the call is dropped here, or fails.
+        self.settle_near(deadline).await?;
         let leader = self.near.parked.as_mut().expect("the leader is parked");
         let ready = leader.driver.ready(deadline).await;
         if !leader.driver.session().is_lost() {

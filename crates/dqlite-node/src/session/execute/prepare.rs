@@ -109,6 +109,15 @@ impl<'a> Executor<'a> {
             }
         }
 
+        // The pages of a transaction must include the schema that has lacked the table.
+        if self.has_near_transaction()
+            && failure.code == Code::ERROR
+            && !self.connection.has_read_state()
+        {
+            self.read_schema_basis()?;
+            return self.prepare_in_sqlite(sql);
+        }
+
         let has_moved_to_tip = self.leave_history(transaction, sql)?;
         if has_moved_to_tip {
             self.prepare_in_sqlite(sql)

@@ -14,11 +14,12 @@ use std::iter;
 use dqlite_proto::fresh::DigestKey;
 use dqlite_proto::{Code, Failure};
 use dqlite_store::rusqlite::Statement;
-use dqlite_store::{Error, ReservedRowids, Restart};
+use dqlite_store::{Access, Error, ReservedRowids, Restart};
 
 use super::concurrent::statement_conflicts::Ending;
 use super::step::Call;
 use super::{Executor, Output};
+use crate::session::evidence::ReadPages;
 use crate::session::failures;
 use crate::session::history::{Basis, History, Observed, Reads, Reply, Step};
 use crate::session::transaction::{Concurrent, Phase, Transaction};
@@ -303,8 +304,58 @@ impl Executor<'_> {
     }
 }
 
-// The second run of a transaction that has begun on another node.
+// The move of a transaction from the near node to the leader.
 impl Executor<'_> {
+    pub(in crate::session) fn has_near_transaction(&self) -> bool {
+        self.connection.access() == Access::Fresh && self.in_transaction()
+    }
+
+    /// Describes all pages on which the replies of the near node depend.
+    pub(in crate::session) fn read_pages(&self) -> ReadPages {
+        if !self.has_near_transaction() {
+            return ReadPages::Unknown;
+        }
+        if !self.connection.has_read_state() {
+            return ReadPages::None;
+        }
+
+        // SQLite has read the schema in an earlier transaction. Its version proves nothing to the
+        // leader: a database that was dropped and made again can have it with other tables.
+        let schema = "SELECT max(sql) FROM main.sqlite_master";
+        let sqlite = self.connection.sqlite();
+        let read = self.on_own_behalf(|| sqlite.query_row(schema, [], |_| Ok(())));
+        if self.finish(read, false).is_err() {
+            return ReadPages::Unknown;
+        }
+        self.connection
+            .fingerprint()
+            .map_or(ReadPages::Unknown, ReadPages::Known)
+    }
+
+    pub(in crate::session) fn has_only_read(&self) -> bool {
+        match &*self.transaction.borrow() {
+            Transaction::Concurrent(concurrent) => concurrent.phase == Phase::Reading,
+            Transaction::Deferred(_) | Transaction::Unrepeatable { .. } => true,
+            Transaction::Idle | Transaction::Locked | Transaction::Aborted => false,
+        }
+    }
+
+    /// Returns true if the state of the transaction has the pages that the near node has read.
+    pub(in crate::session) fn adopt_reads(&self, pages: &ReadPages) -> Result<bool, Failure> {
+        // The history lacks what the client has seen. Its second run would succeed after any
+        // commit of a rival, whose update would then be lost.
+        self.transaction.borrow_mut().forget_steps();
+
+        match pages {
+            ReadPages::Unknown => Ok(false),
+            ReadPages::None => Ok(true),
+            ReadPages::Known(fingerprint) => {
+                self.finish(self.read_schema_basis(), false)?;
+                Ok(self.connection.adopt_reads(fingerprint))
+            }
+        }
+    }
+
     /// Makes digests with this key from now on. No open transaction may have any of another key.
     pub(in crate::session) fn set_digest_key(&self, key: DigestKey) {
         assert!(!self.in_transaction(), "a transaction is open");

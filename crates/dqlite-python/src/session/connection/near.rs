@@ -28,21 +28,10 @@ pub(crate) fn route<'py>(
 ) -> PyResult<Bound<'py, PyString>> {
     let py = sql.py();
     let statement = Statement::parse(py, statement::text(sql)?)?;
-    let route_from = |place| Route::of(statement.kind, &statement.sql, place);
 
     let route = match (in_transaction, leader) {
-        (Some(near), _) => {
-            let is_open = near
-                .state()
-                .link()
-                .is_some_and(|it| !it.session().is_lost());
-            route_from(if is_open {
-                Place::NearTransaction
-            } else {
-                Place::LostTransaction
-            })
-        }
-        (None, None) => route_from(Place::Outside(None)),
+        (Some(near), _) => route_in_transaction(&statement, near, leader),
+        (None, None) => Route::of(statement.kind, &statement.sql, Place::Outside(None)),
         (None, Some(leader)) => match leader.state().link() {
             Some(link) => Route::of(
                 statement.kind,
@@ -61,6 +50,28 @@ pub(crate) fn route<'py>(
     Ok(name.clone())
 }
 
+fn route_in_transaction(
+    statement: &Statement,
+    near: &Connection,
+    leader: Option<&Connection>,
+) -> Route {
+    let (kind, sql) = (statement.kind, &statement.sql);
+    let mut near = near.state();
+    let Some(link) = near.link().filter(|it| !it.session().is_lost()) else {
+        return Route::of(kind, sql, Place::LostTransaction);
+    };
+
+    let mut leader = leader.map(Connection::state);
+    let leader = leader
+        .as_mut()
+        .and_then(|it| it.link())
+        .map(|it| it.session());
+    match Route::of(kind, sql, Place::NearTransaction) {
+        Route::Near if link.session_mut().moves_before(kind, sql, leader) => Route::Leader,
+        route => route,
+    }
+}
+
 /// Returns why the leader must run a statement with this failure; the stub has the documentation.
 #[pyfunction]
 pub(crate) fn refusal(code: u64, message: String) -> Option<&'static str> {
@@ -73,9 +84,10 @@ pub(crate) fn refusal(code: u64, message: String) -> Option<&'static str> {
 
 impl ConnectionState {
     /// The transaction of a near session, or the one that a lost session with the leader carried.
+    /// A near session asks for the evidence together with its next statement.
     pub(crate) fn near_transaction(&mut self) -> Option<NearTransaction> {
         let transaction = match self.link() {
-            Some(link) if link.session().is_near() => link.session().near_transaction(),
+            Some(link) if link.session().is_near() => link.session_mut().begin_move(),
             _ => self.successor.near_transaction(),
         };
         transaction.map(NearTransaction)

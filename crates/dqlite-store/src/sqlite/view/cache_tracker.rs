@@ -2,6 +2,7 @@
 
 use std::mem;
 
+use crate::state::fingerprint::PageSet;
 use crate::state::read_set::ReadSet;
 
 /// Describes the page cache and the schema of one connection.
@@ -15,6 +16,8 @@ pub(crate) struct CacheTracker {
     /// All pages that SQLite has got since it has last emptied the cache. SQLite does not ask for a
     /// cached page again, so this set is all that is known of the reads of a transaction.
     pub(crate) pages: ReadSet,
+    /// The same pages, if the connection's transactions may move to another node.
+    pub(crate) exact_pages: Option<PageSet>,
     /// The client watches `PRAGMA data_version`, which changes whenever the cache is emptied.
     pub(crate) has_data_version: bool,
     /// The schema may come from a lost state. The same schema version can come back with another
@@ -35,6 +38,21 @@ pub(crate) enum Purpose {
 }
 
 impl CacheTracker {
+    pub(crate) fn new(has_exact_pages: bool) -> Self {
+        Self {
+            exact_pages: has_exact_pages.then(PageSet::default),
+            ..Self::default()
+        }
+    }
+
+    /// Call this for each page that SQLite gets or writes.
+    pub(crate) fn insert(&mut self, number: u32) {
+        self.pages.insert(number);
+        if let Some(exact_pages) = &mut self.exact_pages {
+            exact_pages.insert(number);
+        }
+    }
+
     /// Call this before SQLite begins to read the state with this number.
     pub(crate) fn begin(&mut self, number: u64, purpose: Purpose) {
         let is_outdated = self.number != Some(number);
@@ -51,6 +69,9 @@ impl CacheTracker {
         self.change_counter = self.change_counter.wrapping_add(2);
         if purpose != Purpose::Upgrade {
             self.pages.clear();
+            if let Some(exact_pages) = &mut self.exact_pages {
+                *exact_pages = PageSet::default();
+            }
         }
     }
 

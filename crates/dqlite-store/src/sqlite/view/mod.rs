@@ -175,7 +175,7 @@ impl View {
             busy_timeout,
             interrupt,
             activity: Activity::Idle,
-            cache: CacheTracker::default(),
+            cache: CacheTracker::new(access == Access::Fresh),
             fetched: Vec::new(),
             purpose: Purpose::Statement,
             returns_to: None,

@@ -5,6 +5,7 @@ use crate::commit::changes::Staged;
 use crate::error::{Error, in_database};
 use crate::page::header;
 use crate::page::pool::{PAGE_BYTES, Page};
+use crate::state::fingerprint::Fingerprint;
 
 impl View {
     pub(crate) fn page_count(&self) -> u32 {
@@ -58,7 +59,7 @@ impl View {
 
     fn page(&mut self, number: u32) -> Result<Option<Page>, Refusal> {
         self.check_not_dropped()?;
-        self.cache.pages.insert(number);
+        self.cache.insert(number);
 
         let page = match (&self.activity, &self.state) {
             (Activity::Writing(transaction, _), _) => transaction.page(number),
@@ -67,6 +68,28 @@ impl View {
             (_, None) => return Err(Refusal::Gone),
         };
         page.map_err(|error| self.fail_to_read(error))
+    }
+
+    /// See [`Connection::fingerprint`](crate::Connection::fingerprint).
+    pub(crate) fn fingerprint(&self) -> Option<Fingerprint> {
+        Fingerprint::of(self.state.as_ref()?, self.cache.exact_pages.as_ref()?)
+    }
+
+    /// See [`Connection::adopt_reads`](crate::Connection::adopt_reads).
+    pub(crate) fn adopt_reads(&mut self, reads: &Fingerprint) -> bool {
+        if !self
+            .state
+            .as_ref()
+            .is_some_and(|state| reads.matches(state))
+        {
+            return false;
+        }
+
+        // A rival can still commit before the first write. The upgrade must then compare these.
+        for adopted in reads.pages.numbers() {
+            self.cache.insert(adopted);
+        }
+        true
     }
 
     /// A page without the changes of the open transaction.
@@ -107,7 +130,7 @@ impl View {
         }
 
         // SQLite keeps a written page in its cache, and can read it later without asking.
-        self.cache.pages.insert(number);
+        self.cache.insert(number);
         written.map_err(|error| self.fail(error))
     }
 
