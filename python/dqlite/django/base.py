@@ -15,6 +15,7 @@ from typing import Any, ClassVar, Final, cast
 from django.core.exceptions import ImproperlyConfigured
 from django.db import Error, connections
 from django.db.backends.sqlite3 import base as sqlite
+from django.db.backends.utils import debug_transaction
 from django.db.transaction import TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
@@ -473,6 +474,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         elif self.transaction_mode == FIRST_WRITE:
             self._driver.begin_at_first_write()
             self._driver.is_in_atomic = True
+            self._log_unsent("BEGIN")
         elif self.is_concurrent():
             self.cursor().execute(begin_statement(CONCURRENT))
         else:
@@ -529,6 +531,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """Create a savepoint. Before the first write, the beginning of the transaction is one."""
         if self._is_before_first_write():
             self._early_savepoints = {**self._early_savepoints, sid: sys.exc_info()[1]}
+            self._log_unsent(self.ops.savepoint_create_sql(sid))
         else:
             self._forget_early_savepoint(sid)  # names repeat after `clean_savepoints()`
             super()._savepoint(sid)
@@ -553,6 +556,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def _savepoint_commit(self, sid: str) -> None:
         if sid in self._early_savepoints:
             self._forget_early_savepoint(sid)
+            self._log_unsent(self.ops.savepoint_commit_sql(sid))
         else:
             super()._savepoint_commit(sid)
 
@@ -560,6 +564,12 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         self._early_savepoints = {
             other: error for other, error in self._early_savepoints.items() if other != sid
         }
+
+    def _log_unsent(self, sql: str) -> None:
+        """At READ COMMITTED, let ``assertNumQueries`` count what it does on PostgreSQL."""
+        if _settings.is_read_committed(self.settings_dict):
+            with debug_transaction(self, sql):
+                pass
 
     def _reads_locally(self) -> bool:
         return self.read_level is not None and self.read_level.consistency in {"local", "fresh"}

@@ -26,7 +26,7 @@ class SQLCompiler(compiler.SQLCompiler):
 
     def execute_sql(self, *args: Any, **kwargs: Any) -> Any:
         """Run the statement; select_for_update() takes the write lock first."""
-        if self.query.select_for_update:
+        if self._lacks_mark_of_lock():
             self.connection.take_write_lock()
         return _with_fallback(self.connection, partial(super().execute_sql, *args, **kwargs))
 
@@ -34,8 +34,7 @@ class SQLCompiler(compiler.SQLCompiler):
         """Return the SQL and its parameters. A subquery that asks for a lock gets a mark."""
         sql, params = super().as_sql(*args, **kwargs)
 
-        is_marked = self.connection.features.has_select_for_update
-        if self.query.select_for_update and self.query.subquery and not is_marked:
+        if self._lacks_mark_of_lock() and self.query.subquery:
             sql = f"{sql} {self.connection.ops.for_update_sql()}"
         return sql, params
 
@@ -43,6 +42,10 @@ class SQLCompiler(compiler.SQLCompiler):
         """Return the SQL of an expression and its parameters."""
         expression = compiled(node, self, self.connection)
         return super().compile(node) if expression is None else expression
+
+    def _lacks_mark_of_lock(self) -> bool:
+        """Return whether Django ignores the query's lock. At READ COMMITTED, it adds the mark."""
+        return self.query.select_for_update and not self.connection.features.has_select_for_update
 
 
 class SQLInsertCompiler(compiler.SQLInsertCompiler, SQLCompiler):

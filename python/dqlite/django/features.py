@@ -11,7 +11,7 @@ from django.utils.functional import cached_property
 
 from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS
 from dqlite.django._settings import is_read_committed
-from dqlite.django.skips import SKIPS
+from dqlite.django.skips import SKIPS, SKIPS_AT_READ_COMMITTED
 
 
 class DatabaseFeatures(sqlite.DatabaseFeatures):
@@ -70,4 +70,5 @@ class DatabaseFeatures(sqlite.DatabaseFeatures):
     def django_test_skips(self) -> dict[str, set[str]]:  # type: ignore[override]
         """Return the skipped tests by reason."""
         inherited: Any = super().django_test_skips
-        return {**inherited, **SKIPS}
+        of_level = SKIPS_AT_READ_COMMITTED if self.has_select_for_update else {}
+        return {**inherited, **SKIPS, **of_level}

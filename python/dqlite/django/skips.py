@@ -13,6 +13,7 @@ _LIMITS: Final = "The test uses setlimit(); limits are set on the node."
 _FILES: Final = "The test checks file names."
 _SQLITE: Final = "backends.sqlite"
 _EXTRACT: Final = "db_functions.datetime.test_extract_trunc"
+_LOCKS: Final = "select_for_update.tests.SelectForUpdateTests"
 _YEARS: Final = ("exact", "greaterthan", "lessthan")
 
 SKIPS: Final[dict[str, set[str]]] = {
@@ -48,6 +49,23 @@ SKIPS: Final[dict[str, set[str]]] = {
     },
     "The message contains the name and the minimum version of this backend.": {
         "backends.sqlite.tests.Tests.test_check_database_version_supported",
+    },
+}
+
+SKIPS_AT_READ_COMMITTED: Final[dict[str, set[str]]] = {
+    "The test sets transaction_mode, which isolation_level excludes.": {
+        f"{_SQLITE}.tests.TestTransactionMode.test_invalid_transaction_mode",
+        f"{_SQLITE}.tests.TestTransactionMode.test_valid_transaction_modes",
+    },
+    "The test needs locks of single rows; a database has only its write lock.": {
+        "get_or_create.tests.UpdateOrCreateTransactionTests.test_creation_in_transaction",
+        f"{_LOCKS}.test_skip_locked_skips_locked_rows",
+    },
+    "The test expects a lock for raw SQL outside a transaction.": {
+        f"{_LOCKS}.test_raw_lock_not_available",
+    },
+    "The test looks for the clause FOR UPDATE; here it is a comment.": {
+        f"{_LOCKS}.test_for_update_after_from",
     },
 }
 

@@ -152,7 +152,7 @@ def test_read_committed_has_no_conflict_and_obeys_locks_and_rollbacks(check: Che
     check(
         *("lock_in_subquery", "reported_locks", "rollback_undoes_each_first_write"),
         *("lost_race_of_an_insert", "manual_transaction", "each_block_runs_once"),
-        "settings_are_checked",
+        *("queries_are_logged_as_on_postgresql", "settings_are_checked"),
         program=AT_FIRST_WRITE,
         isolation_level="read committed",
     )

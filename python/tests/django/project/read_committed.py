@@ -11,6 +11,7 @@ from transactions import HOST, NAME, Item, add_one, ask, is_locked, main
 from django.core.exceptions import ImproperlyConfigured
 from django.db import IntegrityError, OperationalError, connection, connections, transaction
 from django.db.models import Exists, F
+from django.test.utils import CaptureQueriesContext
 
 import dqlite
 from dqlite.django.retry import run_atomic
@@ -134,6 +135,20 @@ def second_alias_fails_at_once():
 
     second.execute("UPDATE shop_item SET n = n + 10")
     assert Item.objects.get().n == 11
+
+
+def queries_are_logged_as_on_postgresql():
+    """The tests of packages count queries, including BEGIN and savepoints."""
+    with CaptureQueriesContext(connection) as captured, transaction.atomic():
+        with transaction.atomic():
+            Item.objects.get()
+        with pytest.raises(IntegrityError), transaction.atomic():
+            Item.objects.create(id=Item.objects.select_for_update().get().id)
+        Item.objects.update(n=1)
+
+    assert " ".join(query["sql"].split()[0] for query in captured) == (
+        "BEGIN SAVEPOINT SELECT RELEASE SAVEPOINT SELECT INSERT ROLLBACK RELEASE UPDATE COMMIT"
+    )
 
 
 def settings_are_checked():
