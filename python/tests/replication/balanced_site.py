@@ -8,6 +8,7 @@ from __future__ import annotations
 import multiprocessing
 import os
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -39,6 +40,7 @@ class Shop(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.send_response_only(200)
         self.send_header("Machine", self.server.server_address[0])
+        self.send_header("Content-Length", "0")
         self.end_headers()
 
     def do_POST(self) -> None:
@@ -92,8 +94,10 @@ class Site:
         with connect() as conn:
             conn.execute("CREATE TABLE orders (path)")
 
-        balancer = stack.enter_context(subprocess.Popen([sys.argv[1], "-db", "-f", CONFIGURATION]))
-        stack.callback(balancer.kill)
+        self.balancer = stack.enter_context(
+            subprocess.Popen([sys.argv[1], "-db", "-f", CONFIGURATION])
+        )
+        stack.callback(self.balancer.kill)
         wait_until(lambda: self.reached_by("GET") == set(HOSTS))
 
     def leaders(self) -> set[str]:
@@ -195,6 +199,25 @@ def check_names_nobody(stack: ExitStack) -> None:
         time.sleep(1)
     assert site.reached_by("POST") == site.reached_by("GET") == set(HOSTS)
     site.check_orders()
+
+
+def reload_beside_kept_connection(stack: ExitStack) -> None:
+    site = Site(stack, HOSTS)
+    kept = stack.enter_context(closing(HTTPConnection("127.0.0.1", 80, timeout=WAIT_TIMEOUT_S)))
+    kept.request("GET", "/")
+    kept.getresponse().read()
+
+    def refuses_connections() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", 80)) != 0
+
+    # A reload sends this signal to the old process.
+    site.balancer.send_signal(signal.SIGUSR1)
+    wait_until(refuses_connections)
+
+    kept.request("POST", "/last")
+    assert kept.getresponse().status == 200
+    site.balancer.wait(WAIT_TIMEOUT_S)
 
 
 if __name__ == "__main__":

@@ -25,6 +25,7 @@ SITE = Path(__file__).with_name("balanced_site.py")
         "node_or_server_ends_alone",
         "check_names_a_follower",
         "check_names_nobody",
+        "reload_beside_kept_connection",
     ],
 )
 def test_requests_follow_the_checks_and_each_order_is_stored_once(scenario, program, tmp_path):
