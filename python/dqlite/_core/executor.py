@@ -85,10 +85,12 @@ class Executor(Attempts):
         """Called with each statement that `perform` has run, under the lock."""
         self.fate = Fate()
         """That of the open transaction, or of the next one."""
-        self.must_enforce_keys = False
-        """Whether a ``PRAGMA foreign_keys = ON`` waits for the end of the transaction."""
+        self.switched_keys: bool | None = None
+        """The value of a ``PRAGMA foreign_keys`` that is sent again after its transaction."""
         self.belongs_to_thread = False
         """Whether the thread that takes the write lock also ends the transaction."""
+        self.has_unsent_begin: Callable[[], bool] = lambda: False
+        """Whether a framework's transaction has begun, and waits for its first write."""
 
     async def perform(
         self,

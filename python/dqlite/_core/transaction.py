@@ -106,6 +106,8 @@ class Block:
         try:
             with self._core.guard():
                 self._block = await self._core.enter_block(self._begin_timeout)
+            if not (self._readonly or self._is_part_of_call):
+                await send_unsent_begin(self._core, self._begin_timeout)
 
             # A transaction has no owner: a program may begin it in one thread or task, and go on
             # in another. A block that waited for its end would then wait for itself.
@@ -275,6 +277,12 @@ class Block:
         entered, self._enclosing = self._enclosing, None
         if entered is not None:
             enclosing.leave(entered)
+
+
+async def send_unsent_begin(core: Executor, timeout: Timeout) -> None:
+    """Call this before a block of the program, which would outlast the framework's rollback."""
+    if not core.in_transaction and core.has_unsent_begin():
+        await core.perform_for_block(begin("immediate"), timeout)
 
 
 async def is_in_own_transaction(core: Executor) -> bool:

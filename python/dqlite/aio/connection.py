@@ -32,7 +32,7 @@ from dqlite._core.executor import DELAYED_COMMITS, RUN
 from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.script import run_script
 from dqlite._core.session.session_state import refuse_released
-from dqlite._core.transaction import Mode, begin
+from dqlite._core.transaction import Mode, begin, send_unsent_begin
 from dqlite._core.transaction_retry import UNSET
 from dqlite._sql.parameters import Params, arguments
 from dqlite._statement_batch import Statement, StatementResult
@@ -412,6 +412,7 @@ class Connection(SharedConnection[Executor]):
             return await fn(self, *args)
 
         limits = _transaction_retry.TransactionAttempts(attempts, timeout, token, if_applied)
+        await send_unsent_begin(self._core, timeout)
         done: T = await _transaction_retry.run_transaction(self._core, work, mode, limits)
         return done
 

@@ -6,8 +6,6 @@ Each way to write must begin that transaction. Otherwise the write would outlast
 
 from __future__ import annotations
 
-from typing import Any
-
 from dqlite import dbapi
 from dqlite._connect_options import Options
 from dqlite._core.transaction_control import (
@@ -21,9 +19,7 @@ from dqlite._sql.text import pragma
 
 
 class DriverConnection(dbapi.Connection):
-    """A connection whose own blocks are savepoints inside `atomic`, also before its first write."""
-
-    is_in_atomic = False
+    """A connection that Django manages."""
 
     def __init__(self, checked: Options) -> None:
         """Start in autocommit mode; nothing is sent."""
@@ -40,21 +36,6 @@ class DriverConnection(dbapi.Connection):
     def is_before_first_write(self) -> bool:
         """Whether Django has a transaction that the node does not know yet."""
         return self.autocommit is False and not self.in_transaction
-
-    def transaction(self, *args: Any, **options: Any) -> Any:
-        """Return a block; see `dqlite.Connection.transaction`."""
-        if not options.get("readonly"):
-            self._begin_for_atomic()
-        return super().transaction(*args, **options)
-
-    def run_transaction(self, *args: Any, **options: Any) -> Any:
-        """Run a function in a block; see `dqlite.Connection.run_transaction`."""
-        self._begin_for_atomic()
-        return super().run_transaction(*args, **options)
-
-    def _begin_for_atomic(self) -> None:
-        if self.is_in_atomic and self.is_before_first_write:
-            self.execute(begin_statement("immediate"))
 
 
 class _Control(WriteTransactionControl):

@@ -6,6 +6,7 @@ from __future__ import annotations
 import decimal
 import os
 import sys
+import weakref
 from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property, partial
@@ -342,6 +343,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         connection._core.set_migrating(migrating=self._is_migrating)  # noqa: SLF001 - ours
         self._set_up_sessions(connection)
         _scopes.follow_request(connection._core)  # noqa: SLF001 - as above
+        connection._core.has_unsent_begin = partial(_has_unsent_begin, weakref.ref(self))  # noqa: SLF001
 
         if not self._reads_locally():  # else the first write searches the leader
             connection.open()
@@ -408,13 +410,17 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             return "BEGIN IMMEDIATE"
         return TAKE_WRITE_LOCK if self.is_concurrent() else None
 
+    def is_before_first_write_of_block(self) -> bool:
+        """Return whether `atomic` has a transaction that the node does not know yet."""
+        return self.in_atomic_block and self._is_before_first_write()
+
     def is_concurrent(self) -> bool:
         """Return whether transactions write without the write lock."""
         return self.transaction_mode == CONCURRENT
 
     def disable_constraint_checking(self) -> bool:
         """Stop enforcing foreign keys; return False inside `atomic`, where this is impossible."""
-        if self.in_atomic_block and self._is_before_first_write():
+        if self.is_before_first_write_of_block():
             self.take_write_lock()  # else the setting would change, and nothing would restore it
 
         return super().disable_constraint_checking()
@@ -446,8 +452,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         return False
 
     def _set_autocommit(self, autocommit: bool) -> None:
-        self._driver.is_in_atomic = False
-
         # By the rules of sqlite3, a first `atomic` could conflict, and would commit at its end.
         if not autocommit and _settings.is_read_committed(self.settings_dict):
             self._driver.begin_at_first_write()
@@ -473,7 +477,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             self._begin_with_lock()
         elif self.transaction_mode == FIRST_WRITE:
             self._driver.begin_at_first_write()
-            self._driver.is_in_atomic = True
             self._log_unsent("BEGIN")
         elif self.is_concurrent():
             self.cursor().execute(begin_statement(CONCURRENT))
@@ -644,6 +647,12 @@ class CursorWrapper(dbapi.Cursor):
                 text = query % {name: f":{name}" for name in first}
                 return super().executemany(text, converted(_bindable_by_name, sets))
             return super().executemany(_converted(query), converted(_bindable_in_order, sets))
+
+
+def _has_unsent_begin(backend: weakref.ref[DatabaseWrapper]) -> bool:
+    # A strong reference would keep the connection of an ended thread open until a collection.
+    found = backend()
+    return found is not None and found.is_before_first_write_of_block()
 
 
 def _converted(query: str) -> str:

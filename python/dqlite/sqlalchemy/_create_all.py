@@ -85,7 +85,7 @@ async def _must_create(core: Executor, names: set[str]) -> bool:
     # The caller may keep the write lock in another session. The wait for the lease would then
     # take an hour, but this one ends after `busy_timeout`.
     try:
-        async with Block(core, "immediate", force_rollback=True, timeout=...):
+        async with Block(core, "immediate", force_rollback=True, timeout=..., is_part_of_call=True):
             return True
     except exceptions.ReadOnlyError:
         return False

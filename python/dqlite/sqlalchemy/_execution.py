@@ -12,7 +12,14 @@ from dqlite._core.consistency import ReadLevel, connection_for
 from dqlite._core.coordination.migration_lease import ON_LEADER
 from dqlite._core.session.session_state import confirming
 from dqlite._core.transaction_control import TAKE_WRITE_LOCK, check_read_only_mode
-from dqlite.sqlalchemy import _errors, _foreign_keys, _migrations, _options, _transactions
+from dqlite.sqlalchemy import (
+    _errors,
+    _foreign_keys,
+    _migrations,
+    _options,
+    _read_committed,
+    _transactions,
+)
 from dqlite.sqlalchemy._connection import session_state
 
 
@@ -45,6 +52,7 @@ class DqliteExecutionContext(SQLiteExecutionContext):
 
     def prepare_connection(self) -> None:
         """Run before each statement, where SQLAlchemy handles the errors of the driver."""
+        _read_committed.note_statement(self._driver)
         if getattr(self.compiled, "is_for_update", False):
             self._take_write_lock()
         elif _native.statement_verb(self.statement or "") == "drop":

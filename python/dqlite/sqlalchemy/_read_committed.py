@@ -34,9 +34,11 @@ def enter(dialect: Any, driver: Any) -> None:
     if driver.session_mode == dialect.session_mode:
         driver.session_mode = "auto"  # in place of the default that `data_dir` has chosen
 
-    # `leave` keeps these settings. A new wait would cost each checkout a round trip.
     core = executor_of(driver)
     core.belongs_to_thread = not dialect.is_async
+    core.has_unsent_begin = control.has_unsent_begin
+
+    # `leave` keeps this setting. A new wait would cost each checkout a round trip.
     if not (dialect.names_busy_timeout or core.options.sends_busy_timeout):
         core.set_busy_timeout(BUSY_TIMEOUT_S)
 
@@ -50,6 +52,13 @@ def leave(dialect: Any, driver: Any) -> None:
     control.wants_read_committed = False
     if driver.session_mode == "auto":
         driver.session_mode = dialect.session_mode
+
+
+def note_statement(driver: Any) -> None:
+    """Take note that SQLAlchemy's transaction runs a statement."""
+    control = control_of(driver)
+    if isinstance(control, EngineControl):
+        control.has_statements = True
 
 
 def begin_early_savepoint(connection: Any, name: str) -> bool:
@@ -87,8 +96,8 @@ def undo_all_writes(connection: Any) -> None:
     _foreign_keys.resume(driver, "transaction")
 
 
-def forget_savepoints(driver: Any) -> None:
+def forget_transaction(driver: Any) -> None:
     """Take note that SQLAlchemy's transaction has ended."""
     control = control_of(driver)
     if isinstance(control, EngineControl):
-        control.early_savepoints = ()
+        control.early_savepoints, control.has_statements = (), False

@@ -35,7 +35,7 @@ class EngineControl(TransactionControl):
     Each session mode but ``auto`` begins with the first statement, unless ``autocommit`` is True.
     """
 
-    __slots__ = ("_given", "early_savepoints", "wants_read_committed")
+    __slots__ = ("_given", "early_savepoints", "has_statements", "wants_read_committed")
 
     def __init__(self, autocommit: bool | int, isolation_level: str | None) -> None:
         """Start without an isolation level of SQLAlchemy."""
@@ -43,6 +43,12 @@ class EngineControl(TransactionControl):
         self.wants_read_committed = False
         self.early_savepoints: tuple[str, ...] = ()
         """The savepoints from before the first write, oldest first. They were never sent."""
+        self.has_statements = False
+        """Whether SQLAlchemy's transaction has run a statement."""
+
+    def has_unsent_begin(self) -> bool:
+        """Return whether READ COMMITTED has left out a BEGIN that PostgreSQL would have got."""
+        return self.is_read_committed and (self.has_statements or bool(self.early_savepoints))
 
     @property
     def is_read_committed(self) -> bool:

@@ -305,7 +305,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def do_commit(self, dbapi_connection: Any) -> None:
         """Commit, and enforce foreign keys again if a DROP TABLE has suspended that."""
-        _read_committed.forget_savepoints(dbapi_connection.dbapi_connection)
+        _read_committed.forget_transaction(dbapi_connection.dbapi_connection)
         watched = watched_commit(dbapi_connection)
         try:
             super().do_commit(dbapi_connection)
@@ -324,7 +324,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def do_rollback(self, dbapi_connection: Any) -> None:
         """Roll back, and enforce foreign keys again if a DROP TABLE has suspended that."""
-        _read_committed.forget_savepoints(dbapi_connection.dbapi_connection)
+        _read_committed.forget_transaction(dbapi_connection.dbapi_connection)
         if not _migrations.roll_back_after_ddl(self, dbapi_connection):
             super().do_rollback(dbapi_connection)
         _foreign_keys.resume(dbapi_connection.dbapi_connection, "transaction")

@@ -38,7 +38,7 @@ from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.script import run_script
 from dqlite._core.session.session_state import refuse_released
 from dqlite._core.session.waiting import Allowed
-from dqlite._core.transaction import Mode, begin
+from dqlite._core.transaction import Mode, begin, send_unsent_begin
 from dqlite._core.transaction_control import SessionMode, TransactionControl
 from dqlite._core.transaction_retry import UNSET
 from dqlite._sql.parameters import Params, arguments
@@ -707,6 +707,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
             return await fn(self, *args)
 
         limits = _transaction_retry.TransactionAttempts(attempts, timeout, token, if_applied)
+        await send_unsent_begin(self._core, timeout)
         done: T = await _transaction_retry.run_transaction(self._core, work, mode, limits)
         return done
 

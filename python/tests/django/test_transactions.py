@@ -153,6 +153,7 @@ def test_read_committed_has_no_conflict_and_obeys_locks_and_rollbacks(check: Che
         *("lock_in_subquery", "reported_locks", "rollback_undoes_each_first_write"),
         *("lost_race_of_an_insert", "manual_transaction", "each_block_runs_once"),
         *("queries_are_logged_as_on_postgresql", "settings_are_checked"),
+        "job_is_not_completed_inside_a_block",
         program=AT_FIRST_WRITE,
         isolation_level="read committed",
     )

@@ -10,6 +10,7 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy import exc
 from sqlalchemy.orm import Session
+from sqlalchemy.util import await_only
 
 import dqlite
 from dqlite.sqlalchemy import driver_connection, run_transaction
@@ -156,6 +157,31 @@ def test_rollback_undoes_what_sqlite3_commits_at_once(engines, rival, statements
             connection.exec_driver_sql(sql)
             assert rival.is_locked_out()
     assert rival.read() == 0
+
+
+@pytest.mark.parametrize("first", ["read", "savepoint", "nothing"])
+def test_block_of_the_driver_is_a_savepoint_after_any_statement(engines, rival, first):
+    async def in_async_block(driver):
+        async with driver.transaction():
+            await driver.execute("UPDATE counter SET n = n + 1")
+        await driver.run_transaction(lambda it: it.execute("UPDATE counter SET n = n + 1"))
+
+    with Session(engines(IN_URL)) as session:
+        if first == "read":
+            session.scalar(READ)
+        elif first == "savepoint":
+            session.begin_nested()
+
+        driver = driver_connection(session)
+        if engines.is_async:
+            await_only(in_async_block(driver.native))
+        else:
+            with driver.transaction():
+                driver.execute("UPDATE counter SET n = n + 1")
+            driver.run_transaction(lambda it: it.execute("UPDATE counter SET n = n + 1"))
+        session.rollback()
+
+    assert rival.read() == (2 if first == "nothing" else 0)
 
 
 def test_each_locking_query_takes_the_lock_in_a_nested_block(engines, rival):

@@ -38,9 +38,16 @@ def new_id() -> int:
     return int.from_bytes(os.urandom(8), "little") >> 1
 
 
-async def refuse_transaction(caller: Executor | None, refusal: str) -> None:
-    """Raise if the caller has a transaction open, whose write lock a companion would wait for."""
-    if caller is not None and await is_in_own_transaction(caller):
+async def refuse_transaction(
+    caller: Executor | None, refusal: str, *, is_block: bool = False
+) -> None:
+    """Raise if the caller has a transaction open, whose write lock a companion would wait for.
+
+    A block would also become a savepoint in a transaction that has not sent its BEGIN yet.
+    """
+    if caller is None:
+        return
+    if (is_block and caller.has_unsent_begin()) or await is_in_own_transaction(caller):
         text = f"{refusal} inside a transaction: commit or roll back first"
         raise exceptions.ProgrammingError(text, outcome="not_sent")
 

@@ -66,7 +66,7 @@ class JobCore:
     async def enter_block(self, caller: Executor | None) -> None:
         """Prepare ``job.transaction()``."""
         self._check("job.transaction()")
-        await refuse_transaction(caller, "job.transaction() cannot run")
+        await refuse_transaction(caller, "job.transaction() cannot run", is_block=True)
         self.adopt()
         self.state = "borrowing"
 

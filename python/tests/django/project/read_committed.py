@@ -63,6 +63,17 @@ def rollback_undoes_each_first_write():
         assert (Item.objects.get().n, ask("PRAGMA user_version")) == (0, 0)
 
 
+def job_is_not_completed_inside_a_block():
+    """The job would count as done before the block has committed."""
+    queue = connection.connection.queue("mail")
+    queue.put(1)
+    job = queue.get(timeout=0)
+    refusal = pytest.raises(dqlite.ProgrammingError, match="inside a transaction")
+    with transaction.atomic(), refusal, job.transaction():
+        pass
+    job.complete()
+
+
 def reported_locks():
     """Each kind of lock is reported, reads the newest row, and needs a transaction."""
     assert connection.features.has_select_for_update
@@ -100,6 +111,11 @@ def manual_transaction():
             Item.objects.update(n=F("n") + 1)
         end()
         assert Item.objects.get().n == expected
+
+    with transaction.atomic(), connection.connection.transaction():
+        Item.objects.update(n=0)
+    transaction.rollback()
+    assert Item.objects.get().n == 21
     transaction.set_autocommit(True)
 
 
