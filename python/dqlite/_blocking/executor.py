@@ -114,7 +114,7 @@ class BlockingExecutor(Executor):
         is_watched = self.readonly or self.loggers or self.trace is not None or self.on_success
         is_checked = self.statement_checks or self.options.consistency == "linearizable"
         needs_steps = DELAYED_COMMITS or (control and control.manual) or self.must_list_objects
-        follows_keys = self.must_enforce_keys or self.fate.implied is not None
+        follows_keys = self.switched_keys is not None or self.fate.is_implied
         if is_watched or is_checked or needs_steps or follows_keys or self.belongs_to_thread:
             return finish(self.perform(projection, sql, args, timeout, control))
         seconds, lock, begun = self.seconds(timeout), self.lock, monotonic()

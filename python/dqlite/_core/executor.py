@@ -58,13 +58,12 @@ class Fate:
         self.is_of_block = False
         """Whether a block has begun the transaction, which then has no rows of other callers."""
         self.lock: LockState = "unknown"
-        self.implied: foreign_keys.Implied | None = None
-        """None unless the driver has begun the transaction, and the program may not know that."""
+        self.is_implied = False
+        """Whether the driver has begun the transaction, and the program may not know that."""
 
     def note_implicit_begin(self, control: TransactionControl, sql: str) -> None:
         """Take note that the driver has begun the transaction for `sql`."""
-        if not control.expects_begin(sql):
-            self.implied = foreign_keys.implied_after("only_read", sql)
+        self.is_implied = not control.expects_begin(sql)
 
 
 class Executor(Attempts):
@@ -126,7 +125,7 @@ class Executor(Attempts):
                 self.start_statement()
                 if self.readonly:
                     check_readonly(sql)
-                if self.must_enforce_keys or self.fate.implied is not None:
+                if self.switched_keys is not None or self.fate.is_implied:
                     await self._follow_foreign_keys(sql, deadline)
                 if control is not None and control.manual:
                     begin = await self._begin_for(sql, control, deadline)
@@ -319,28 +318,25 @@ class Executor(Attempts):
 
     async def _follow_foreign_keys(self, sql: str, deadline: float | None) -> None:
         """Apply the rules of `foreign_keys` before a statement."""
-        if self.must_enforce_keys and not self.in_transaction:
-            await self._run_implied(foreign_keys.ENFORCE, deadline)
-            self.must_enforce_keys = False
+        if self.switched_keys is not None and not self.in_transaction:
+            await self._run_implied(foreign_keys.switch(on=self.switched_keys), deadline)
+            self.switched_keys = None
+            self.settings_changed()
 
-        fate = self.fate
-        if fate.implied is None:
-            return
-        wanted = foreign_keys.requested_enforcement(sql)
+        wanted = foreign_keys.requested_enforcement(sql) if self.fate.is_implied else None
         if wanted is None:
-            fate.implied = foreign_keys.implied_after(fate.implied, sql)
             return
 
+        if wanted != await self._enforces_keys(deadline):
+            await self._run_implied(foreign_keys.switch_at_once(on=wanted), deadline)
+            if not wanted and await self._enforces_keys(deadline):
+                raise foreign_keys.refusal()
+        self.switched_keys = wanted
+        self.settings_changed()
+
+    async def _enforces_keys(self, deadline: float | None) -> bool:
         cell = self.projections.cell(0)
-        if wanted == bool(await self._attempt(cell, foreign_keys.ARE_ENFORCED, (), deadline)):
-            self.must_enforce_keys = False
-        elif fate.implied == "only_read":
-            await self._run_implied("COMMIT", deadline)
-            self._follow_transaction("COMMIT")
-        elif wanted:
-            self.must_enforce_keys = True
-        else:
-            raise foreign_keys.refusal()
+        return bool(await self._attempt(cell, foreign_keys.ARE_ENFORCED, (), deadline))
 
     async def _run_implied(self, sql: str, deadline: float | None) -> None:
         if self.trace is not None:

@@ -4,37 +4,33 @@ SQLite ignores that PRAGMA inside a transaction. But a program may not know of t
 example, Alembic reads its version, and a revision then switches the keys off and rebuilds a table.
 With the keys still enforced, the rebuild would delete the rows of child tables.
 
-| the transaction has | OFF | ON |
-|---|---|---|
-| only read | ends the transaction | ends the transaction |
-| done more | is refused | applies when the transaction ends |
+So the driver asks the node to switch at once. It must not end the transaction instead: a row that
+the program has read could change before the program saves it.
 
-ON is not refused, because it is the usual last statement of such a revision.
+The driver sends the plain PRAGMA again after the transaction, so that later sessions inherit it.
+An older node applies ON only then. That is not refused, because ON is the usual last statement of
+such a revision.
 """
 
 from __future__ import annotations
 
 import re
-from typing import Final, Literal, TypeAlias
+from typing import Final
 
 from dqlite import _native, exceptions
-from dqlite._sql.text import classify, pragma
+from dqlite._sql.text import pragma
 
 ARE_ENFORCED: Final = "PRAGMA foreign_keys"
-ENFORCE: Final = "PRAGMA foreign_keys = ON"
-
-Implied: TypeAlias = Literal["only_read", "needed"]
-"""``needed``: the transaction has a write, a savepoint, or a lock that the program asked for."""
 
 
-def implied_after(state: Implied, sql: str) -> Implied:
-    """Return the state of the transaction once it has been sent a statement."""
-    verb, may_write = classify(sql)
-    found = pragma(sql) if verb == "pragma" else None
-    if found is not None:
-        is_setting = _native.setting_scope(found.name) is not None
-        may_write = not (is_setting or _native.pragma_only_reads(found.name, bool(found.value)))
-    return "needed" if may_write else state
+def switch(*, on: bool) -> str:
+    """Return the statement that switches the keys outside a transaction."""
+    return f"PRAGMA foreign_keys = {'ON' if on else 'OFF'}"
+
+
+def switch_at_once(*, on: bool) -> str:
+    """Return the statement that also does so in a transaction. Older nodes ignore it there."""
+    return f"{switch(on=on)} /* at once */"
 
 
 def requested_enforcement(sql: str) -> bool | None:
@@ -49,10 +45,10 @@ def requested_enforcement(sql: str) -> bool | None:
 
 
 def refusal() -> exceptions.OperationalError:
-    """Return the error of an OFF in a transaction that cannot end."""
+    """Return the error of an OFF that the node has ignored."""
     text = (
         "cannot switch foreign keys off: the driver has begun a transaction for earlier "
-        "statements, and SQLite ignores this PRAGMA in a transaction. The keys are still enforced. "
-        "Commit first, or run the PRAGMA before the first write"
+        "statements, and a leader before version 0.4.0 ignores this PRAGMA in a transaction. The "
+        "keys are still enforced. Commit first, or upgrade the nodes"
     )
     return exceptions.OperationalError(text, outcome="not_sent", retry="no")

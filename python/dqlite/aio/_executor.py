@@ -86,7 +86,8 @@ class Executor(executor.Executor):
         is_unready = must_fail or self._has_failed_commit or self._has_new_busy_timeout
         # The fast path has the timeout of the options.
         is_special = is_limited or looks or confirms or self.is_routed or self._is_migrating
-        self.lane.shut(is_unready or self.closed or is_special)
+        owes_pragma = self.switched_keys is not None
+        self.lane.shut(is_unready or self.closed or is_special or owes_pragma)
 
     @contextmanager
     def limited(self, deadline: float) -> Generator[None]:

@@ -94,17 +94,13 @@ class DqliteExecutionContext(SQLiteExecutionContext):
     def _take_write_lock(self) -> None:
         _migrations.commit_delayed(self.root_connection)
 
-        driver, core = self._driver, session_state(self.root_connection)
+        driver = self._driver
         if not driver.in_transaction:
             if _transactions.begins_at_write(driver):
                 _foreign_keys.fetch(driver, "BEGIN IMMEDIATE")
-                core.fate.implied = "needed"
-            return
-
-        if driver.session_mode == "concurrent" or driver.isolation_level == "CONCURRENT":
+                session_state(self.root_connection).fate.is_implied = True
+        elif driver.session_mode == "concurrent" or driver.isolation_level == "CONCURRENT":
             _foreign_keys.fetch(driver, TAKE_WRITE_LOCK)
-        if core.fate.implied is not None:
-            core.fate.implied = "needed"
 
     def _protect_child_rows(self) -> None:
         table = _foreign_keys.dropped_table(self.statement or "")

@@ -9,16 +9,44 @@ that Alembic uses.
 
 from __future__ import annotations
 
+from collections.abc import Generator, Iterable
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import cache
 from typing import Any, Final, Literal
+
+from sqlalchemy import MetaData, Table
 
 from dqlite import _native, exceptions
 from dqlite._sql.text import unquoted, words
+from dqlite.sqlalchemy import _private
 
 _CHILD_KEYS: Final = """
     SELECT child.name, key."from" FROM sqlite_master child, pragma_foreign_key_list(child.name) key
     WHERE child.type = 'table' AND key."table" = ? COLLATE NOCASE AND child.name <> key."table"
     AND key.on_delete IN ('CASCADE', 'SET NULL', 'SET DEFAULT')
 """
+
+_DROPPED_TOGETHER: Final = ContextVar[frozenset[str]]("dqlite_dropped", default=frozenset())
+"""The tables of a running ``drop_all``, in lower case. In a cycle, a parent precedes its child."""
+
+
+@cache
+def install() -> None:
+    """Wrap SQLAlchemy's ``drop_all``; idempotent."""
+    _private.wrap_dropping(_dropping)
+
+
+@contextmanager
+def _dropping(_connection: Any, item: Any, tables: Iterable[Table] | None) -> Generator[None]:
+    if tables is None:
+        tables = item.tables.values() if isinstance(item, MetaData) else ()
+
+    token = _DROPPED_TOGETHER.set(frozenset(table.name.lower() for table in tables))
+    try:
+        yield
+    finally:
+        _DROPPED_TOGETHER.reset(token)
 
 
 def dropped_table(statement: str) -> str | None:
@@ -60,6 +88,8 @@ def check_drop(connection: Any, table: str) -> None:
     if fetch(connection, "PRAGMA foreign_keys") != [(1,)]:
         return
     for child, column in fetch(connection, _CHILD_KEYS, (table,)):
+        if child.lower() in _DROPPED_TOGETHER.get():
+            continue
         name, key = (_native.quote_identifier(str(part)) for part in (child, column))
         rows = f"SELECT 1 FROM {name} WHERE {key} IS NOT NULL LIMIT 1"  # noqa: S608 - quoted
         if fetch(connection, rows):

@@ -18,7 +18,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import cache, wraps
 from types import SimpleNamespace
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from sqlalchemy import Connection, util
 from sqlalchemy.connectors import asyncio as connectors
@@ -29,6 +29,8 @@ from sqlalchemy.sql import ddl
 from sqlalchemy.util import concurrency
 
 from dqlite import exceptions
+
+DdlBlock: TypeAlias = Callable[[Any, Any, Any], AbstractContextManager[None]]
 
 OVERRIDDEN: Final[dict[type, tuple[str, ...]]] = {
     SQLiteDialect_pysqlite: ("_get_server_version_info", "_set_connection_characteristics"),
@@ -149,16 +151,26 @@ def reactivate(connection: Any, transaction: Any) -> None:
     transaction.is_active = True
 
 
-def wrap_creation(block: Callable[[Any, Any, Any], AbstractContextManager[None]]) -> None:
+def wrap_creation(block: DdlBlock) -> None:
     """Run ``create_all`` and ``create(checkfirst=True)`` in ``block(connection, item, tables)``."""
-    _require(Connection, "_run_ddl_visitor")
     _require(ddl, "SchemaGenerator")
+    _wrap_visitor(lambda kind, kw: kind is ddl.SchemaGenerator and kw.get("checkfirst"), block)
+
+
+def wrap_dropping(block: DdlBlock) -> None:
+    """Run ``drop_all`` and ``drop`` in ``block(connection, item, tables)``."""
+    _require(ddl, "SchemaDropper")
+    _wrap_visitor(lambda kind, _: kind is ddl.SchemaDropper, block)
+
+
+def _wrap_visitor(applies: Callable[[Any, dict[str, Any]], Any], block: DdlBlock) -> None:
+    _require(Connection, "_run_ddl_visitor")
     owner: Any = Connection
     original = owner._run_ddl_visitor
 
     @wraps(original)
     def run_visitor(self: Any, visitorcallable: Any, element: Any, **kw: Any) -> Any:
-        if visitorcallable is not ddl.SchemaGenerator or not kw.get("checkfirst"):
+        if not applies(visitorcallable, kw):
             return original(self, visitorcallable, element, **kw)
 
         if kw.get("tables") is not None:

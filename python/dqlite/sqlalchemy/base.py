@@ -109,6 +109,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
         """Accept arguments of ``create_engine``; options in the URL take precedence."""
         _private.check_overrides()
         _create_all.install()
+        _foreign_keys.install()
 
         # SQLAlchemy compares the argument with the name that a connection reports.
         self._is_read_committed = is_read_committed(kw.get("isolation_level"))

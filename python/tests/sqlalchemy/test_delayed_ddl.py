@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 import sqlalchemy as sa
@@ -349,12 +349,13 @@ def test_revision_that_switches_foreign_keys_off_keeps_child_rows(upgrade, conn,
 
 @pytest.mark.usefixtures("enforcing_listener")
 @pytest.mark.parametrize("options", MODES)
-def test_revision_that_switches_them_off_too_late_is_refused(upgrade, conn, options):
+def test_revision_that_switches_them_off_after_a_write_keeps_child_rows(upgrade, conn, options):
     def revision():
         op.execute(RENAME)
         op.execute("PRAGMA foreign_keys = OFF")
         drop_name()
 
-    with pytest.raises(sa.exc.DBAPIError, match="first write"):
+    # Without a mode, the PRAGMA is ignored as with sqlite3.
+    with nullcontext() if options else pytest.raises(sa.exc.DBAPIError, match="first write"):
         upgrade(revision, options)
     assert conn.fetchval("SELECT count(*) FROM child") == 1

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import pandas as pd
@@ -14,7 +15,9 @@ from alembic.operations import Operations
 from sqlalchemy import exc
 from sqlalchemy.ext.asyncio import create_async_engine
 
+import dqlite
 from dqlite.sqlalchemy import url as sa_url
+from dqlite.sqlalchemy._connection import session_state
 
 metadata = sa.MetaData()
 author = sa.Table(
@@ -205,17 +208,82 @@ def test_pragma_after_reads_takes_effect(engines, mode):
 
 
 @pytest.mark.usefixtures("engine")
+@pytest.mark.parametrize("mode", ["concurrent", "deferred", "immediate"])
+def test_pragma_between_a_read_and_a_save_loses_no_update(engines, mode, url):
+    rival = dqlite.connect(url, busy_timeout=0)
+    with rival, engines(f"session_mode={mode}&foreign_keys=0").connect() as c:
+        name = c.scalar(sa.select(author.c.name))
+        c.exec_driver_sql("PRAGMA foreign_keys = ON")
+
+        suffixes = ""
+        with suppress(dqlite.BusyError):
+            rival.execute("UPDATE author SET name = name || '?'")
+            suffixes += "?"
+        with suppress(exc.OperationalError):
+            c.execute(author.update().values(name=name + "!"))
+            c.commit()
+            suffixes += "!"
+
+        assert suffixes
+        assert rival.fetchval("SELECT name FROM author") == "ann" + suffixes
+
+
+@pytest.mark.usefixtures("engine")
 @pytest.mark.parametrize("query", ["session_mode=concurrent", "isolation_level=read_committed"])
-def test_pragma_after_a_write_or_a_lock_is_refused_or_waits_for_the_end(engines, query):
+def test_pragma_after_a_write_or_a_lock_applies_to_the_later_statements(engines, query):
+    books = sa.select(sa.func.count()).select_from(book)
     with engines(f"{query}&foreign_keys=1").connect() as c:
         for first in author.update().values(name="bob"), author.select().with_for_update():
             c.execute(first)
-            with pytest.raises(exc.OperationalError, match="cannot switch foreign keys off"):
-                c.exec_driver_sql("PRAGMA foreign_keys = OFF")
-            c.rollback()
+            for value, left in ("OFF", 2), ("ON", 0):
+                c.exec_driver_sql(f"PRAGMA foreign_keys = {value}")
+                c.execute(author.delete())
+                assert c.scalar(books) == left
+                c.execute(author.insert().values(id=1))
 
-            c.exec_driver_sql("PRAGMA foreign_keys = OFF")
-            c.execute(first)
-            c.exec_driver_sql("PRAGMA foreign_keys = ON")
             c.rollback()
             assert (enforcement(c), c.scalar(sa.select(author.c.name))) == (1, "ann")
+
+
+@pytest.mark.usefixtures("engine")
+def test_write_before_the_pragma_keeps_its_cascade_in_a_second_run(engines, url):
+    with (
+        dqlite.connect(url) as rival,
+        engines("session_mode=concurrent&foreign_keys=1").begin() as c,
+    ):
+        c.execute(author.delete().where(author.c.id == 1))
+        rival.execute("INSERT INTO author VALUES (2, 'bob')")
+        c.exec_driver_sql("PRAGMA foreign_keys = OFF")
+        assert c.scalar(sa.select(sa.func.count()).select_from(book)) == 0
+
+
+@pytest.mark.usefixtures("engine")
+def test_next_session_inherits_a_switch_inside_a_transaction(engines):
+    with engines("session_mode=concurrent&foreign_keys=0").connect() as c:
+        c.execute(author.select()).all()
+        c.exec_driver_sql("PRAGMA foreign_keys = ON")
+        c.commit()
+        assert enforcement(c) == 1
+
+        c.rollback()
+        assert "PRAGMA foreign_keys = ON" in session_state(c).leader_session.settings()
+
+
+@pytest.mark.parametrize("query", ["session_mode=concurrent", "isolation_level=read_committed"])
+def test_drop_all_removes_tables_that_refer_to_each_other(engines, query):
+    tables = sa.MetaData()
+    for name, other in ("hen", "egg"), ("egg", "hen"):
+        key = sa.ForeignKey(f"{other}.id", ondelete="SET NULL", use_alter=True, name=name)
+        sa.Table(name, tables, sa.Column("id", sa.Integer, primary_key=True), sa.Column("of", key))
+
+    with engines(f"{query}&foreign_keys=0").begin() as c:
+        c.exec_driver_sql("PRAGMA foreign_keys = ON")
+        tables.create_all(c)
+        c.exec_driver_sql("INSERT INTO hen VALUES (1, NULL)")
+        c.exec_driver_sql("INSERT INTO egg VALUES (1, 1)")
+        c.exec_driver_sql('UPDATE hen SET "of" = 1')
+
+        with pytest.raises(exc.IntegrityError, match="rows of egg"):
+            tables.drop_all(c, [tables.tables["hen"]])
+        tables.drop_all(c)
+        assert not {"hen", "egg"} & set(sa.inspect(c).get_table_names())

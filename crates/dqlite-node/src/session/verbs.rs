@@ -93,6 +93,16 @@ pub(super) fn changes_triggers(text: &str) -> bool {
     pragma.is_some_and(|it| it.is("foreign_keys") || it.is("recursive_triggers"))
 }
 
+/// The value of the PRAGMA by which a driver switches foreign keys in a transaction that it has
+/// begun by itself. For SQLite, and for older nodes, the last words are a comment.
+pub(super) fn foreign_keys_at_once(text: &str) -> Option<bool> {
+    match text {
+        "PRAGMA foreign_keys = ON /* at once */" => Some(true),
+        "PRAGMA foreign_keys = OFF /* at once */" => Some(false),
+        _ => None,
+    }
+}
+
 /// Returns true for a statement that a client needs to free the memory of its session.
 pub(super) fn may_free_memory(text: &str) -> bool {
     const VERBS: [&str; 7] = [

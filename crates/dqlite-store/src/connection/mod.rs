@@ -193,19 +193,23 @@ impl Connection {
         self.sqlite.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY) == Ok(true)
     }
 
-    /// Lets `work` prepare or run a statement without foreign keys. Unlike the PRAGMA, this also
-    /// works in a transaction.
+    /// Switches foreign keys. Unlike the PRAGMA, this also works in a transaction.
     ///
     /// SQLite compiles foreign keys into a statement. After each switch it prepares all statements
     /// again, so none keeps the wrong setting.
-    pub fn without_foreign_keys<T>(&self, work: impl FnOnce() -> T) -> T {
-        const KNOWN: &str = "SQLite knows the setting";
-        let setting = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
-        let were_on = self.sqlite.db_config(setting).expect(KNOWN);
+    pub fn set_foreign_keys(&self, are_on: bool) {
+        self.sqlite
+            .set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, are_on)
+            .expect("SQLite knows the setting");
+    }
 
-        self.sqlite.set_db_config(setting, false).expect(KNOWN);
+    /// Lets `work` prepare or run a statement without foreign keys, also in a transaction.
+    pub fn without_foreign_keys<T>(&self, work: impl FnOnce() -> T) -> T {
+        let were_on = self.has_foreign_keys();
+
+        self.set_foreign_keys(false);
         let result = work();
-        self.sqlite.set_db_config(setting, were_on).expect(KNOWN);
+        self.set_foreign_keys(were_on);
         result
     }
 

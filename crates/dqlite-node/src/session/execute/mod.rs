@@ -50,7 +50,8 @@ use super::rows::RowFormat;
 use super::transaction::Transaction;
 use super::vacuum;
 use super::verbs::{
-    Write, changes_triggers, for_sqlite, is_about_token, is_inspection, kind, may_free_memory,
+    Write, changes_triggers, for_sqlite, foreign_keys_at_once, is_about_token, is_inspection, kind,
+    may_free_memory,
 };
 use crate::channel::Channel;
 use crate::replica::Replica;
@@ -397,6 +398,12 @@ impl<'a> Executor<'a> {
                 let vacuum = || vacuum::apply_auto_vacuum(self.connection.sqlite(), sql);
                 let vacuumed = self.functions.without_calls(vacuum);
                 vacuumed.map_err(failures::of_sqlite)?;
+
+                // A concurrent transaction has taken the write lock for this PRAGMA. So none of its
+                // writes runs a second time with the other setting.
+                if let Some(are_on) = foreign_keys_at_once(sql) {
+                    self.connection.set_foreign_keys(are_on);
+                }
 
                 // A plan lists the tables into which the triggers of its statement insert.
                 if changes_triggers(sql) {
