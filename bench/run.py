@@ -28,6 +28,7 @@ from parts import (
     machines,
     over_http,
     reads,
+    routing,
     scale,
     shop,
     writes,
@@ -35,6 +36,7 @@ from parts import (
 
 PARTS = {
     "machines": machines.machines,
+    "routing": routing.routing,
     "failover": failover.failover,
     "shop": shop.shop,
     "large-shop": shop.large_shop,

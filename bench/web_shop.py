@@ -1,7 +1,7 @@
-"""One worker of a web shop, which serves a request now and then. `bench/run.py` starts it.
+"""The workers of a web shop, which pause between requests. `bench/run.py` starts them.
 
-A page has 20 reads. An order is a transaction with 3 reads, 3 inserts and 2 updates. The worker
-keeps its connection, and prints one line of JSON with the median time of a request.
+A page has 20 reads. An order is a transaction with 3 reads, 3 inserts and 2 updates. Each worker
+keeps its connection. One line of JSON gives the median time of a request, and the rate.
 """
 
 from __future__ import annotations
@@ -9,11 +9,13 @@ from __future__ import annotations
 import argparse
 import io
 import json
+import multiprocessing
 import random
 import sys
 import time
 import uuid
 from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import nullcontext
 from functools import partial
 from statistics import median
@@ -29,20 +31,24 @@ WARM_UP_REQUESTS = 10
 PAUSE_S = 0.004
 """The threads of a lightly loaded machine sleep between requests, and so do its processors."""
 PRODUCTS_ON_PAGE = 17
+HOT_PRODUCTS = 5
 PRICE = 100
+START_TIMEOUT_S = 30
 
 Request = Callable[[], object]
 
 urlpatterns: list[Any] = []
+inherited: dict[str, Any] = {}
 
 
 def is_postgres(target: str) -> bool:
     return target.startswith("postgresql")
 
 
-def draw(products: int) -> tuple[int, list[int]]:
+def draw(products: int, *, is_hot: bool = False) -> tuple[int, list[int]]:
     """A customer, and some products in the order in which a transaction may lock them."""
-    return random.randint(1, CUSTOMERS), sorted(random.sample(range(1, PRODUCTS + 1), products))
+    offered = HOT_PRODUCTS if is_hot else PRODUCTS
+    return random.randint(1, CUSTOMERS), sorted(random.sample(range(1, offered + 1), products))
 
 
 def with_driver(given: argparse.Namespace) -> Request:
@@ -73,7 +79,7 @@ def with_driver(given: argparse.Namespace) -> Request:
                 assert rows("SELECT name, stock FROM products WHERE id = ?", product)
 
     def order() -> None:
-        customer, products = draw(2)
+        customer, products = draw(2, is_hot=given.hot)
         with scope(), transaction():
             assert rows("SELECT name, spent FROM customers WHERE id = ?", customer)
             for product in products:
@@ -98,7 +104,11 @@ def set_up_django(given: argparse.Namespace) -> None:
         database |= {"USER": "postgres", "OPTIONS": dict(parse_qsl(urlsplit(given.target).query))}
     else:
         database = {"ENGINE": "dqlite.django", "NAME": DATABASE, "HOST": given.target}
-        database["OPTIONS"] = {"consistency": given.consistency, "transaction_mode": "CONCURRENT"}
+        database["OPTIONS"] = {"consistency": given.consistency}
+        if given.read_committed:
+            database["OPTIONS"]["isolation_level"] = "read committed"
+        else:
+            database["OPTIONS"]["transaction_mode"] = "CONCURRENT"
 
     settings.configure(
         DATABASES={"default": database | {"CONN_MAX_AGE": None, "ATOMIC_REQUESTS": given.atomic}},
@@ -132,7 +142,7 @@ def with_django(given: argparse.Namespace) -> Request:
 
     @transaction.atomic
     def order(_request: object) -> HttpResponse:
-        customer, bought = draw(2)
+        customer, bought = draw(2, is_hot=given.hot)
         customers.get(id=customer)
         for product in bought:
             products.get(id=product)
@@ -156,6 +166,23 @@ def with_django(given: argparse.Namespace) -> Request:
     return request
 
 
+def work(given: argparse.Namespace) -> tuple[list[float], float]:
+    """The milliseconds of each request of one worker, and the seconds until the last has ended."""
+    request = with_driver(given) if given.client == "driver" else inherited["django"]
+    for _ in range(WARM_UP_REQUESTS):
+        request()
+    inherited["ready"].wait(START_TIMEOUT_S)
+
+    times, start = [], time.perf_counter()
+    while (begun := time.perf_counter()) < start + given.seconds:
+        if given.crossing_us:
+            time.sleep(given.crossing_us / 1e6)
+        request()
+        times.append((time.perf_counter() - begun) * 1000)
+        time.sleep(PAUSE_S)
+    return times, time.perf_counter() - start
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("target", help="hosts with commas between them, or a URL of PostgreSQL")
@@ -163,20 +190,25 @@ def main() -> None:
     parser.add_argument("client", choices=["driver", "django"])
     parser.add_argument("--consistency", default="fresh")
     parser.add_argument("--atomic", action="store_true", help="set ATOMIC_REQUESTS")
+    parser.add_argument("--read-committed", action="store_true", help="Django's isolation level")
+    parser.add_argument("--hot", action="store_true", help="all orders share five products")
+    parser.add_argument("--crossing-us", type=int, default=0, help="a request's way here and back")
+    parser.add_argument("--clients", type=int, default=1)
     parser.add_argument("--seconds", type=float, default=2.0)
     given = parser.parse_args()
 
-    request = with_driver(given) if given.client == "driver" else with_django(given)
-    for _ in range(WARM_UP_REQUESTS):
-        request()
+    # Each worker would otherwise import Django itself. It connects only at the first request.
+    if given.client == "django":
+        inherited["django"] = with_django(given)
 
-    times = []
-    end = time.perf_counter() + given.seconds
-    while (begun := time.perf_counter()) < end:
-        request()
-        times.append((time.perf_counter() - begun) * 1000)
-        time.sleep(PAUSE_S)
-    json.dump({"median_ms": median(times)}, sys.stdout)
+    context = multiprocessing.get_context("fork")
+    inherited["ready"] = context.Barrier(given.clients)
+    with ProcessPoolExecutor(given.clients, context) as workers:
+        results = list(workers.map(work, [given] * given.clients))
+
+    all_times = [one for times, _ in results for one in times]
+    seconds = max(seconds for _, seconds in results)
+    json.dump({"median_ms": median(all_times), "per_second": len(all_times) / seconds}, sys.stdout)
 
 
 if __name__ == "__main__":
