@@ -534,7 +534,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """Create a savepoint. Before the first write, the beginning of the transaction is one."""
         if self._is_before_first_write():
             self._early_savepoints = {**self._early_savepoints, sid: sys.exc_info()[1]}
-            self._log_unsent(self.ops.savepoint_create_sql(sid))
+            self._log_unsent(f'SAVEPOINT "{sid}"')
         else:
             self._forget_early_savepoint(sid)  # names repeat after `clean_savepoints()`
             super()._savepoint(sid)
@@ -559,7 +559,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def _savepoint_commit(self, sid: str) -> None:
         if sid in self._early_savepoints:
             self._forget_early_savepoint(sid)
-            self._log_unsent(self.ops.savepoint_commit_sql(sid))
+            self._log_unsent(f'RELEASE SAVEPOINT "{sid}"')
         else:
             super()._savepoint_commit(sid)
 
