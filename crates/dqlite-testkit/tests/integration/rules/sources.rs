@@ -6,9 +6,9 @@ use std::process::Command;
 
 const MAX_COLUMNS: usize = 100;
 
-pub(crate) struct Source {
-    pub(crate) path: String,
-    pub(crate) text: String,
+pub(super) struct Source {
+    pub(super) path: String,
+    pub(super) text: String,
 }
 
 fn root() -> PathBuf {
@@ -16,7 +16,7 @@ fn root() -> PathBuf {
 }
 
 /// Returns all files with these extensions that are under version control or not ignored.
-pub(crate) fn sources(extensions: &[&str]) -> Vec<Source> {
+pub(super) fn sources(extensions: &[&str]) -> Vec<Source> {
     let output = Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
         .current_dir(root())
@@ -45,7 +45,7 @@ fn is_test(path: &str) -> bool {
     path.contains("/tests/") || path.starts_with("fuzz/")
 }
 
-pub(crate) fn assert_none(problem: &str, places: &[String]) {
+pub(super) fn assert_none(problem: &str, places: &[String]) {
     assert!(places.is_empty(), "{problem}:\n{}", places.join("\n"));
 }
 
@@ -118,7 +118,7 @@ fn no_unfinished_work_markers() {
 fn lints_are_expected_not_allowed() {
     let silenced: Vec<_> = sources(&[".rs"])
         .into_iter()
-        .filter(|source| !source.path.ends_with("source_rules.rs"))
+        .filter(|source| !source.path.ends_with("rules/sources.rs"))
         .filter(|source| source.text.contains("#[allow(") || source.text.contains("#![allow("))
         .map(|source| source.path)
         .collect();

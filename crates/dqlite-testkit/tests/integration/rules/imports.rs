@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::source_rules::{assert_none, sources};
+use super::sources::{assert_none, sources};
 
 /// The crate and the modules in it.
 type Module = Vec<String>;
@@ -17,7 +17,7 @@ fn module_of(path: &str) -> Option<Module> {
 }
 
 /// Expands the paths at the beginning of a text, such as `a::{b, c::d}`, and returns the rest.
-pub(crate) fn expand<'a>(mut text: &'a str, mut path: Module, found: &mut Vec<Module>) -> &'a str {
+pub(super) fn expand<'a>(mut text: &'a str, mut path: Module, found: &mut Vec<Module>) -> &'a str {
     loop {
         if let Some(mut list) = text.trim_start().strip_prefix('{') {
             while !list.trim_start().starts_with('}') {

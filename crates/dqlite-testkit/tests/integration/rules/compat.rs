@@ -3,8 +3,8 @@
 //! The compiler reports the use of a deprecated item. It cannot deprecate a former name that is a
 //! re-export, so these tests look for such paths.
 
-use crate::import_rules::expand;
-use crate::source_rules::{Source, assert_none, sources};
+use super::imports::expand;
+use super::sources::{Source, assert_none, sources};
 
 /// Modules, with the names in them that lead into `compat`.
 const FORMER_PATHS: [(&str, &str); 8] = [
