@@ -340,10 +340,11 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         checked = shared_options(self.alias, arguments, partial(self._options, conn_params))
 
         connection = DriverConnection(checked)
-        connection._core.set_migrating(migrating=self._is_migrating)  # noqa: SLF001 - ours
+        core = connection._core  # noqa: SLF001 - of this package
+        core.set_migrating(migrating=self._is_migrating)
+        core.has_unsent_begin = partial(_has_unsent_begin, weakref.ref(self))
         self._set_up_sessions(connection)
-        _scopes.follow_request(connection._core)  # noqa: SLF001 - as above
-        connection._core.has_unsent_begin = partial(_has_unsent_begin, weakref.ref(self))  # noqa: SLF001
+        _scopes.follow_request(core)
 
         if not self._reads_locally():  # else the first write searches the leader
             connection.open()
