@@ -26,8 +26,10 @@ EMBEDDED := target/sqlx/dqlite
 TESTED := --locked --features dqlite-client/deadpool,dqlite-client/refinery,dqlite-client/stream
 # Exists once the tests are built in this profile.
 HAS_TESTS := $(BUILT)/.has-tests
-# Prints one line with the time of a command. Its output goes to target/logs, and is shown if it fails.
+# Prints one line with the time and the CPU time of a command. Its output goes to target/logs, and is shown if it fails.
 STAGE := tools/stage
+# In CI, chaos has the same faults each time, and runs alone. `make test-all` draws a new seed.
+CI_CHAOS_SEED := 1
 # The last commit that counts as released.
 RELEASED := 6e1904e4
 # Those before it, which only `make test-all` checks.
@@ -73,13 +75,15 @@ test: $(BIN)/.test-tools build-tests build $(if $(LONG),$(EMBEDDED)) ## the test
 
 .PHONY: ci
 ci: ## what a change must pass, from a fresh clone
+	$(MAKE) verify-sources
 	$(MAKE) --jobs=2 test-tools lint-tools build-tests $(addprefix $(SUITES)/,django-$(DJANGO) sqlalchemy-2.0 sqlalchemy-2.1)
 	$(MAKE) --jobs=2 ci-tests ci-background
+	$(MAKE) --assume-old=build-tests chaos SEED=$(CI_CHAOS_SEED)
 
 # Tests often wait, and compilers never do. So these run beside them, with the lowest priority.
-.PHONY: ci-tests ci-background ci-cargo ci-raft ci-sqlx ci-suites
+.PHONY: ci-tests ci-background ci-cargo ci-suites
 ci-background:
-	nice -n 19 $(MAKE) verify-api verify-platforms
+	nice -n 19 $(MAKE) verify-api
 
 # Only `make test-wheel` optimizes the wheel. Its build moves the executable of the tests aside.
 ci-tests:
@@ -89,42 +93,43 @@ ci-tests:
 
 # Cargo locks target/debug, so the commands that need it run in sequence.
 ci-cargo:
-	nice -n 19 $(MAKE) verify-rust
-	$(MAKE) --jobs=2 ci-raft ci-sqlx
-
-# Valgrind and the simulation use one CPU. The lints of tests/sqlx have their own target directory,
-# and take the other.
-ci-raft:
-	$(MAKE) test-valgrind simulate-cluster
-
-ci-sqlx:
-	nice -n 19 $(MAKE) --assume-old=$(INSTALLED) verify-sqlx
+	nice -n 19 $(MAKE) --assume-old=$(INSTALLED) verify-rust verify-sqlx
+	$(MAKE) simulate-cluster
 
 ci-suites:
-	$(MAKE) --assume-old=build-tests chaos test-s3-mock test-hrana test-django test-sqlalchemy test-sqlite3
+	$(MAKE) --assume-old=build-tests test-s3-mock test-hrana test-django test-sqlalchemy test-sqlite3
 	$(MAKE) --assume-old=wheel test-wheel verify-python docs WHEEL_PROFILE=dev
 
 .PHONY: verify
-verify: verify-rust verify-sqlx verify-python verify-api verify-platforms docs ## the read-only checks: formats, lints, types, documentation, licences, compatibility
+verify: verify-sources verify-rust verify-sqlx verify-python verify-api verify-rustdoc verify-platforms docs ## the read-only checks: formats, lints, types, documentation, licences, compatibility
+
+.PHONY: verify-sources
+verify-sources: $(BIN)/.source-tools ## the checks that need no build: formats, ruff, spelling, the rules of sources
+	$(STAGE) rustfmt cargo fmt --all --check
+	$(STAGE) "rustfmt of the sqlx tests" cargo fmt --check --manifest-path tests/sqlx/Cargo.toml -p sqlx-tests -p shop
+	$(STAGE) ruff bash -c '$(BIN)/ruff check && $(BIN)/ruff format --check'
+	$(STAGE) typos $(BIN)/typos
+	CARGO_MANIFEST_DIR=$(CURDIR)/crates/dqlite-testkit $(STAGE) "rules of sources" bash -c \
+	  'rustc --edition 2024 --test -o target/rules crates/dqlite-testkit/tests/integration/rules/mod.rs && target/rules'
 
 .PHONY: verify-rust
 verify-rust: lint-tools
-	$(STAGE) rustfmt cargo fmt --all --check
 	$(STAGE) clippy cargo clippy --locked --workspace --all-targets --features sqlx-dqlite/chrono,sqlx-dqlite/time,sqlx-dqlite/uuid -- -D warnings
 	$(STAGE) "clippy without features" cargo clippy --locked -p dqlite-client -p dqlite --no-default-features -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(STAGE) rustdoc cargo doc --locked --no-deps --document-private-items
 	$(STAGE) "cargo deny" cargo deny --locked check licenses bans sources
 	$(STAGE) "licences of the crates" $(BIN)/python tools/generate-licenses --check
 
+.PHONY: verify-rustdoc
+verify-rustdoc:
+	RUSTDOCFLAGS="-D warnings" $(STAGE) rustdoc cargo doc --locked --no-deps --document-private-items
+
 .PHONY: verify-python
 verify-python: build lint-tools
-	$(STAGE) ruff bash -c '$(BIN)/ruff check && $(BIN)/ruff format --check'
 	$(STAGE) "generated Python" $(BIN)/python tools/generate-python --check
 	$(STAGE) "generated reference" $(BIN)/python tools/generate-reference --check
 	$(STAGE) pyright $(BIN)/pyright
 	DJANGO_SETTINGS_MODULE=django.conf.global_settings $(STAGE) stubtest $(BIN)/python -m mypy.stubtest dqlite dqlitepy dqliteclient dqlitedbapi dqlitewire sqlalchemydqlite --concise --mypy-config-file python/tests/typing/stubtest.ini --allowlist python/tests/typing/stubtest-allow.txt
 	$(STAGE) mypy $(BIN)/mypy --strict python/tests/typing
-	$(STAGE) typos $(BIN)/typos
 
 .PHONY: docs
 docs: build $(BIN)/.docs-tools ## the manual and the Python API reference as a site with search: target/docs/index.html

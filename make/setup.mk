@@ -55,6 +55,10 @@ $(BIN)/.test-tools: $(BIN)/.tools
 	$(STAGE) "Python test tools" $(BIN)/pip install --group test
 	touch $@
 
+$(BIN)/.source-tools: $(BIN)/.tools
+	$(STAGE) "ruff and typos" $(BIN)/pip install --group sources
+	touch $@
+
 # The type checkers read the packages that the tests use.
 $(BIN)/.lint-tools: $(BIN)/.test-tools
 	$(STAGE) "Python linters" $(BIN)/pip install --group lint

@@ -13,6 +13,7 @@ test-all: test-tools build-tests build $(EMBEDDED) ## every test and check of al
 	done
 	$(MAKE) test-sqlalchemy test-sqlite3 test-applications test-lowest test-hrana ALL=1
 	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
+	DQLITE_SUITE_MODE=read_committed $(MAKE) test-django test-sqlalchemy
 	$(MAKE) test-valgrind test-io-errors chaos drill-exact poison simulate simulate-cluster plant-faults
 	$(MAKE) simulate-failovers SEEDS=20000
 	$(MAKE) test-install test-systems test-arm64 $(if $(MUSL_ROOT),test-musl) test-wine
@@ -30,7 +31,6 @@ test-sqlx: $(EMBEDDED) ## the sqlx driver beside sqlx's own SQLite driver, and a
 
 .PHONY: verify-sqlx
 verify-sqlx: $(EMBEDDED) lint-tools
-	$(STAGE) "rustfmt of the sqlx tests" cargo fmt --check --manifest-path tests/sqlx/Cargo.toml -p sqlx-tests -p shop
 	$(STAGE) "clippy of the sqlx tests" tests/sqlx/cargo clippy --all-targets --no-deps -- -D warnings
 
 $(EMBEDDED): $(INSTALLED)
