@@ -88,8 +88,8 @@ class Executor(Attempts):
         """The value of a ``PRAGMA foreign_keys`` that is sent again after its transaction."""
         self.belongs_to_thread = False
         """Whether the thread that takes the write lock also ends the transaction."""
-        self.has_unsent_begin: Callable[[], bool] = lambda: False
-        """Whether a framework's transaction has begun, and waits for its first write."""
+        self.unsent_begin: Callable[[], TransactionControl | None] = lambda: None
+        """Returns the rules of a framework's transaction while that waits for its first write."""
 
     async def perform(
         self,

@@ -281,8 +281,10 @@ class Block:
 
 async def send_unsent_begin(core: Executor, timeout: Timeout) -> None:
     """Call this before a block of the program, which would outlast the framework's rollback."""
-    if not core.in_transaction and core.has_unsent_begin():
+    control = None if core.in_transaction else core.unsent_begin()
+    if control is not None:
         await core.perform_for_block(begin("immediate"), timeout)
+        core.fate.note_implicit_begin(control, "SAVEPOINT")
 
 
 async def is_in_own_transaction(core: Executor) -> bool:

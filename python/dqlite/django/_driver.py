@@ -23,7 +23,8 @@ class DriverConnection(dbapi.Connection):
 
     def __init__(self, checked: Options) -> None:
         """Start in autocommit mode; nothing is sent."""
-        super().__init__(checked, _Control(LEGACY_TRANSACTION_CONTROL, None))
+        self.control = _Control(LEGACY_TRANSACTION_CONTROL, None)
+        super().__init__(checked, self.control)
         self._core.is_managed = True
         self._core.belongs_to_thread = True
 

@@ -29,6 +29,7 @@ from dqlite._core.session.session_state import confirming
 from dqlite._core.transaction_control import (
     LEGACY_TRANSACTION_CONTROL,
     TAKE_WRITE_LOCK,
+    TransactionControl,
     begin_statement,
 )
 from dqlite._embedding import Embedding
@@ -342,7 +343,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         connection = DriverConnection(checked)
         core = connection._core  # noqa: SLF001 - of this package
         core.set_migrating(migrating=self._is_migrating)
-        core.has_unsent_begin = partial(_has_unsent_begin, weakref.ref(self))
+        core.unsent_begin = partial(_unsent_begin, weakref.ref(self))
         self._set_up_sessions(connection)
         _scopes.follow_request(core)
 
@@ -650,10 +651,12 @@ class CursorWrapper(dbapi.Cursor):
             return super().executemany(_converted(query), converted(_bindable_in_order, sets))
 
 
-def _has_unsent_begin(backend: weakref.ref[DatabaseWrapper]) -> bool:
+def _unsent_begin(backend: weakref.ref[DatabaseWrapper]) -> TransactionControl | None:
     # A strong reference would keep the connection of an ended thread open until a collection.
-    found = backend()
-    return found is not None and found.is_before_first_write_of_block()
+    found: Any = backend()
+    if found is None or not found.is_before_first_write_of_block():
+        return None
+    return found.connection.control
 
 
 def _converted(query: str) -> str:

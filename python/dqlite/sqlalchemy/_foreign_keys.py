@@ -18,6 +18,8 @@ from typing import Any, Final, Literal
 from sqlalchemy import MetaData, Table
 
 from dqlite import _native, exceptions
+from dqlite._core import foreign_keys
+from dqlite._core.executor import Executor, Fate
 from dqlite._sql.text import unquoted, words
 from dqlite.sqlalchemy import _private
 
@@ -62,7 +64,7 @@ def suspend(connection: Any, until: Literal["transaction", "checkin"]) -> None:
     """Switch enforcement off, unless a transaction is open or it is off already."""
     if connection.in_transaction or getattr(connection, "enforcement_resumes", None) is not None:
         return
-    if fetch(connection, "PRAGMA foreign_keys") != [(1,)]:
+    if not is_enforced(connection):
         return
     fetch(connection, "PRAGMA foreign_keys = OFF")
     connection.enforcement_resumes = until
@@ -85,11 +87,20 @@ def resume(connection: Any, after: Literal["transaction", "checkin"]) -> None:
 
 def check_drop(connection: Any, table: str) -> None:
     """Raise IntegrityError if dropping the table would delete or change rows of other tables."""
-    if fetch(connection, "PRAGMA foreign_keys") != [(1,)]:
-        return
+    if is_enforced(connection):
+        _check_children(connection, table, _DROPPED_TOGETHER.get())
+
+
+def _check_children(
+    connection: Any, table: str, dropped: frozenset[str], seen: frozenset[str] = frozenset()
+) -> None:
     for child, column in fetch(connection, _CHILD_KEYS, (table,)):
-        if child.lower() in _DROPPED_TOGETHER.get():
+        # Such a child may lose its rows, but the cascade goes on to its own children.
+        if child.lower() in dropped:
+            if child.lower() not in seen:
+                _check_children(connection, child, dropped, seen | {child.lower()})
             continue
+
         name, key = (_native.quote_identifier(str(part)) for part in (child, column))
         rows = f"SELECT 1 FROM {name} WHERE {key} IS NOT NULL LIMIT 1"  # noqa: S608 - quoted
         if fetch(connection, rows):
@@ -99,6 +110,43 @@ def check_drop(connection: Any, table: str) -> None:
                 "write. Otherwise delete the rows of the table before you drop it"
             )
             raise exceptions.IntegrityError(text, outcome="not_sent", retry="no")
+
+
+class RunOfMigrations:
+    """Keeps the ON that closes a revision from enforcing keys that were never on.
+
+    A revision often has OFF, a rebuild, and ON. SQLite ignores that ON, because the rebuild has
+    changed rows. If it applied, a DELETE in the next revision would cascade.
+    """
+
+    def __init__(self) -> None:
+        """Start before the first revision."""
+        self._has_switched_off = False
+        self._changed_rows_in: Fate | None = None
+
+    @contextmanager
+    def following(self, connection: Any, core: Executor, sql: str) -> Generator[None]:
+        """Return the block in which a driver's connection runs a statement of a revision."""
+        fate, wanted = core.fate, foreign_keys.requested_enforcement(sql)
+        if wanted is False and is_enforced(connection):
+            self._has_switched_off = True
+
+        if wanted and self._changed_rows_in is fate and not self._has_switched_off:
+            was_implied, fate.is_implied = fate.is_implied, False
+            try:
+                yield
+            finally:
+                fate.is_implied = was_implied
+            return
+
+        yield
+        if core.in_transaction and _native.begins_transaction(sql):
+            self._changed_rows_in = core.fate
+
+
+def is_enforced(connection: Any) -> bool:
+    """Return whether the session of a driver's connection enforces foreign keys."""
+    return fetch(connection, foreign_keys.ARE_ENFORCED) == [(1,)]
 
 
 def fetch(connection: Any, sql: str, parameters: tuple[Any, ...] = ()) -> list[Any]:

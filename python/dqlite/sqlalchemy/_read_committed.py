@@ -36,7 +36,7 @@ def enter(dialect: Any, driver: Any) -> None:
 
     core = executor_of(driver)
     core.belongs_to_thread = not dialect.is_async
-    core.has_unsent_begin = control.has_unsent_begin
+    core.unsent_begin = control.unsent_begin
 
     # `leave` keeps this setting. A new wait would cost each checkout a round trip.
     if not (dialect.names_busy_timeout or core.options.sends_busy_timeout):

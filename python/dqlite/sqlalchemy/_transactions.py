@@ -46,9 +46,10 @@ class EngineControl(TransactionControl):
         self.has_statements = False
         """Whether SQLAlchemy's transaction has run a statement."""
 
-    def has_unsent_begin(self) -> bool:
-        """Return whether READ COMMITTED has left out a BEGIN that PostgreSQL would have got."""
-        return self.is_read_committed and (self.has_statements or bool(self.early_savepoints))
+    def unsent_begin(self) -> TransactionControl | None:
+        """Return these rules if READ COMMITTED has left out a BEGIN that PostgreSQL would get."""
+        has_begun = self.has_statements or self.early_savepoints
+        return self if self.is_read_committed and has_begun else None
 
     @property
     def is_read_committed(self) -> bool:

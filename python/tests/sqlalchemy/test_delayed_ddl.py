@@ -359,3 +359,41 @@ def test_revision_that_switches_them_off_after_a_write_keeps_child_rows(upgrade,
     with nullcontext() if options else pytest.raises(sa.exc.DBAPIError, match="first write"):
         upgrade(revision, options)
     assert conn.fetchval("SELECT count(*) FROM child") == 1
+
+
+@pytest.mark.parametrize("options", MODES)
+def test_closing_pragma_does_not_enforce_keys_that_were_never_on(upgrade, conn, options):
+    def revision():
+        op.execute("PRAGMA foreign_keys = OFF")
+        drop_name()
+        op.execute("PRAGMA foreign_keys = ON")
+
+        op.execute("DELETE FROM parent")
+        op.execute("INSERT INTO parent VALUES (1)")
+
+    upgrade(revision, options)
+    assert children(conn) == 1
+
+
+@pytest.mark.parametrize("options", MODES)
+def test_revision_that_begins_by_switching_keys_on_gets_its_cascade(upgrade, conn, options):
+    def revision():
+        op.execute("PRAGMA foreign_keys = ON")
+        op.execute("DELETE FROM parent")
+
+    conn.execute("CREATE TABLE alembic_version (version_num TEXT)")
+    upgrade(revision, options)
+    assert children(conn) == 0
+
+
+@pytest.mark.usefixtures("enforcing_listener")
+@pytest.mark.parametrize("options", MODES[1:])
+def test_closing_pragma_restores_enforced_keys(upgrade, conn, options):
+    def revision():
+        op.execute("PRAGMA foreign_keys = OFF")
+        drop_name()
+        op.execute("PRAGMA foreign_keys = ON")
+        op.execute("DELETE FROM parent")
+
+    upgrade(revision, options)
+    assert children(conn) == 0

@@ -285,5 +285,25 @@ def test_drop_all_removes_tables_that_refer_to_each_other(engines, query):
 
         with pytest.raises(exc.IntegrityError, match="rows of egg"):
             tables.drop_all(c, [tables.tables["hen"]])
+
+        c.exec_driver_sql("CREATE TABLE kept (of REFERENCES hen ON DELETE CASCADE)")
+        c.exec_driver_sql("INSERT INTO kept VALUES (1)")
+        before = sa.inspect(c).get_table_names()
+        with pytest.raises(exc.IntegrityError, match="rows of kept"):
+            tables.drop_all(c)
+        assert sa.inspect(c).get_table_names() == before
+
+        c.exec_driver_sql("DROP TABLE kept")
         tables.drop_all(c)
         assert not {"hen", "egg"} & set(sa.inspect(c).get_table_names())
+
+
+@pytest.mark.usefixtures("engine")
+@pytest.mark.parametrize("engines", ["sqlite"], indirect=True)
+def test_pragma_applies_after_a_block_of_the_driver(engines):
+    with engines("isolation_level=read_committed&foreign_keys=1").connect() as c:
+        c.execute(author.select()).all()
+        with c.connection.driver_connection.transaction():
+            c.execute(author.update().values(name="bob"))
+        c.exec_driver_sql("PRAGMA foreign_keys = OFF")
+        assert enforcement(c) == 0

@@ -47,7 +47,7 @@ async def refuse_transaction(
     """
     if caller is None:
         return
-    if (is_block and caller.has_unsent_begin()) or await is_in_own_transaction(caller):
+    if (is_block and caller.unsent_begin()) or await is_in_own_transaction(caller):
         text = f"{refusal} inside a transaction: commit or roll back first"
         raise exceptions.ProgrammingError(text, outcome="not_sent")
 
