@@ -23,7 +23,7 @@ from dqlite._core.delayed_commit import DelayedCommit, cannot_notice
 from dqlite._core.enclosing import current_caller
 from dqlite._core.executor import Executor
 from dqlite._core.transaction_control import TransactionControl, is_transactional_write
-from dqlite.sqlalchemy import _foreign_keys, _private
+from dqlite.sqlalchemy import _private
 from dqlite.sqlalchemy._connection import control_of, session_state
 from dqlite.sqlalchemy._transactions import begins_at_write
 
@@ -170,7 +170,6 @@ class _Run:
         self._has_returned = False
         """Whether Alembic has returned, and only the transaction of its caller is left."""
         self.caller = current_caller()
-        self._keys = _foreign_keys.RunOfMigrations()
 
     @property
     def only_delays(self) -> bool:
@@ -189,7 +188,7 @@ class _Run:
             block = self._lease.guarding(core, sql, is_autocommit=False)
         else:
             block = self._first_write(connection, sql, may_delay=may_delay)
-        with block, self._keys.following(connection.connection.dbapi_connection, core, sql):
+        with block:
             yield
 
     def commit_delayed(self) -> None:

@@ -85,7 +85,7 @@ impl Group {
 
     #[expect(clippy::indexing_slicing, reason = "each value of a byte has a slot")]
     fn slot(self) -> &'static AtomicU64 {
-        let [highest, ..] = self.0.to_be_bytes();
+        let [.., highest] = self.0.to_le_bytes();
         &SLOTS[usize::from(highest)]
     }
 }
