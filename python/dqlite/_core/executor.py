@@ -60,6 +60,8 @@ class Fate:
         self.lock: LockState = "unknown"
         self.is_implied = False
         """Whether the driver has begun the transaction, and the program may not know that."""
+        self.has_changed_rows = False
+        """Whether the program has run a statement for which ``sqlite3`` begins a transaction."""
 
     def note_implicit_begin(self, control: TransactionControl, sql: str) -> None:
         """Take note that the driver has begun the transaction for `sql`."""
@@ -227,6 +229,7 @@ class Executor(Attempts):
         if begin is not None:
             await self.perform(RUN, begin, ())
             self.fate.note_implicit_begin(control, sql)
+        self._note_change_of_rows(sql)
         return begin is not None
 
     def withdraws_begin(self, control: TransactionControl | None, error: BaseException) -> bool:
@@ -314,7 +317,13 @@ class Executor(Attempts):
             await self._run_implied(begin, deadline)
             self._follow_transaction(begin)
             self.fate.note_implicit_begin(control, sql)
+        self._note_change_of_rows(sql)
         return begin
+
+    def _note_change_of_rows(self, sql: str) -> None:
+        fate = self.fate
+        if fate.is_implied and not fate.has_changed_rows:
+            fate.has_changed_rows = _native.begins_transaction(sql)
 
     async def _follow_foreign_keys(self, sql: str, deadline: float | None) -> None:
         """Apply the rules of `foreign_keys` before a statement."""
@@ -324,7 +333,7 @@ class Executor(Attempts):
             self.settings_changed()
 
         wanted = foreign_keys.requested_enforcement(sql) if self.fate.is_implied else None
-        if wanted is None:
+        if wanted is None or (wanted and self._is_migrating and self.fate.has_changed_rows):
             return
 
         if wanted != await self._enforces_keys(deadline):

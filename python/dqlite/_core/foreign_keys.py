@@ -8,8 +8,10 @@ So the driver asks the node to switch at once. It must not end the transaction i
 the program has read could change before the program saves it.
 
 The driver sends the plain PRAGMA again after the transaction, so that later sessions inherit it.
-An older node applies ON only then. That is not refused, because ON is the usual last statement of
-such a revision.
+An older node applies ON only then.
+
+In a migration, ON after a change of rows stays ignored, as with ``sqlite3``. Many revisions end
+with it, and their successors were written for keys that stay off: a DELETE would cascade.
 """
 
 from __future__ import annotations

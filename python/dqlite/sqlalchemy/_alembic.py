@@ -47,6 +47,9 @@ def _run_migrations(original: Any, context: MigrationContext, /, **kw: Any) -> N
 
     connection = context.connection
     _migrations.begin(connection)
+    with _migrations.errors_of_sqlalchemy():
+        _foreign_keys.keep_for_next_borrower(connection.connection.dbapi_connection)
+
     with nullcontext() if _private.only_reads(context) else _migrations.running_alone(connection):
         original(context, **kw)
 

@@ -19,7 +19,6 @@ from sqlalchemy import MetaData, Table
 
 from dqlite import _native, exceptions
 from dqlite._core import foreign_keys
-from dqlite._core.executor import Executor, Fate
 from dqlite._sql.text import unquoted, words
 from dqlite.sqlalchemy import _private
 
@@ -62,12 +61,19 @@ def dropped_table(statement: str) -> str | None:
 
 def suspend(connection: Any, until: Literal["transaction", "checkin"]) -> None:
     """Switch enforcement off, unless a transaction is open or it is off already."""
-    if connection.in_transaction or getattr(connection, "enforcement_resumes", None) is not None:
-        return
-    if not is_enforced(connection):
-        return
-    fetch(connection, "PRAGMA foreign_keys = OFF")
-    connection.enforcement_resumes = until
+    if not connection.in_transaction and is_enforced(connection):
+        fetch(connection, foreign_keys.switch(on=False))
+        _resume_after(connection, until)
+
+
+def keep_for_next_borrower(connection: Any) -> None:
+    """If the keys are enforced now, enforce them at the checkin. A revision may leave them off."""
+    if is_enforced(connection):
+        _resume_after(connection, "checkin")
+
+
+def _resume_after(connection: Any, event: str) -> None:
+    connection.enforcement_resumes = {*getattr(connection, "enforcement_resumes", ()), event}
 
 
 def resume(connection: Any, after: Literal["transaction", "checkin"]) -> None:
@@ -76,11 +82,11 @@ def resume(connection: Any, after: Literal["transaction", "checkin"]) -> None:
     The transaction has ended, so a failure must not be reported as its failure. The connection is
     closed instead, and the pool replaces it.
     """
-    if getattr(connection, "enforcement_resumes", None) != after:
+    if after not in getattr(connection, "enforcement_resumes", ()):
         return
-    connection.enforcement_resumes = None
+    connection.enforcement_resumes.remove(after)
     try:
-        fetch(connection, "PRAGMA foreign_keys = ON")
+        fetch(connection, foreign_keys.switch(on=True))
     except exceptions.Error:
         connection.close()
 
@@ -110,38 +116,6 @@ def _check_children(
                 "write. Otherwise delete the rows of the table before you drop it"
             )
             raise exceptions.IntegrityError(text, outcome="not_sent", retry="no")
-
-
-class RunOfMigrations:
-    """Keeps the ON that closes a revision from enforcing keys that were never on.
-
-    A revision often has OFF, a rebuild, and ON. SQLite ignores that ON, because the rebuild has
-    changed rows. If it applied, a DELETE in the next revision would cascade.
-    """
-
-    def __init__(self) -> None:
-        """Start before the first revision."""
-        self._has_switched_off = False
-        self._changed_rows_in: Fate | None = None
-
-    @contextmanager
-    def following(self, connection: Any, core: Executor, sql: str) -> Generator[None]:
-        """Return the block in which a driver's connection runs a statement of a revision."""
-        fate, wanted = core.fate, foreign_keys.requested_enforcement(sql)
-        if wanted is False and is_enforced(connection):
-            self._has_switched_off = True
-
-        if wanted and self._changed_rows_in is fate and not self._has_switched_off:
-            was_implied, fate.is_implied = fate.is_implied, False
-            try:
-                yield
-            finally:
-                fate.is_implied = was_implied
-            return
-
-        yield
-        if core.in_transaction and _native.begins_transaction(sql):
-            self._changed_rows_in = core.fate
 
 
 def is_enforced(connection: Any) -> bool:

@@ -78,7 +78,7 @@ class AdaptedConnection(_AiosqliteAdapter, AsyncAdapt_terminate):
     """Adapts the asyncio connection to SQLAlchemy's synchronous interface."""
 
     __slots__ = ("enforcement_resumes",)
-    enforcement_resumes: str | None
+    enforcement_resumes: set[str]
 
     def commit(self) -> None:
         """Commit the open transaction, also that of an explicit BEGIN at the level AUTOCOMMIT."""

@@ -510,7 +510,7 @@ def check_session_mode(mode: Any, setting: str = "session_mode") -> SessionMode:
 def prepare(connection: Any, mode: SessionMode) -> Any:
     """Apply the settings of the dialect to a new driver connection and return it."""
     connection.session_mode = mode
-    connection.enforcement_resumes = None
+    connection.enforcement_resumes = set()
     return connection
 
 

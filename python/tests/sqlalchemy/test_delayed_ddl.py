@@ -362,8 +362,10 @@ def test_revision_that_switches_them_off_after_a_write_keeps_child_rows(upgrade,
 
 
 @pytest.mark.parametrize("options", MODES)
-def test_closing_pragma_does_not_enforce_keys_that_were_never_on(upgrade, conn, options):
+@pytest.mark.parametrize("at_first", ["ON", "OFF"])
+def test_closing_pragma_is_ignored_as_by_sqlite(upgrade, conn, options, at_first):
     def revision():
+        op.execute(f"PRAGMA foreign_keys = {at_first}")
         op.execute("PRAGMA foreign_keys = OFF")
         drop_name()
         op.execute("PRAGMA foreign_keys = ON")
@@ -376,8 +378,9 @@ def test_closing_pragma_does_not_enforce_keys_that_were_never_on(upgrade, conn, 
 
 
 @pytest.mark.parametrize("options", MODES)
-def test_revision_that_begins_by_switching_keys_on_gets_its_cascade(upgrade, conn, options):
+def test_pragma_before_a_change_of_rows_gives_a_revision_its_cascade(upgrade, conn, options):
     def revision():
+        add_column()
         op.execute("PRAGMA foreign_keys = ON")
         op.execute("DELETE FROM parent")
 
@@ -386,14 +389,25 @@ def test_revision_that_begins_by_switching_keys_on_gets_its_cascade(upgrade, con
     assert children(conn) == 0
 
 
-@pytest.mark.usefixtures("enforcing_listener")
-@pytest.mark.parametrize("options", MODES[1:])
-def test_closing_pragma_restores_enforced_keys(upgrade, conn, options):
+@pytest.mark.usefixtures("upgrade")
+@pytest.mark.parametrize("options", MODES)
+def test_run_in_an_open_transaction_keeps_rows_and_returns_enforced_keys(
+    tmp_path, url, conn, options
+):
     def revision():
         op.execute("PRAGMA foreign_keys = OFF")
         drop_name()
         op.execute("PRAGMA foreign_keys = ON")
         op.execute("DELETE FROM parent")
 
-    upgrade(revision, options)
-    assert children(conn) == 0
+    engine = sa.create_engine(f"sqlite+{url}?foreign_keys=1{options}", pool_size=1)
+    with engine.begin() as connection:
+        connection.exec_driver_sql("SELECT * FROM parent").all()
+        config = Config(attributes={"connection": connection, "revision": revision})
+        config.set_main_option("script_location", str(tmp_path))
+        command.upgrade(config, "head")
+
+    with engine.connect() as connection:
+        assert connection.exec_driver_sql("PRAGMA foreign_keys").scalar_one() == 1
+    engine.dispose()
+    assert children(conn) == 1
