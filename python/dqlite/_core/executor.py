@@ -60,8 +60,7 @@ class Fate:
         self.lock: LockState = "unknown"
         self.is_implied = False
         """Whether the driver has begun the transaction, and the program may not know that."""
-        self.has_changed_rows = False
-        """Whether the program has run a statement for which ``sqlite3`` begins a transaction."""
+        self.stage: foreign_keys.Stage = "unchanged"
 
     def note_implicit_begin(self, control: TransactionControl, sql: str) -> None:
         """Take note that the driver has begun the transaction for `sql`."""
@@ -322,8 +321,8 @@ class Executor(Attempts):
 
     def _note_change_of_rows(self, sql: str) -> None:
         fate = self.fate
-        if fate.is_implied and not fate.has_changed_rows:
-            fate.has_changed_rows = _native.begins_transaction(sql)
+        if fate.is_implied and fate.stage == "unchanged" and _native.begins_transaction(sql):
+            fate.stage = "changed_rows"
 
     async def _follow_foreign_keys(self, sql: str, deadline: float | None) -> None:
         """Apply the rules of `foreign_keys` before a statement."""
@@ -332,14 +331,22 @@ class Executor(Attempts):
             self.switched_keys = None
             self.settings_changed()
 
-        wanted = foreign_keys.requested_enforcement(sql) if self.fate.is_implied else None
-        if wanted is None or (wanted and self._is_migrating and self.fate.has_changed_rows):
+        fate = self.fate
+        wanted = foreign_keys.requested_enforcement(sql) if fate.is_implied else None
+        if wanted is None:
             return
 
-        if wanted != await self._enforces_keys(deadline):
+        is_closing = wanted and fate.stage == "changed_rows"
+        if is_closing and self._is_migrating:
+            return
+
+        if not is_closing and wanted != await self._enforces_keys(deadline):
             await self._run_implied(foreign_keys.switch_at_once(on=wanted), deadline)
             if not wanted and await self._enforces_keys(deadline):
                 raise foreign_keys.refusal()
+            if fate.stage == "changed_rows":
+                fate.stage = "switched_off"
+
         self.switched_keys = wanted
         self.settings_changed()
 

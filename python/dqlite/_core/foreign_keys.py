@@ -10,19 +10,24 @@ the program has read could change before the program saves it.
 The driver sends the plain PRAGMA again after the transaction, so that later sessions inherit it.
 An older node applies ON only then.
 
-In a migration, ON after a change of rows stays ignored, as with ``sqlite3``. Many revisions end
-with it, and their successors were written for keys that stay off: a DELETE would cascade.
+``sqlite3`` has a transaction of its own from the first change of rows on. Many rebuilds end with an
+ON that it therefore ignores, and later statements were written for keys that stay off: a DELETE
+would cascade. So that ON waits for the end of the transaction, and a migration ignores it. It
+applies at once only to undo an OFF that ``sqlite3`` would have ignored, too.
 """
 
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, Literal, TypeAlias
 
 from dqlite import _native, exceptions
 from dqlite._sql.text import pragma
 
 ARE_ENFORCED: Final = "PRAGMA foreign_keys"
+
+Stage: TypeAlias = Literal["unchanged", "changed_rows", "switched_off"]
+"""What a transaction has done. ``switched_off`` follows a change of rows."""
 
 
 def switch(*, on: bool) -> str:

@@ -411,3 +411,17 @@ def test_run_in_an_open_transaction_keeps_rows_and_returns_enforced_keys(
         assert connection.exec_driver_sql("PRAGMA foreign_keys").scalar_one() == 1
     engine.dispose()
     assert children(conn) == 1
+
+
+@pytest.mark.usefixtures("enforcing_listener")
+@pytest.mark.parametrize("options", MODES)
+def test_pair_of_pragmas_after_a_write_leaves_keys_enforced(upgrade, conn, options):
+    def revision():
+        op.execute(RENAME)
+        op.execute("PRAGMA foreign_keys = OFF")
+        add_column()
+        op.execute("PRAGMA foreign_keys = ON")
+        op.execute("DELETE FROM parent")
+
+    upgrade(revision, options)
+    assert children(conn) == 0

@@ -230,19 +230,32 @@ def test_pragma_between_a_read_and_a_save_loses_no_update(engines, mode, url):
 
 @pytest.mark.usefixtures("engine")
 @pytest.mark.parametrize("query", ["session_mode=concurrent", "isolation_level=read_committed"])
-def test_pragma_after_a_write_or_a_lock_applies_to_the_later_statements(engines, query):
-    books = sa.select(sa.func.count()).select_from(book)
+def test_off_after_a_write_applies_until_its_on(engines, query):
     with engines(f"{query}&foreign_keys=1").connect() as c:
-        for first in author.update().values(name="bob"), author.select().with_for_update():
-            c.execute(first)
-            for value, left in ("OFF", 2), ("ON", 0):
-                c.exec_driver_sql(f"PRAGMA foreign_keys = {value}")
-                c.execute(author.delete())
-                assert c.scalar(books) == left
-                c.execute(author.insert().values(id=1))
+        c.execute(author.update().values(name="bob"))
+        for value, left in ("OFF", 2), ("ON", 0):
+            c.exec_driver_sql(f"PRAGMA foreign_keys = {value}")
+            c.execute(author.delete())
+            assert c.scalar(sa.select(sa.func.count()).select_from(book)) == left
+            c.execute(author.insert().values(id=1))
 
-            c.rollback()
-            assert (enforcement(c), c.scalar(sa.select(author.c.name))) == (1, "ann")
+        c.rollback()
+        assert (enforcement(c), c.scalar(sa.select(author.c.name))) == (1, "ann")
+
+
+@pytest.mark.usefixtures("engine")
+@pytest.mark.parametrize("query", ["session_mode=concurrent", "isolation_level=read_committed"])
+def test_other_on_after_a_write_waits_for_the_end(engines, query):
+    with engines(f"{query}&foreign_keys=1").connect() as c:
+        c.execute(author.select().with_for_update())
+        c.exec_driver_sql("PRAGMA foreign_keys = OFF")
+        c.execute(author.update().values(name="bob"))
+        c.exec_driver_sql("PRAGMA foreign_keys = ON")
+        c.execute(author.delete())
+        c.commit()
+
+        assert c.scalar(sa.select(sa.func.count()).select_from(book)) == 2
+        assert enforcement(c) == 1
 
 
 @pytest.mark.usefixtures("engine")
