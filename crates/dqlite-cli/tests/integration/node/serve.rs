@@ -127,7 +127,7 @@ fn service_follows_signals() {
     drop(connection);
 
     send(Signal::SIGTERM);
-    await_notice(&socket, "STOPPING=1\nEXTEND_TIMEOUT_USEC=30000000");
+    await_notice(&socket, "STOPPING=1\nEXTEND_TIMEOUT_USEC=35000000");
     assert!(service.wait().unwrap().success());
 }
 
