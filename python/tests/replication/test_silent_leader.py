@@ -64,7 +64,10 @@ async def test_statement_is_not_blocked_after_two_silent_leaders(cluster, connec
             # In a transaction, the client does not send the statement to the next leader.
             await done(connection.begin())
             await done(connection.fetchval("SELECT count(*) FROM t"))
-            frozen = cluster.pause()
+
+            # A node that has just been resumed may still name itself as the leader.
+            (frozen,) = (node for node in cluster.nodes if node.address == connection.address)
+            cluster.pause(frozen)
             cluster.wait_for_leader(other_than=frozen)
             with pytest.raises(dqlite.ConnectionFailedError, match="leads now"):
                 await done(connection.execute(insert))
