@@ -45,7 +45,7 @@ def _run_migrations(original: Any, context: MigrationContext, /, **kw: Any) -> N
         original(context, **kw)
         return
 
-    connection = context.connection
+    connection: Any = context.connection
     _migrations.begin(connection)
     with _migrations.errors_of_sqlalchemy():
         _foreign_keys.keep_for_next_borrower(connection.connection.dbapi_connection)
