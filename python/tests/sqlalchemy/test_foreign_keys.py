@@ -16,6 +16,7 @@ from sqlalchemy import exc
 from sqlalchemy.ext.asyncio import create_async_engine
 
 import dqlite
+from dqlite._core import foreign_keys
 from dqlite.sqlalchemy import url as sa_url
 from dqlite.sqlalchemy._connection import session_state
 
@@ -320,3 +321,23 @@ def test_pragma_applies_after_a_block_of_the_driver(engines):
             c.execute(author.update().values(name="bob"))
         c.exec_driver_sql("PRAGMA foreign_keys = OFF")
         assert enforcement(c) == 0
+
+
+@pytest.mark.usefixtures("engine")
+def test_switch_that_the_node_ignores_is_refused_or_waits(engines, monkeypatch):
+    # For an older node, the request is the plain PRAGMA.
+    monkeypatch.setattr(foreign_keys, "switch_at_once", foreign_keys.switch)
+
+    with engines("session_mode=concurrent&foreign_keys=1").connect() as c:
+        c.execute(author.select()).all()
+        with pytest.raises(exc.OperationalError, match="cannot switch foreign keys off"):
+            c.exec_driver_sql("PRAGMA foreign_keys = OFF")
+        c.rollback()
+        assert enforcement(c) == 1
+
+        c.exec_driver_sql("PRAGMA foreign_keys = OFF")
+        c.execute(author.select()).all()
+        c.exec_driver_sql("PRAGMA foreign_keys = ON")
+        assert enforcement(c) == 0
+        c.commit()
+        assert enforcement(c) == 1
