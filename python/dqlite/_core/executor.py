@@ -61,6 +61,7 @@ class Fate:
         self.is_implied = False
         """Whether the driver has begun the transaction, and the program may not know that."""
         self.stage: foreign_keys.Stage = "unchanged"
+        """Decides when a ``PRAGMA foreign_keys = ON`` applies in an implied transaction."""
 
     def note_implicit_begin(self, control: TransactionControl, sql: str) -> None:
         """Take note that the driver has begun the transaction for `sql`."""

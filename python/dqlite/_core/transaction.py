@@ -284,6 +284,7 @@ async def send_unsent_begin(core: Executor, timeout: Timeout) -> None:
     control = None if core.in_transaction else core.unsent_begin()
     if control is not None:
         await core.perform_for_block(begin("immediate"), timeout)
+        # The BEGIN precedes the block's first statement, which is now a savepoint.
         core.fate.note_implicit_begin(control, "SAVEPOINT")
 
 

@@ -83,7 +83,8 @@ async def _must_create(core: Executor, names: set[str]) -> bool:
         return False
 
     # The caller may keep the write lock in another session. The wait for the lease would then
-    # take an hour, but this one ends after `busy_timeout`.
+    # take an hour, but this one ends after `busy_timeout`. As a part of a call, the block does not
+    # begin the caller's transaction, which would keep the lock.
     try:
         async with Block(core, "immediate", force_rollback=True, timeout=..., is_part_of_call=True):
             return True
