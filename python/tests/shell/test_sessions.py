@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 import threading
+import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
@@ -12,6 +14,7 @@ import pytest
 
 import dqlite
 import dqlite.aio
+from dqlite import wire
 from dqlite.testing import free_addresses
 
 ENDLESS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c) SELECT count(*) FROM c"
@@ -110,6 +113,34 @@ def test_statement_ends_and_is_not_sent_again(node, session, run, threads, comma
             query.result(timeout=30)
         assert conn.fetchval("SELECT 7") == 7
         assert "active" not in run("sessions", node.address).stdout
+
+
+@pytest.mark.long
+def test_kill_is_never_taken_for_a_lost_client(node, threads):
+    """The kill must fall into the microseconds in which the statement looks at its socket."""
+    client = dqlite.Client(node.address)
+    host, _, port = node.address.rpartition(":")
+    with (
+        node.connect("app", timeout=None) as conn,
+        socket.create_connection((host, int(port)), 30) as operator,
+    ):
+        operator.sendall(wire.encode("HANDSHAKE", version=1))
+        for _ in range(300):
+            query = threads.submit(conn.fetchval, ENDLESS)
+            operator.sendall(wire.encode("END_SESSION", id=endless_session(client), kill=1))
+            assert operator.recv(4096)
+            with pytest.raises(dqlite.Error, match="cancelled by an administrator"):
+                query.result(timeout=30)
+
+
+def endless_session(client):
+    """Waits for the statement without a pause."""
+    deadline = time.monotonic() + 45
+    while time.monotonic() < deadline:
+        for one in client.sessions():
+            if one.state == "active" and "RECURSIVE" in (one.statement or ""):
+                return one.id
+    pytest.fail("the statement has not begun")
 
 
 def test_cancel_ends_waits_for_the_lock_and_for_a_function(node, session, run, threads):

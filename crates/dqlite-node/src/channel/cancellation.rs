@@ -88,8 +88,13 @@ impl dqlite_store::Interrupt for Channel {
 impl State {
     /// Sends earlier replies and reads ahead, while a statement runs.
     fn look(&mut self, now: Instant) -> Option<Cancellation> {
-        // A kill has ended the input, but the client is still there.
-        if !self.is_ordered_to_end() && (self.flush().is_err() || self.read_ahead().is_err()) {
+        let has_ended =
+            !self.is_ordered_to_end() && (self.flush().is_err() || self.read_ahead().is_err());
+
+        // A kill gives its order and then ends the input, but the client is still there. So the
+        // order is read again after the socket. Without its reply, the client would send the
+        // killed query again.
+        if has_ended && !self.is_ordered_to_end() {
             return Some(self.give_up());
         }
         self.due(now)
