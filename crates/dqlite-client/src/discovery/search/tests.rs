@@ -1,6 +1,5 @@
 //! Searches with a simulated clock.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use proptest::prelude::*;
@@ -339,13 +338,18 @@ proptest! {
         seed in any::<u64>(),
     ) {
         let start = Instant::now();
-        let deadline = start + Duration::from_secs(20);
+        // With one probe at a time, each of the other seven servers can take its four seconds.
+        let deadline = start + Duration::from_secs(30);
         let name = |n: &usize| address(&format!("h{n}:1"));
+        let habit_of = |probe: &Probe| {
+            &habits[probe.address.host().unwrap()[1..].parse::<usize>().unwrap()]
+        };
         let given: Vec<_> = hosts.iter().map(name).collect();
         let leader = last.as_ref().map(name);
         let bounds = Bounds { probes_max, ..Bounds::until(Some(deadline), seed) };
         let mut search = Search::new(leader.as_ref(), &[], &given, bounds, start);
-        let mut running: HashMap<ProbeId, Probe> = HashMap::new();
+        let mut running: Vec<Probe> = Vec::new();
+        let mut random = fastrand::Rng::with_seed(seed);
         let mut now = start;
         let mut found = false;
         for step in 0.. {
@@ -354,22 +358,23 @@ proptest! {
                 Step::GiveUp => break,
                 Step::Probe(probe) => {
                     prop_assert!(probe.until <= deadline);
-                    let twice = running.values().any(|other| other.address == probe.address);
+                    let twice = running.iter().any(|other| other.address == probe.address);
                     prop_assert!(!twice, "{} is asked twice at once", probe.address);
-                    running.insert(probe.id, probe);
+                    running.push(probe);
                     prop_assert!(running.len() <= probes_max);
                 }
                 Step::Wait(until) => {
                     prop_assert!(until <= Some(deadline));
-                    let next = running.values().next().cloned();
-                    let Some(probe) = next else {
+                    // The answers come in any order, but all before a sleeping server's timeout.
+                    random.shuffle(&mut running);
+                    running.sort_by_key(|probe| !matches!(habit_of(probe), Habit::Sleeps));
+                    let Some(probe) = running.pop() else {
                         prop_assert!(until > Some(now), "a pause that does not pass");
                         now = until.unwrap_or(deadline);
                         continue;
                     };
-                    let n: usize = probe.address.host().unwrap()[1..].parse().unwrap();
                     now += Duration::from_millis(2);
-                    let answer = match &habits[n] {
+                    let answer = match habit_of(&probe) {
                         Habit::Leads => { found = true; break }
                         Habit::Names(other) => ProbeAnswer::Redirect(format!("h{other}:1")),
                         Habit::Waits => ProbeAnswer::NoLeader(None),
@@ -382,7 +387,6 @@ proptest! {
                             ProbeAnswer::Failed(Kind::Timeout, "no answer in time".to_owned())
                         }
                     };
-                    running.remove(&probe.id);
                     search.answered(probe.id, answer, now);
                 }
             }
