@@ -92,6 +92,27 @@ def wait_until(holds: Callable[[], Any], seconds: float = WAIT_TIMEOUT_S) -> Any
         time.sleep(0.02)
 
 
+def write_until_checkpoint(conn: dqlite.Connection, *nodes: dqlite.Node) -> None:
+    """Write until both snapshots of each node have all earlier entries.
+
+    A node writes snapshots in the background, so no number of writes proves one. The nodes need a
+    small `snapshot_threshold`. The writes change only the `user_version` of the database.
+    """
+    # With the margin, a short trailing log lacks the earlier entries, too.
+    end = max(node.status()["raft"]["committed"] for node in nodes) + 16
+
+    def has_both(node: dqlite.Node) -> bool:
+        files = Path(node.data_dir).glob("snapshot-*.meta")
+        indexes = [int(file.name.split("-")[2]) for file in files]
+        return len(indexes) >= 2 and min(indexes) > end
+
+    def is_done() -> bool:
+        conn.execute("PRAGMA user_version = 1")
+        return all(has_both(node) for node in nodes)
+
+    wait_until(is_done)
+
+
 def children_of(pid: int) -> set[int]:
     """Return the child processes that are alive."""
     found = set()
@@ -346,6 +367,12 @@ def program() -> Callable[[str], str]:
 def until() -> Callable[..., Any]:
     """Wait for a condition."""
     return wait_until
+
+
+@pytest.fixture(scope="session")
+def force_checkpoint() -> Callable[..., None]:
+    """Make nodes store all commits in their checkpoints, and wait for that."""
+    return write_until_checkpoint
 
 
 @pytest.fixture(scope="module")

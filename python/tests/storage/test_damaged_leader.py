@@ -5,6 +5,7 @@ import os
 import signal
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -93,8 +94,15 @@ def damage_tables(node):
     file.write_bytes(content)
 
 
+@pytest.fixture
+def member_behind_damage(tmp_path, addresses, until, force_checkpoint):
+    return partial(damage_all_but_one, tmp_path, addresses, until, force_checkpoint)
+
+
 @contextlib.contextmanager
-def member_behind_damage(tmp_path, addresses, until, harm, missed_sql="SELECT 1"):
+def damage_all_but_one(
+    tmp_path, addresses, until, force_checkpoint, harm, *, missed_sql="SELECT 1"
+):
     """Yield a member that had the row `LOST` only in its log, while `harm` struck the others."""
     seldom = {**OPTIONS, "snapshot_threshold": 1000, "snapshot_trailing": 1000}
     hosts = addresses(3)
@@ -126,6 +134,7 @@ def member_behind_damage(tmp_path, addresses, until, harm, missed_sql="SELECT 1"
 
         idle.execute(missed_sql)
         update(orders, 100)
+        force_checkpoint(orders, *others)
         for node in others:
             kill(node, until)
         for node in others:
@@ -138,8 +147,8 @@ def member_behind_damage(tmp_path, addresses, until, harm, missed_sql="SELECT 1"
 
 
 @pytest.mark.parametrize("harm", [damage, damage_tables])
-def test_member_supplies_a_row_that_only_its_log_has(tmp_path, addresses, until, harm):
-    with member_behind_damage(tmp_path, addresses, until, harm) as behind:
+def test_member_supplies_a_row_that_only_its_log_has(member_behind_damage, until, harm):
+    with member_behind_damage(harm) as behind:
 
         def read_on_leader():
             with contextlib.suppress(dqlite.Error), behind.connect("idle") as idle:
@@ -150,9 +159,9 @@ def test_member_supplies_a_row_that_only_its_log_has(tmp_path, addresses, until,
         assert not list(Path(behind.data_dir).glob("last-copy-*"))
 
 
-def test_member_keeps_pages_that_nothing_proves_in_a_file(tmp_path, addresses, until):
+def test_member_keeps_pages_that_nothing_proves_in_a_file(member_behind_damage, until):
     missed = "INSERT INTO t VALUES ('a later row')"
-    with member_behind_damage(tmp_path, addresses, until, damage_tables, missed) as behind:
+    with member_behind_damage(damage_tables, missed_sql=missed) as behind:
         (file,) = until(lambda: list(Path(behind.data_dir).glob("last-copy-idle-*.db")), 90)
         until(lambda: local_value(behind, "SELECT n > 100 FROM t", "orders"))
 

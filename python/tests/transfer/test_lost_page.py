@@ -36,7 +36,7 @@ def blocks_with(file, text):
 
 
 @pytest.fixture(scope="module")
-def intact(tmp_path_factory):
+def intact(tmp_path_factory, force_checkpoint):
     """The address of a stopped node, and a folder with its data and a backup of all databases."""
     folder = tmp_path_factory.mktemp("intact")
     (address,) = free_addresses(1)
@@ -47,11 +47,7 @@ def intact(tmp_path_factory):
             conn.execute("INSERT INTO t VALUES (randomblob(600000))")
         with node.connect("orders") as conn:
             conn.execute("CREATE TABLE t AS SELECT 'first' AS v")
-            conn.execute("CREATE TABLE filler (v)")
-            for _ in range(2000):
-                conn.execute("INSERT INTO filler VALUES (randomblob(20000))")
-                if blocks_with(folder / "data/pages", LOST):
-                    break
+            force_checkpoint(conn, node)
         with archiving(node, folder / "earlier") as log:
             assert any("up to date" in line for line in log)
         made = json.loads(run("backup", address, "--all", "-o", folder / "sets", "--json").stdout)

@@ -56,7 +56,7 @@ def damage(text):
 
 
 @pytest.fixture(scope="module")
-def intact(tmp_path_factory):
+def intact(tmp_path_factory, force_checkpoint):
     """The address of a stopped node, and a folder with its data and a backup."""
     folder = tmp_path_factory.mktemp("intact")
     (address,) = free_addresses(1)
@@ -67,12 +67,7 @@ def intact(tmp_path_factory):
 
         # Two checkpoints follow, so that no log has the pages any more.
         with node.connect("other") as conn:
-            conn.execute("CREATE TABLE filler (v)")
-            for mark in b"first mark", b"second mark":
-                conn.execute("INSERT INTO filler VALUES (?)", mark)
-                while not any(mark in block for block in blocks_of(folder / "data/pages")):
-                    for _ in range(8):
-                        conn.execute("INSERT INTO filler VALUES (randomblob(20000))")
+            force_checkpoint(conn, node)
     return address, folder
 
 

@@ -6,10 +6,10 @@
 )]
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
+use std::{fs, slice};
 
 use dqlite::blocking::Connection;
 use dqlite::{Config, Node};
@@ -17,6 +17,8 @@ use dqlite_testkit::certificates::Authority;
 use dqlite_testkit::{Cluster, ports};
 use serde_json::Value;
 use tempfile::TempDir;
+
+use crate::fixtures::checkpoint::force_checkpoint;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -324,6 +326,7 @@ fn directory_with_snapshots() -> (TempDir, PathBuf, String) {
         .unwrap();
     node.start().unwrap();
     fill(&address, 100);
+    force_checkpoint(slice::from_ref(&node));
     node.stop().unwrap();
     (place, path, address)
 }

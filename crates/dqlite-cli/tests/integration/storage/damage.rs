@@ -6,12 +6,12 @@
 )]
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
+use std::{fs, slice};
 
 use dqlite::blocking::Connection;
 use dqlite::control::{FromNode, Stage};
@@ -22,6 +22,8 @@ use dqlite_testkit::{Cluster, needs, ports};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
+
+use crate::fixtures::checkpoint::force_checkpoint;
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -216,23 +218,14 @@ fn auto_recovery_can_be_disabled() {
 
 #[test]
 fn damaged_snapshot_is_rejected() {
-    let few = |builder: NodeBuilder| {
-        let builder = builder.option("snapshot_threshold", 8);
-        builder.option("snapshot_trailing", 8)
-    };
-    let lone = Lone::make(few);
-    let metas = files(&lone.path(), ".meta");
-    assert!(!metas.is_empty(), "no snapshot was made");
-    for meta in &metas {
-        let saved = fs::read(meta).unwrap();
-        flip(meta, 12);
-        if meta == metas.last().unwrap() {
-            let said = lone.refused();
-            assert!(said.contains("wrong sum"), "{said}");
-        }
-        fs::write(meta, saved).unwrap();
-    }
-    let data = metas.last().unwrap().with_extension("");
+    let (lone, data) = with_snapshot(true);
+    let meta = data.with_extension("meta");
+    let saved = fs::read(&meta).unwrap();
+    flip(&meta, 12);
+    let said = lone.refused();
+    assert!(said.contains("wrong sum"), "{said}");
+    fs::write(&meta, saved).unwrap();
+
     let saved = fs::read(&data).unwrap();
     fs::write(&data, &saved[..saved.len() / 2]).unwrap();
     let said = lone.refused();
@@ -258,6 +251,10 @@ fn with_snapshot(compress: bool) -> (Lone, PathBuf) {
         let builder = builder.snapshot_threshold(8).option("snapshot_trailing", 8);
         builder.snapshot_compression(compress)
     });
+    lone.node.start().unwrap();
+    force_checkpoint(slice::from_ref(&lone.node));
+    lone.node.stop().unwrap();
+
     let index = |path: &PathBuf| {
         let name = path.to_str().unwrap();
         name.rsplit('-').nth(1).unwrap().parse::<u64>().unwrap()

@@ -16,9 +16,11 @@ use dqlite::blocking::Connection;
 use dqlite::control::FromNode;
 use dqlite::{Config, Consistency, Event, Node, NodeBuilder, Outcome, TrailingStrategy};
 use dqlite_client::admin::blocking::Admin;
-use dqlite_log::{SystemDirectory, names};
+use dqlite_log::names;
 use dqlite_testkit::Cluster;
 use dqlite_testkit::cluster::await_that;
+
+use crate::fixtures::checkpoint::{force_checkpoint, snapshots};
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 /// Reads each row.
@@ -57,31 +59,8 @@ fn start(nodes: usize, rows: i64, options: impl Fn(NodeBuilder) -> NodeBuilder) 
             .execute(insert, (first, rows.min(first + 999)))
             .unwrap();
     }
-    replace_log(&cluster);
+    force_checkpoint(cluster.nodes());
     cluster
-}
-
-fn snapshots(node: &Node) -> Vec<names::SnapshotName> {
-    let names = SystemDirectory::names(node.data_dir()).unwrap();
-    names::snapshots(&names).into_iter().collect()
-}
-
-/// Writes to another database until both snapshots of each running node have all earlier entries.
-fn replace_log(cluster: &Cluster) {
-    let mut client = Connection::open(&config(cluster).with_database("other")).unwrap();
-    let running = || cluster.nodes().iter().filter(|node| node.pid().is_some());
-    let committed = running().map(|it| {
-        it.status(Duration::from_mins(1)).unwrap()["raft"]["committed"]
-            .as_u64()
-            .unwrap()
-    });
-    let end = committed.max().unwrap() + 16;
-    await_that("new snapshots", || {
-        client.execute("PRAGMA user_version = 1", ()).unwrap();
-        let is_new = |it: &Node| snapshots(it).first().is_some_and(|it| it.last.index > end);
-        running().all(is_new).then_some(()).ok_or(())
-    })
-    .unwrap();
 }
 
 fn local_sum(node: &Node) -> Result<i64, dqlite::Error> {
@@ -229,7 +208,7 @@ fn long_tier_member_fetches_only_the_pages_that_it_lacks() {
             (),
         )
         .unwrap();
-    replace_log(&cluster);
+    force_checkpoint(cluster.nodes());
 
     let events = node.events();
     cluster.start_node(away).unwrap();
@@ -296,7 +275,7 @@ fn single_node_names_a_damaged_page_and_serves_the_others() {
     assert_eq!(rest, (779..=1000).sum::<i64>());
     client.execute("DELETE FROM t WHERE id = 5", ()).unwrap();
     await_warning(&events, "page_damaged");
-    replace_log(&cluster);
+    force_checkpoint(cluster.nodes());
 }
 
 #[test]
@@ -335,7 +314,7 @@ fn await_damaged(node: &Node, names: &[&str]) {
 }
 
 fn await_sound_files(cluster: &Cluster, index: usize) {
-    replace_log(cluster);
+    force_checkpoint(cluster.nodes());
     cluster.stop_node(index).unwrap();
     let (status, report) = run("doctor", cluster.node(index));
     assert_eq!(status, Some(0), "{report}");
@@ -402,7 +381,7 @@ fn single_node_names_a_database_without_its_first_page_and_drops_it() {
     await_damaged(node, &["app"]);
     let error = local_sum(node).unwrap_err().to_string();
     assert!(error.contains("the database \"app\": page 1 is"), "{error}");
-    replace_log(&cluster);
+    force_checkpoint(cluster.nodes());
 
     Admin::new(&config(&cluster)).drop_database("app").unwrap();
     await_damaged(node, &[]);
@@ -415,7 +394,7 @@ fn long_tier_more_damage_than_a_node_remembers_hides_no_damaged_database() {
     let mut large = Connection::open(&config(&cluster).with_database("large")).unwrap();
     let create = "CREATE TABLE t AS SELECT printf('%.*c', 19000000, 'x')";
     large.execute(create, ()).unwrap();
-    replace_log(&cluster);
+    force_checkpoint(cluster.nodes());
 
     let node = cluster.node(0);
     cluster.stop_node(0).unwrap();
@@ -453,7 +432,7 @@ fn survivor_with_a_lost_table_is_recovered() {
 
     cluster.start_node(0).unwrap();
     await_damaged(node, &["app"]);
-    replace_log(&cluster);
+    force_checkpoint(cluster.nodes());
 }
 
 #[test]
@@ -567,7 +546,7 @@ fn long_tier_vacuum_and_drop_of_a_large_database_return_its_space() {
     client
         .execute("CREATE TABLE u AS SELECT zeroblob(50000000)", ())
         .unwrap();
-    replace_log(&cluster);
+    force_checkpoint(cluster.nodes());
     Admin::new(&config(&cluster)).drop_database("app").unwrap();
     await_size(15);
 }
