@@ -1,5 +1,8 @@
 //! Continuous backups of a cluster, in a folder or in S3.
 //!
+//! This crate is a part of the executable `dqlite`. It has no interface for programs, and may
+//! change in any version.
+//!
 //! ```text
 //! leader ── captures ─► archiver ── records ─► archive ─► restore, inventory
 //!                                              ▲     │

@@ -1,5 +1,8 @@
 //! The health of a cluster, for `dqlite cluster` and for the admin listener.
 //!
+//! This crate is a part of the executable `dqlite`. It has no interface for programs, and may
+//! change in any version.
+//!
 //! ```text
 //! surveyor: asks all nodes, lets the leader commit ─► survey ─► each member ─► diagnosis
 //! ```

@@ -1,5 +1,8 @@
 //! SQL over HTTP: the Hrana protocol in JSON, versions 2 and 3.
 //!
+//! This crate is a part of the executable `dqlite`. It has no interface for programs, and may
+//! change in any version.
+//!
 //! ```text
 //! client ─► `port` ─► `gateway` ─┬─ this node leads ─► `streams` ─► session's thread: `run`
 //!                                └─ `relay` ─► the leader's `follower` ─► `streams` ─► the same

@@ -1,5 +1,8 @@
 //! The raft log of dqlite: its files, their loader, and the messages that replicate it.
 //!
+//! This crate is a part of the executable `dqlite`. It has no interface for programs, and may
+//! change in any version.
+//!
 //! The formats are those of Canonical's libdqlite. This crate knows no consensus and no SQL. It
 //! reaches files only through a [`Directory`], and streams only through `Read` and `Write`, so a
 //! simulation runs the same code as a node.

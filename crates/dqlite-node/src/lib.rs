@@ -1,5 +1,8 @@
 //! A dqlite node: SQLite on the pages that raft replicates.
 //!
+//! This crate is a part of the executable `dqlite`. It has no interface for programs, and may
+//! change in any version.
+//!
 //! ```text
 //!            ┌─ host ── order of start and stop, commands, events ───────┐
 //!  clients ──┼─► server ─► session: SQLite ─► replica: store ◄─► raft ───┼─► other nodes

@@ -1,5 +1,8 @@
 //! Links the raft of Canonical's libdqlite, and declares its interface.
 //!
+//! This crate is a part of the executable `dqlite`. It has no interface for programs, and may
+//! change in any version.
+//!
 //! `dqlite-raft` proves the declarations against the library each time that it starts.
 
 #![expect(unsafe_code, non_camel_case_types, reason = "declarations of C")]

@@ -1,5 +1,8 @@
 //! A safe interface to the raft of Canonical's libdqlite.
 //!
+//! This crate is a part of the executable `dqlite`. It has no interface for programs, and may
+//! change in any version.
+//!
 //! Consensus is libdqlite's. It does all input and output through callbacks, which this crate
 //! serves with the files and messages of `dqlite-log`:
 //!

@@ -1,5 +1,8 @@
 //! SQLite databases as immutable pages, in the formats of dqlite.
 //!
+//! This crate is a part of the executable `dqlite`. It has no interface for programs, and may
+//! change in any version.
+//!
 //! The [`Store`] is the state machine of a node. It knows nothing of raft or the network: it hands
 //! out entries, and is told which ones are committed.
 //!
