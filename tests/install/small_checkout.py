@@ -119,6 +119,8 @@ class Checkout:
         project = (ROOT / "pyproject.toml").read_text()
         (included,) = re.findall(r"^include = \[$.*?^]$", project, re.MULTILINE | re.DOTALL)
         files = {
+            # The variable CARGO_NET_OFFLINE would also keep the build away from the mirrors.
+            ".cargo/config.toml": "net.offline = true",
             "Cargo.toml": WORKSPACE,
             "crates/dqlite-build/packages.lock": lock_file(pinned, trusted),
             "crates/dqlite-cli/Cargo.toml": CRATE.format(name="dqlite-cli") + EXECUTABLE_CRATE,
@@ -150,7 +152,6 @@ class Checkout:
         inherited = {"CARGO_HOME", "HOME", "RUSTUP_HOME", "RUSTUP_TOOLCHAIN"}
         environment = {name: os.environ[name] for name in inherited & os.environ.keys()}
         environment["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}:/usr/sbin"
-        environment["CARGO_NET_OFFLINE"] = "true"
         return subprocess.run(
             beside_mirrors(self.mounts, *command),
             cwd=self.folder,

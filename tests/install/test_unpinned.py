@@ -151,6 +151,57 @@ def test_snapshot_is_preferred_to_a_newer_package(checkout, mirror, pinned, tmp_
     assert (tmp_path / "cache/dqlite/packages" / pinned.file_name).exists()
 
 
+@pytest.mark.usefixtures("any_machine")
+def test_busy_archive_is_asked_again(checkout, mirror, pinned):
+    file = mirror.archived_file_of(pinned)
+    write(file, pinned.content)
+    write(file.with_name(f"{file.name}.busy"), b"")
+
+    assert_success(checkout.build())
+    assert output_of(checkout.executable) == PINNED_VERSIONS
+
+
+def test_page_of_a_vendors_repository_is_passed_over(checkout, old_mirror, pinned, key, tmp_path):
+    vendor = Mirror(tmp_path / "a-vendor", key)
+    write(vendor.file_of(pinned), b"<html>Welcome.</html>")
+    sources = tmp_path / "sources.list"
+    write(sources, f"deb {vendor.url} stable main\ndeb {old_mirror.url} sid main\n".encode())
+    settings = f'Dir::Etc::SourceList "{sources}"; Dir::Etc::SourceParts "{tmp_path}/none";'
+    configure_apt(checkout, tmp_path, settings)
+
+    assert_success(checkout.build(DQLITE_DEBIAN_MIRROR=""))
+    assert output_of(checkout.executable) == PINNED_VERSIONS
+
+
+def test_error_without_apt_says_so_once_and_where_mirrors_are_listed(checkout):
+    checkout.mounts = WITHOUT_APT
+
+    refused = checkout.build(DQLITE_DEBIAN_MIRROR="")
+    assert_refusal(refused, "it has no apt", "/mirror/list")
+    # Cargo repeats the whole output of a failed build script.
+    errors = [line for line in refused.stdout.splitlines() if line.startswith("error: ")]
+    assert sum("knows no default mirror" in line for line in errors) == 1
+
+
+@pytest.mark.usefixtures("any_machine")
+def test_proxy_in_capitals_is_used(checkout, old_mirror, tmp_path):
+    # A proxy in the machine's own settings would come before the variable.
+    configure_apt(checkout, tmp_path, "#clear Acquire;")
+    behind_proxy = f"http://mirror.invalid{old_mirror.folder}"
+
+    built = checkout.build(DQLITE_DEBIAN_MIRROR=behind_proxy, HTTP_PROXY="http://127.0.0.1:80")
+    assert_success(built)
+    assert output_of(checkout.executable) == PINNED_VERSIONS
+
+
+def test_offline_build_takes_only_files_of_this_machine(checkout, old_mirror):
+    refused = checkout.build(DQLITE_DEBIAN_MIRROR=old_mirror.url, CARGO_NET_OFFLINE="true")
+    assert_refusal(refused, "CARGO_NET_OFFLINE")
+
+    folder = old_mirror.folder.as_uri()
+    assert_success(checkout.build(DQLITE_DEBIAN_MIRROR=folder, CARGO_NET_OFFLINE="true"))
+
+
 def test_archive_that_apt_names_needs_no_index(checkout, mirror, pinned, tmp_path):
     write(mirror.archived_file_of(pinned), pinned.content)
     shutil.rmtree(mirror.suite)

@@ -1,8 +1,8 @@
 //! Finds mirrors of Debian, and downloads from them by apt's downloader or by curl. Nothing needs
 //! root.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{env, fs};
 
 use crate::{Result, program, read};
 
@@ -10,7 +10,7 @@ use crate::{Result, program, read};
 const APT_HELPER: &str = "/usr/lib/apt/apt-helper";
 /// For a server that sends nothing, or behind a firewall that drops the packets.
 const SILENCE_TIMEOUT_SECONDS: u8 = 20;
-pub(crate) const RETRIES: u8 = 3;
+const RETRIES: u8 = 3;
 /// The package that describes Debian's suites. Ubuntu has it too.
 const TEMPLATES_PACKAGE: &str = "python-apt-common";
 /// The path of that description below the root directory, in each version of the package.
@@ -27,16 +27,15 @@ dpkg-deb --extract ./*.deb .
 
 /// Returns the content of `url`, not yet checked. It also stays in `file`.
 pub(crate) fn download(url: &str, file: &Path) -> Result<Vec<u8>> {
-    download_with_retries(url, file, RETRIES)
-}
+    if !url.starts_with("file:") {
+        check_online().map_err(|error| format!("{url}: {error}"))?;
+    }
 
-/// As [`download`], with a number of further attempts.
-pub(crate) fn download_with_retries(url: &str, file: &Path, retries: u8) -> Result<Vec<u8>> {
     // apt would continue the file of an earlier attempt.
     let _ = fs::remove_file(file);
 
     let name = &*file.to_string_lossy();
-    let (retries, seconds) = (&retries.to_string(), &SILENCE_TIMEOUT_SECONDS.to_string());
+    let (retries, seconds) = (&RETRIES.to_string(), &SILENCE_TIMEOUT_SECONDS.to_string());
     if Path::new(APT_HELPER).exists() {
         let arguments = [
             &format!("-oAcquire::Retries={retries}"),
@@ -56,7 +55,15 @@ pub(crate) fn download_with_retries(url: &str, file: &Path, retries: u8) -> Resu
     read(file)
 }
 
-/// The mirrors of Debian in apt's configuration. A machine without apt has none.
+/// Fails if the user has told cargo to stay away from the network.
+fn check_online() -> Result<()> {
+    if env::var("CARGO_NET_OFFLINE").is_ok_and(|value| value == "true") {
+        return Err("not fetched, because CARGO_NET_OFFLINE is true".into());
+    }
+    Ok(())
+}
+
+/// The sources of apt that may be mirrors of Debian. A machine without apt has none.
 pub(crate) fn configured() -> Vec<String> {
     let listing = program::output("apt-get", &["update", "--print-uris"]).unwrap_or_default();
     let mut mirrors = Vec::new();
@@ -88,6 +95,11 @@ fn suite_templates(scratch: &Path) -> Result<PathBuf> {
     if let Some(file) = below(Path::new("/")).or_else(|| below(&directory)) {
         return Ok(file);
     }
+
+    if program::output("apt-get", &["--version"]).is_err() {
+        return Err("it has no apt".into());
+    }
+    check_online().map_err(|error| format!("{package}: {error}"))?;
 
     fs::create_dir_all(&directory)?;
     let arguments = ["-ec", UNPACK, "sh", &directory.to_string_lossy(), package];

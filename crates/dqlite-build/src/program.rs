@@ -1,8 +1,9 @@
 //! Runs the system's programs, with a deadline.
 
+use std::ffi::OsString;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-use std::{io, thread};
+use std::{env, io, thread};
 
 use crate::Result;
 
@@ -31,6 +32,7 @@ pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<Finished> {
     let mut child = Command::new(program)
         .args(arguments)
         .env("LC_ALL", "C")
+        .envs(proxy_variables())
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -53,6 +55,20 @@ pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<Finished> {
         output: output.join().unwrap_or_default(),
         errors: errors.split_whitespace().collect::<Vec<_>>().join(" "),
     })
+}
+
+/// The settings of a proxy that the user has written only in capitals. Cargo and pip obey those,
+/// but apt does not, and curl ignores `HTTP_PROXY`.
+fn proxy_variables() -> Vec<(&'static str, OsString)> {
+    let mut variables = Vec::new();
+    for name in ["http_proxy", "https_proxy", "no_proxy"] {
+        if env::var_os(name).is_none()
+            && let Some(value) = env::var_os(name.to_uppercase())
+        {
+            variables.push((name, value));
+        }
+    }
+    variables
 }
 
 /// Reads a pipe to its end, so that the program never waits for room in it.

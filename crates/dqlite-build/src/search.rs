@@ -25,6 +25,9 @@ pub struct Unpacked {
     pub is_pinned: bool,
     /// What a node tells its operator about this library at each start.
     pub notice: Option<String>,
+    /// Names the library and both versions, unless it is pinned. A newer SQLite has this text too,
+    /// but no `notice`.
+    pub unpinned: Option<String>,
 }
 
 /// The places where a library is looked for, in this order.
@@ -88,10 +91,10 @@ impl Search {
             .map_err(|error| format!("cannot unpack {}: {error}", package.file_name()))?;
 
         let is_pinned = package == *locked;
-        let mut notice = None;
-        if !is_pinned {
-            notice = unpinned_notice(locked, &package.version, "a mirror");
-        }
+        let unpinned = (!is_pinned).then(|| describe(locked, &package.version, "a mirror"));
+        let notice = unpinned
+            .clone()
+            .filter(|_| concerns_operators(locked, &package.version));
 
         Ok(Unpacked {
             directory: directory.to_owned(),
@@ -99,6 +102,7 @@ impl Search {
             package: Some(package),
             is_pinned,
             notice,
+            unpinned,
         })
     }
 
@@ -113,11 +117,16 @@ impl Search {
     pub(crate) fn index(&self, architecture: &str) -> Result<Index> {
         let keys = Lock::current()?.keys;
         let mut reasons = Vec::new();
-        for mirror in self.mirrors() {
-            match mirror.and_then(|it| Index::fetch(&it, architecture, &keys, &self.scratch)) {
+        for mirror in self.mirrors().flatten() {
+            match Index::fetch(&mirror, architecture, &keys, &self.scratch) {
                 Ok(index) => return Ok(index),
                 Err(error) => reasons.push(error.to_string()),
             }
+        }
+
+        // The search for the package has said why.
+        if reasons.is_empty() {
+            return Err("no mirror is known".into());
         }
         Err(reasons.join("; ").into())
     }
@@ -157,10 +166,9 @@ impl Search {
         };
 
         // The user has not chosen the archive, and a proxy may answer for it with a page of its
-        // own. So a wrong checksum does not end the search. And a firewall may allow only the
-        // mirror, so there is one attempt.
+        // own. So a wrong checksum does not end the search.
         let snapshot = self.snapshot(index).map_err(|error| error.to_string());
-        match snapshot.map(|snapshot| self.download(&snapshot, package, 0)) {
+        match snapshot.map(|snapshot| self.download(&snapshot, package)) {
             Ok(Ok(content)) => return Ok(content),
             Ok(Err(failure)) => reasons.push(format!("no snapshot: {}", failure.reason())),
             Err(reason) => reasons.push(format!("no snapshot: {reason}")),
@@ -218,9 +226,14 @@ impl Search {
 
         let mut reasons = Vec::new();
         for mirror in self.mirrors() {
-            match mirror.map(|mirror| self.download(&mirror, package, mirror::RETRIES)) {
-                Ok(Err(Failure::NotFound(more))) => reasons.extend(more),
-                Ok(settled) => return settled,
+            match mirror.map(|mirror| self.download(&mirror, package)) {
+                Ok(Ok(content)) => return Ok(content),
+                Ok(Err(refusal @ Failure::Refused(_))) if self.mirror.is_some() => {
+                    return Err(refusal);
+                }
+                // A source of apt may be a vendor's repository, which answers each request with a
+                // page. So only the user's own mirror ends the search with a wrong checksum.
+                Ok(Err(failure)) => reasons.push(failure.reason()),
                 Err(error) => reasons.push(error.to_string()),
             }
         }
@@ -228,10 +241,10 @@ impl Search {
     }
 
     /// Fetches `package`, checks it, and keeps it in the cache.
-    fn download(&self, mirror: &str, package: &Package, retries: u8) -> Found {
+    fn download(&self, mirror: &str, package: &Package) -> Found {
         let name = package.file_name();
         let url = format!("{mirror}/{}/{name}", package.directory);
-        let content = mirror::download_with_retries(&url, &self.scratch.join(&name), retries)
+        let content = mirror::download(&url, &self.scratch.join(&name))
             .map_err(|error| Failure::NotFound(vec![error.to_string()]))?;
         let content = verified(package, content, &format!("{name} from {mirror}"))?;
 
@@ -296,8 +309,9 @@ fn refused(package: &Package, reason: &str) -> crate::Error {
     let (directory, name) = (&package.directory, package.file_name());
     let advice = format!(
         "Set DQLITE_DEBIAN_MIRROR to the URL of a mirror or snapshot of Debian, such as \
-         https://HOST/debian, that has {directory}/{name}. It serves every Linux distribution, \
-         and nothing is installed. Or set DQLITE_LIB_DIR to a directory with that file."
+         https://HOST/debian, that has {directory}/{name}. Debian lists its mirrors at \
+         https://www.debian.org/mirror/list. They serve every Linux distribution, and nothing is \
+         installed. Or set DQLITE_LIB_DIR to a directory with that file."
     );
     format!("{reason}\n{advice}").into()
 }
@@ -312,21 +326,20 @@ fn warn_of_newer(locked: &Package, newer: &Package, last_reason: Option<&String>
     ));
 }
 
-/// Says that `version` from `origin` stands in for `locked`, if an operator should know.
+/// Returns true if an operator should know that `version` stands in for `locked`.
 ///
 /// A node uses private parts of libdqlite, but only the public interface of SQLite. SQLite keeps
 /// that interface and its file format in all later versions 3.
-fn unpinned_notice(locked: &Package, version: &str, origin: &str) -> Option<String> {
+fn concerns_operators(locked: &Package, version: &str) -> bool {
     let (upstream, _) = version::split(version);
     let is_older = version::compare(upstream, locked.upstream_version()).is_lt();
-    if locked.library == Library::Sqlite && !is_older {
-        return None;
-    }
+    locked.library != Library::Sqlite || is_older
+}
 
+/// Says that `version` from `origin` stands in for `locked`.
+fn describe(locked: &Package, version: &str, origin: &str) -> String {
     let (name, pinned) = (locked.library.name(), &locked.version);
-    Some(format!(
-        "this build links lib{name} {version} from {origin}, not the pinned package ({pinned})"
-    ))
+    format!("this build links lib{name} {version} from {origin}, not the pinned package ({pinned})")
 }
 
 /// Copies the user's static library from `given` into `directory`.
@@ -338,10 +351,12 @@ fn copy_own_library(given: &Path, locked: &Package, directory: &Path) -> Result<
     instruct(&format!("rerun-if-changed={}", source.display()));
     fs::write(directory.join(&archive), read(&source)?)?;
 
+    let unpinned = describe(locked, &version, "DQLITE_LIB_DIR");
     Ok(Unpacked {
         directory: directory.to_owned(),
         is_pinned: false,
-        notice: unpinned_notice(locked, &version, "DQLITE_LIB_DIR"),
+        notice: concerns_operators(locked, &version).then(|| unpinned.clone()),
+        unpinned: Some(unpinned),
         version,
         package: None,
     })

@@ -179,6 +179,7 @@ fn own_sqlite_has_a_notice_only_if_it_is_older() {
         write(&description, format!("Version: {version}\n").as_bytes());
         let found = machine.search.unpack(&locked, machine.home.path()).unwrap();
         assert!(!found.is_pinned);
+        assert!(found.unpinned.unwrap().contains(version));
         assert_eq!(found.notice.is_some(), has_notice, "{version}");
     }
 }
