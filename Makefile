@@ -22,10 +22,7 @@ EXECUTABLE := python/dqlite/_bin/dqlite
 INSTALLED := $(VENV)/.installed-$(PROFILE)
 # The executable without its symbols, which the tests in tests/sqlx embed.
 EMBEDDED := target/sqlx/dqlite
-# The same packages and features in every command, so that cargo compiles the crates once.
-TESTED := --locked --features dqlite-client/deadpool,dqlite-client/refinery,dqlite-client/stream
-# Exists once the tests are built in this profile.
-HAS_TESTS := $(BUILT)/.has-tests
+DEBUG_DIST := target/debug-wheel
 # Prints one line with the time and the CPU time of a command. Its output goes to target/logs, and is shown if it fails.
 STAGE := tools/stage
 # In CI, chaos has the same faults each time, and runs alone. `make test-all` draws a new seed.
@@ -66,39 +63,40 @@ demo: build ## a writer sees no error while three nodes restart and their leader
 
 .PHONY: quick
 quick: build-tests ## the short unit tests, which need no node: the loop while editing
-	cargo nextest run $(TESTED) --lib --filterset 'not test(long_tier)'
+	cargo nextest run --locked --lib --filterset 'not test(long_tier)'
 
 .PHONY: test
 # Installs no package of the system. A test that lacks one is skipped, and names the command.
 test: $(BIN)/.test-tools build-tests build $(if $(LONG),$(EMBEDDED)) ## the tests of Rust, Python and the manual; LONG=1 adds the long ones and sqlx, as CI does
-	tools/run-tests $(if $(LONG),--long) $(TESTED)
+	tools/run-tests $(if $(LONG),--long)
 
 .PHONY: ci
 ci: ## what a change must pass, from a fresh clone
 	$(MAKE) verify-sources
-	$(MAKE) --jobs=2 test-tools lint-tools build-tests $(addprefix $(SUITES)/,django-$(DJANGO) sqlalchemy-2.0 sqlalchemy-2.1)
+	$(MAKE) --jobs=2 build-tests ci-downloads
+	$(MAKE) debug-wheel
 	$(MAKE) --jobs=2 ci-tests ci-background
+	$(MAKE) --jobs=2 ci-cargo ci-suites
 	$(MAKE) --assume-old=build-tests chaos SEED=$(CI_CHAOS_SEED)
 
-# Tests often wait, and compilers never do. So these run beside them, with the lowest priority.
-.PHONY: ci-tests ci-background ci-cargo ci-suites
-ci-background:
-	nice -n 19 $(MAKE) verify-api
+.PHONY: ci-downloads ci-tests ci-background ci-cargo ci-suites
+ci-downloads:
+	$(MAKE) test-tools lint-tools $(BIN)/.docs-tools $(addprefix $(SUITES)/,django-$(DJANGO) sqlalchemy-2.0 sqlalchemy-2.1)
 
-# Only `make test-wheel` optimizes the wheel. Its build moves the executable of the tests aside.
 ci-tests:
-	$(MAKE) wheel WHEEL_PROFILE=dev
 	$(MAKE) test LONG=1
-	$(MAKE) --jobs=2 ci-cargo ci-suites
+
+# Tests often wait, and checkers never do. So these run beside the tests, with the lowest priority.
+ci-background:
+	nice -n 19 $(MAKE) verify-python docs
 
 # Cargo locks target/debug, so the commands that need it run in sequence.
 ci-cargo:
-	nice -n 19 $(MAKE) --assume-old=$(INSTALLED) verify-rust verify-sqlx
+	nice -n 19 $(MAKE) verify-rust verify-sqlx verify-api
 	$(MAKE) simulate-cluster
 
 ci-suites:
-	$(MAKE) --assume-old=build-tests test-s3-mock test-hrana test-django test-sqlalchemy test-sqlite3
-	$(MAKE) --assume-old=wheel test-wheel verify-python docs WHEEL_PROFILE=dev
+	$(MAKE) --assume-old=debug-wheel test-s3-mock test-hrana test-django test-sqlalchemy test-sqlite3 test-debug-wheel
 
 .PHONY: verify
 verify: verify-sources verify-rust verify-sqlx verify-python verify-api verify-rustdoc verify-platforms docs ## the read-only checks: formats, lints, types, documentation, licences, compatibility
@@ -137,13 +135,14 @@ docs: build $(BIN)/.docs-tools ## the manual and the Python API reference as a s
 	cp target/docs/README.html target/docs/index.html
 
 .PHONY: fix
-fix: lint-tools ## rewrite files: formats, what the linters can repair, generated Python, the API reference, and the licences of the crates
+fix: lint-tools ## rewrite files: formats, what the linters can repair, generated Python, the API reference, the licences of the crates, and the released Rust API
 	cargo fmt --all
 	$(BIN)/ruff check --fix
 	$(BIN)/ruff format
 	$(BIN)/python tools/generate-python
 	$(BIN)/python tools/generate-reference
 	$(BIN)/python tools/generate-licenses
+	tools/check-rust-api --store $(RELEASED)
 
 .PHONY: build-release
 build-release:

@@ -10,8 +10,8 @@ test-valgrind: ## the tests of the raft crates under valgrind: no errors, no lea
 	  --config 'target."cfg(unix)".runner = "$(VALGRIND)"' -- --test-threads 1
 
 .PHONY: test-io-errors
-test-io-errors: build test-tools ## each file operation of a node fails in turn, or the node is killed there (slow); STEP= for a sample
-	$(STAGE) "failing file operations" $(BIN)/pytest --numprocesses 8 --dist worksteal --show-capture no tests/io_errors
+test-io-errors: build test-tools ## each file operation of a node fails in turn, or the node is killed there (slow); STEP= for a sample, NAME= for one scenario
+	$(STAGE) "failing file operations" $(BIN)/pytest --numprocesses 8 --dist worksteal --show-capture no tests/io_errors -k '$(NAME)'
 
 .PHONY: chaos
 DURATION ?= 100
@@ -27,10 +27,10 @@ soak: build-tests build-release test-tools $(DQLITE_RELEASED_EXECUTABLE) ## all 
 
 .PHONY: simulate
 simulate: build-tests ## 10,000 seeds of leader changes, partitions and crashes under the Rust client
-	DQLITE_SIM_SEEDS=$${DQLITE_SIM_SEEDS:-10000} $(STAGE) simulation cargo nextest run $(TESTED) -E 'test(/^sim::/)'
+	DQLITE_SIM_SEEDS=$${DQLITE_SIM_SEEDS:-10000} $(STAGE) simulation cargo nextest run --locked -E 'test(/^sim::/)'
 
 .PHONY: simulate-cluster
-SIMULATE := cargo test $(TESTED) --lib -- --nocapture
+SIMULATE := cargo test --locked --lib -- --nocapture
 SIMULATE_CLUSTER := $(SIMULATE) clusters_keep_their_promises
 simulate-cluster: build-tests ## whole clusters under simulated faults, for a minute, and short failovers; SEEDS= runs this many, SEED= prints the events of one
 	tools/plant-faults --check
@@ -44,7 +44,7 @@ simulate-failovers: build-tests ## only the short runs, whose clients ask for lo
 	  $(if $(SEED),,$(STAGE) "simulated failovers") $(SIMULATE) failovers_keep_their_promises
 
 .PHONY: plant-faults
-plant-faults: build-tests ## puts faults into the source, one at a time, and shows the seed that finds each (slow)
+plant-faults: build-tests ## puts faults into a copy of the source, one at a time, and shows the seed that finds each (slow); NAME= for one
 	DQLITE_SIM_SEEDS=$(or $(SEEDS),100000) tools/plant-faults $(NAME) -- $(SIMULATE_CLUSTER)
 
 .PHONY: poison

@@ -17,10 +17,17 @@ ifneq ($(TARGET),)
 	chmod 755 $(DIST)/dqlite
 endif
 
+# With the crates of `make build`, so it takes seconds. It runs only on systems like this one.
+.PHONY: debug-wheel
+debug-wheel: build
+	rm -rf $(DEBUG_DIST)
+	PATH=$(CURDIR)/$(BIN):$$PATH $(STAGE) "debug wheel" $(BIN)/pip wheel --no-build-isolation --no-deps \
+	  --wheel-dir $(DEBUG_DIST) --config-settings profile=dev .
+
 .PHONY: crates
 crates: ## the packaged crates with Debian's libraries inside, in target/package
 	$(STAGE) "Debian's libraries" cargo run --locked -p dqlite-build --bin pack-libraries
-	$(STAGE) crates cargo package --locked --allow-dirty --workspace --exclude dqlite-testkit --exclude dqlite-python \
+	$(STAGE) crates cargo package --locked --allow-dirty --workspace $(addprefix --exclude dqlite-,python test-features testkit) \
 	  $(if $(filter-out release,$(WHEEL_PROFILE)),--no-verify)
 
 .PHONY: dist
@@ -44,7 +51,7 @@ image: ## the container image for this machine: dist/dqlite-image.tar
 move-pins: ## pins the versions of Debian's libraries that the mirror has today, and runs the tests of raft and the store
 	$(STAGE) --show pins cargo run --quiet --locked -p dqlite-build --bin move-pins
 	DQLITE_PINNED_ONLY=1 $(MAKE) build-tests
-	DQLITE_PINNED_ONLY=1 $(STAGE) "tests of raft and the store" cargo nextest run $(TESTED) \
+	DQLITE_PINNED_ONLY=1 $(STAGE) "tests of raft and the store" cargo nextest run --locked \
 	  --filterset 'package(/^dqlite-(build|raft|raft-sys|store)$$/) | test(/^versions::mixed_clusters::mixed::/)'
 
 check-pins: ## fails if the mirror has newer versions than the pinned ones
@@ -52,12 +59,17 @@ check-pins: ## fails if the mirror has newer versions than the pinned ones
 
 .PHONY: test-wheel
 test-wheel: build test-tools wheel ## installs the wheel in new environments; builds against a mirror that has dropped a pinned package
-	$(STAGE) "wheel tests" $(BIN)/pytest tests/install/test_{wheel,bad_input,unpinned,publishing}.py \
-	  $(if $(filter-out release,$(WHEEL_PROFILE)),-k 'not optimized')
+	$(STAGE) "wheel tests" $(BIN)/pytest $(WHEEL_TESTS) $(if $(filter-out release,$(WHEEL_PROFILE)),-k 'not optimized')
+
+WHEEL_TESTS := tests/install/test_{wheel,bad_input,unpinned,publishing,shared_crates,stages}.py
+
+.PHONY: test-debug-wheel
+test-debug-wheel: test-tools debug-wheel
+	DQLITE_DIST=$(DEBUG_DIST) $(STAGE) "wheel tests" $(BIN)/pytest $(WHEEL_TESTS) -k 'not optimized and not portable'
 
 .PHONY: test-install
 test-install: build test-tools ## installs in new environments from a git URL, the source distribution and the Rust crate
-	$(STAGE) "installation tests" $(BIN)/pytest tests/install/test_{distributions,dropped_pins,python_source,rust}.py
+	$(STAGE) "installation tests" $(BIN)/pytest tests/install/test_$(or $(NAME),{distributions,dropped_pins,python_source,rust}).py
 
 .PHONY: test-systems
 test-systems: test-tools wheel ## the wheel in minimal systems of Debian 11, 13 and the next one (as root)

@@ -4,8 +4,7 @@
 # A newer nextest may need a newer Rust. Its optimized build would take minutes longer.
 build-tests:
 	cargo nextest --version >/dev/null 2>&1 || $(STAGE) nextest cargo install --locked --debug cargo-nextest@0.9.154
-	$(STAGE) "build of the tests" cargo build $(TESTED) --bins --tests
-	touch target/debug/.has-tests
+	$(STAGE) "build of the tests" cargo build --locked --bins --tests
 
 # The shell is compared with sqlite3, a browser opens the console, the tutorial uses curl, strace
 # watches a backup sync, promtool checks the alert rules, HAProxy runs its file in deploy/, gpg
@@ -68,18 +67,16 @@ $(BIN)/.docs-tools: $(BIN)/.tools
 	$(STAGE) Sphinx $(BIN)/pip install --group docs
 	touch $@
 
-# Cargo compiles a crate again for each set of features. So the executable shares its crates with
-# the tests if those are built: with an example, cargo chooses their features. Otherwise it shares
-# them with the module, and the build fetches and compiles nothing that only tests need.
-SHARED_CRATES = $(if $(shell test -e $(HAS_TESTS) || echo no),--features dqlite-python/beside-executable)
-EXECUTABLE_CRATES = $(if $(SHARED_CRATES),--locked -p dqlite-cli -p dqlite-python $(SHARED_CRATES),$(TESTED) --example quickstart)
+# Cargo compiles a crate again for each set of features. With these features, the executable shares
+# its crates with the module, and in a debug build with the tests, too.
+SHARED_CRATES := --features dqlite-python/$(if $(filter dev,$(PROFILE)),beside-tests,beside-executable)
 
 # The stamp gets the time at which the build began: what changes meanwhile is built next time.
 # Only cargo knows whether an earlier build obeys DQLITE_PINNED_ONLY, so make must not skip it.
 .PHONY: ask-cargo
 $(INSTALLED): $(SOURCES) $(BIN)/.tools $(if $(DQLITE_PINNED_ONLY),ask-cargo)
 	began=$$(date +@%s.%N); \
-	$(STAGE) "build of the executable" cargo build $(EXECUTABLE_CRATES) --profile $(PROFILE) --bin dqlite; \
+	$(STAGE) "build of the executable" cargo build --locked -p dqlite-cli -p dqlite-python $(SHARED_CRATES) --profile $(PROFILE) --bin dqlite; \
 	grep '^warning: dqlite-.* pinned ' target/logs/build-of-the-executable.log || true; \
 	install -D -m 755 $(BUILT)/dqlite $(EXECUTABLE); \
 	VIRTUAL_ENV=$(CURDIR)/$(VENV) $(STAGE) "build of the Python module" $(BIN)/maturin develop --profile $(PROFILE) --locked $(SHARED_CRATES); \

@@ -2,23 +2,19 @@
 
 .PHONY: test-one
 test-one: ## the Rust tests whose names contain NAME, with their output
-	cargo nextest run $(TESTED) --cargo-profile $(PROFILE) --run-ignored all --no-capture $(NAME)
+	cargo nextest run --locked --cargo-profile $(PROFILE) --run-ignored all --no-capture $(NAME)
 
 .PHONY: test-all
-test-all: test-tools build-tests build $(EMBEDDED) ## every test and check of all groups, as root; test-musl only with MUSL_ROOT=
-	tools/run-tests --all $(TESTED)
-	$(MAKE) verify test-compat test-upgrade test-s3-mock test-s3 test-containers bench-counts
-	for commit in $(RELEASED_BEFORE); do \
-	  env -u DQLITE_RELEASED_EXECUTABLE -u DQLITE_RELEASED_ENGINE $(MAKE) test-upgrade verify-api RELEASED=$$commit; \
-	done
-	$(MAKE) test-sqlalchemy test-sqlite3 test-applications test-lowest test-hrana ALL=1
-	for version in 5.2 6.0 6.1; do $(MAKE) test-django DJANGO=$$version; done
-	DQLITE_SUITE_MODE=read_committed $(MAKE) test-django test-sqlalchemy
-	$(MAKE) test-valgrind test-io-errors chaos drill-exact poison simulate simulate-cluster plant-faults
-	$(MAKE) simulate-failovers SEEDS=20000
-	$(MAKE) test-install test-systems test-arm64 $(if $(MUSL_ROOT),test-musl) test-wine
-	$(MAKE) soak
-	$(MAKE) test-wheel
+test-all: ## every test and check of all groups, as root, in stages; a second run resumes; needs MUSL_ROOT=
+	exec tools/test-all $(RELEASED_BEFORE)
+
+.PHONY: test-slow
+test-slow: test-tools build-tests build $(EMBEDDED) ## the slow tier of the tests of Rust and Python
+	tools/run-tests --slow
+
+.PHONY: test-released
+test-released: test-tools debug-wheel ## the released commit's own Python tests, against a wheel of today
+	$(STAGE) "tests of $(RELEASED)" $(BIN)/python tools/test-released $(RELEASED) $(DEBUG_DIST)/*.whl
 
 .PHONY: test-compat
 test-compat: ## the deprecated crate in compat/, which nothing else builds
@@ -31,7 +27,7 @@ test-sqlx: $(EMBEDDED) ## the sqlx driver beside sqlx's own SQLite driver, and a
 
 .PHONY: verify-sqlx
 verify-sqlx: $(EMBEDDED) lint-tools
-	$(STAGE) "clippy of the sqlx tests" tests/sqlx/cargo clippy --all-targets --no-deps -- -D warnings
+	$(STAGE) "clippy of the sqlx tests" env RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/tests/sqlx/clippy tests/sqlx/cargo build --all-targets
 
 $(EMBEDDED): $(INSTALLED)
 	mkdir -p $(@D)
@@ -63,14 +59,14 @@ $(SUITES)/container-tools/bin:
 
 .PHONY: test-mixed
 test-mixed: build-tests ## clusters with unmodified nodes: entries, snapshots and directories in both directions
-	cargo nextest run $(TESTED) --status-level pass -E 'test(/^versions::mixed_clusters::mixed::/)'
+	cargo nextest run --locked --status-level pass -E 'test(/^versions::mixed_clusters::mixed::/)'
 
 .PHONY: test-upgrade
 # Some tests need a released commit with the page file, and one needs a commit without it.
 UNFIT_UPGRADE_TESTS := $(if $(filter $(RELEASED_WITHOUT_PAGE_FILE),$(RELEASED)),with_page_file,without_page_file)
 test-upgrade: $(if $(filter $(RELEASED_WITH_ENGINE),$(RELEASED)),$(DQLITE_RELEASED_ENGINE))
 test-upgrade: build-tests $(DQLITE_RELEASED_EXECUTABLE) ## upgrades clusters of the released commit one node at a time, under writes
-	cargo nextest run $(TESTED) --status-level pass --run-ignored all \
+	cargo nextest run --locked --status-level pass --run-ignored all \
 	  -E 'test(/^versions::mixed_clusters::upgrade::/) & not test(/::$(UNFIT_UPGRADE_TESTS)::/)'
 
 $(DQLITE_RELEASED_EXECUTABLE):

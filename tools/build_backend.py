@@ -1,8 +1,8 @@
 """The PEP 517 back end: the executable, then the wheel by maturin.
 
 ``pip install .`` builds for this machine. ``--config-settings portable=true`` builds a wheel for
-every Linux with glibc 2.17 or newer; zig, which links it, comes from PyPI. ``profile=NAME`` gives a
-portable wheel another of cargo's profiles, and ``target=TRIPLE`` another processor or C library.
+every Linux with glibc 2.17 or newer; zig, which links it, comes from PyPI. ``target=TRIPLE`` gives
+such a wheel another processor or C library. ``profile=dev`` builds any wheel without optimization.
 
 On Linux the executable needs Debian's static libraries, which a source distribution contains.
 ``client-only=true`` leaves the executable out. On other systems it has no commands for nodes.
@@ -41,6 +41,8 @@ TARGETS: Final = {
 }
 # With this feature, the executable and the module share their compiled crates.
 SHARED_CRATES: Final = "--features=dqlite-python/beside-executable"
+# With this one, a debug build also takes the crates that `make demo` or `make test` has compiled.
+SHARED_DEBUG_CRATES: Final = "--features=dqlite-python/beside-tests"
 LINKER: Final = ROOT / "tools/link-portable"
 CRATE_LICENCES: Final = ROOT / "crates/dqlite-cli/licenses/crates.txt"
 
@@ -177,17 +179,26 @@ def _add_native_executable(settings: Settings) -> Settings:
 
     Returns the settings with which maturin builds the module.
     """
-    host = _host()
+    host, profile = _host(), (settings or {}).get("profile")
+    arguments = maturin.get_maturin_pep517_args(settings)
+    if profile:
+        arguments = [f"--profile={profile}", *arguments]
+
+    if _builds_executable(host, settings):
+        shared = SHARED_DEBUG_CRATES if profile == "dev" else SHARED_CRATES
+        _add_executable(["build", "--profile", profile or "release", "-p", "dqlite-python", shared])
+        arguments = [shared, *arguments]
+    return {"maturin.build-args": shlex.join(arguments)}
+
+
+def _builds_executable(host: str, settings: Settings) -> bool:
     if _is_set(settings, "client-only"):
-        return settings
+        return False
     # Alpine's own Rust has another vendor in the name.
     if "-linux-" in host and re.sub(r"-\w+-linux-", "-unknown-linux-", host) not in TARGETS:
         _say("the executable needs x86-64 or arm64: only the client is built")
-        return settings
-
-    _add_executable(["build", "--release", "-p", "dqlite-python", SHARED_CRATES])
-    arguments = [SHARED_CRATES, *maturin.get_maturin_pep517_args(settings)]
-    return {"maturin.build-args": shlex.join(arguments)}
+        return False
+    return True
 
 
 def _add_executable(cargo_command: Sequence[str]) -> None:

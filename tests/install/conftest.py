@@ -10,7 +10,7 @@ from installation import ROOT, Installation
 
 @pytest.fixture(scope="session")
 def wheel():
-    (found,) = (ROOT / "dist").glob("dqlite-*.whl")
+    (found,) = (ROOT / os.environ.get("DQLITE_DIST", "dist")).glob("dqlite-*.whl")
     return found
 
 

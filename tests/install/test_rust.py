@@ -63,7 +63,7 @@ def test_crates_can_be_published(rust, clone, developer, tmp_path):
     """Packs each crate, and compiles it from its package, without a mirror of Debian."""
     manifest = ["--locked", "--manifest-path", clone / "Cargo.toml"]
     developer.run("cargo", "run", *manifest, "--bin", "pack-libraries", **rust)
-    tools = ["--exclude", "dqlite-testkit", "--exclude", "dqlite-python"]
+    tools = [f"--exclude=dqlite-{name}" for name in ["python", "test-features", "testkit"]]
     package = ["cargo", "package", *manifest, "--allow-dirty", "--workspace", *tools]
     alone = {"DQLITE_DEBIAN_MIRROR": "file:///nowhere", "XDG_CACHE_HOME": str(tmp_path)}
     developer.run(*package, **alone, **rust)

@@ -3,11 +3,12 @@
 import json
 import re
 import shutil
+import subprocess
 import zipfile
 from pathlib import Path
 
 import pytest
-from installation import Installation, check_linking
+from installation import ROOT, Installation, check_linking
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -22,6 +23,9 @@ def test_wheel_contents(wheel):
     assert {"NOTICE", "libdqlite", "LGPL-3.0", "GPL-3.0", "sqlite"} <= licences
     packages = {one["name"] for one in bill["components"]}
     assert packages == {"libdqlite-dev", "libsqlite3-dev"}
+
+
+def test_portable_wheel_has_the_tag_of_glibc_2_17(wheel):
     assert "manylinux_2_17_x86_64" in wheel.name
 
 
@@ -39,18 +43,27 @@ def test_cluster_survives_its_leader(installed):
 
 @pytest.mark.parametrize("version", ["3.10", "3.12", "3.13", "3.14"])
 def test_other_interpreters(wheel, version, tmp_path):
-    pythons = [*Path.home().glob(f".pyenv/versions/{version}.*/bin/python"), *which(version)]
-    if not pythons:
-        pytest.skip(f"Python {version} is not on this machine")
-    installation = Installation(tmp_path, pythons[0])
+    installation = Installation(tmp_path, interpreter(version))
     installation.run("pip", "install", "--no-index", wheel)
     installation.check_failover()
 
 
-def which(version):
-    """The interpreter in PATH, unless it is pyenv's stand-in for one."""
-    found = shutil.which(f"python{version}")
-    return [found] if found and "shims" not in found else []
+def interpreter(version):
+    """A Python of this machine, or else one from conda-forge."""
+    downloaded = ROOT / f".suites/python-{version}"
+    pythons = [*Path.home().glob(f".pyenv/versions/{version}.*/bin/python")]
+    pythons += downloaded.glob("bin/python")
+    # pyenv has a stand-in in PATH for each version, also for one that is not active.
+    in_path = shutil.which(f"python{version}")
+    if in_path and "shims" not in in_path:
+        pythons.append(in_path)
+    if pythons:
+        return pythons[0]
+
+    assert shutil.which("micromamba"), f"install Python {version}, or micromamba"
+    create = ["micromamba", "create", "--yes", "--prefix", downloaded, "--channel", "conda-forge"]
+    subprocess.run([*create, f"python={version}"], check=True)
+    return downloaded / "bin/python"
 
 
 def test_command_is_on_path(installed):
@@ -61,7 +74,7 @@ def test_command_is_on_path(installed):
     assert Path(report["path"]) == (installed.package / "_bin/dqlite").resolve()
 
 
-def test_executable_is_complete_on_glibc_2_17(installed):
+def test_portable_executable_is_complete_on_glibc_2_17(installed):
     executable = installed.package / "_bin/dqlite"
     check_linking(executable)
     versions = installed.run("readelf", "--version-info", executable)

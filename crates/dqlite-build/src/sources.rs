@@ -20,7 +20,12 @@ const ID_DIGITS: usize = 12;
 const CRATE_PARTS: [&str; 5] = ["Cargo.toml", "build.rs", "licenses", "packages.lock", "src"];
 /// The crates of the workspace that the executable does not link. A new crate counts until it is
 /// listed here, so an omission cannot give two builds the same id.
-const UNLINKED_CRATES: [&str; 3] = ["dqlite-python", "dqlite-testkit", "sqlx-dqlite"];
+const UNLINKED_CRATES: [&str; 4] = [
+    "dqlite-python",
+    "dqlite-test-features",
+    "dqlite-testkit",
+    "sqlx-dqlite",
+];
 
 /// The sources of the executable.
 #[derive(Debug)]

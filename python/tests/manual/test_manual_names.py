@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pkgutil
 import re
+import runpy
 import subprocess
 from functools import cache
 from pathlib import Path
@@ -172,9 +173,9 @@ def test_make_targets_exist(page):
 def test_make_test_all_runs_every_test():
     verbs = set(re.findall(r"^(test-[\w-]+):.*## ", sources("make/*.mk"), re.MULTILINE))
     verbs |= set(re.findall(r"^([\w-]+):.*## ", sources("make/faults.mk"), re.MULTILINE))
-    recipe = re.search(r"^test-all:.*\n((?:\t.*\n)+)", sources("make/suites.mk"), re.MULTILINE)[1]
+    stages = runpy.run_path(str(ROOT / "tools/test-all"))["stages"]([])
     parts_of_run_tests = {"test-one", "test-mixed", "test-sqlx"}
-    assert verbs - set(re.findall(r"[\w-]+", recipe)) == {"test-all", *parts_of_run_tests}
+    assert verbs - set(" ".join(stages).split()) == {"test-all", *parts_of_run_tests}
 
 
 def test_each_guarantee_names_tests_that_exist():
