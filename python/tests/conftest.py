@@ -128,6 +128,16 @@ def children_of(pid: int) -> set[int]:
     return found
 
 
+def allocated_peak_kib(pid: int) -> int:
+    """Return the peak memory of a process, without the pages of its executable.
+
+    Linux maps more or fewer of those pages, depending on what its page cache has.
+    """
+    status = Path(f"/proc/{pid}/status").read_text()
+    sizes = dict(re.findall(r"^(\w+):\s+(\d+) kB$", status, re.MULTILINE))
+    return int(sizes["VmHWM"]) - int(sizes["RssFile"])
+
+
 def open_resources() -> set[str]:
     """Return the descriptors and threads of this process.
 
@@ -467,6 +477,12 @@ def ctrl_c() -> Iterator[None]:
 def resources() -> Callable[[], set[str]]:
     """List the descriptors and threads of this process."""
     return open_resources
+
+
+@pytest.fixture(scope="session")
+def peak_kib_of() -> Callable[[int], int]:
+    """Measure the peak memory of another process."""
+    return allocated_peak_kib
 
 
 @pytest.fixture

@@ -208,16 +208,15 @@ def test_copies_of_a_connection_need_little_memory(cluster, tmp_path):
 
 
 @pytest.mark.long
-def test_text_is_not_kept_in_memory(cluster, tmp_path):
+def test_text_is_not_kept_in_memory(cluster, tmp_path, peak_kib_of):
     lines = (f"{number},{'x' * ROW_BYTES}\n" for number in range(ROWS))
     (tmp_path / "rows.csv").write_text("id,text\n" + "".join(lines))
     command = start("import", tmp_path / "rows.csv", cluster.url("text"), "--progress", "json")
     assert command.stderr is not None
     while json.loads(command.stderr.readline())["phase"] != "copying":
         pass
-    status = Path(f"/proc/{command.pid}/status").read_text()
+    peak_kib = peak_kib_of(command.pid)
     output, errors = command.communicate(timeout=60)
     assert command.returncode == 0, errors
     assert "400 rows" in output
-    peak = next(line for line in status.splitlines() if line.startswith("VmHWM"))
-    assert int(peak.split()[1]) < 48 << 10, "kB"
+    assert peak_kib < 19 << 10

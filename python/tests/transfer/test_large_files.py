@@ -7,7 +7,6 @@ import json
 import sqlite3
 import subprocess
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
@@ -64,18 +63,18 @@ def test_rows_that_are_left_out_are_counted_and_not_uploaded(url, conn, csv):
 
 
 @pytest.mark.long
-def test_file_whose_lines_end_with_cr_is_not_kept_in_memory(url, tmp_path):
+def test_file_whose_lines_end_with_cr_is_not_kept_in_memory(url, tmp_path, peak_kib_of):
     (tmp_path / "t.tsv").write_bytes(b"id\ttext\r" + (b"1\t" + b"x" * 100_000 + b"\r") * 500)
     command = [executable(), "import", tmp_path / "t.tsv", url, "--progress", "json"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         assert process.stderr is not None
         while json.loads(process.stderr.readline())["phase"] != "copying":
             pass
-        status = Path(f"/proc/{process.pid}/status").read_text()
+        peak_kib = peak_kib_of(process.pid)
         process.communicate(timeout=60)
 
-    peak = next(line for line in status.splitlines() if line.startswith("VmHWM"))
-    assert (process.returncode, int(peak.split()[1]) < 48 << 10) == (0, True), peak
+    assert process.returncode == 0
+    assert peak_kib < 19 << 10
 
 
 @pytest.mark.parametrize("compress", [False, True])
