@@ -43,6 +43,8 @@ export DQLITE_RELEASED_ENGINE ?= $(CURDIR)/target/released/$(RELEASED)/engine
 unexport MAKEFLAGS MFLAGS
 # Without its cache, each process of the tests would compile the Python package again.
 unexport PYTHONDONTWRITEBYTECODE
+# Tests compare Python's time zones with a node's. The Python of conda-forge has rules of its own.
+export PYTHONTZPATH ?= /usr/share/zoneinfo
 
 list_verbs = sed -nE 's/^\#\# (.*)/\n\1/p; s/^([a-z0-9-]+):.*\#\# /  \1\t/p' $1 | expand -t 21
 

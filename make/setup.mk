@@ -73,8 +73,9 @@ SHARED_CRATES := --features dqlite-python/$(if $(filter dev,$(PROFILE)),beside-t
 
 # The stamp gets the time at which the build began: what changes meanwhile is built next time.
 # Only cargo knows whether an earlier build obeys DQLITE_PINNED_ONLY, so make must not skip it.
+# A wheel's build that was killed may have taken the executable away.
 .PHONY: ask-cargo
-$(INSTALLED): $(SOURCES) $(BIN)/.tools $(if $(DQLITE_PINNED_ONLY),ask-cargo)
+$(INSTALLED): $(SOURCES) $(BIN)/.tools $(if $(DQLITE_PINNED_ONLY),ask-cargo) $(if $(wildcard $(EXECUTABLE)),,ask-cargo)
 	began=$$(date +@%s.%N); \
 	$(STAGE) "build of the executable" cargo build --locked -p dqlite-cli -p dqlite-python $(SHARED_CRATES) --profile $(PROFILE) --bin dqlite; \
 	grep '^warning: dqlite-.* pinned ' target/logs/build-of-the-executable.log || true; \

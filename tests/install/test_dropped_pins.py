@@ -45,6 +45,8 @@ def developer(cargo, tmp_path_factory):
     subprocess.run(["git", "clone", "--quiet", ROOT, developer.home / "clone"], check=True)
     developer.run("cargo", "fetch", "--locked", "--manifest-path", "clone/Cargo.toml")
     developer.run("pip", "install", "maturin")
+    # The variable CARGO_NET_OFFLINE would also keep the build away from the mirror.
+    write(developer.home / ".cargo/config.toml", b"net.offline = true")
     return developer
 
 
@@ -72,7 +74,7 @@ def test_wheel_is_built_and_its_nodes_run(developer, pinned, key, has_snapshot, 
 
     build = ["pip", "wheel", "-v", "--no-build-isolation", "--no-deps", "-w", tmp_path, "./clone"]
     variables = {"DQLITE_DEBIAN_MIRROR": mirror.url, "XDG_CACHE_HOME": str(tmp_path)}
-    developer.run(*beside_mirrors(WITHOUT_APT, *build), CARGO_NET_OFFLINE="true", **variables)
+    developer.run(*beside_mirrors(WITHOUT_APT, *build), **variables)
 
     (wheel,) = tmp_path.glob("dqlite-*.whl")
     with zipfile.ZipFile(wheel) as archive:

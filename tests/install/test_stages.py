@@ -4,6 +4,7 @@ import runpy
 import shutil
 import signal
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,7 @@ good:
 bad:
 	echo $@ >>target/runs; test -e target/mended
 endless:
-	sleep 3600 & echo $$! >target/pid; wait
+	trap 'touch target/cleaned' INT; sleep 3600 & echo $$! >target/pid; wait
 editing:
 	echo edited >>source
 interrupted:
@@ -36,13 +37,16 @@ def checkout(tmp_path):
 @pytest.fixture
 def run(checkout):
     """Runs stages, and returns the verdict of each one that has a result."""
+    # Tests in the background would pass an ignored SIGINT on to the stages.
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
     run_stages = runpy.run_path(str(checkout / "tools/test-all"))["run_stages"]
 
     def run(*stages, timeout_s=60):
-        run_stages.__globals__["STAGE_TIMEOUT_S"] = timeout_s
+        run_stages.__globals__.update(STAGE_TIMEOUT_S=timeout_s, STOP_TIMEOUT_S=5)
         return {stage: result.verdict for stage, result in run_stages(list(stages)).items()}
 
-    return run
+    yield run
+    signal.signal(signal.SIGINT, before)
 
 
 def runs(checkout):
@@ -79,12 +83,15 @@ def test_variable_of_the_user_makes_no_stage_smaller(checkout, run, monkeypatch)
 
 def test_long_stage_fails_and_leaves_no_process(checkout, run):
     assert run("endless", timeout_s=5) == {"endless": "TOO LONG"}
-    assert not Path("/proc", (checkout / "target/pid").read_text().strip(), "cwd").exists()
+    assert (checkout / "target/cleaned").exists()
+
+    # A background job ignores SIGINT, so this process has needed SIGKILL.
+    process = Path("/proc", (checkout / "target/pid").read_text().strip())
+    deadline = time.monotonic() + 45
+    while (process / "cwd").exists():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
 
 
 def test_ctrl_c_keeps_the_results_so_far(run):
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
-    try:
-        assert run("good", "interrupted", "bad") == {"good": "passed"}
-    finally:
-        signal.signal(signal.SIGINT, before)
+    assert run("good", "interrupted", "bad") == {"good": "passed"}

@@ -177,6 +177,11 @@ def test_make_test_all_runs_every_test():
     parts_of_run_tests = {"test-one", "test-mixed", "test-sqlx"}
     assert verbs - set(" ".join(stages).split()) == {"test-all", *parts_of_run_tests}
 
+    wheel_tests = re.search(r"^WHEEL_TESTS := .*{(.*)}", sources("make/release.mk"), re.MULTILINE)
+    named = {stage.removeprefix("test-install NAME=") for stage in stages}
+    files = {file.stem.removeprefix("test_") for file in ROOT.glob("tests/install/test_*.py")}
+    assert files <= {*wheel_tests[1].split(","), *named}
+
 
 def test_each_guarantee_names_tests_that_exist():
     code = sources("crates/*/*/**/*.rs", "python/tests/**/*.py")
