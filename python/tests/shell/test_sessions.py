@@ -120,7 +120,7 @@ def test_query_that_notices_a_kill_late_is_not_sent_again(node, session, run, th
     """SQLite cannot interrupt one call of `instr`, which takes seconds with these texts."""
     slow = "SELECT instr(printf('%.*c', 2 * ?1, 'a'), printf('%.*c', ?1, 'a') || 'b')"
     with node.connect("app", name="report", timeout=None) as conn:
-        query = threads.submit(conn.fetchval, f"{slow} + ({ENDLESS})", 500_000)
+        query = threads.submit(conn.fetchval, f"{slow} + ({ENDLESS})", 300_000)
         run("kill", node.address, str(session("report", state="active").id))
         with pytest.raises(dqlite.Error, match="cancelled by an administrator"):
             query.result(timeout=90)
