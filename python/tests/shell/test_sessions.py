@@ -115,17 +115,6 @@ def test_statement_ends_and_is_not_sent_again(node, session, run, threads, comma
         assert "active" not in run("sessions", node.address).stdout
 
 
-@pytest.mark.long
-def test_query_that_notices_a_kill_late_is_not_sent_again(node, session, run, threads):
-    """SQLite cannot interrupt one call of `instr`, which takes seconds with these texts."""
-    slow = "SELECT instr(printf('%.*c', 2 * ?1, 'a'), printf('%.*c', ?1, 'a') || 'b')"
-    with node.connect("app", name="report", timeout=None) as conn:
-        query = threads.submit(conn.fetchval, f"{slow} + ({ENDLESS})", 300_000)
-        run("kill", node.address, str(session("report", state="active").id))
-        with pytest.raises(dqlite.Error, match="cancelled by an administrator"):
-            query.result(timeout=90)
-
-
 def test_kill_ends_a_session_whose_client_reads_no_rows(node, session, run):
     rows = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x FROM c) SELECT zeroblob(1e5) FROM c"
     with node.connect("app", name="report", timeout=None) as conn:

@@ -418,8 +418,7 @@ impl State {
             }
             let is_in_the_way = blocks_writers(self.lock.as_ref())
                 || limit.is_some_and(|it| self.request_begun.elapsed() >= it)
-                || self.orders.cancel.load(Ordering::Relaxed)
-                || self.orders.kill.get().is_some();
+                || self.orders.cancel.load(Ordering::Relaxed);
             !is_in_the_way || progress.is_none_or(|it| stalled < it)
         };
         let interval = progress.map_or(CHECK_INTERVAL, |it| it.min(CHECK_INTERVAL));

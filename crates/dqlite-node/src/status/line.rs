@@ -40,15 +40,6 @@ impl LineHandle {
         process.map_or_else(|_| "unknown".to_owned(), |it| format!("pid {}", it.pid()))
     }
 
-    /// Returns false if the session can send a reply at once.
-    pub(crate) fn may_wait_for_client(&self) -> bool {
-        let Self::Socket(socket) = self else {
-            return true;
-        };
-        let mut writable = [PollFd::new(socket.as_fd(), PollFlags::POLLOUT)];
-        poll(&mut writable, PollTimeout::ZERO) != Ok(1)
-    }
-
     /// Returns true if a TCP socket has bytes for which the client has no room yet.
     pub(crate) fn has_unsent_bytes(&self) -> bool {
         let Self::Socket(socket) = self else {

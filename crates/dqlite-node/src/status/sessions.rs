@@ -194,26 +194,13 @@ impl Sessions {
             .handles
             .orders
             .kill("an administrator has ended the session");
-        let mut ends_soon = || {
+        // The end of the input wakes an idle session. One that sends needs the other end, too.
+        Some([Shutdown::Read, Shutdown::Both].into_iter().any(|how| {
+            session.handles.line.shut_down(how);
             self.ended
                 .wait_while_for(&mut all, |all| all.contains_key(&id), KILL_TIMEOUT);
             !all.contains_key(&id)
-        };
-
-        // The end of the input wakes an idle session.
-        let line = &session.handles.line;
-        line.shut_down(Shutdown::Read);
-        if ends_soon() {
-            return Some(true);
-        }
-
-        // A session that waits for its client needs the end of the output, too. Any other session
-        // keeps the output for its reply: it may be in one long step of SQLite, and without the
-        // reply its client would send the query again.
-        if line.may_wait_for_client() {
-            line.shut_down(Shutdown::Both);
-        }
-        Some(ends_soon())
+        }))
     }
 
     fn snapshot(&self) -> Vec<Arc<Session>> {
