@@ -35,7 +35,7 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 22
-      # .ci/run takes cargo-deny and Python 3.12 from conda-forge.
+      # .ci/run takes cargo-deny and its Pythons from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
