@@ -24,6 +24,8 @@ use dqlite_testkit::{Cluster, needs};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::fixtures::checkpoint::force_checkpoint;
+
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
 const TIMEOUT: Duration = Duration::from_mins(1);
 const SMALL_WRITE: &str = "INSERT INTO t (data) VALUES (1)";
@@ -354,8 +356,13 @@ fn long_tier_follower_that_cannot_catch_up_is_not_ready_until_it_has_room() {
     });
     let filler = usize::try_from(nodes.free_bytes(2)).unwrap() - (30 << 20);
     fs::write(nodes.directory(2).join("filler"), vec![0; filler]).unwrap();
+
+    // The follower must get none of the rows as entries. Those would fill its disk, and its status
+    // would name that problem instead. So the leader's log must not reach back to the follower.
     nodes.cluster.pause(2).unwrap();
+    force_checkpoint(&nodes.cluster.nodes()[..2]);
     load_old_database(&nodes, 90);
+    force_checkpoint(&nodes.cluster.nodes()[..2]);
     nodes.cluster.resume(2).unwrap();
 
     nodes.wait_for_disk(2, "cannot catch up");
