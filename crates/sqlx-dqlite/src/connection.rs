@@ -3,6 +3,7 @@
 use std::ops::{Deref, DerefMut};
 use std::time::{Duration, Instant};
 
+use dqlite_client::Lease;
 use dqlite_client::driver::Session;
 use dqlite_client::proto::sql::StatementKind;
 use sqlx_core::connection::{Connection, LogSettings};
@@ -26,6 +27,8 @@ pub struct DqliteConnection {
     pub(crate) depth: usize,
     /// True while a transaction may be open that the program has begun with SQL.
     pub(crate) has_sql_transaction: bool,
+    /// Held from `lock` to `unlock` of a run of migrations.
+    pub(crate) migration_lease: Option<Lease>,
     answered: Instant,
 }
 
@@ -51,12 +54,20 @@ impl DqliteConnection {
             log: options.log.clone(),
             depth: 0,
             has_sql_transaction: false,
+            migration_lease: None,
             answered: Instant::now(),
         })
     }
 
     pub(crate) const fn has_transaction(&self) -> bool {
         self.depth > 0 || self.has_sql_transaction
+    }
+
+    pub(crate) async fn release_migration_lease(&mut self) {
+        if let Some(lease) = self.migration_lease.take() {
+            // After an error the lease expires.
+            let _expires = Box::pin(lease.release()).await;
+        }
     }
 
     /// Records what a statement that has succeeded means for the session.
@@ -107,6 +118,10 @@ impl Connection for DqliteConnection {
             return Err(Error::Protocol(text.to_owned()));
         }
         self.flush().await?;
+
+        // A run that sqlx has refused, as for a changed migration, returns to its pool unreleased.
+        self.release_migration_lease().await;
+
         if self.answered.elapsed() >= ANSWER_LIFETIME {
             let query = self.session.connection().query("SELECT 1", ());
             Box::pin(query).await.map_err(wrap)?;

@@ -1,12 +1,13 @@
 //! Migrations that several programs can run at the same time.
 //!
-//! A program first inserts the row of a migration into the history. Only the program that has
-//! inserted the row runs the migration. Usually both are one transaction. The row of a migration
-//! without a transaction has `success = FALSE` meanwhile, and the other programs wait.
+//! A run holds the lease of migrations, so the other programs wait for it. Programs of earlier
+//! versions take no lease. So a program also inserts the row of a migration into the history first,
+//! and only the program that has inserted the row runs the migration. Usually both are one
+//! transaction. The row of a migration without a transaction has `success = FALSE` meanwhile.
 
 use std::time::{Duration, Instant};
 
-use dqlite_client::driver::RunningMigration;
+use dqlite_client::driver::{RunningMigration, take_migration_lease};
 use futures_util::future::BoxFuture;
 use sqlx_core::Result;
 use sqlx_core::connection::Connection as _;
@@ -22,9 +23,10 @@ use crate::{Dqlite, DqliteConnectOptions, DqliteConnection};
 
 type Step<'e, T> = BoxFuture<'e, Result<T, MigrateError>>;
 
-/// The migration of another program may hold the write lock for this time.
+/// A program without the lease may hold the write lock for this time.
 const LOCK_TIMEOUT: Duration = Duration::from_mins(10);
-/// After this time, an unfinished migration counts as that of a program that has died.
+/// Beside the holder of the lease, an unfinished migration is that of an earlier version, or that
+/// of a program that has died. After this time, it counts as the latter.
 const UNFINISHED_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The columns are those of sqlx's SQLite driver, so an imported database keeps its history.
@@ -156,6 +158,30 @@ impl History<'_> {
         }
         Ok(transaction.commit().await?)
     }
+
+    async fn revert_without_transaction(
+        &self,
+        connection: &mut DqliteConnection,
+        migration: &Migration,
+    ) -> Result<(), MigrateError> {
+        run(connection, migration).await?;
+        persist!(self.delete(connection, migration.version)).map(drop)
+    }
+}
+
+impl DqliteConnection {
+    /// sqlx calls no `unlock` after an error.
+    async fn unlock_after_error(
+        &mut self,
+        step: Result<(), MigrateError>,
+    ) -> Result<(), MigrateError> {
+        if step.is_err() {
+            // The release needs the write lock, which a dropped transaction still has.
+            let _lost = self.flush().await;
+            self.release_migration_lease().await;
+        }
+        step
+    }
 }
 
 async fn run(connection: &mut DqliteConnection, migration: &Migration) -> Result<(), MigrateError> {
@@ -213,22 +239,33 @@ impl Migrate for DqliteConnection {
     }
 
     fn lock(&mut self) -> Step<'_, ()> {
-        Box::pin(async { Ok(()) })
+        Box::pin(async {
+            // An open transaction may have the write lock, for which the lease would wait.
+            if self.migration_lease.is_none() && !self.has_transaction() {
+                let lease = take_migration_lease(self.session.connection()).await;
+                self.migration_lease = lease.map_err(wrap)?;
+            }
+            Ok(())
+        })
     }
 
     fn unlock(&mut self) -> Step<'_, ()> {
-        Box::pin(async { Ok(()) })
+        Box::pin(async {
+            self.release_migration_lease().await;
+            Ok(())
+        })
     }
 
     fn apply<'e>(&'e mut self, table: &'e str, migration: &'e Migration) -> Step<'e, Duration> {
         Box::pin(async move {
             let _running = RunningMigration::on(self.session.connection());
             let (history, begun) = (History(table), Instant::now());
-            if migration.no_tx {
-                history.apply_without_transaction(self, migration).await?;
+            let applied = if migration.no_tx {
+                history.apply_without_transaction(self, migration).await
             } else {
-                persist!(history.apply_in_transaction(self, migration))?;
-            }
+                persist!(history.apply_in_transaction(self, migration))
+            };
+            self.unlock_after_error(applied).await?;
             Ok(begun.elapsed())
         })
     }
@@ -237,12 +274,12 @@ impl Migrate for DqliteConnection {
         Box::pin(async move {
             let _running = RunningMigration::on(self.session.connection());
             let (history, begun) = (History(table), Instant::now());
-            if migration.no_tx {
-                run(self, migration).await?;
-                persist!(history.delete(self, migration.version))?;
+            let reverted = if migration.no_tx {
+                history.revert_without_transaction(self, migration).await
             } else {
-                persist!(history.revert_in_transaction(self, migration))?;
-            }
+                persist!(history.revert_in_transaction(self, migration))
+            };
+            self.unlock_after_error(reverted).await?;
             Ok(begun.elapsed())
         })
     }

@@ -62,6 +62,12 @@ use crate::error::{Error, Result};
 pub const MIN_TTL: Duration = Duration::from_millis(100);
 /// The longest time to live.
 pub const MAX_TTL: Duration = Duration::from_hours(24);
+/// The lease that lets one run of migrations work on a database at a time, whichever tool runs it.
+pub const MIGRATION_LEASE: &str = "dqlite-migrations";
+/// The time to live of that lease.
+pub const MIGRATION_TTL: Duration = Duration::from_secs(10);
+/// How long a run waits for others. One migration of a large table takes many minutes.
+pub const MIGRATION_WAIT_TIMEOUT: Duration = Duration::from_hours(1);
 /// The longest name of a lease, a queue or a schedule, and the longest key of a job.
 pub const MAX_NAME_BYTES: usize = 1024;
 /// How long a statement is repeated while the cluster cannot serve it.

@@ -14,6 +14,7 @@ use crate::statement::transaction_state::Behavior;
 use crate::types::row::Row;
 
 pub use super::may_pass;
+pub use super::migration_lease::take_migration_lease;
 
 #[derive(Debug)]
 pub struct Session(Connection);

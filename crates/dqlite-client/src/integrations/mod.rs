@@ -5,6 +5,8 @@ pub mod deadpool;
 #[cfg(feature = "tokio")]
 #[doc(hidden)]
 pub mod driver;
+#[cfg(feature = "tokio")]
+mod migration_lease;
 #[cfg(feature = "refinery")]
 pub mod refinery;
 

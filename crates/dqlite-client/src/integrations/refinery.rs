@@ -1,9 +1,9 @@
 //! Migrations of the crate `refinery` on a [`Connection`].
 //!
 //! Each migration and its history entry are one transaction, so migrations must not begin or end
-//! transactions. Several programs can run them at the same time: each migration is applied once,
-//! and the others wait for up to 10 minutes. A run also continues after a failover. Its report
-//! then lists only the migrations since it has last waited. A run has no default timeout.
+//! transactions. Several programs can run them at the same time: a run holds the lease
+//! `dqlite-migrations`, and the others wait for up to an hour. A run also continues after a
+//! failover. Its report then lists only the later migrations. A run has no default timeout.
 //!
 //! ```
 //! use dqlite_client::Connection;
@@ -19,7 +19,7 @@
 
 use std::time::Duration;
 
-use refinery_core::error::Kind;
+use refinery_core::error::{Kind, WrapMigrationError as _};
 use refinery_core::traits::r#async::{AsyncMigrate, AsyncQuery, AsyncTransaction};
 use refinery_core::{Migration, Report, Target};
 use time::OffsetDateTime;
@@ -27,14 +27,25 @@ use time::format_description::well_known::Rfc3339;
 
 use super::driver::RunningMigration;
 use super::may_pass;
+use super::migration_lease::take_migration_lease;
 use crate::clock;
 use crate::connection::tokio::Connection;
 use crate::error::{Error, Result};
 use crate::types::row::Row;
 
-/// The migration of another program may hold the write lock for this time.
+/// A program of an earlier version takes no lease, and may hold the write lock for this time.
 const LOCK_TIMEOUT: Duration = Duration::from_mins(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The arguments of a run.
+struct Plan<'a> {
+    migrations: &'a [Migration],
+    abort_divergent: bool,
+    abort_missing: bool,
+    grouped: bool,
+    target: Target,
+    table: &'a str,
+}
 
 /// One run of refinery's own procedure.
 struct Attempt<'c>(&'c mut Connection);
@@ -74,19 +85,43 @@ impl AsyncMigrate for Connection {
         target: Target,
         table: &'a str,
     ) -> Result<Report, refinery_core::Error> {
-        let _running = RunningMigration::on(self);
+        let lease = take_migration_lease(self).await;
+        let lease = lease.migration_err("wait for other migrations", None)?;
+
+        let plan = Plan {
+            migrations,
+            abort_divergent,
+            abort_missing,
+            grouped,
+            target,
+            table,
+        };
+        let report = plan.run(self).await;
+
+        if let Some(lease) = lease {
+            // After an error the lease expires.
+            let _expires = lease.release().await;
+        }
+        report
+    }
+}
+
+impl Plan<'_> {
+    /// Repeats refinery's procedure while its errors may pass.
+    async fn run(&self, connection: &mut Connection) -> Result<Report, refinery_core::Error> {
+        let _running = RunningMigration::on(connection);
         let deadline = clock::after(LOCK_TIMEOUT);
 
         loop {
-            let before = history_length(self, table).await;
-            let mut attempt = Attempt(self);
+            let before = history_length(connection, self.table).await;
+            let mut attempt = Attempt(connection);
             let run = attempt.migrate(
-                migrations,
-                abort_divergent,
-                abort_missing,
-                grouped,
-                target,
-                table,
+                self.migrations,
+                self.abort_divergent,
+                self.abort_missing,
+                self.grouped,
+                self.target,
+                self.table,
             );
             let error = match run.await {
                 Err(error) if clock::now() < deadline => error,
@@ -96,7 +131,7 @@ impl AsyncMigrate for Connection {
             let Kind::Connection(_, cause) = error.kind() else {
                 return Err(error);
             };
-            if self.is_lost() && self.core.resume().await.is_err() {
+            if connection.is_lost() && connection.core.resume().await.is_err() {
                 return Err(error);
             }
             if cause.downcast_ref().is_some_and(may_pass) {
@@ -104,9 +139,9 @@ impl AsyncMigrate for Connection {
                 continue;
             }
 
-            // A migration also fails if another program has just applied it.
+            // A migration also fails if a program without the lease has just applied it.
             let own = error.report().map_or(0, |it| it.applied_migrations().len());
-            if history_length(self, table).await <= before + own {
+            if history_length(connection, self.table).await <= before + own {
                 return Err(error);
             }
         }

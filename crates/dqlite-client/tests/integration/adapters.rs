@@ -124,6 +124,29 @@ async fn several_programs_run_refinery_at_once() {
 }
 
 #[tokio::test]
+async fn refinery_waits_for_the_lease_of_migrations() {
+    let (_node, config) = node();
+    let (mut other, mut own) = (
+        connect(&config).await.unwrap(),
+        connect(&config).await.unwrap(),
+    );
+    let lease = other.lease("dqlite-migrations", LONG).await.unwrap();
+
+    let migrations = [Migration::unapplied("V1__table", "CREATE TABLE t (x)").unwrap()];
+    let runner = Runner::new(&migrations);
+    let release = async {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        other.query("SELECT * FROM t", ()).await.unwrap_err();
+        lease.release().await.unwrap();
+    };
+    let (report, ()) = futures_util::join!(runner.run_async(&mut own), release);
+
+    assert_eq!(report.unwrap().applied_migrations().len(), 1);
+    let next = other.try_lease("dqlite-migrations", LONG, Duration::ZERO);
+    assert!(next.await.unwrap().is_some());
+}
+
+#[tokio::test]
 #[ignore = "waits for a minute"]
 async fn very_slow_refinery_migration_outlasts_only_the_default_timeout() {
     let options = StockOptions {

@@ -67,6 +67,41 @@ async fn failed_migration_leaves_nothing() {
 }
 
 #[tokio::test]
+async fn run_waits_for_the_lease_of_migrations_and_releases_it_after_an_error() {
+    let (node, pool) = start().await;
+    let other = dqlite::connect(&Config::parse(&url(&node)).unwrap())
+        .await
+        .unwrap();
+    let take = async |timeout| {
+        let lease = other.try_lease("dqlite-migrations", Duration::from_hours(1), timeout);
+        lease.await.unwrap().expect("the lease is free")
+    };
+
+    let lease = take(Duration::ZERO).await;
+    let insert = migrator(&["INSERT INTO t DEFAULT VALUES".to_owned()]);
+    let release = async {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        assert_eq!(count(&pool, "t").await, 0);
+        lease.release().await.unwrap();
+    };
+    let (migrated, ()) = tokio::join!(insert.run(&pool), release);
+    migrated.unwrap();
+
+    // sqlx refuses the first run by itself, and the second one fails in our driver.
+    let changed = ["SELECT 1".to_owned()];
+    migrator(&changed).run(&pool).await.unwrap_err();
+    take(Duration::from_secs(30)).await.release().await.unwrap();
+
+    let mut connection = DqliteConnection::connect(&url(&node)).await.unwrap();
+    let wrong = [
+        "INSERT INTO t DEFAULT VALUES".to_owned(),
+        "SELECT wrong".to_owned(),
+    ];
+    migrator(&wrong).run(&mut connection).await.unwrap_err();
+    take(Duration::ZERO).await.release().await.unwrap();
+}
+
+#[tokio::test]
 #[ignore = "waits for a minute"]
 async fn very_slow_migration_outlasts_the_default_timeout() {
     let node = TestNode::start_with(|it| it.busy_timeout(Duration::from_mins(10))).unwrap();
