@@ -37,7 +37,7 @@ Requests and their fields (those with a value may be left out)::
     DEFINE      changes                         RETURN      call, code=0, value=[]
     WAIT        index=0, timeout_ms=0           END_SESSION id, kill=0
     SESSIONS    -                               STATEMENTS  -
-    REVOKE      name, undo=0
+    REVOKE      name, undo=0                    FORGET_ARCHIVE  -
     ARCHIVE     place                           SALVAGE     name
     PIPELINE    endpoint=0, database, token="", peer="", body
     RESUME      present=0, last_insert_id=0, changes=0, total_changes=0

@@ -27,6 +27,8 @@ pub use message_types::{
     Answer, App, HandedOver, Member, Missing, Refusal, Role, RoleChange, Stage, State, Tried,
 };
 pub use messages::{AnyToNode, FromNode, ToNode};
+#[doc(hidden)]
+pub use messages::{FromSupervisor, TERMINATED, ToNodeProcess};
 
 use serde_json::{Map, Value};
 

@@ -133,6 +133,51 @@ impl<'de> Deserialize<'de> for AnyToNode {
     }
 }
 
+/// A request that only the supervisor of a shared node sends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+pub enum FromSupervisor {
+    /// Hand over as before a stop, but keep running. The node may be killed after the reply.
+    StepBack {
+        /// The number of the request, repeated in the reply.
+        n: u32,
+        /// Timeout of all steps.
+        deadline_ms: u64,
+    },
+    /// Show these texts in the status, in place of the former ones.
+    SettingsWarnings {
+        /// The number of the request, repeated in the reply.
+        n: u32,
+        /// Each text names a setting of a program that is not in force.
+        texts: Vec<String>,
+    },
+}
+
+/// Any line that a node process reads. Programs match [`AnyToNode`] exhaustively, too.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[serde(untagged)]
+pub enum ToNodeProcess {
+    /// A request of the application.
+    Application(AnyToNode),
+    /// A request of the supervisor of a shared node.
+    Supervisor(FromSupervisor),
+}
+
+impl<'de> Deserialize<'de> for ToNodeProcess {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let fields = Value::deserialize(from)?;
+        if let Ok(request) = FromSupervisor::deserialize(&fields) {
+            return Ok(Self::Supervisor(request));
+        }
+
+        let request = AnyToNode::deserialize(fields).map_err(D::Error::custom)?;
+        Ok(Self::Application(request))
+    }
+}
+
+/// The code of the [`FromNode::Warn`] with which a node reports that it has received SIGTERM.
+pub const TERMINATED: &str = "terminated";
+
 /// A message from a node to its application: an event or a reply.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]

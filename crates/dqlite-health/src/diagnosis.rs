@@ -203,6 +203,7 @@ fn with_leader(survey: &Survey, leader: &Answer, members: &[MemberHealth<'_>]) -
     advice.extend(unchecked(members));
     advice.extend(unchecked_revocations(members));
     advice.extend(expiry_warnings(members));
+    advice.extend(settings_warnings(members));
     let outside = outsiders.join(" or ");
     advice.extend((!outside.is_empty()).then(|| format!("no member has the address {outside}")));
     Diagnosis {
@@ -234,6 +235,17 @@ fn too_few_fixed(members: &[MemberHealth<'_>]) -> Option<String> {
             members.len()
         )
     })
+}
+
+/// Old and new programs disagree during each deployment, so this does not make a cluster degraded.
+fn settings_warnings(members: &[MemberHealth<'_>]) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for member in members {
+        for text in member.report().iter().flat_map(|it| &it.settings_warnings) {
+            warnings.push(format!("warning: on {}, {text}", member.info.address));
+        }
+    }
+    warnings
 }
 
 /// Names the nodes that count themselves as members, while the leader does not.

@@ -24,6 +24,9 @@ pub struct Report {
     pub(super) blocked: Vec<Blocked>,
     /// Why its archiver fails.
     pub(super) archive_error: Option<String>,
+    /// The settings of its machine's programs that are not in force. Only an administrator gets
+    /// them.
+    pub(super) settings_warnings: Vec<String>,
     /// `None` for a version without `dqlite secret revoke`.
     pub(super) revoked: Option<Revoked>,
     /// `None` without TLS. Only an administrator gets it.

@@ -27,6 +27,20 @@ pub enum Command {
         /// Timeout.
         deadline: Duration,
     },
+    /// Hand over as before a stop, but keep running.
+    StepBack {
+        /// Repeated in the reply.
+        n: u32,
+        /// Timeout.
+        deadline: Duration,
+    },
+    /// Show in the status which settings of this machine's programs are not in force.
+    SettingsWarnings {
+        /// Repeated in the reply.
+        n: u32,
+        /// They replace the former ones.
+        texts: Vec<String>,
+    },
     /// Report the status.
     Status {
         /// Repeated in the reply.

@@ -101,9 +101,9 @@ pub enum StartRefusal {
     },
     /// The directory belongs to another address.
     #[error(
-        "the directory belongs to {found}, not {wanted}: keep the old address, or leave the \
-         cluster and join under the new one with an empty directory. If all addresses have \
-         changed, see `dqlite recover --readdress`"
+        "the directory belongs to {found}, not {wanted}, and its cluster has other members: keep \
+         the old address. To move this member, start it with that address, and let it leave the \
+         cluster first. If all addresses have changed, see `dqlite recover --readdress`"
     )]
     OtherAddress {
         /// The address on disk.

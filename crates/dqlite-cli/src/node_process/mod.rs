@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 
 use dqlite_control::options::{Complaint, NodeConfig, check_changes};
 use dqlite_control::{
-    AnyToNode, FromNode, Options, Received, Refusal, ToNode, VERSION, exit, read as read_message,
-    write as write_message,
+    AnyToNode, FromNode, FromSupervisor, Options, Received, Refusal, TERMINATED, ToNode,
+    ToNodeProcess, VERSION, exit, read as read_message, write as write_message,
 };
 use dqlite_node::command::Command;
 use dqlite_node::config::ExtraConfig;
@@ -175,7 +175,7 @@ fn run_host(
                 let host = host::run(config, process, events.clone(), queued_commands);
                 tokio::select! {
                     ended = host => ended,
-                    never = handle_signals(parent, commands) => match never {},
+                    never = handle_signals(parent, commands, &events) => match never {},
                 }
             });
             // A stuck raft blocks a thread of the runtime forever.
@@ -260,14 +260,15 @@ fn stop_without_parent(commands: &mpsc::Sender<Command>) {
 }
 
 /// Returns the command for the host, or the reply if the host is not needed for it.
-fn command(received: Received<AnyToNode>, started: Instant) -> Result<Command, FromNode> {
+fn command(received: Received<ToNodeProcess>, started: Instant) -> Result<Command, FromNode> {
     let refuse =
         |n, code: &str, text: String| Err(FromNode::reply(n, Err(Refusal::new(code, text))));
     let message = match received {
-        Received::Message(AnyToNode::Other(message)) => message,
-        Received::Message(AnyToNode::Set { n, options }) => {
+        Received::Message(ToNodeProcess::Application(AnyToNode::Other(message))) => message,
+        Received::Message(ToNodeProcess::Application(AnyToNode::Set { n, options })) => {
             return set(n, options).or_else(|reason| refuse(n, "bad_option", reason));
         }
+        Received::Message(ToNodeProcess::Supervisor(request)) => return Ok(of_supervisor(request)),
         Received::Unreadable(line) => {
             return refuse(line.n.unwrap_or_default(), "unknown_request", line.reason);
         }
@@ -311,6 +312,16 @@ fn command(received: Received<AnyToNode>, started: Instant) -> Result<Command, F
     }
 }
 
+fn of_supervisor(request: FromSupervisor) -> Command {
+    match request {
+        FromSupervisor::StepBack { n, deadline_ms } => Command::StepBack {
+            n,
+            deadline: Duration::from_millis(deadline_ms),
+        },
+        FromSupervisor::SettingsWarnings { n, texts } => Command::SettingsWarnings { n, texts },
+    }
+}
+
 /// Checks new values of options and changes the log level. The host changes the others.
 fn set(n: u32, mut changes: Options) -> Result<Command, String> {
     check_changes(&changes)?;
@@ -324,7 +335,11 @@ fn set(n: u32, mut changes: Options) -> Result<Command, String> {
 /// Stops the node at SIGTERM, which the kernel also sends when the parent ends. Reads the
 /// certificates again at SIGHUP. Ignores SIGINT: a terminal sends it to the application as well,
 /// which decides what to do.
-async fn handle_signals(parent: &Parent, commands: mpsc::Sender<Command>) -> Infallible {
+async fn handle_signals(
+    parent: &Parent,
+    commands: mpsc::Sender<Command>,
+    events: &mpsc::Sender<FromNode>,
+) -> Infallible {
     let listen = |kind| signal(kind).ok();
     let _ignored = listen(SignalKind::interrupt());
     let mut hangup = listen(SignalKind::hangup());
@@ -340,6 +355,12 @@ async fn handle_signals(parent: &Parent, commands: mpsc::Sender<Command>) -> Inf
             parent_watch::limit_remaining_time();
             Command::Orphaned
         } else {
+            // A shared supervisor learns from this that a whole service is being stopped.
+            let _ = events.try_send(FromNode::Warn {
+                code: TERMINATED.to_owned(),
+                text: "the node stops, because it has received SIGTERM".to_owned(),
+                fields: Options::new(),
+            });
             Command::Stop {
                 n: None,
                 handover: true,

@@ -160,7 +160,8 @@ pub(super) fn render(document: &Value) -> String {
     add_archives(&mut text, document);
     add_credentials(&mut text, document);
     let is_failing = truth(document["archive_error"].is_string());
-    let help = "1 if the archiver of this node fails.";
+    let help =
+        "1 if the archiver of this node fails, or if it leads without the cluster's archive.";
     text.add(
         "dqlite_archive_failing",
         "gauge",

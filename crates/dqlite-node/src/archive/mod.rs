@@ -2,6 +2,7 @@
 
 pub(crate) mod lineage;
 pub(crate) mod page_source;
+pub(crate) mod record;
 
 use std::sync::Arc;
 use std::thread;

@@ -57,6 +57,10 @@ impl CommandHandler {
                 tracing::info!("changed while running: {changes}");
                 self.reply(n, json!({}));
             }
+            Command::SettingsWarnings { n, texts } => {
+                *self.state.settings_warnings.lock() = texts;
+                self.reply(n, json!({}));
+            }
             other => return Some(other),
         }
         None

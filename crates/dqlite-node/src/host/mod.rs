@@ -18,6 +18,7 @@ pub mod offline_recovery;
 pub mod offline_restore;
 mod recovery;
 mod running_node;
+mod step_back;
 pub(crate) mod stop;
 mod unpinned;
 mod watchdog;
@@ -89,6 +90,7 @@ pub async fn run(
     let sessions = SessionSettings::new(&config, Arc::clone(&handler.live), process.in_flight);
     let mut server = Server::bind(
         (&config, &extra),
+        plan.members(),
         Arc::clone(&state),
         security.clone(),
         sessions,

@@ -13,18 +13,19 @@ use tokio::time::timeout;
 
 use super::commands::CommandHandler;
 use super::freshness_probe;
+use super::step_back::{self, wait_for_readers};
 use super::stop::StopPlan;
 use super::watchdog::Watchdog;
 use crate::admin::AdminListener;
-use crate::archive::Archiving;
+use crate::archive::{self, Archiving};
 use crate::command::{Bye, Command};
 use crate::error::HostError;
 use crate::failure_detector;
 use crate::membership::disk_handover;
 use crate::membership::handover::{self, HandoverResult};
 use crate::membership::{
-    MembershipLoop, cluster_record, leader_watch, leave, member_versions, peer_check,
-    revocation_sync,
+    MembershipLoop, cluster_record, directory_sync, leader_watch, leave, member_versions,
+    peer_check, revocation_sync,
 };
 use crate::node_context::NodeContext;
 use crate::replica::upkeep::page_maintenance::Maintenance;
@@ -35,8 +36,6 @@ use crate::status::blocked_writers;
 
 /// The interval of the signs of life for the application.
 pub(super) const BEAT: Duration = Duration::from_secs(1);
-/// A node that stops looks this often whether its readers have finished.
-const READER_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Why a replica has stopped.
 pub(super) enum End {
@@ -74,6 +73,8 @@ impl<'a> RunningNode<'a> {
         tasks.spawn(peer_check::run(Arc::clone(&node), seen.clone()));
         tasks.spawn(cluster_record::run(Arc::clone(&node)));
         tasks.spawn(member_versions::run(Arc::clone(&node)));
+        tasks.spawn(directory_sync::run(Arc::clone(&node)));
+        tasks.spawn(archive::record::run(Arc::clone(&node)));
         tasks.spawn(revocation_sync::run(Arc::clone(&node), known.clone()));
         tasks.spawn(freshness_probe::run(Arc::clone(&node)));
         let (disk, state) = (Arc::clone(&node.replica.disk), Arc::clone(&node.state));
@@ -204,11 +205,15 @@ impl<'a> RunningNode<'a> {
             Command::Leave { n, deadline } => {
                 tokio::spawn(leave::answer(node, n, deadline, done.clone()));
             }
+            Command::StepBack { n, deadline } => {
+                tokio::spawn(step_back::answer(node, n, deadline));
+            }
             Command::Status { n } => self.send_status(n),
             // These were answered before.
             Command::Explain { .. }
             | Command::ReloadTls { .. }
             | Command::Hangup
+            | Command::SettingsWarnings { .. }
             | Command::Set { .. } => {}
         }
         None
@@ -238,7 +243,8 @@ impl<'a> RunningNode<'a> {
                 if let Some(archiving) = &self.archiving {
                     archiving.flush(stop.drain).await;
                 }
-                self.step_back(most.saturating_sub(begun.elapsed())).await
+                self.leave_or_hand_over(most.saturating_sub(begun.elapsed()))
+                    .await
             }
             _ => HandoverResult::default(),
         };
@@ -288,9 +294,7 @@ impl<'a> RunningNode<'a> {
             return;
         }
 
-        while begun.elapsed() < most && self.node.state.sessions.has_readers_from(begun) {
-            tokio::time::sleep(READER_INTERVAL).await;
-        }
+        wait_for_readers(&self.node, most).await;
 
         // A request that this node has relayed to the leader has no session here.
         if replica.known_leader().is_some() {
@@ -301,7 +305,7 @@ impl<'a> RunningNode<'a> {
     }
 
     /// Leaves the cluster if that is due, and otherwise hands over. Takes at most `most`.
-    async fn step_back(&self, most: Duration) -> HandoverResult {
+    async fn leave_or_hand_over(&self, most: Duration) -> HandoverResult {
         let (node, begun) = (&*self.node, Instant::now());
         if leave::is_due_at_stop(node) {
             let Err(reason) = leave::run(node, most * 3 / 4).await else {

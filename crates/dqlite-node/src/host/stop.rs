@@ -42,7 +42,11 @@ impl StopPlan {
                     return Self::within(handover, deadline);
                 }
                 Some(Command::Orphaned) => return Self::orphaned(),
-                Some(Command::Handover { n, .. } | Command::Leave { n, .. }) => {
+                Some(
+                    Command::Handover { n, .. }
+                    | Command::Leave { n, .. }
+                    | Command::StepBack { n, .. },
+                ) => {
                     handler.refuse(n, "not_running", "the node has no cluster yet");
                 }
                 Some(Command::Status { n }) => handler.reply(n, handler.status(None)),

@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dqlite_control::{Missing, State};
 use dqlite_proto::{NodeInfo, Role};
@@ -26,6 +26,8 @@ use crate::storage::info_yaml::StoredIdentity;
 use crate::tls::Security;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const FIRST_WARNING_AFTER: Duration = Duration::from_secs(5);
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The identity of the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,6 +109,7 @@ pub(crate) async fn identify(
         role: Role::Voter,
     };
     let mut pause = RetryDelay::default();
+    let mut warn_at = Instant::now() + FIRST_WARNING_AFTER;
     loop {
         let mut round = probe(security, &others).await;
         if let Some(name) = discovery_address.filter(|_| decision.may_bootstrap()) {
@@ -117,6 +120,10 @@ pub(crate) async fn identify(
             .map(|(text, probed)| (address::canonical(text), probed.seen.clone()))
             .collect();
         report_progress(state, decision.may_bootstrap(), &round);
+        if Instant::now() >= warn_at {
+            warn_at = Instant::now() + WARNING_INTERVAL;
+            warn_of_missing(&round);
+        }
         let step = decision.next_step(&seen);
         tracing::debug!("round {seen:?}: {step:?}");
         let show = decision.has_declared().then(|| intent.clone());
@@ -331,6 +338,15 @@ fn missing(round: &[(String, ProbedNode)]) -> Vec<Missing> {
             _ => None,
         })
         .collect()
+}
+
+/// Applications show only warnings, and would otherwise wait without a word.
+fn warn_of_missing(round: &[(String, ProbedNode)]) {
+    let describe = |Missing { address, reason }| format!("{address} ({reason})");
+    let missing: Vec<String> = missing(round).into_iter().map(describe).collect();
+    if !missing.is_empty() {
+        tracing::warn!("the first start waits for {}", missing.join(" and "));
+    }
 }
 
 fn report_progress(state: &NodeState, founds: bool, round: &[(String, ProbedNode)]) {

@@ -4,6 +4,7 @@
 pub(crate) mod adjust_roles;
 pub mod bootstrap;
 pub(crate) mod cluster_record;
+pub(crate) mod directory_sync;
 pub(crate) mod discovery;
 pub(crate) mod disk_handover;
 pub(crate) mod explain;

@@ -46,9 +46,11 @@ use self::freshness::Freshness;
 use self::machine::Machine;
 use self::outcomes::Fate;
 use self::read_counters::ReadCounters;
+use self::records::archive_table::ArchivePlaces;
 use self::records::archive_times::ArchiveTimes;
 use self::records::cluster_id_file;
 use self::records::last_backups::LastBackups;
+use self::records::member_directories::MemberDirectories;
 use self::sizes::Sizes;
 use self::store_host::StoreHost;
 use self::traffic::RaftTraffic;
@@ -122,6 +124,8 @@ pub(crate) struct Replica {
     /// cannot name a reason, so the next dump reads this page first.
     pub(crate) failed_dumps: Mutex<BTreeMap<String, u32>>,
     pub(crate) archives: ArchiveTimes,
+    pub(crate) archive_places: Mutex<ArchivePlaces>,
+    pub(crate) directories: MemberDirectories,
     /// The option `voters`.
     pub(crate) wanted_voters: u32,
 }
@@ -173,6 +177,7 @@ impl Replica {
             |network| dialer::Dialer::new(network, &config, own.clone(), Arc::clone(&affiliation));
         let dialer = network.map(dialer);
         let raft_config = raft_config(&config, own.clone(), directory, auto_recovery);
+        let directories = MemberDirectories::read(&raft_config.directory, own.id);
         let replica = Self {
             disk: Arc::clone(&machine.host.disk),
             resources: Arc::clone(&machine.host),
@@ -194,6 +199,8 @@ impl Replica {
             retired: Mutex::default(),
             backups: LastBackups::read(&raft_config.directory),
             archives: ArchiveTimes::default(),
+            archive_places: Mutex::default(),
+            directories,
             wanted_voters: config.voters,
         };
         let environment = Environment {

@@ -19,6 +19,7 @@ use super::permission::{Level, Permission};
 use super::{
     Backend, Shared, capture, databases, dump, http, membership_changes, revoke, status_request,
 };
+use crate::archive;
 use crate::archive::page_source::PageSource;
 use crate::channel::{Channel, Closed, Request};
 use crate::peer::affiliation::Standing;
@@ -237,6 +238,10 @@ impl<'a> Client<'a> {
                     Err(why) => Response::Failure(why),
                 }
             }
+            (AnyRequest::ForgetArchive, Some(replica)) => match archive::record::forget(&replica) {
+                Ok(()) => Response::Empty,
+                Err(why) => Response::Failure(why),
+            },
             (request, Some(replica)) => self.administrate(&request, &replica),
         };
         self.channel.reply(&response);

@@ -2,21 +2,25 @@
 
 use std::fs;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dqlite_proto::NodeInfo;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::net::{TcpListener, TcpStream, UnixListener, lookup_host};
+use tokio::time::timeout;
 
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, address};
 use crate::error::HostError;
+use crate::tls::is_loopback;
 
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 const BACKLOG: i32 = 1024;
 /// The kernel limits the path of a socket to this length and a NUL.
 const MAX_UNIX_PATH: usize = 107;
@@ -43,12 +47,20 @@ pub(super) struct TcpOptions {
 }
 
 impl Listeners {
-    /// Binds the configured addresses.
-    pub(super) async fn bind(config: &NodeConfig) -> Result<Self, HostError> {
+    /// Binds the configured addresses. `members` are those that the directory knows.
+    pub(super) async fn bind(config: &NodeConfig, members: &[NodeInfo]) -> Result<Self, HostError> {
         let place = config.listen_address();
-        let tcp = bind_tcp(&place)
-            .await
-            .map_err(|reason| HostError::bind(&place, &reason))?;
+        let tcp = if let Some(port) = hidden_port(config, members).await {
+            tracing::info!(
+                "this machine gives {place} a loopback address, so the node listens on all addresses; \
+                 bind_address chooses one"
+            );
+            listen_everywhere(port)
+        } else {
+            bind_tcp(&place).await
+        };
+        let tcp = tcp.map_err(|reason| HostError::bind(&place, &reason))?;
+
         let unix = config
             .unix_socket_path()
             .map(|path| Unix::bind(&path))
@@ -93,9 +105,44 @@ impl TcpOptions {
     }
 }
 
+/// Returns the node's port if its name leads to loopback here, where other members cannot reach it.
+/// Debian writes `127.0.1.1 NAME` into the hosts file of each machine.
+async fn hidden_port(config: &NodeConfig, members: &[NodeInfo]) -> Option<u16> {
+    let host = address::host(&config.address);
+    if config.bind_address.is_some() || is_loopback(&host) || host.parse::<IpAddr>().is_ok() {
+        return None;
+    }
+    let own = resolve(&config.address).await;
+    let port = own.iter().find(|it| it.ip().is_loopback())?.port();
+
+    let known = members.iter().map(|member| &member.address);
+    for member in config.cluster.iter().chain(known) {
+        // The name of another machine may not exist yet.
+        let found = resolve(member).await;
+        if found.is_empty() || found.iter().any(|it| !it.ip().is_loopback()) {
+            return Some(port);
+        }
+    }
+    None
+}
+
+async fn resolve(address: &str) -> Vec<SocketAddr> {
+    let found = timeout(RESOLVE_TIMEOUT, lookup_host(address)).await;
+    found.into_iter().flatten().flatten().collect()
+}
+
+/// Listens for both IPv6 and IPv4, or for IPv4 on a machine without IPv6.
+fn listen_everywhere(port: u16) -> io::Result<TcpListener> {
+    let Ok(socket) = Socket::new(Domain::IPV6, Type::STREAM, Some(Protocol::TCP)) else {
+        return listen((Ipv4Addr::UNSPECIFIED, port).into());
+    };
+    socket.set_only_v6(false)?;
+    listen_with(socket, (Ipv6Addr::UNSPECIFIED, port).into())
+}
+
 async fn bind_tcp(place: &str) -> io::Result<TcpListener> {
     let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for address in tokio::net::lookup_host(place).await? {
+    for address in lookup_host(place).await? {
         match listen(address) {
             Ok(listener) => return Ok(listener),
             Err(reason) => failed = reason,
@@ -110,6 +157,10 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
         Type::STREAM,
         Some(Protocol::TCP),
     )?;
+    listen_with(socket, address)
+}
+
+fn listen_with(socket: Socket, address: SocketAddr) -> io::Result<TcpListener> {
     // Allows a restarted node to bind while old connections are still in TIME_WAIT.
     socket.set_reuse_address(true)?;
     socket.bind(&address.into())?;
@@ -180,7 +231,7 @@ mod tests {
                              "keepalive": [7, 2, 4], "user_timeout_ms": 9000});
         let mut config = NodeConfig::from_options(options.as_object().unwrap()).unwrap();
         config.bind_address = Some("127.0.0.1:0".to_owned());
-        let listeners = Listeners::bind(&config).await.unwrap();
+        let listeners = Listeners::bind(&config, &[]).await.unwrap();
         let unix = listeners.unix_path().unwrap();
         assert_eq!(unix, directory.path().join("node.sock"));
         let mode = fs::metadata(unix).unwrap().permissions().mode();

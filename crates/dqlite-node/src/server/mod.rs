@@ -117,11 +117,12 @@ pub(crate) struct LocalConnector(Arc<Shared>);
 impl Server {
     pub(crate) async fn bind(
         (config, extra): (&NodeConfig, &ExtraConfig),
+        members: &[NodeInfo],
         state: Arc<NodeState>,
         security: Security,
         sessions: SessionSettings,
     ) -> Result<Self, HostError> {
-        let listeners = Some(Listeners::bind(config).await?);
+        let listeners = Some(Listeners::bind(config, members).await?);
         let backend = watch::Sender::new(Backend::Bootstrap { intent: None });
         let own_channels = ChannelSettings::new(config, Arc::clone(&sessions.live));
         let shared = Arc::new(Shared {

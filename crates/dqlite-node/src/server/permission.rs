@@ -158,6 +158,7 @@ const fn class(kind: RequestKind) -> Option<Class> {
         | Kind::STATEMENTS
         | Kind::END_SESSION
         | Kind::REVOKE
+        | Kind::FORGET_ARCHIVE
         | Kind::PIPELINE => Class::Cluster,
         Kind::CONNECT | Kind::HEARTBEAT => Class::Peer,
         _ => return None,
@@ -215,17 +216,18 @@ mod tests {
         let sessions = "SESSIONS STATEMENTS END_SESSION REVOKE";
         assert_eq!(
             refused(&limited(None, true)),
-            format!("{cluster} {sessions} PIPELINE")
+            format!("{cluster} {sessions} PIPELINE FORGET_ARCHIVE")
         );
         assert_eq!(
             refused(&limited(Some(&["app"]), true)),
-            format!("{cluster} CAPTURE PAGES {sessions} ARCHIVE PIPELINE")
+            format!("{cluster} CAPTURE PAGES {sessions} ARCHIVE PIPELINE FORGET_ARCHIVE")
         );
         assert_eq!(
             refused(&unlimited(Level::Statements)),
             format!(
                 "ADD ASSIGN REMOVE DUMP TRANSFER WEIGHT BACKED_UP DROP_DATABASE COPY_DATABASE \
-                 RESTORE DATABASES CAPTURE PAGES {sessions} ARCHIVE PIPELINE SALVAGE"
+                 RESTORE DATABASES CAPTURE PAGES {sessions} ARCHIVE PIPELINE SALVAGE \
+                 FORGET_ARCHIVE"
             )
         );
     }

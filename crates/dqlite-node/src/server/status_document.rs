@@ -20,6 +20,7 @@ use serde_json::{Map, Value, json};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use crate::archive;
 use crate::peer::affiliation::Standing;
 use crate::peer::cluster_id::INTERNAL_DATABASE;
 use crate::replica::Replica;
@@ -100,12 +101,24 @@ pub(crate) fn document(
     all.insert("blocked".to_owned(), blocked_writers::describe(state));
     all.insert("disk".to_owned(), disk(state, replica));
     add_archive_times(&mut all, replica);
-    let failure = state.archiver.lock().upgrade().and_then(|it| it.failure());
-    all.insert(
-        "archive_error".to_owned(),
-        failure.map(|it| it.to_string()).into(),
-    );
+    add_archive_error(&mut all, state, replica);
+    let directories = replica.map(|replica| replica.directories.to_json());
+    all.insert("directories".to_owned(), directories.into());
+    let warnings = state.settings_warnings.lock().clone();
+    all.insert("settings_warnings".to_owned(), warnings.into());
     all
+}
+
+fn add_archive_error(all: &mut Map<String, Value>, state: &NodeState, replica: Option<&Replica>) {
+    let archiver = state.archiver.lock().upgrade();
+    let failure = archiver
+        .and_then(|it| it.failure())
+        .map(|it| it.to_string());
+    let error = failure.or_else(|| archive::record::problem(replica?));
+    all.insert("archive_error".to_owned(), error.into());
+
+    let places = replica.map(|replica| replica.archive_places.lock().clone());
+    all.insert("archive".to_owned(), json!(places.unwrap_or_default()));
 }
 
 /// Archivers report only to the leader, so the times of a former leader are no ages. The metric

@@ -60,6 +60,8 @@ pub(crate) struct NodeState {
     pub(crate) http: Arc<dqlite_http::Metrics>,
     /// The archiver of the option `archive`.
     pub(crate) archiver: Mutex<Weak<Archiver>>,
+    /// The settings of this machine's programs that are not in force, as the supervisor tells them.
+    pub(crate) settings_warnings: Mutex<Vec<String>>,
 }
 
 #[derive(Debug)]
@@ -144,6 +146,7 @@ impl NodeState {
             leader_wanted: Notify::new(),
             http: Arc::default(),
             archiver: Mutex::default(),
+            settings_warnings: Mutex::default(),
         }
     }
 
@@ -242,6 +245,7 @@ impl NodeState {
     /// Records that the node accepts connections, with the addresses in `serving`.
     pub(crate) fn set_serving(&self, serving: FromNode) {
         if let FromNode::Serving { bind, unix, .. } = &serving {
+            tracing::info!("listening on {bind}");
             let mut fields = self.fields.lock();
             fields.bind = Some(bind.clone());
             fields.unix.clone_from(unix);

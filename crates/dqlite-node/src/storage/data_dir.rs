@@ -95,6 +95,16 @@ pub enum StartPlan {
     },
 }
 
+impl StartPlan {
+    /// The last known members.
+    pub(crate) fn members(&self) -> &[NodeInfo] {
+        match self {
+            Self::Restart { members, .. } | Self::NewAddress { members, .. } => members,
+            Self::First | Self::Lost { .. } => &[],
+        }
+    }
+}
+
 /// Decides how to start from the files of the directory.
 pub fn plan(
     contents: DirectoryContents,
@@ -124,7 +134,7 @@ pub fn plan(
     {
         let members = contents.cluster.unwrap_or_default();
         let is_own = |member: &NodeInfo| member.id == info.id && member.role == Role::Voter;
-        let is_alone = !members.is_empty() && members.iter().all(is_own) && !wanted.listed;
+        let is_alone = !members.is_empty() && members.iter().all(is_own);
         if is_alone && contents.raft && !contents.join {
             return Ok(StartPlan::NewAddress { info, members });
         }

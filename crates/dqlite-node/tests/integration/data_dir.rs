@@ -241,6 +241,9 @@ fn only_member_may_change_its_address() {
         listed: true,
         ..moved
     };
+    let grown = plan(complete_directory(7), listed);
+    assert!(matches!(grown, Ok(StartPlan::NewAddress { .. })));
+
     let unknown = DirectoryContents {
         cluster: None,
         ..complete_directory(7)
@@ -249,11 +252,7 @@ fn only_member_may_change_its_address() {
         join: true,
         ..complete_directory(7)
     };
-    for (contents, wanted) in [
-        (complete_directory(7), listed),
-        (unknown, moved),
-        (joining, moved),
-    ] {
+    for (contents, wanted) in [(unknown, moved), (joining, moved)] {
         assert!(matches!(
             plan(contents, wanted),
             Err(StartRefusal::OtherAddress { .. })

@@ -340,6 +340,8 @@ requests! {
             /// The evidence as a blob, and then the steps.
             steps: ParamsRef<'a> = ParamsRef::NONE,
         }
+        /// Makes the cluster forget that it has an archive. Only a leader answers.
+        47 FORGET_ARCHIVE ForgetArchive [Unused] -> EMPTY, Setting
     }
     also {
         /// The short form of ASSIGN that means voter.

@@ -3,10 +3,12 @@
 mod inspect;
 mod point;
 
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use dqlite_archive::Archive;
+use dqlite_client::blocking::Admin;
 
 use self::inspect::Inspect;
 use crate::backup::archiver;
@@ -52,6 +54,10 @@ enum Action {
     Verify(Inspect),
     /// Pack files, and delete what has expired. A running archiver does this by itself.
     Compact(Compact),
+    /// Tell a cluster that it no longer has an archive. No file is deleted.
+    ///
+    /// First remove the option `archive` from all nodes. A leader with that option records it again.
+    Forget(Forget),
 }
 
 #[derive(Debug, clap::Args)]
@@ -84,6 +90,15 @@ struct Compact {
 }
 
 #[derive(Debug, clap::Args)]
+struct Forget {
+    /// The cluster, such as h1:9001,h2:9001. Without it, the environment decides.
+    #[arg(value_name = "CLUSTER")]
+    target: Option<String>,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+#[derive(Debug, clap::Args)]
 struct Key {
     /// The key of an encrypted archive, from `dqlite secret new FILE`.
     #[arg(long, value_name = "FILE")]
@@ -97,6 +112,7 @@ impl ArchiveCommand {
             Some(Action::List(inspect)) => inspect.list(),
             Some(Action::Verify(inspect)) => inspect.verify(),
             Some(Action::Compact(compact)) => compact.run(),
+            Some(Action::Forget(forget)) => forget.run(),
         };
         done.map(|()| ExitStatus::Success)
     }
@@ -113,6 +129,17 @@ impl Write {
 impl Compact {
     fn run(&self) -> Result<()> {
         Ok(self.key.open(&self.place)?.compact(self.keep)?)
+    }
+}
+
+impl Forget {
+    fn run(&self) -> Result<()> {
+        let config = self.cluster.config_of(self.target.as_deref())?;
+        Admin::new(&config).forget_archive()?;
+        Ok(writeln!(
+            io::stdout(),
+            "the cluster no longer expects an archive"
+        )?)
     }
 }
 

@@ -136,7 +136,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: The archiver of {{ $labels.job }} fails.
+          summary: The archiver of {{ $labels.job }} fails, or its leader runs none.
           description: "`dqlite cluster status` shows the error."
 
       - alert: DqliteArchiveBehind

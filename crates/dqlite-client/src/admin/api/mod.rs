@@ -238,6 +238,12 @@ impl Admin {
                 .await
         }
 
+        /// For `dqlite archive forget`.
+        #[doc(hidden)]
+        pub async fn forget_archive(&mut self) -> Result<()> {
+            self.change_through_leader(&AnyRequest::ForgetArchive).await
+        }
+
         /// Makes a SQLite file of `bytes` the content of a database, atomically. The file needs
         /// pages of 4096 bytes and UTF-8. The node checks its header and that it arrives unchanged,
         /// but not its integrity. The configured `timeout` limits each wait.
