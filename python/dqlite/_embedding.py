@@ -1,17 +1,14 @@
 """The node that a framework's settings embed: the same settings on each machine of a cluster.
 
-A server starts the node of its machine, and shares it with its other workers. A command prefers a
-cluster that runs already. Its node would keep running beside the restarted server, with the old
-version and the old options.
+The crate `dqlite` finds this machine among the members, and keeps its node running. This module
+decides when a program joins that node. A server does so at once. A command of Django starts no node
+for a short task, if the other machines can serve it.
 """
 
 from __future__ import annotations
 
-import hashlib
-import ipaddress
 import json
 import os
-import socket
 import threading
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -21,8 +18,9 @@ from urllib.parse import parse_qsl
 
 from dqlite import _native, _platform, exceptions
 from dqlite._connect_options import Host, SecretTLS, Security
-from dqlite._node.event_thread import show_warnings
-from dqlite._node_options import own_tls
+from dqlite._node.event_thread import logger, show_warnings
+from dqlite._node_options import own_tls, present
+from dqlite._node_types import options_json
 from dqlite.connection import connect
 from dqlite.node import Node
 
@@ -33,8 +31,13 @@ _SEARCH_TIMEOUT_S: Final = 2.0
 _ELECTION_TIMEOUT_S: Final = 10.0
 _CLUSTER_TIMEOUT_S: Final = 60.0
 """How long a command waits for the other machines, which may be starting, too."""
-_SINGLE_PORT: Final = 19001
+_SERVICE_AFTER_S: Final = 10.0
+"""A command that runs for so long is a service, such as a task worker, and keeps a node running."""
 _RESERVED: Final = ("cluster", "data_dir", "shared", "unix_socket")
+
+
+class _EmbeddedNode(Node):
+    _is_embedded = True
 
 
 class Embedding:
@@ -64,7 +67,7 @@ class Embedding:
         self._members = list(members)
         self._address: str | None = self._options.pop("address", None)
         if not members:
-            self._address = self._address or _single_address(data_dir)
+            self._address = self._address or _native.single_address(data_dir)
 
         self._socket = str(data_dir / "node.sock")
         self._behind_socket = self._address
@@ -72,7 +75,7 @@ class Embedding:
 
         self._lock = threading.Lock()
         self._is_serving = self._is_reachable = False
-        self._nodes: list[Node] = []
+        self._node: Node | None = None
 
     @property
     def size(self) -> int:
@@ -83,7 +86,7 @@ class Embedding:
     def is_open(self) -> bool:
         """Whether other machines could connect without a secret or a certificate."""
         has_secret = os.environ.get("DQLITE_SECRET") or os.environ.get("DQLITE_SECRET_FILE")
-        return not (self._tls or has_secret or all(map(_is_loopback, self._members)))
+        return not (self._tls or has_secret or all(map(_native.is_loopback, self._members)))
 
     def connection_targets(self) -> list[Host]:
         """Return the socket of this machine's node, and the members."""
@@ -103,9 +106,11 @@ class Embedding:
 
         with self._lock:
             if not self._is_serving:
-                # Django configures only its own loggers, so nobody would hear of a full disk.
-                show_warnings()
-                self._start(self._own_address())
+                address, reason = self._find_place()
+                if reason is None and address is not None:
+                    self._start(address)
+                else:
+                    _warn_of_no_node(reason)
                 self._is_serving = self._is_reachable = True
 
     def make_reachable(self) -> None:
@@ -122,37 +127,54 @@ class Embedding:
         """Replace the lock, which another thread of the parent may have held."""
         self._lock = threading.Lock()
 
+        # `gunicorn --preload --user` loads the application as root, and its workers own the node.
+        if self._node is None:
+            self._is_serving = False
+
     def _start_if_needed(self) -> None:
+        try:
+            address, reason = self._find_place()
+        except exceptions.ProgrammingError as error:
+            _warn_of_no_node(error)
+            return
+        if address is None:
+            return
+
         # A misspelled option must fail `migrate`, not the reload that follows. `Node` checks names
         # and types. It opens no file and no archive, whose keys a cron job may lack.
-        own = _own_members(self._members) if self._address is None else [self._address]
-        if own:
-            self._new_node(own[0])
+        self._new_node(address)
 
-        # The socket replaces that address. A command of another user may need the network instead.
-        if len(own) == 1 and os.access(self._socket, os.W_OK):
-            self._behind_socket = own[0]
+        if reason is not None:
+            if not self._has_leader(_ELECTION_TIMEOUT_S):
+                text = f"no leader is found, and {reason}"
+                raise exceptions.OperationalError(text, outcome="not_sent")
+            _warn_of_no_node(reason)
+        elif not self._members:
+            # A developer may delete the directory right after the command.
+            self._start(address, shared_linger=0)
+        elif not self._has_leader(_SEARCH_TIMEOUT_S):
+            # `migrate && gunicorn` on all machines has no cluster, at first and after an outage.
+            self._wait_for_cluster(self._start(address))
+        elif (self._data_dir / "workers.sock").exists():
+            self._try_to_start(address)
+        else:
+            timer = threading.Timer(_SERVICE_AFTER_S, self._become_service, [address])
+            timer.daemon = True
+            timer.start()
 
-        # The node of another user would leave files that the server cannot open, as after `sudo`.
-        if _is_of_another_user(self._data_dir):
-            if self._has_leader(_ELECTION_TIMEOUT_S):
-                return
-            text = (
-                f"no leader is found, and the node in {self._data_dir} belongs to another user. "
-                "Start the application, or run this command as that user"
-            )
-            raise exceptions.OperationalError(text, outcome="not_sent")
+    def _become_service(self, address: str) -> None:
+        with self._lock:
+            self._try_to_start(address)
 
-        # A developer may delete the directory right after the command, so the node must not linger.
-        if not self._members:
-            self._start(self._own_address(), shared_linger=0)
-            return
+    def _try_to_start(self, address: str) -> None:
+        """Start or join the node. The command can do without it, because a cluster runs."""
+        try:
+            self._start(address)
+        except exceptions.NodeError as error:
+            _warn_of_no_node(error)
 
-        if not own or self._has_leader(_SEARCH_TIMEOUT_S):
-            return
-
-        # `migrate && gunicorn` on all machines has no cluster, at first and after an outage.
-        node = self._nodes[0] if self._nodes else self._start(self._own_address())
+    @staticmethod
+    def _wait_for_cluster(node: Node) -> None:
         try:
             node.wait_ready(_CLUSTER_TIMEOUT_S)
         except exceptions.NoLeaderError as error:
@@ -166,42 +188,35 @@ class Embedding:
             return False
         return True
 
-    def _own_address(self) -> str:
-        if self._address is not None:
-            return self._address
+    def _find_place(self) -> tuple[str | None, str | None]:
+        """Return the address of this machine's node, and why this program may not run that node."""
+        options = options_json(present({**self._options, "address": self._address}))
+        address, reason = _native.find_place(",".join(self._members), self._data_dir, options)
 
-        own = _own_members(self._members)
-        if len(own) != 1:
-            found = f"several members ({', '.join(own)}) have" if own else "no member has"
-            text = (
-                f"start the node of {', '.join(self._members)}: {found} an address of this "
-                "machine. Give the node its option `address`, or leave out data_dir on a machine "
-                "that should run no node"
-            )
-            raise exceptions.ProgrammingError(text)
-
-        # Each machine would take that name for its own, and keep a database of its own.
-        if _is_shared_name(own[0]):
-            text = (
-                f"start the node of {own[0]}: that name also stands for other machines. List each "
-                "member by a name of its own"
-            )
-            raise exceptions.ProgrammingError(text)
-        return own[0]
+        # The socket replaces that address. A command of another user may need the network instead.
+        if address is not None and os.access(self._socket, os.W_OK):
+            self._behind_socket = address
+        return address, reason
 
     def _start(self, address: str, **defaults: Any) -> Node:
-        node = self._new_node(address, **defaults)
-        node.start()
-        self._nodes.append(node)
-        self._behind_socket = address
-        return node
+        if self._node is None:
+            # Django configures only its own loggers, so nobody would hear of a full disk.
+            show_warnings()
+            node = self._new_node(address, **defaults)
+            node.start()
+            self._node, self._behind_socket = node, address
+        return self._node
 
     def _new_node(self, address: str, **defaults: Any) -> Node:
-        if _is_hidden(address, self._members):
-            defaults["bind_address"] = f"0.0.0.0:{_split(address)[1]}"
+        # The constructor's own defaults would count as the wishes of this program.
+        unnamed: dict[str, Any] = {"busy_timeout_ms": None, "network_latency_ms": None}
+        options = unnamed | defaults | self._options
+        return _EmbeddedNode(address, self._data_dir, cluster=self._members or None, **options)
 
-        options = defaults | self._options
-        return Node(address, self._data_dir, cluster=self._members or None, shared=True, **options)
+
+def _warn_of_no_node(reason: object) -> None:
+    show_warnings()
+    logger.warning("this program runs no node, and is only a client: %s", reason)
 
 
 _known: Final[dict[str, Embedding]] = {}
@@ -252,67 +267,6 @@ def _without_security(url: str, given: Security) -> tuple[str, Security]:
     if url.startswith("dqlites://"):
         return url.replace("dqlites", "dqlite", 1), given or True
     return url, given
-
-
-def _is_of_another_user(data_dir: Path) -> bool:
-    """Look at a file of the node. A volume itself may have any owner."""
-    try:
-        return (data_dir / "info.yaml").stat().st_uid != os.geteuid()
-    except PermissionError:
-        return True
-    except OSError:
-        return False
-
-
-def _single_address(data_dir: Path) -> str:
-    """Return an address on which all workers agree, and which no other project has."""
-    first, second, third, *_ = hashlib.sha256(os.fsencode(data_dir.resolve())).digest()
-    return f"127.{first % 250 + 1}.{second}.{third % 250 + 1}:{_SINGLE_PORT}"
-
-
-def _own_members(members: Sequence[str]) -> list[str]:
-    return [member for member in members if any(map(_is_own, _resolved(member)))]
-
-
-def _is_shared_name(member: str) -> bool:
-    """Return whether a name has an own and a foreign address of the same family."""
-    found = _resolved(member)
-    own_families = {ip.version for ip in found if _is_own(ip)}
-    return any(ip.version in own_families and not _is_own(ip) for ip in found)
-
-
-def _is_hidden(address: str, members: Sequence[str]) -> bool:
-    """Return whether only this machine gives its own name a loopback address, as Debian does."""
-    host, _ = _split(address)
-    is_name = host != "localhost" and all(str(ip) != host for ip in _resolved(address))
-    return is_name and _is_loopback(address) and not all(map(_is_loopback, members))
-
-
-def _is_loopback(member: str) -> bool:
-    found = _resolved(member)
-    return bool(found) and all(ip.is_loopback for ip in found)
-
-
-def _resolved(member: str) -> list[ipaddress.IPv4Address | ipaddress.IPv6Address]:
-    try:
-        found = socket.getaddrinfo(*_split(member), type=socket.SOCK_DGRAM)
-    except OSError:  # the name of another member may not exist yet
-        return []
-    return [ipaddress.ip_address(address[0]) for *_, address in found]
-
-
-def _is_own(ip: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
-    # The system chooses an own address as the source for that same address, and sends nothing.
-    family = socket.AF_INET if isinstance(ip, ipaddress.IPv4Address) else socket.AF_INET6
-    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-        probe.connect((str(ip), _SINGLE_PORT))
-        return ip.is_loopback or ipaddress.ip_address(probe.getsockname()[0]) == ip
-    return False
-
-
-def _split(address: str) -> tuple[str, str]:
-    host, _, port = address.rpartition(":")
-    return host.strip("[]"), port
 
 
 def _after_fork() -> None:

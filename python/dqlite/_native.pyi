@@ -1,5 +1,6 @@
 """The native module: sockets, wire bytes, rows. Private; everything public is in `dqlite`."""
 
+import os
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from os import PathLike
@@ -20,6 +21,9 @@ __all__ = [
     "JOB_SQL",
     "LEASE_HOLDER",
     "LEASE_SCHEMA",
+    "MIGRATION_LEASE",
+    "MIGRATION_TTL",
+    "MIGRATION_WAIT_TIMEOUT",
     "MAX_CLAIMING_CALLS",
     "MAX_REPEAT_PAUSE",
     "REPEAT_TIMEOUT",
@@ -85,6 +89,9 @@ __all__ = [
     "split_lines",
     "statement_kind",
     "statement_verb",
+    "find_place",
+    "is_loopback",
+    "single_address",
     "stop_nodes",
     "strip_comments",
     "token_finding",
@@ -323,6 +330,9 @@ JOB_CHANGES: dict[str, list[str]]
 JOB_SCHEMA: list[str]
 LEASE_SCHEMA: list[str]
 LEASE_HOLDER: str
+MIGRATION_LEASE: str
+MIGRATION_TTL: float
+MIGRATION_WAIT_TIMEOUT: float
 DUPLICATE_COLUMN: str
 MAX_CLAIMING_CALLS: int
 JOB_LOCK_TIMEOUT: float
@@ -851,7 +861,9 @@ class Admin:
 class Node:
     """A supervised child process; see `dqlite.Node`."""
 
-    def __new__(cls, address: str, data_dir: str, options: str) -> Node: ...
+    def __new__(
+        cls, address: str, data_dir: str, options: str, is_embedded: bool = False
+    ) -> Node: ...
     def start(self, timeout: float) -> None: ...
     def wait_ready(self, timeout: float, survives: int = 0) -> None:
         """Wait until the node is ready and the cluster survives the loss of `survives` nodes."""
@@ -911,6 +923,17 @@ class NodeEvents:
 
     def next(self, timeout: float) -> str | None:
         """The next event as JSON, or None if there is none in time; at the end EOFError."""
+
+def find_place(
+    members: str, data_dir: str | os.PathLike[str], options: str
+) -> tuple[str | None, str | None]:
+    """The address of this machine's node, and why this program does not run that node."""
+
+def is_loopback(member: str) -> bool:
+    """Whether no other machine can reach a node at this address."""
+
+def single_address(data_dir: str | os.PathLike[str]) -> str:
+    """The address of a node without a list of members."""
 
 def stop_nodes(nodes: Sequence[Node], timeout: float) -> None:
     """Stop nodes side by side, without a Python thread."""

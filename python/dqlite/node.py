@@ -13,10 +13,11 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal
 
 from dqlite import _native, _platform, exceptions
 from dqlite._core.finalizer import skipped_at_exit
+from dqlite._node import uvicorn_exit
 from dqlite._node.event_thread import EventThread, LogThread, end_all_threads
 from dqlite._node.properties import NodeProperties
 from dqlite._node_options import NodeOptions, own_tls, present
@@ -72,6 +73,9 @@ class Node(NodeProperties):
     stopped, and takes none away.
     """
 
+    _is_embedded: ClassVar[bool] = False
+    """Whether the node is started again for as long as this program runs."""
+
     def __init__(
         self,
         address: str,
@@ -121,7 +125,9 @@ class Node(NodeProperties):
         self._data_dir = Path(data_dir)
         self._start_timeout: float = options.get("start_timeout") or START_TIMEOUT_S
         self._stop_timeout: float = options.get("stop_timeout") or STOP_TIMEOUT_S
-        self._handle = _native.Node(address, os.fspath(data_dir), options_json(given))
+        self._handle = _native.Node(
+            address, os.fspath(data_dir), options_json(given), self._is_embedded
+        )
         self._tls = own_tls(given)
         self._on_event = on_event
         self._event_thread: EventThread | None = None
@@ -163,6 +169,7 @@ class Node(NodeProperties):
                 self._end_events()
             raise
         _running.add(self)
+        uvicorn_exit.call_before(_stop_all)
 
     def wait_ready(self, timeout: float = START_TIMEOUT_S, *, survives: int = 0) -> None:
         """Wait until the node is a member of a cluster with a leader.
@@ -183,7 +190,7 @@ class Node(NodeProperties):
 
         After `timeout` seconds (default: the option `stop_timeout`, 15) the process is killed; no
         committed write is lost. Idempotent; any thread may call it. A ``shared`` node keeps running
-        for its other workers, and this call does not wait for its end.
+        for its other workers. The last worker waits until that node has handed over.
         """
         self._check_owner()
         self._stopping = True

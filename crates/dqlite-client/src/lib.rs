@@ -205,6 +205,7 @@ pub use transport::security::answered_in_tls;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::support::duration;
+    pub use crate::transport::socket::is_own_address;
 }
 
 /// Non-blocking connections for callers with their own event loop.
@@ -218,7 +219,7 @@ pub mod fd {
         INTERRUPT_TIMEOUT, SLOW_READER_HINT, interrupt, interrupt_timeout,
     };
     pub use crate::transport::nonblocking::{
-        Closer, Filled, Interrupt, Link, Ready, never, wait, wait_or,
+        Closer, Filled, Interrupt, Link, Ready, never, wait, wait_or, wait_with,
     };
     pub use crate::transport::silence::{MIN_SILENCE, SILENCE_TIMEOUT};
 }

@@ -28,7 +28,7 @@ mod wire;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-use crate::cluster::{admin, cluster_yaml, node};
+use crate::cluster::{admin, cluster_yaml, embedding, node};
 use crate::drivers::statement_lock;
 use crate::interpreter::{detach, future};
 use crate::rules::{changes, coordination, pool, retry, sql_text};
@@ -41,6 +41,7 @@ use crate::values::{arrow, encode, record, result, result_shape};
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     coordination::register(module)?;
     detach::register(module)?;
+    embedding::register(module)?;
     retry::register(module)?;
     sql_text::register(module)?;
 

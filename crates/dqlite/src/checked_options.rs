@@ -7,9 +7,10 @@ use std::time::Duration;
 
 #[cfg(feature = "tls")]
 use dqlite_client::tls::{Files, MinVersion, Secret, SecretSource, Tls, TlsError};
+use dqlite_client::{Address, Config};
 use dqlite_control::options::{
     BOOTSTRAP_ID, Complaint, MAX_DATA_DIR_BYTES, NodeConfig, RestartPolicy, SharingOptions,
-    SupervisorOptions, ValueType, all, check,
+    SupervisorOptions, ValueType, all, check, is_given,
 };
 use dqlite_control::{App, Options, address};
 use serde_json::Value;
@@ -26,6 +27,19 @@ pub(crate) struct CheckedOptions {
     sent: Options,
     app: App,
     sharing: Option<Sharing>,
+    has_own_restart_limit: bool,
+    pub(crate) owner: Owner,
+}
+
+/// Who runs a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Owner {
+    /// A program that starts and stops the node itself.
+    Program,
+    /// A program that wants a node for as long as it runs; see [`Embedding`](crate::Embedding).
+    Embedding,
+    /// The supervisor process of a shared node.
+    SharedSupervisor,
 }
 
 /// Everything that the supervisor needs to start processes.
@@ -37,6 +51,7 @@ pub(crate) struct SupervisorPlan {
     pub(crate) start_timeout: Duration,
     pub(crate) restart: RestartRules,
     pub(crate) sharing: Option<Sharing>,
+    pub(crate) owner: Owner,
 }
 
 /// What a worker needs to join or start the supervisor of a `shared` node.
@@ -53,6 +68,8 @@ pub(crate) struct RestartRules {
     pub(crate) enabled: bool,
     pub(crate) max_crashes: u32,
     pub(crate) window: Duration,
+    /// True if the program has set the limit.
+    pub(crate) has_own_limit: bool,
 }
 
 impl CheckedOptions {
@@ -84,22 +101,32 @@ impl CheckedOptions {
         if !complaints.is_empty() {
             return Err(NodeError::Config(complaints));
         }
+        Ok(Self::trusted(options, app.unwrap_or_else(this_app)))
+    }
+
+    /// Takes options that another process has checked. A newer version may know more options than
+    /// this one, so only the node checks them again.
+    pub(crate) fn trusted(mut options: Options, app: App) -> Self {
         let node = NodeConfig::read_checked(&options);
         let supervisor = SupervisorOptions::read_checked(&options);
+        let has_own_restart_limit = is_given(&options, "restart_limit");
         let sharing = SharingOptions::read_checked(&options)
             .shared
             .then(|| Sharing {
                 data_dir: node.data_dir.clone(),
                 options: options.clone(),
             });
-        options.retain(|name, _| NodeConfig::OPTIONS.iter().any(|option| option.name == name));
-        Ok(Self {
+
+        options.retain(|name, _| SupervisorOptions::OPTIONS.iter().all(|it| it.name != name));
+        Self {
             node,
             supervisor,
             sent: options,
-            app: app.unwrap_or_else(this_app),
+            app,
             sharing,
-        })
+            has_own_restart_limit,
+            owner: Owner::Program,
+        }
     }
 
     pub(crate) fn start_timeout(&self) -> Duration {
@@ -114,9 +141,48 @@ impl CheckedOptions {
         Duration::from_secs_f64(self.supervisor.stop_timeout)
     }
 
+    /// Returns the configuration for connections: the Unix socket of this node first, then its
+    /// address, its `cluster`, and these other `members`.
+    pub(crate) fn client(&self, members: &[String]) -> Result<Config, NodeError> {
+        let own = Address::advertised(&self.node.address)?;
+        let socket = self.node.unix_socket_path();
+        let socket = socket.map(|path| Address::unix(path, Some(own.clone())));
+        let mut hosts: Vec<Address> = socket.into_iter().chain([own]).collect();
+
+        for other in self.node.cluster.iter().chain(members) {
+            // A member with an invalid address cannot be reached.
+            if let Ok(other) = Address::advertised(other)
+                && !hosts.contains(&other)
+            {
+                hosts.push(other);
+            }
+        }
+        self.with_tls(Config::new(hosts))
+    }
+
+    /// Adds the node's own certificate if it uses TLS.
+    #[cfg(feature = "tls")]
+    fn with_tls(&self, config: Config) -> Result<Config, NodeError> {
+        match self.tls() {
+            Ok(None) => Ok(config),
+            Ok(Some(tls)) => Ok(config.with_tls(tls)),
+            Err(error) => Err(dqlite_client::Error::from(error).into()),
+        }
+    }
+
+    #[cfg(not(feature = "tls"))]
+    #[expect(
+        clippy::unnecessary_wraps,
+        clippy::unused_self,
+        reason = "the variant with TLS can fail"
+    )]
+    fn with_tls(&self, config: Config) -> Result<Config, NodeError> {
+        Ok(config)
+    }
+
     /// Returns the certificates for connections of this application; `None` without TLS.
     #[cfg(feature = "tls")]
-    pub(crate) fn tls(&self) -> Result<Option<Tls>, TlsError> {
+    fn tls(&self) -> Result<Option<Tls>, TlsError> {
         let file = self.node.secret_file.clone().map(SecretSource::File);
         let given = self.node.secret.as_deref().map(Secret::parse).transpose()?;
         match given.map(SecretSource::Given).or(file) {
@@ -155,10 +221,12 @@ impl CheckedOptions {
             app: self.app.clone(),
             start_timeout,
             sharing: self.sharing.clone(),
+            owner: self.owner,
             restart: RestartRules {
                 enabled: options.restart == RestartPolicy::OnCrash,
                 max_crashes,
                 window: Duration::from_secs_f64(window),
+                has_own_limit: self.has_own_restart_limit,
             },
         })
     }
@@ -206,7 +274,7 @@ impl CheckedOptions {
         let own = address::canonical(&self.node.address);
         let mut cluster = self.node.canonical_cluster().into_iter();
         let is_alone = cluster.all(|address| address == own);
-        let stored = stored_id(&self.node.data_dir.join("info.yaml"));
+        let stored = stored_field(&self.node.data_dir, "ID").and_then(|id| id.parse().ok());
         let wanted = self.node.node_id.map(|id| id.0);
         stored.or(wanted).or(is_alone.then_some(BOOTSTRAP_ID))
     }
@@ -231,11 +299,12 @@ fn add_environment_secret(options: &mut Options, variable: impl Fn(&str) -> Opti
     }
 }
 
-/// Reads the id from an `info.yaml`, as go-dqlite and our node write it.
-fn stored_id(file: &Path) -> Option<u64> {
-    let text = fs::read_to_string(file).ok()?;
-    let id = text.lines().find_map(|line| line.strip_prefix("ID:"))?;
-    id.split_whitespace().next()?.parse().ok()
+/// Reads a field of the `info.yaml` in a data directory, as go-dqlite and our node write it.
+pub(crate) fn stored_field(data_dir: &Path, name: &str) -> Option<String> {
+    let text = fs::read_to_string(data_dir.join("info.yaml")).ok()?;
+    let rest = (text.lines()).find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    let value = rest.split_whitespace().next()?;
+    Some(value.trim_matches(['"', '\'']).to_owned())
 }
 
 /// Encodes a value of a URL.

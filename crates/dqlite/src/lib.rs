@@ -55,7 +55,8 @@
 //!
 //! | to | use |
 //! |---|---|
-//! | run a cluster of three nodes | [`NodeBuilder::cluster`], the same list on each machine |
+//! | run a service with its node on three machines | [`Embedding`], the same on each machine |
+//! | start and stop the nodes of a cluster yourself | [`NodeBuilder::cluster`] |
 //! | connect to a cluster without running a node | [`connect`] with [`Config::parse`] |
 //! | share connections between tasks | [`Pool`] |
 //! | repeat reads and single statements after a failover | [`Pool::retrying`] |
@@ -117,12 +118,15 @@ mod checked_options;
 mod crash_report;
 #[cfg(all(feature = "embedded", target_os = "linux"))]
 mod embedded;
+mod embedding;
 mod executable;
 mod log_line;
 #[cfg(all(doctest, feature = "tokio"))]
 mod manual;
 mod node;
 mod node_error;
+#[cfg_attr(not(target_os = "linux"), path = "no_ownership.rs")]
+mod ownership;
 mod shared_state;
 #[cfg(target_os = "linux")]
 mod shared_supervisor;
@@ -150,11 +154,17 @@ pub use dqlite_control::options::{
 };
 #[cfg(all(feature = "embedded", target_os = "linux"))]
 pub use embedded::embedded_executable;
+#[doc(hidden)]
+pub use embedding::place::{Place, is_loopback, single_address};
+pub use embedding::{Embedded, Embedding};
 pub use log_line::LogLine;
 pub use node::Node;
 pub use node::builder::NodeBuilder;
 pub use node::commands::Changes;
 pub use node_error::NodeError;
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub use ownership::BorrowedDirectory;
 pub use shared_state::{EngineInfo, Event, Leader, Stopped};
 #[cfg(target_os = "linux")]
 #[doc(hidden)]

@@ -8,10 +8,13 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use dqlite_client::{NodeInfo, Role};
-use dqlite_control::{Answer, AnyToNode, FromNode, Missing, Options, Stage, State, Tried};
+use dqlite_control::{
+    Answer, AnyToNode, FromNode, Missing, Options, Stage, State, ToNodeProcess, Tried,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::crash_report::CrashReport;
+use crate::log_line::LogLine;
 
 pub(crate) const REVOKED_OPTION: &str = "tls_revoked";
 /// The number of events that are kept for a subscriber. It misses further ones.
@@ -78,6 +81,21 @@ pub(crate) struct NodeFailure {
     pub(crate) tried: Vec<Tried>,
     /// True if the process could not be started.
     pub(crate) launch: bool,
+    /// True if the process was killed from outside during its start.
+    #[serde(default)]
+    pub(crate) was_killed: bool,
+}
+
+impl NodeFailure {
+    pub(crate) const fn new(stage: Stage, text: String) -> Self {
+        Self {
+            stage,
+            text,
+            tried: Vec::new(),
+            launch: false,
+            was_killed: false,
+        }
+    }
 }
 
 /// How the node ended.
@@ -89,12 +107,15 @@ pub(crate) enum RunResult {
 
 impl RunResult {
     pub(crate) const fn failed(stage: Stage, text: String) -> Self {
-        Self::Failed(NodeFailure {
-            stage,
-            text,
-            tried: Vec::new(),
-            launch: false,
-        })
+        Self::Failed(NodeFailure::new(stage, text))
+    }
+
+    /// Says how the node ended.
+    pub(crate) fn text(&self) -> &str {
+        match self {
+            Self::Stopped(stopped) => &stopped.ending,
+            Self::Failed(failure) => &failure.text,
+        }
     }
 }
 
@@ -150,7 +171,7 @@ pub(crate) struct NodeSnapshot {
     /// The time of the last sign of life.
     pub(crate) beat: Option<Instant>,
     pub(crate) stop: Option<StopRequest>,
-    pub(crate) requests: Vec<AnyToNode>,
+    pub(crate) requests: Vec<ToNodeProcess>,
     /// The changed options that each process of the node gets, also after a crash.
     pub(crate) kept_options: Options,
     /// The replies to open requests, by request number.
@@ -290,6 +311,12 @@ impl SharedState {
         });
     }
 
+    /// Logs a line of the supervisor like one of the node, so that Python's log gets it too.
+    pub(crate) fn log(&self, line: String) {
+        LogLine::parse(&line).trace();
+        self.lock().publish(&Event::Log(line));
+    }
+
     pub(crate) fn subscribe(&self) -> Receiver<Event> {
         let (sender, receiver) = sync_channel(MAX_EVENTS);
         self.lock().subscribers.push(sender);
@@ -346,14 +373,12 @@ impl NodeSnapshot {
     /// Sets the state after the supervisor has ended.
     pub(crate) fn end_run(&mut self, result: RunResult) {
         self.reset();
-        let (state, why) = match &result {
-            RunResult::Stopped(stopped) => (State::Stopped, stopped.ending.clone()),
-            RunResult::Failed(failure) if failure.stage == Stage::Removed => {
-                (State::Removed, failure.text.clone())
-            }
-            RunResult::Failed(failure) => (State::Failed, failure.text.clone()),
+        let state = match &result {
+            RunResult::Stopped(_) => State::Stopped,
+            RunResult::Failed(failure) if failure.stage == Stage::Removed => State::Removed,
+            RunResult::Failed(_) => State::Failed,
         };
-        self.set_state(state, &why);
+        self.set_state(state, result.text());
         self.running = false;
         self.wake = None;
         self.stop = None;
@@ -401,7 +426,7 @@ impl NodeSnapshot {
         {
             self.keep_option(REVOKED_OPTION, names.clone());
         }
-        self.requests.push(request);
+        self.requests.push(ToNodeProcess::Application(request));
         self.wake();
     }
 

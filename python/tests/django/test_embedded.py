@@ -198,16 +198,15 @@ def test_server_starts_its_node_before_a_request_and_keeps_it_at_a_reload(
     until(lambda: not machine.has_node())
 
 
-def test_server_without_logging_shows_that_a_reload_keeps_the_options(tmp_path, until, capfd):
+def test_reload_gives_the_node_its_new_options(tmp_path, until):
     (address,) = free_addresses(1)
     machine = Machine(tmp_path, options={"node": {"address": address}})
     machine.manage("migrate")
     until(lambda: not machine.has_node())
-    printed = []
 
-    def has_warned():
-        printed.append(capfd.readouterr().err)
-        return "another value of weight;" in "".join(printed)
+    def weight():
+        with dqlite.Client(address) as client, contextlib.suppress(dqlite.OperationalError):
+            return client.describe(address).weight
 
     machine.start()
     try:
@@ -215,10 +214,27 @@ def test_server_without_logging_shows_that_a_reload_keeps_the_options(tmp_path, 
         with (tmp_path / "settings.py").open("a") as settings:
             settings.write('DATABASES["default"]["OPTIONS"]["node"]["weight"] = 3\n')
         machine.server.send_signal(signal.SIGHUP)
-        until(has_warned)
+        until(lambda: weight() == 3)
+        until(machine.answers)
     finally:
         machine.stop()
     until(lambda: not machine.has_node())
+
+
+def test_command_that_keeps_running_gets_a_node(machines, until):
+    _, (worker, *servers) = machines
+    for machine in worker, *servers:
+        machine.start()
+    with dqlite.Client(machines[0], secret=SECRET, timeout=60) as client:
+        until(lambda: sum(it.role == dqlite.Role.VOTER for it in client.cluster()) == 3)
+    worker.stop()
+    until(lambda: not worker.has_node())
+
+    code = "from django.db import connection; connection.connect(); input()"
+    command = [sys.executable, "-m", "django", "shell", "--no-imports", "-c", code]
+    with subprocess.Popen(command, env=worker.env, stdin=subprocess.PIPE, text=True) as process:
+        until(worker.has_node)
+        process.communicate("\n", timeout=60)
 
 
 @pytest.mark.parametrize(
@@ -273,9 +289,7 @@ def test_single_node_grows_into_a_cluster_as_the_manual_says(tmp_path, until):
         node = {"address": members[number], "shared_linger": 0} if named else {}
         return Machine(tmp_path / str(number), named, options={"node": node})
 
-    for first in machine_at(0, []), machine_at(0, members[:1]):
-        first.manage("migrate")
-        until(lambda: not (tmp_path / "0/data/workers.sock").exists())
+    machine_at(0, []).manage("migrate")
 
     machines = [machine_at(number, members) for number in range(3)]
     for machine in machines:

@@ -5,6 +5,7 @@ use std::io::{self, BufReader, BufWriter, IntoInnerError, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
+use dqlite::BorrowedDirectory;
 use dqlite_archive::IfBehind;
 use dqlite_node::HostError;
 use dqlite_node::host::offline_restore::{NewDirectory, database_head, snapshot_head};
@@ -42,6 +43,7 @@ impl NewNode<'_> {
         progress: &mut Progress,
     ) -> Result<Report> {
         let source = sound_source(input, progress)?;
+        let _borrowed = BorrowedDirectory::new(self.directory);
         let directory = self.open()?;
         let image = Image::of(&source.database, || self.temporary_directory(), progress);
         let image = image.context(self.directory.display())?;
@@ -75,6 +77,7 @@ impl NewNode<'_> {
         collection: &Collection,
         progress: &mut Progress,
     ) -> Result<Outcome> {
+        let _borrowed = BorrowedDirectory::new(self.directory);
         let directory = self.open()?;
 
         // A snapshot begins with its size and its number of databases, which are known only at the

@@ -45,25 +45,27 @@ impl Target {
 
     /// Returns true for a Unix socket, and for an address of this machine.
     pub(crate) fn is_on_this_machine(&self) -> bool {
-        let Some(target) = self.address.as_socket() else {
-            return true;
-        };
-        if target.ip().is_loopback() {
-            return true;
-        }
-
-        // The system chooses an own address as the source for that same address, and sends nothing.
-        // A successful `bind` would prove less: `ip_nonlocal_bind` allows each address.
-        let any: IpAddr = match target {
-            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-        };
-        let source = UdpSocket::bind((any, 0)).and_then(|socket| {
-            socket.connect(target)?;
-            socket.local_addr()
-        });
-        source.is_ok_and(|source| source.ip() == target.ip())
+        self.address.as_socket().is_none_or(is_own_address)
     }
+}
+
+/// Returns true for an address of this machine.
+pub fn is_own_address(target: SocketAddr) -> bool {
+    if target.ip().is_loopback() {
+        return true;
+    }
+
+    // The system chooses an own address as the source for that same address, and sends nothing.
+    // A successful `bind` would prove less: `ip_nonlocal_bind` allows each address.
+    let any: IpAddr = match target {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let source = UdpSocket::bind((any, 0)).and_then(|socket| {
+        socket.connect(target)?;
+        socket.local_addr()
+    });
+    source.is_ok_and(|source| source.ip() == target.ip())
 }
 
 impl From<SockAddr> for Target {

@@ -23,6 +23,7 @@ use pyo3::types::{PyBytes, PyDict};
 use crate::errors::{self, ExceptionBuilder};
 use crate::interpreter::affinity::Affinity;
 use crate::interpreter::detach::detach;
+use crate::interpreter::gevent;
 use crate::interpreter::wait::duration;
 use crate::session::config::Config;
 use crate::session::connect::warn_of_expiry;
@@ -324,6 +325,19 @@ fn interruptible<T: Send + 'static>(
     given_up: Option<&Py<PyAny>>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> PyResult<T> {
+    let check = || {
+        py.check_signals()?;
+        match given_up {
+            Some(given_up) if given_up.call0(py)?.is_truthy(py)? => {
+                Err(errors::interrupted(py, None))
+            }
+            _ => Ok(()),
+        }
+    };
+    if gevent::detect(py)? {
+        return gevent::run_in_thread(py, work, check);
+    }
+
     let (sender, mut receiver) = sync_channel(1);
     // Sending the result fails if a signal has ended the wait.
     let run = move || drop(sender.send(work()));
@@ -336,14 +350,7 @@ fn interruptible<T: Send + 'static>(
         let waited = &mut receiver;
         match detach(py, move || waited.recv_timeout(SIGNAL_CHECK_INTERVAL)) {
             Ok(answer) => return Ok(answer),
-            Err(RecvTimeoutError::Timeout) => {
-                py.check_signals()?;
-                if let Some(given_up) = given_up
-                    && given_up.call0(py)?.is_truthy(py)?
-                {
-                    return Err(errors::interrupted(py, None));
-                }
-            }
+            Err(RecvTimeoutError::Timeout) => check()?,
             Err(RecvTimeoutError::Disconnected) => {
                 return Err(errors::interface(py, "the call ended without an answer"));
             }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use dqlite::control::{FromNode, Tried};
 use dqlite::{Event, LogLine, NodeError, Role, Stopped};
@@ -13,12 +13,16 @@ use pyo3::prelude::*;
 
 use crate::errors::ExceptionBuilder;
 use crate::interpreter::detach::detach;
+use crate::interpreter::gevent;
 use crate::interpreter::wait::{duration, signalled};
+
+/// A queue of events has no descriptor for which gevent could wait.
+const GREENLET_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A supervised child process; see `dqlite.Node`.
 #[pyclass(frozen, module = "dqlite._native")]
 pub(crate) struct Node {
-    node: dqlite::Node,
+    node: Arc<dqlite::Node>,
 }
 
 /// The result of a stop: leadership was handed over, the leader afterwards, seconds, killed, the
@@ -29,17 +33,31 @@ type HowStopped = (bool, Option<String>, f64, bool, String);
 impl Node {
     /// `options` is a JSON object with the options that were set.
     #[new]
-    fn new(py: Python<'_>, address: &str, data_dir: &str, options: &str) -> PyResult<Self> {
-        let node = dqlite::Node::builder(address, data_dir)
+    #[pyo3(signature = (address, data_dir, options, is_embedded = false))]
+    fn new(
+        py: Python<'_>,
+        address: &str,
+        data_dir: &str,
+        options: &str,
+        is_embedded: bool,
+    ) -> PyResult<Self> {
+        let mut builder = dqlite::Node::builder(address, data_dir)
             .options(parse_options(options)?)
-            .app("python", env!("CARGO_PKG_VERSION"))
+            .app("python", env!("CARGO_PKG_VERSION"));
+        if is_embedded {
+            builder = builder.embedded();
+        }
+
+        let node = builder
             .build()
             .map_err(|error| raise(py, address, 0, error))?;
-        Ok(Self { node })
+        Ok(Self {
+            node: Arc::new(node),
+        })
     }
 
     fn start(&self, py: Python<'_>, timeout: f64) -> PyResult<()> {
-        self.wait(py, |node, interrupt| {
+        self.wait(py, move |node, interrupt| {
             node.start_within(duration(timeout), interrupt)
         })
     }
@@ -47,14 +65,14 @@ impl Node {
     /// Waits until the node is ready and the cluster survives the loss of `survives` nodes.
     #[pyo3(signature = (timeout, survives = 0))]
     fn wait_ready(&self, py: Python<'_>, timeout: f64, survives: usize) -> PyResult<()> {
-        self.wait(py, |node, interrupt| match survives {
+        self.wait(py, move |node, interrupt| match survives {
             0 => node.wait_ready_within(duration(timeout), interrupt),
             _ => node.wait_fault_tolerant_within(survives, duration(timeout), interrupt),
         })
     }
 
     fn stop(&self, py: Python<'_>, timeout: f64) -> PyResult<HowStopped> {
-        let stopped = self.wait(py, |node, interrupt| {
+        let stopped = self.wait(py, move |node, interrupt| {
             node.stop_within(duration(timeout), interrupt)
         })?;
         let Stopped {
@@ -75,38 +93,40 @@ impl Node {
         timeout: f64,
         roles: bool,
     ) -> PyResult<(bool, Option<String>)> {
-        let answer = self.wait(py, |node, interrupt| {
+        let answer = self.wait(py, move |node, interrupt| {
             node.handover_within(duration(timeout), roles, interrupt)
         })?;
         Ok((answer.moved, answer.leader))
     }
 
     fn leave(&self, py: Python<'_>, timeout: f64) -> PyResult<()> {
-        self.wait(py, |node, interrupt| {
+        self.wait(py, move |node, interrupt| {
             node.leave_within(duration(timeout), interrupt)
         })
     }
 
     /// Returns a JSON document.
     fn status(&self, py: Python<'_>, timeout: f64) -> PyResult<String> {
-        let status = self.wait(py, |node, _| node.status(duration(timeout)));
+        let status = self.wait(py, move |node, _| node.status(duration(timeout)));
         Ok(status?.to_string())
     }
 
     /// Returns a JSON document.
     fn explain(&self, py: Python<'_>, timeout: f64) -> PyResult<String> {
-        let grounds = self.wait(py, |node, _| node.explain(duration(timeout)));
+        let grounds = self.wait(py, move |node, _| node.explain(duration(timeout)));
         Ok(grounds?.to_string())
     }
 
     fn reload_tls(&self, py: Python<'_>, timeout: f64) -> PyResult<()> {
-        self.wait(py, |node, _| node.reload_tls(duration(timeout)))
+        self.wait(py, move |node, _| node.reload_tls(duration(timeout)))
     }
 
     /// `options` is a JSON object with the new values.
     fn set(&self, py: Python<'_>, options: &str, timeout: f64) -> PyResult<()> {
         let options = parse_options(options)?;
-        self.wait(py, |node, _| node.set_options(options, duration(timeout)))
+        self.wait(py, move |node, _| {
+            node.set_options(options, duration(timeout))
+        })
     }
 
     /// Returns the events from now on.
@@ -263,11 +283,11 @@ fn next_event<E: Send, T: Send>(
     select: impl Fn(E) -> Option<T> + Send + Sync,
 ) -> PyResult<Option<T>> {
     let deadline = Instant::now() + duration(timeout);
-    detach(py, || {
+    let receive = |until: Instant| {
         let receiver = receiver.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let event = match receiver.recv_timeout(left) {
+            let event = match receiver.recv_timeout(until.saturating_duration_since(Instant::now()))
+            {
                 Ok(event) => event,
                 Err(RecvTimeoutError::Timeout) => return Ok(None),
                 Err(RecvTimeoutError::Disconnected) => return Err(PyEOFError::new_err(())),
@@ -276,25 +296,45 @@ fn next_event<E: Send, T: Send>(
                 return Ok(Some(selected));
             }
         }
-    })
+    };
+    if !gevent::detect(py)? {
+        return detach(py, || receive(deadline));
+    }
+
+    loop {
+        let (event, now) = (receive(Instant::now())?, Instant::now());
+        if event.is_some() || now >= deadline {
+            return Ok(event);
+        }
+        gevent::wait(py, &[], &[], deadline.min(now + GREENLET_POLL_INTERVAL))?;
+    }
 }
 
 impl Node {
     /// Waits with the GIL released. If a signal arrives, the exception of its handler ends the
     /// wait.
-    fn wait<T: Send>(
+    fn wait<T: Send + 'static>(
         &self,
         py: Python<'_>,
-        wait: impl FnOnce(&dqlite::Node, &mut dyn FnMut() -> bool) -> Result<T, NodeError> + Send,
+        wait: impl FnOnce(&dqlite::Node, &mut dyn FnMut() -> bool) -> Result<T, NodeError>
+        + Send
+        + 'static,
     ) -> PyResult<T> {
         let mut raised = None;
-        let done = detach(py, || {
-            let mut interrupt = || {
-                raised = signalled();
-                raised.is_some()
-            };
-            wait(&self.node, &mut interrupt)
-        });
+        let done = if gevent::detect(py)? {
+            let waiting = gevent::Waiting::default();
+            let (node, mut is_over) = (Arc::clone(&self.node), waiting.given_up());
+            gevent::run_in_thread(py, move || wait(&node, &mut is_over), || Ok(()))?
+        } else {
+            detach(py, || {
+                let mut interrupt = || {
+                    raised = signalled();
+                    raised.is_some()
+                };
+                wait(&self.node, &mut interrupt)
+            })
+        };
+
         match (raised, done) {
             (Some(error), _) => Err(error),
             (None, Ok(done)) => Ok(done),
@@ -308,7 +348,7 @@ impl Node {
 #[pyfunction]
 pub(crate) fn stop_nodes(py: Python<'_>, nodes: Vec<Bound<'_, Node>>, timeout: f64) {
     let nodes: Vec<_> = nodes.into_iter().map(Bound::unbind).collect();
-    let nodes: Vec<&dqlite::Node> = nodes.iter().map(|node| &node.get().node).collect();
+    let nodes: Vec<&dqlite::Node> = nodes.iter().map(|node| &*node.get().node).collect();
     detach(py, || {
         std::thread::scope(|scope| {
             for node in nodes {
@@ -319,7 +359,7 @@ pub(crate) fn stop_nodes(py: Python<'_>, nodes: Vec<Bound<'_, Node>>, timeout: f
     });
 }
 
-fn raise(py: Python<'_>, address: &str, id: u64, error: NodeError) -> PyErr {
+pub(super) fn raise(py: Python<'_>, address: &str, id: u64, error: NodeError) -> PyErr {
     let text = match &error {
         // The message of the node contains the searched paths already.
         NodeError::EngineNotFound { text, tried }
@@ -371,7 +411,7 @@ fn raise(py: Python<'_>, address: &str, id: u64, error: NodeError) -> PyErr {
     .error()
 }
 
-fn parse_options(json: &str) -> PyResult<dqlite::control::Options> {
+pub(super) fn parse_options(json: &str) -> PyResult<dqlite::control::Options> {
     let options = serde_json::from_str(json);
     options.map_err(|error| PyValueError::new_err(format!("options are not valid JSON: {error}")))
 }

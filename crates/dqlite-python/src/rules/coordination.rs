@@ -39,6 +39,10 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("JOB_SCHEMA", queue::SCHEMA)?;
     module.add("LEASE_SCHEMA", lease::SCHEMA)?;
     module.add("LEASE_HOLDER", lease::HOLDER)?;
+    module.add("MIGRATION_LEASE", coordination::MIGRATION_LEASE)?;
+    module.add("MIGRATION_TTL", coordination::MIGRATION_TTL.as_secs_f64())?;
+    let timeout = coordination::MIGRATION_WAIT_TIMEOUT;
+    module.add("MIGRATION_WAIT_TIMEOUT", timeout.as_secs_f64())?;
     module.add("DUPLICATE_COLUMN", calls::DUPLICATE_COLUMN)?;
     module.add("MAX_CLAIMING_CALLS", coordination::MAX_CLAIMING_CALLS)?;
     module.add(

@@ -12,6 +12,7 @@ use pyo3::prelude::*;
 use crate::errors;
 use crate::interpreter::affinity::Affinity;
 use crate::interpreter::detach::detach;
+use crate::interpreter::gevent;
 use crate::interpreter::wait::{duration, signalled};
 use crate::session::config::Config;
 use crate::session::connection::Connection;
@@ -29,13 +30,21 @@ pub(crate) fn dial_blocking(
     let deadline = Instant::now() + duration(timeout);
     let given_up = given_up.map(|asked| asked.clone().unbind());
     let mut raised = None;
-    let dialled = detach(py, || {
-        let mut interrupt = || {
-            raised = signalled().or_else(|| given_up.as_ref().and_then(interrupted));
-            raised.is_some()
-        };
-        fd::dial(&config.client, deadline, &mut interrupt)
-    });
+
+    let dialled = if gevent::detect(py)? {
+        let waiting = gevent::Waiting::default();
+        let (client, mut is_over) = (config.client.clone(), waiting.given_up());
+        let check = || given_up.as_ref().and_then(interrupted).map_or(Ok(()), Err);
+        gevent::run_in_thread(py, move || fd::dial(&client, deadline, &mut is_over), check)?
+    } else {
+        detach(py, || {
+            let mut interrupt = || {
+                raised = signalled().or_else(|| given_up.as_ref().and_then(interrupted));
+                raised.is_some()
+            };
+            fd::dial(&config.client, deadline, &mut interrupt)
+        })
+    };
     if let Some(error) = raised {
         return Err(error);
     }

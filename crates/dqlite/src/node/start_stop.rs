@@ -132,10 +132,8 @@ impl Node {
             format!("{executable} said nothing within {timeout:?}: is it a dqlite executable?")
         };
         NodeFailure {
-            stage: Stage::Start,
-            text,
-            tried: Vec::new(),
             launch: !said_hello,
+            ..NodeFailure::new(Stage::Start, text)
         }
     }
 
@@ -146,6 +144,7 @@ impl Node {
             text,
             tried,
             launch,
+            ..
         } = match result {
             RunResult::Failed(failure) => failure,
             RunResult::Stopped(_) => return self.not_running("it was stopped meanwhile"),
@@ -164,7 +163,7 @@ impl Node {
 
     /// Stops the node: it transfers leadership, lets running requests finish and stops raft.
     /// After the option `stop_timeout` the process is killed. A `shared` node keeps running for its
-    /// other workers, and this call does not wait for its end.
+    /// other workers. The last worker waits until that node has handed over.
     ///
     /// This can be called from any thread and more than once. If the node does not run, the result
     /// describes its last stop. The only possible error, besides a call in a forked process, is a

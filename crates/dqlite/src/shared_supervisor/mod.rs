@@ -9,14 +9,15 @@
 //! A lock on the data directory itself admits one such process. Threads read the sockets and the
 //! node's events, and the main thread acts on all of these inputs in order.
 
+mod machine;
+mod node_run;
 mod workers;
 
 use std::fs::{self, TryLockError};
 use std::io::{self, BufReader};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
 
@@ -26,12 +27,10 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::{close, geteuid, setsid};
 
-use self::workers::Workers;
-use crate::checked_options::CheckedOptions;
-use crate::node::Node;
-use crate::node_error::NodeError;
-use crate::shared_state::{Event, RunResult};
+use self::machine::Machine;
+use crate::shared_state::{Event, NodeFailure, RunResult};
 use crate::supervisor::sharing::{Join, ToWorker, WRITE_TIMEOUT, open_directory, socket_path};
+use crate::supervisor::turn::Turn;
 
 /// The number of inputs that can wait.
 const MAX_INPUTS: usize = 4096;
@@ -42,10 +41,12 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Workers are numbered in the order of their connections.
 enum Input {
-    Joined(u64, UnixStream, Join),
+    Joined(u64, UnixStream, Box<Join>),
     Request(u64, Options),
     Left(u64),
     Event(Event),
+    /// The cluster can spare the node, or the reason why not.
+    Turn(Result<Box<Turn>, String>),
     Ended(RunResult),
 }
 
@@ -58,6 +59,7 @@ pub fn supervise_shared(data_dir: &Path) -> io::Result<i32> {
         Err(TryLockError::WouldBlock) => return Ok(exit::LOCKED),
         locked => locked?,
     }
+
     let socket = socket_path(&directory);
     // A killed supervisor has left its socket behind.
     let _absent = fs::remove_file(&socket);
@@ -65,19 +67,28 @@ pub fn supervise_shared(data_dir: &Path) -> io::Result<i32> {
     let (sender, inputs) = sync_channel(MAX_INPUTS);
     let of_workers = sender.clone();
     thread::spawn(move || accept(&listener, &of_workers));
-    if let Ok(Input::Joined(id, stream, mut join)) = inputs.recv_timeout(JOIN_TIMEOUT) {
-        // The node must refuse the revoked names from its first connection on.
-        join.options.extend(join.kept_options.clone());
-        match start(&join, sender) {
-            Ok(node) => {
-                let mut workers = Workers::new(&node, &join.options);
-                workers.admit(id, stream, &join);
-                serve(&node, workers, &inputs, &signals);
+
+    if let Ok(Input::Joined(id, stream, join)) = inputs.recv_timeout(JOIN_TIMEOUT) {
+        // The path may lead through the folder of a release that is deleted later.
+        let mut machine = Machine::start(&fs::canonicalize(data_dir)?, &join, sender);
+        machine.handle(Input::Joined(id, stream, join));
+
+        while !machine.has_ended() {
+            let input = inputs.recv_timeout(CHECK_INTERVAL);
+            // The signal comes first, so that no node is started in a service that stops.
+            if matches!(signals.read_signal(), Ok(Some(_))) {
+                machine.terminate();
             }
-            Err(error) => refuse(&stream, error.to_string()),
+            if let Ok(input) = input {
+                machine.handle(input);
+            }
+            machine.advance(&socket);
         }
     }
-    fs::remove_file(&socket).map(|()| exit::CLEAN)
+
+    // The directory may have been deleted.
+    let _absent = fs::remove_file(&socket);
+    Ok(exit::CLEAN)
 }
 
 /// Separates this process from the worker that has started it. Returns the signals that stop it.
@@ -101,52 +112,6 @@ fn detach() -> io::Result<SignalFd> {
     )?)
 }
 
-/// Starts the node, and the thread that passes on its events.
-fn start(first: &Join, inputs: SyncSender<Input>) -> Result<Node, NodeError> {
-    let mut options = first.options.clone();
-    options.remove("shared");
-    // An embedded executable runs from memory, where no search finds it.
-    if !std::env::current_exe().is_ok_and(|path| path.exists()) {
-        options.insert("executable".to_owned(), "/proc/self/exe".into());
-    }
-    let node = Node::new(CheckedOptions::new(options, Some(first.app.clone()))?);
-    let (events, state) = (node.events(), Arc::clone(&node.shared));
-    node.start_supervisor(node.options.start_timeout())?;
-    thread::spawn(move || {
-        loop {
-            // The result is read first, so that no event can follow it.
-            let result = state.lock().result.clone();
-            let event = events.recv_timeout(CHECK_INTERVAL).ok().map(Input::Event);
-            if let Some(input) = event.or(result.map(Input::Ended))
-                && inputs.send(input).is_err()
-            {
-                return;
-            }
-        }
-    });
-    Ok(node)
-}
-
-fn serve(node: &Node, mut workers: Workers<'_>, inputs: &Receiver<Input>, signals: &SignalFd) {
-    let mut is_stopping = false;
-    loop {
-        match inputs.recv_timeout(CHECK_INTERVAL) {
-            // This worker tries again, and starts a new supervisor after the end of this one.
-            Ok(Input::Joined(_, stream, _)) if is_stopping => workers::disconnect(&stream),
-            Ok(Input::Joined(id, stream, join)) => workers.admit(id, stream, &join),
-            Ok(Input::Request(id, request)) => workers.forward(id, request),
-            Ok(Input::Left(id)) => workers.remove(id),
-            Ok(Input::Event(event)) => workers.publish(event),
-            Ok(Input::Ended(result)) => return workers.send_to_all(&ToWorker::Ended(result)),
-            Err(_) => {}
-        }
-        if !is_stopping && (!workers.need_node() || matches!(signals.read_signal(), Ok(Some(_)))) {
-            is_stopping = true;
-            node.request_stop(node.options.stop_timeout());
-        }
-    }
-}
-
 fn accept(listener: &UnixListener, inputs: &SyncSender<Input>) {
     let owner = geteuid().as_raw();
     for (id, stream) in (0..).zip(listener.incoming()) {
@@ -162,7 +127,7 @@ fn accept(listener: &UnixListener, inputs: &SyncSender<Input>) {
         } else {
             let text =
                 format!("the shared node belongs to user {owner}: run all workers as one user");
-            refuse(&stream, text);
+            refuse(&stream, NodeFailure::new(Stage::Config, text));
         }
     }
 }
@@ -182,9 +147,7 @@ fn read_worker(id: u64, stream: &UnixStream, inputs: &SyncSender<Input>) -> Opti
     inputs.send(Input::Left(id)).ok()
 }
 
-fn refuse(mut stream: &UnixStream, text: String) {
-    let _gone = write(
-        &mut stream,
-        &ToWorker::Ended(RunResult::failed(Stage::Config, text)),
-    );
+fn refuse(mut stream: &UnixStream, failure: NodeFailure) {
+    let _gone = write(&mut stream, &ToWorker::Ended(RunResult::Failed(failure)));
+    workers::disconnect(stream);
 }

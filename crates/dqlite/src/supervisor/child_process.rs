@@ -13,6 +13,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::open_executable::OpenExecutable;
 use super::restart_policy::ProcessExit;
 use crate::executable::{Launch, REMOVED};
 
@@ -47,8 +48,8 @@ pub(crate) struct ChildProcess {
 }
 
 impl ChildProcess {
-    pub(crate) fn spawn(launch: &Launch) -> io::Result<Self> {
-        let mut child = start(launch)?;
+    pub(crate) fn spawn(command: Command) -> io::Result<Self> {
+        let mut child = start(command)?;
         let process = Self {
             stdin: child.stdin.take(),
             stdout: child.stdout.take(),
@@ -224,8 +225,7 @@ impl Drop for ChildProcess {
 ///
 /// The process gets its own group: Ctrl-C in a terminal goes to the application, which
 /// decides. It dies with the *thread* that calls this, by the kernel's parent-death signal.
-fn start(launch: &Launch) -> io::Result<Child> {
-    let mut command = command(launch);
+fn start(mut command: Command) -> io::Result<Child> {
     command.args(["node", "--control", "stdio"]);
     command
         .stdin(Stdio::piped())
@@ -235,8 +235,9 @@ fn start(launch: &Launch) -> io::Result<Child> {
 }
 
 /// The executable with its environment.
-pub(super) fn command(launch: &Launch) -> Command {
-    let mut command = Command::new(&launch.executable);
+pub(super) fn command(launch: &Launch, executable: &OpenExecutable) -> Command {
+    let mut command = Command::new(executable.path());
+    command.arg0(&launch.executable);
     for name in REMOVED {
         command.env_remove(name);
     }

@@ -12,30 +12,35 @@
 //! For a `shared` node, another process does this work, and the thread is a [`Worker`].
 
 mod child_process;
+mod compat;
 mod in_flight_record;
+pub(crate) mod open_executable;
 mod process_monitor;
 pub(crate) mod process_state;
-mod restart_policy;
+pub(crate) mod restart_policy;
+pub(crate) mod settings;
 pub(crate) mod sharing;
+pub(crate) mod turn;
 mod wake_pipe;
 mod worker;
 
 use std::io::PipeReader;
-use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use dqlite_control::{Stage, State, exit};
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use self::child_process::{ChildProcess, LogTail};
+use self::open_executable::OpenExecutable;
 use self::process_monitor::{ExitReport, ProcessMonitor};
 use self::restart_policy::{ProcessExit, RestartDecision};
 use self::worker::Worker;
-use crate::checked_options::{CheckedOptions, SupervisorPlan};
+use crate::checked_options::{CheckedOptions, Owner, SupervisorPlan};
 use crate::crash_report::{CrashReport, in_flight};
 use crate::node_error::NodeError;
+use crate::ownership::BorrowedDirectory;
 use crate::shared_state::{NodeFailure, RunResult, SharedState, Stopped};
 
 /// The number of log lines in an error message.
@@ -44,7 +49,9 @@ const MAX_QUOTED_LINES: usize = 20;
 /// The state of the supervisor thread.
 struct Supervisor {
     shared: Arc<SharedState>,
+    options: CheckedOptions,
     plan: SupervisorPlan,
+    executable: OpenExecutable,
     wake: PipeReader,
     log: LogTail,
 }
@@ -55,7 +62,7 @@ pub(crate) fn start(
     options: &CheckedOptions,
     start_timeout: Duration,
 ) -> Result<JoinHandle<()>, NodeError> {
-    spawn(shared, options.plan(start_timeout)?).map_err(|error| NodeError::Launch {
+    spawn(shared, options, options.plan(start_timeout)?).map_err(|error| NodeError::Launch {
         text: format!("start the supervisor: {error}"),
         tried: Vec::new(),
     })
@@ -70,11 +77,17 @@ pub(crate) fn close_after_fork(shared: &SharedState) {
     }
 }
 
-fn spawn(shared: &Arc<SharedState>, plan: SupervisorPlan) -> std::io::Result<JoinHandle<()>> {
+fn spawn(
+    shared: &Arc<SharedState>,
+    options: &CheckedOptions,
+    plan: SupervisorPlan,
+) -> std::io::Result<JoinHandle<()>> {
     let (wake, waker) = wake_pipe::open()?;
     shared.change(|node| node.begin_run(waker));
     let supervisor = Supervisor {
         shared: Arc::clone(shared),
+        options: options.clone(),
+        executable: OpenExecutable::open(&plan.launch.executable),
         plan,
         wake,
         log: LogTail::default(),
@@ -92,15 +105,11 @@ impl Supervisor {
             shared: Arc::clone(&self.shared),
             end: None,
         };
-        closing.end = Some(match &self.plan.sharing {
-            None => self.run_until_stopped(),
-            Some(sharing) => Worker {
-                shared: &self.shared,
-                plan: &self.plan,
-                sharing,
-                wake: &self.wake,
-            }
-            .run(),
+        closing.end = Some(if let Some(sharing) = &self.plan.sharing {
+            Worker::new(&self, sharing).run()
+        } else {
+            let _borrowed = BorrowedDirectory::new(&self.options.node.data_dir);
+            self.run_until_stopped()
         });
     }
 
@@ -129,7 +138,9 @@ impl Supervisor {
                     ProcessExit::Status(exit::CLEAN | exit::REMOVED)
                 )
             {
-                return RunResult::Stopped(stopped(&report, Duration::ZERO));
+                let end = RunResult::Stopped(stopped(&report, Duration::ZERO));
+                self.log_end(&final_end(&end));
+                return end;
             }
             if report.exit.is_crash() {
                 self.report_crash(&report);
@@ -142,10 +153,13 @@ impl Supervisor {
                 started,
                 ended,
                 exit: report.exit,
+                was_killed: report.was_killed(),
             });
             match restart_policy::decide(&history, self.plan.restart, fastrand::f64() * 2.0 - 1.0) {
                 RestartDecision::GiveUp(reason) => {
-                    return RunResult::Failed(self.failure(&report, &reason));
+                    let end = RunResult::Failed(self.failure(&report, &reason));
+                    self.log_end(&final_end(&end));
+                    return end;
                 }
                 RestartDecision::RestartAfter(delay) => self.wait_to_restart(&report, delay),
             }
@@ -158,7 +172,8 @@ impl Supervisor {
 
     /// Starts a process and returns when it has ended.
     fn run_process(&mut self) -> std::io::Result<ExitReport> {
-        let process = ChildProcess::spawn(&self.plan.launch)?;
+        let command = child_process::command(&self.plan.launch, &self.executable);
+        let process = ChildProcess::spawn(command)?;
         let fds = process.fds().map(|fd| fd.as_raw_fd());
         let fds = fds.chain([self.wake.as_raw_fd()]);
         self.shared.set_fds_to_close_after_fork(fds);
@@ -186,23 +201,26 @@ impl Supervisor {
 
     fn wait_to_restart(&self, report: &ExitReport, delay: Duration) {
         let exit = report.exit;
-        tracing::warn!(target: "dqlite::node", "node ended: {exit}; restart in {delay:?}");
+        self.log_end(&format!("node ended: {exit}; restart in {delay:?}"));
         self.shared.change(|node| {
             node.reset();
             node.restarts += 1;
             node.set_state(State::Restarting, &exit.to_string());
         });
+        self.sleep_unless_stopped(delay);
+    }
+
+    /// Each worker of a shared node logs the ends itself, because services have separate logs.
+    fn log_end(&self, line: &str) {
+        if self.plan.owner != Owner::SharedSupervisor {
+            self.shared.log(line.to_owned());
+        }
+    }
+
+    fn sleep_unless_stopped(&self, delay: Duration) {
         let until = Instant::now() + delay;
-        while self.shared.lock().stop.is_none() {
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return;
-            }
-            let timeout = PollTimeout::try_from(left + Duration::from_millis(1));
-            let mut fds = [PollFd::new(self.wake.as_fd(), PollFlags::POLLIN)];
-            // If the wait is interrupted, the loop waits for the rest.
-            let _woken = poll(&mut fds, timeout.unwrap_or(PollTimeout::MAX));
-            wake_pipe::drain(&self.wake);
+        while self.shared.lock().stop.is_none() && Instant::now() < until {
+            wake_pipe::wait(&self.wake, None, Some(until));
         }
     }
 
@@ -234,10 +252,9 @@ impl Supervisor {
             text.push_str(&quoted.join("\n  "));
         }
         NodeFailure {
-            stage: report.stage,
-            text,
-            tried: Vec::new(),
             launch: is_foreign,
+            was_killed: report.was_killed(),
+            ..NodeFailure::new(report.stage, text)
         }
     }
 }
@@ -263,11 +280,19 @@ impl Drop for CloseOnDrop {
 
 fn not_launched(text: String) -> NodeFailure {
     NodeFailure {
-        stage: Stage::Other,
-        text,
-        tried: Vec::new(),
         launch: true,
+        ..NodeFailure::new(Stage::Other, text)
     }
+}
+
+/// The line of the log for a node that stays down, although this program has not stopped it.
+fn final_end(end: &RunResult) -> String {
+    let reason = match end {
+        RunResult::Stopped(_) if restart_policy::has_left(end) => "it has left its cluster",
+        RunResult::Stopped(_) => "a signal has stopped it",
+        RunResult::Failed(failure) => &failure.text,
+    };
+    format!("node ended, and stays down: {reason}")
 }
 
 fn stopped(report: &ExitReport, took: Duration) -> Stopped {

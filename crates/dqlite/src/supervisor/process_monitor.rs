@@ -6,7 +6,9 @@ use std::os::fd::AsFd as _;
 use std::time::{Duration, Instant};
 
 use dqlite_client::proto::in_flight_record::InFlightRecord;
-use dqlite_control::{AnyToNode, FromNode, Options, Received, Stage, ToNode, VERSION};
+use dqlite_control::{
+    AnyToNode, FromNode, Options, Received, Stage, ToNode, ToNodeProcess, VERSION,
+};
 use nix::sys::signal::Signal;
 
 use super::child_process::{ChildProcess, LogTail, ProcessOutput};
@@ -15,8 +17,7 @@ use super::process_state::is_paused;
 use super::restart_policy::ProcessExit;
 use super::wake_pipe::drain;
 use crate::checked_options::SupervisorPlan;
-use crate::log_line::LogLine;
-use crate::shared_state::{Event, NodeFailure, SharedState, StopRequest};
+use crate::shared_state::{NodeFailure, SharedState, StopRequest};
 
 /// The number of a request whose reply nobody awaits. Other requests are counted from 1.
 const UNAWAITED: u32 = 0;
@@ -63,6 +64,13 @@ pub(crate) struct Bye {
 }
 
 impl ExitReport {
+    /// Returns true if neither the process nor its supervisor has caused the end, but for example
+    /// the OOM killer. SIGTERM is fatal only before the process has installed its handler.
+    pub(crate) fn was_killed(&self) -> bool {
+        let is_by = |signal: Signal| self.exit == ProcessExit::Signal(signal as i32);
+        self.reason.is_none() && (is_by(Signal::SIGKILL) || is_by(Signal::SIGTERM))
+    }
+
     pub(crate) fn not_started(error: &std::io::Error) -> Self {
         Self {
             exit: ProcessExit::Unknown,
@@ -188,8 +196,7 @@ impl<'a> ProcessMonitor<'a> {
     }
 
     fn handle_log_line(&mut self, line: String) {
-        LogLine::parse(&line).trace();
-        self.shared.lock().publish(&Event::Log(line.clone()));
+        self.shared.log(line.clone());
         self.log.push(line);
     }
 
@@ -230,10 +237,8 @@ impl<'a> ProcessMonitor<'a> {
                 stage, text, tried, ..
             } => {
                 self.report.fatal = Some(NodeFailure {
-                    stage: *stage,
-                    text: text.clone(),
                     tried: tried.clone(),
-                    launch: false,
+                    ..NodeFailure::new(*stage, text.clone())
                 });
             }
             FromNode::Bye {
@@ -296,7 +301,7 @@ impl<'a> ProcessMonitor<'a> {
         unsent.retain(|name, value| self.sent_options.get(name) != Some(value));
         if self.is_configured && !unsent.is_empty() {
             let (n, options) = (UNAWAITED, unsent);
-            self.send_request(&AnyToNode::Set { n, options });
+            self.send_request(&ToNodeProcess::Application(AnyToNode::Set { n, options }));
         }
 
         match (stop, self.phase) {
@@ -308,8 +313,8 @@ impl<'a> ProcessMonitor<'a> {
         }
     }
 
-    fn send_request(&mut self, request: &AnyToNode) {
-        if let AnyToNode::Set { options, .. } = request {
+    fn send_request(&mut self, request: &ToNodeProcess) {
+        if let ToNodeProcess::Application(AnyToNode::Set { options, .. }) = request {
             self.sent_options.extend(options.clone());
         }
         if let Err(error) = self.process.send(request) {

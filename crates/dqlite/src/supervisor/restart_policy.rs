@@ -2,15 +2,18 @@
 //!
 //! The delay doubles from 0.1 s to 5 s, ±20 %. It starts again at 0.1 s after a process that ran
 //! for a minute, and after one that was killed from outside. The node stays down after an error
-//! that a restart cannot fix, and after too many crashes.
+//! that a restart cannot fix, and after too many crashes. Kills from outside count as crashes only
+//! for a limit that the program has set: a lack of memory passes, and the node must then return.
 
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use dqlite_control::exit;
+use dqlite_control::{Stage, exit};
 use nix::sys::signal::Signal;
 
-use crate::checked_options::RestartRules;
+use super::sharing::Termination;
+use crate::checked_options::{Owner, RestartRules};
+use crate::shared_state::RunResult;
 
 const MIN_DELAY: Duration = Duration::from_millis(100);
 const MAX_DELAY: Duration = Duration::from_secs(5);
@@ -69,6 +72,8 @@ pub(crate) struct ProcessRun {
     pub(crate) started: Instant,
     pub(crate) ended: Instant,
     pub(crate) exit: ProcessExit,
+    /// True if it was killed from outside.
+    pub(crate) was_killed: bool,
 }
 
 /// The decision after a process has ended.
@@ -96,6 +101,7 @@ pub(crate) fn decide(history: &[ProcessRun], rules: RestartRules, jitter: f64) -
     let recent = crashes
         .iter()
         .filter(|run| last.ended.duration_since(run.ended) < rules.window)
+        .filter(|run| rules.has_own_limit || !run.was_killed)
         .count();
     if recent > usize::try_from(rules.max_crashes).unwrap_or(usize::MAX) {
         let window = rules.window.as_secs_f64();
@@ -105,14 +111,42 @@ pub(crate) fn decide(history: &[ProcessRun], rules: RestartRules, jitter: f64) -
         );
         return RestartDecision::GiveUp(text);
     }
-    let doublings = if was_killed(last) { 1 } else { crashes.len() };
+    let had_started = last.ended.duration_since(last.started) >= STARTED_AFTER;
+    let doublings = if last.was_killed && had_started {
+        1
+    } else {
+        crashes.len()
+    };
     RestartDecision::RestartAfter(delay(doublings, jitter))
 }
 
-/// Returns true if a process was killed from outside while it was healthy.
-fn was_killed(run: &ProcessRun) -> bool {
-    let duration = run.ended.duration_since(run.started);
-    run.exit == ProcessExit::Signal(Signal::SIGKILL as i32) && duration >= STARTED_AFTER
+/// Decides whether a worker brings its shared node back, after the supervisor has reported `end`.
+/// `has_served` is false during the worker's own start.
+pub(crate) fn should_revive(
+    (end, termination): (&RunResult, Option<Termination>),
+    has_served: bool,
+    owner: Owner,
+    rules: RestartRules,
+) -> bool {
+    let is_embedded = owner == Owner::Embedding;
+    match end {
+        _ if !rules.enabled => false,
+        RunResult::Stopped(_) if has_left(end) => false,
+        RunResult::Stopped(_) => is_embedded || termination.is_some_and(|it| !it.is_for_all),
+
+        // No further start changes what the cluster thinks of this directory.
+        RunResult::Failed(failure) if matches!(failure.stage, Stage::Removed | Stage::Identity) => {
+            false
+        }
+        RunResult::Failed(failure) => {
+            has_served && !rules.has_own_limit && (is_embedded || failure.was_killed)
+        }
+    }
+}
+
+/// Returns true if the node has stopped because it has left its cluster.
+pub(crate) fn has_left(end: &RunResult) -> bool {
+    end.text() == ProcessExit::Status(exit::REMOVED).to_string()
 }
 
 /// Returns true if the reason to stay down is too many crashes.
@@ -149,6 +183,7 @@ mod tests {
         enabled: true,
         max_crashes: 5,
         window: Duration::from_mins(1),
+        has_own_limit: false,
     };
 
     /// Returns runs one after another, given as duration in seconds and exit.
@@ -161,6 +196,7 @@ mod tests {
                 started,
                 ended: now,
                 exit,
+                was_killed: exit == ProcessExit::Signal(9),
             }
         };
         of.iter()
@@ -193,7 +229,45 @@ mod tests {
         assert_eq!(delay_ms(&[(1, CRASHED), killed, (1, CRASHED)]), 400);
         // Killed during its start, perhaps because it needs too much memory.
         assert_eq!(delay_ms(&[(0, ProcessExit::Signal(9)); 3]), 400);
-        assert!(reason_to_stay_down(&[killed; 6]).starts_with("crash loop: 6 crashes in 60 s"));
+    }
+
+    #[test]
+    fn kills_use_up_only_a_limit_that_the_program_has_set() {
+        let kills = [(1, ProcessExit::Signal(9)); 50];
+        assert_eq!(delay_ms(&kills), 100);
+
+        let own = RestartRules {
+            has_own_limit: true,
+            ..RULES
+        };
+        let decision = decide(&runs(&kills[..6]), own, 0.0);
+        assert!(matches!(decision, RestartDecision::GiveUp(reason) if is_crash_loop(&reason)));
+    }
+
+    #[test]
+    fn embedded_node_returns_unless_it_has_left_or_has_never_started() {
+        let stopped = |status| {
+            RunResult::Stopped(crate::Stopped {
+                ending: ProcessExit::Status(status).to_string(),
+                ..crate::Stopped::default()
+            })
+        };
+        let failed = |stage| RunResult::failed(stage, String::new());
+
+        for (end, has_served, revives) in [
+            (stopped(exit::CLEAN), true, true),
+            (stopped(exit::REMOVED), true, false),
+            (failed(Stage::Bind), true, true),
+            (failed(Stage::Bind), false, false),
+            (failed(Stage::Removed), true, false),
+        ] {
+            let by = |owner| should_revive((&end, None), has_served, owner, RULES);
+            assert_eq!(
+                (by(Owner::Embedding), by(Owner::Program)),
+                (revives, false),
+                "{end:?}"
+            );
+        }
     }
 
     #[test]

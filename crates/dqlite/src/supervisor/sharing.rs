@@ -4,26 +4,42 @@
 //! [`ToWorker`]. A reload can bring workers of a newer release, so these messages, with the types
 //! in them, only gain optional fields and variants.
 
-use std::fs::{DirBuilder, File};
+use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dqlite_control::options::find;
 use dqlite_control::{App, FromNode, Options};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::settings::{ARCHIVE_VARIABLES, Settings, Version};
 use crate::crash_report::CrashReport;
-use crate::shared_state::RunResult;
+use crate::shared_state::{REVOKED_OPTION, RunResult};
 
 /// A peer that reads nothing for this long, while its buffer is full, is disconnected.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// These options concern only the worker that names them, or have a rule of their own.
+const OF_EACH_WORKER: [&str; 8] = [
+    "data_dir",
+    "engine",
+    "executable",
+    "ready_grace",
+    "shared",
+    "shared_linger",
+    "start_timeout",
+    REVOKED_OPTION,
+];
+/// Python's `Node` sends these options with their defaults, also if the program names none.
+const IMPLIED_BY_PYTHON: [&str; 2] = ["busy_timeout_ms", "network_latency_ms"];
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Join {
-    /// All options. Those of the first worker start the node.
+    /// All options.
     pub(crate) options: Options,
     /// What has changed at runtime, as far as this worker knows. It is no part of `options`,
     /// because the supervisor of an earlier release refuses a worker with another `tls_revoked`.
@@ -32,6 +48,37 @@ pub(crate) struct Join {
     pub(crate) app: App,
     /// The process that would start the worker's successor.
     pub(crate) parent: i32,
+    /// `None` for a worker of an earlier release.
+    #[serde(default)]
+    pub(crate) program: Option<Program>,
+}
+
+/// What a worker tells beside its options.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Program {
+    pub(crate) executable: PathBuf,
+    pub(crate) version: Option<Version>,
+    /// See [`ARCHIVE_VARIABLES`].
+    pub(crate) archive_variables: Options,
+    /// See [`this_service`].
+    pub(crate) service: String,
+    pub(crate) is_embedded: bool,
+    /// True until the worker's start has returned. Only then can the worker get an error.
+    pub(crate) is_starting: bool,
+    /// What the node had under the worker's last supervisor.
+    pub(crate) inherited: Option<Settings>,
+}
+
+/// Tells a worker that a signal has stopped the node.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Termination {
+    /// Only the supervisor got the signal, which is the way to stop the node for all workers. A
+    /// service manager signals the node process, too.
+    pub(crate) is_for_all: bool,
+    /// The worker is in the supervisor's service, so it may be about to end as well.
+    pub(crate) is_in_service: bool,
+    /// This worker should start the next supervisor.
+    pub(crate) is_successor: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,8 +92,68 @@ pub(crate) enum ToWorker {
     /// next supervisor.
     Revoked(Vec<Value>),
     Crashed(#[serde(with = "crash")] CrashReport),
+    /// The node's present settings, which each worker keeps for the same reason. They come before
+    /// all other messages, and after each change.
+    Settings(Settings),
+    /// Comes before `Ended`.
+    Terminated(Termination),
     /// The last message: the node has ended, or the worker is refused.
     Ended(RunResult),
+}
+
+impl Join {
+    /// Returns what this worker wants of the node.
+    pub(crate) fn settings(&self) -> Settings {
+        let mut options = self.options.clone();
+        options.retain(|name, _| !OF_EACH_WORKER.contains(&name.as_str()));
+
+        let is_embedded = self.program.as_ref().is_some_and(|it| it.is_embedded);
+        if self.app.name == "python" && !is_embedded {
+            options.retain(|name, value| {
+                let is_default = find(name).is_some_and(|option| option.default() == *value);
+                !(is_default && IMPLIED_BY_PYTHON.contains(&name.as_str()))
+            });
+        }
+
+        let Some(program) = &self.program else {
+            let executable = self.options.get("executable").and_then(Value::as_str);
+            return Settings {
+                executable: executable.unwrap_or_default().into(),
+                options,
+                ..Settings::default()
+            };
+        };
+        if !program.archive_variables.is_empty() {
+            let variables = Value::Object(program.archive_variables.clone());
+            options.insert(ARCHIVE_VARIABLES.to_owned(), variables);
+        }
+        Settings {
+            executable: program.executable.clone(),
+            version: program.version,
+            options,
+            replaced: Vec::new(),
+        }
+    }
+}
+
+/// Identifies the processes that a service manager or a container ends together with this one.
+pub(crate) fn this_service() -> String {
+    let namespace = fs::read_link("/proc/self/ns/pid").unwrap_or_default();
+    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    format!("{} {groups}", namespace.display())
+}
+
+/// Returns the variables of this process from which an archive in S3 takes its keys.
+pub(crate) fn archive_variables() -> Options {
+    let mut variables = Options::new();
+    for (name, value) in std::env::vars_os() {
+        if let (Some(name), Some(value)) = (name.to_str(), value.to_str())
+            && name.starts_with("AWS_")
+        {
+            variables.insert(name.to_owned(), value.into());
+        }
+    }
+    variables
 }
 
 /// Opens the data directory, and creates it as the node would.

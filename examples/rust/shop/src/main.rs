@@ -1,10 +1,12 @@
-//! A web service with axum and sqlx in one file. Each instance runs a node of the cluster.
+//! A web service with axum and sqlx in one file. Run the same command on each machine:
 //!
 //! ```sh
-//! shop 0.0.0.0:8080 data h1:9001 h1:9001,h2:9001,h3:9001
+//! shop 0.0.0.0:8080 h1,h2,h3 /var/lib/shop /etc/shop/secret
 //! curl -X PUT --json '{"item": "tea", "quantity": 2}' http://h1:8080/orders/4711
-//! shop dqlite cluster status h1:9001
+//! DQLITE_SECRET_FILE=/etc/shop/secret shop dqlite cluster status h1
 //! ```
+//!
+//! If several members share one host, `SHOP_ADDRESS` tells each instance which member it is.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -13,10 +15,11 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::routing::put;
 use axum::{Json, Router};
-use dqlite::Node;
+use dqlite::Embedding;
 use serde::{Deserialize, Serialize};
 use sqlx_dqlite::DqlitePool;
 use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Deserialize, Serialize, sqlx::FromRow)]
 struct Order {
@@ -31,21 +34,34 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let mut dqlite = Command::new(dqlite::embedded_executable()?);
         return Err(dqlite.arg0("dqlite").args(&arguments[1..]).exec().into());
     }
-    let [http, directory, address, cluster] = &arguments[..] else {
-        return Err("usage: shop HTTP_ADDRESS DIRECTORY NODE_ADDRESS CLUSTER".into());
+    let [http, members, directory, secret] = &arguments[..] else {
+        return Err("usage: shop HTTP_ADDRESS MEMBERS DIRECTORY SECRET_FILE".into());
     };
-    let node = Node::builder(address, directory).cluster(cluster.split(','));
-    let node = node.start()?;
-    let pool = DqlitePool::connect(&format!("dqlite://{cluster}/shop")).await?;
-    sqlx::migrate!().run(&pool).await?;
+
+    let cluster = Embedding::new(members, directory)
+        .secret_file(secret)
+        .option("address", std::env::var("SHOP_ADDRESS").ok())
+        .start()?;
+    let pool = DqlitePool::connect_with(cluster.config("shop").into()).await?;
+
+    // The former release must still start after this one has migrated.
+    sqlx::migrate!().set_ignore_missing(true).run(&pool).await?;
+
+    // `main` must return after SIGTERM, so that dropping `cluster` lets the node hand over.
+    let mut terminate = signal(SignalKind::terminate())?;
+    let stop = async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
+    };
 
     let routes = Router::new().route("/orders/{id}", put(store).get(find));
     let listener = TcpListener::bind(http).await?;
     println!("http://{}", listener.local_addr()?);
     axum::serve(listener, routes.with_state(pool))
-        .with_graceful_shutdown(async { drop(tokio::signal::ctrl_c().await) })
+        .with_graceful_shutdown(stop)
         .await?;
-    node.stop()?;
     Ok(())
 }
 

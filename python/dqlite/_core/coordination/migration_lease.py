@@ -25,10 +25,9 @@ from dqlite._core.executor import RUN, Executor, Fate
 from dqlite._core.transaction_control import is_transactional_write
 from dqlite._sql.text import words
 
-LEASE_NAME: Final = "dqlite-migrations"
-TTL_S: Final = 10.0
-WAIT_TIMEOUT_S: Final = 3600.0
-"""How long a run waits for others. One migration of a large table takes many minutes."""
+LEASE_NAME: Final = _native.MIGRATION_LEASE
+TTL_S: Final = _native.MIGRATION_TTL
+WAIT_TIMEOUT_S: Final = _native.MIGRATION_WAIT_TIMEOUT
 
 ON_LEADER: Final = ReadLevel("leader", None, leader_fallback=False)
 """The level of a run's reads. A follower may lack the records of the run before it."""

@@ -63,9 +63,11 @@ fn orders_survive_the_instance_that_leads() {
     let folder = tempfile::tempdir().unwrap();
     let (folder, nodes) = (folder.path(), [(); 3].map(|()| free_address().unwrap()));
     let cluster = nodes.join(",");
+    dqlite(folder, &["secret", "new", "secret"]);
     let start = |node: &String| {
         let mut command = shop(folder);
-        command.args(["127.0.0.1:0", node, node, &cluster]);
+        command.args(["127.0.0.1:0", &cluster, node, "secret"]);
+        command.env("SHOP_ADDRESS", node);
         Instance(command.stdout(Stdio::piped()).spawn().unwrap())
     };
     let mut instances: Vec<_> = nodes.iter().map(start).collect();
@@ -78,7 +80,9 @@ fn orders_survive_the_instance_that_leads() {
     };
     store(&urls[0], 1).unwrap();
 
-    let config = dqlite::Config::parse(&cluster).unwrap();
+    let secret = folder.join("secret");
+    let url = format!("dqlite://{cluster}/shop?secret_file={}", secret.display());
+    let config = dqlite::Config::parse(&url).unwrap();
     let mut admin = dqlite::admin::blocking::Admin::new(&config);
     let has_voters = |members: &[dqlite::NodeInfo]| {
         members
@@ -90,9 +94,18 @@ fn orders_survive_the_instance_that_leads() {
     until(|| admin.cluster().ok().filter(|members| has_voters(members)));
     let leader = dqlite::blocking::Connection::open(&config).unwrap();
     let leader = nodes.iter().position(|it| it == leader.address()).unwrap();
-    drop(instances.remove(leader));
+    let stopped = &mut instances[leader].0;
+    assert!(
+        Command::new("kill")
+            .arg(stopped.id().to_string())
+            .status()
+            .unwrap()
+            .success()
+    );
+    assert!(stopped.wait().unwrap().success());
+
     let other = &urls[(leader + 1) % 3];
-    until(|| store(other, 2).ok());
+    store(other, 2).unwrap();
     for id in [1, 2] {
         let mut response = ureq::get(format!("{other}/orders/{id}")).call().unwrap();
         let found = response.body_mut().read_to_string().unwrap();

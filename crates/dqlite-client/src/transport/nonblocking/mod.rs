@@ -17,4 +17,4 @@ pub(crate) mod poll;
 
 pub use link::{Closer, Filled, Link};
 pub(crate) use link::{abandon, is_idle, more, ready, run};
-pub use poll::{Interrupt, Ready, never, wait, wait_or};
+pub use poll::{Interrupt, Ready, never, wait, wait_or, wait_with};

@@ -88,17 +88,30 @@ fn poll_server(
     deadline: Instant,
     interrupt: Interrupt<'_>,
 ) -> Result<()> {
+    wait_with(link, deadline, |until| {
+        poll(fds, Some(until), &mut *interrupt)?;
+        Ok(fds.iter().any(|fd| !readiness(fd).is_late()))
+    })
+}
+
+/// Waits for the server of `link` with the caller's own `wait`, and reports the server's silence.
+/// `wait` returns false if nothing has happened until the given time.
+pub fn wait_with<E>(
+    link: &Link,
+    deadline: Instant,
+    mut wait: impl FnMut(Instant) -> Result<bool, E>,
+) -> Result<(), E> {
     let started = Instant::now();
     let silent_at = deadline.min(started + SILENCE_TIMEOUT);
-    poll(fds, Some(silent_at), &mut *interrupt)?;
-    if fds.iter().any(|fd| !readiness(fd).is_late()) {
+    if wait(silent_at)? {
         return Ok(());
     }
+
     if silent_at >= started + MIN_SILENCE {
         link.report_silence(deadline);
     }
     if silent_at < deadline {
-        poll(fds, Some(deadline), interrupt)?;
+        wait(deadline)?;
     }
     Ok(())
 }

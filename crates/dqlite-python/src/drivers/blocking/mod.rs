@@ -15,7 +15,6 @@ use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
 use crate::errors::{self, Loss};
-use crate::interpreter::detach::detach;
 use crate::interpreter::interrupt::Waker;
 use crate::interpreter::wait::duration;
 use crate::session::connection::{
@@ -399,7 +398,7 @@ impl<'a> BorrowedSocket<'a> {
                 }
             }
 
-            detach(py, || exchange(link, until, interrupt_flag, waker))?;
+            exchange(py, link, until, interrupt_flag, waker)?;
             self.reads = self.reads.wrapping_add(1);
             if self.reads.is_multiple_of(READS_PER_CHECK) {
                 py.check_signals().map_err(WaitError::Raised)?;

@@ -8,7 +8,7 @@ use dqlite_control::options::all;
 use dqlite_control::{App, Options};
 use serde_json::Value;
 
-use crate::checked_options::CheckedOptions;
+use crate::checked_options::{CheckedOptions, Owner};
 use crate::node::Node;
 use crate::node_error::NodeError;
 
@@ -36,6 +36,7 @@ use crate::node_error::NodeError;
 pub struct NodeBuilder {
     options: Options,
     app: Option<App>,
+    owner: Owner,
 }
 
 impl NodeBuilder {
@@ -43,6 +44,7 @@ impl NodeBuilder {
         let builder = Self {
             options: Options::new(),
             app: None,
+            owner: Owner::Program,
         };
         builder
             .option("address", address)
@@ -81,10 +83,19 @@ impl NodeBuilder {
         self
     }
 
+    /// For the Python package: makes this the node of an [`Embedding`](crate::Embedding).
+    #[doc(hidden)]
+    pub fn embedded(mut self) -> Self {
+        self.owner = Owner::Embedding;
+        self.option("shared", true)
+    }
+
     /// Checks the options. Starts no process and accesses no file. [`NodeError::Config`] lists all
     /// invalid options.
     pub fn build(self) -> Result<Node, NodeError> {
-        CheckedOptions::new(self.options, self.app).map(Node::new)
+        let mut options = CheckedOptions::new(self.options, self.app)?;
+        options.owner = self.owner;
+        Ok(Node::new(options))
     }
 
     /// Builds the node and starts it: see [`Node::start`].
@@ -101,7 +112,7 @@ impl NodeBuilder {
 
 /// The messages to the node are UTF-8, so `build` must reject any other path: it is stored as a
 /// list of bytes, which is not valid.
-fn path_value(path: impl AsRef<Path>) -> Value {
+pub(crate) fn path_value(path: impl AsRef<Path>) -> Value {
     let path = path.as_ref();
     let bytes = || path.as_os_str().as_encoded_bytes().into();
     path.to_str().map_or_else(bytes, Value::from)

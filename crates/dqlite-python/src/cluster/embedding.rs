@@ -1,0 +1,51 @@
+//! The rules by which a machine finds itself among the members, for `dqlite._embedding`.
+
+use std::path::PathBuf;
+
+use dqlite::{Embedding, NodeError, Place};
+use pyo3::prelude::*;
+
+use super::node::{parse_options, raise};
+use crate::errors::ExceptionBuilder;
+use crate::interpreter::detach::detach;
+
+pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_function(wrap_pyfunction!(find_place, module)?)?;
+    module.add_function(wrap_pyfunction!(is_loopback, module)?)?;
+    module.add_function(wrap_pyfunction!(single_address, module)?)
+}
+
+/// Returns the address of this machine's node, and why this program does not run that node.
+#[pyfunction]
+fn find_place(
+    py: Python<'_>,
+    members: &str,
+    data_dir: PathBuf,
+    options: &str,
+) -> PyResult<(Option<String>, Option<String>)> {
+    let mut embedding = Embedding::new(members, data_dir);
+    for (name, value) in parse_options(options)? {
+        embedding = embedding.option(&name, value);
+    }
+
+    match detach(py, || embedding.place()) {
+        Ok(Place::Member(address)) => Ok((Some(address), None)),
+        Ok(Place::Client { address, reason }) => Ok((address, Some(reason))),
+        Err(NodeError::Config(complaints)) if complaints[0].option == "members" => {
+            let text = format!("start the node of {}", complaints[0].reason);
+            Err(ExceptionBuilder::new(py, "ProgrammingError", text).error())
+        }
+        Err(error) => Err(raise(py, members, 0, error)),
+    }
+}
+
+#[pyfunction]
+fn is_loopback(py: Python<'_>, member: &str) -> bool {
+    detach(py, || dqlite::is_loopback(member))
+}
+
+#[pyfunction]
+#[expect(clippy::needless_pass_by_value, reason = "pyo3 converts the path")]
+fn single_address(data_dir: PathBuf) -> String {
+    dqlite::single_address(&data_dir)
+}

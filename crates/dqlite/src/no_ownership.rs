@@ -1,0 +1,7 @@
+//! Takes the place of `ownership` on systems that run no nodes.
+
+use std::path::Path;
+
+pub(crate) const fn is_of_another_user(_: &Path) -> bool {
+    false
+}
