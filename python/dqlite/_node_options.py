@@ -230,7 +230,8 @@ class NodeOptions(TypedDict, total=False):
         Restarts the process after a crash.
     restart_limit: crashes, seconds; default 5, 60
         The node stays down after more than this number of crashes within this number of
-        seconds.
+        seconds. The default does not count kills from outside, and never keeps an embedded node
+        down.
     env: names and values
         Additional environment variables of the process.
     shared: true or false; default false

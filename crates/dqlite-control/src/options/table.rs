@@ -322,8 +322,8 @@ options! {
         /// Restarts the process after a crash.
         restart: RestartPolicy = RestartPolicy::OnCrash, Keyword(RestartPolicy::KEYWORDS);
         /// The node stays down after more than this number of crashes within this number of
-        /// seconds. The default does not count kills from outside, and never keeps the node of
-        /// Django, SQLAlchemy or `Embedding` down.
+        /// seconds. The default does not count kills from outside, and never keeps an embedded
+        /// node down.
         restart_limit: (u32, f64) = (5, 60.0), RestartLimit;
         /// Additional environment variables of the process.
         env: BTreeMap<String, String> = BTreeMap::new(), Environment;
