@@ -33,6 +33,8 @@ _CLUSTER_TIMEOUT_S: Final = 60.0
 """How long a command waits for the other machines, which may be starting, too."""
 _SERVICE_AFTER_S: Final = 10.0
 """A command that runs for so long is a service, such as a task worker, and keeps a node running."""
+_REJECTED: Final = "keeps its former settings"
+"""The supervisor says this if the node does not start with a program's options."""
 _RESERVED: Final = ("cluster", "data_dir", "shared", "unix_socket")
 
 
@@ -106,7 +108,7 @@ class Embedding:
 
         with self._lock:
             if not self._is_serving:
-                address, reason = self._find_place()
+                address, reason = self._find_place(is_command=False)
                 if reason is None and address is not None:
                     self._start(address)
                 else:
@@ -133,7 +135,7 @@ class Embedding:
 
     def _start_if_needed(self) -> None:
         try:
-            address, reason = self._find_place()
+            address, reason = self._find_place(is_command=True)
         except exceptions.ProgrammingError as error:
             _warn_of_no_node(error)
             return
@@ -156,7 +158,7 @@ class Embedding:
             # `migrate && gunicorn` on all machines has no cluster, at first and after an outage.
             self._wait_for_cluster(self._start(address))
         elif (self._data_dir / "workers.sock").exists():
-            self._try_to_start(address)
+            self._try_to_join(address)
         else:
             timer = threading.Timer(_SERVICE_AFTER_S, self._become_service, [address])
             timer.daemon = True
@@ -164,13 +166,19 @@ class Embedding:
 
     def _become_service(self, address: str) -> None:
         with self._lock:
-            self._try_to_start(address)
+            try:
+                self._start(address)
+            except exceptions.NodeError as error:
+                _warn_of_no_node(error)
 
-    def _try_to_start(self, address: str) -> None:
-        """Start or join the node. The command can do without it, because a cluster runs."""
+    def _try_to_join(self, address: str) -> None:
+        """Join the node that runs. The command can do without it, because a cluster runs."""
         try:
             self._start(address)
         except exceptions.NodeError as error:
+            # `migrate` must end the deployment, because the new server could not start either.
+            if _REJECTED in str(error):
+                raise
             _warn_of_no_node(error)
 
     @staticmethod
@@ -188,10 +196,11 @@ class Embedding:
             return False
         return True
 
-    def _find_place(self) -> tuple[str | None, str | None]:
+    def _find_place(self, *, is_command: bool) -> tuple[str | None, str | None]:
         """Return the address of this machine's node, and why this program may not run that node."""
         options = options_json(present({**self._options, "address": self._address}))
-        address, reason = _native.find_place(",".join(self._members), self._data_dir, options)
+        members = ",".join(self._members)
+        address, reason = _native.find_place(members, self._data_dir, options, is_command)
 
         # The socket replaces that address. A command of another user may need the network instead.
         if address is not None and os.access(self._socket, os.W_OK):

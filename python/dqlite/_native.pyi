@@ -21,11 +21,11 @@ __all__ = [
     "JOB_SQL",
     "LEASE_HOLDER",
     "LEASE_SCHEMA",
+    "MAX_CLAIMING_CALLS",
+    "MAX_REPEAT_PAUSE",
     "MIGRATION_LEASE",
     "MIGRATION_TTL",
     "MIGRATION_WAIT_TIMEOUT",
-    "MAX_CLAIMING_CALLS",
-    "MAX_REPEAT_PAUSE",
     "REPEAT_TIMEOUT",
     "TOKEN_CREATE",
     "TOKEN_FORGET",
@@ -68,7 +68,9 @@ __all__ = [
     "code_names",
     "cron_columns",
     "dial",
+    "find_place",
     "is_complete",
+    "is_loopback",
     "millis",
     "needs_fence",
     "parameters",
@@ -85,13 +87,11 @@ __all__ = [
     "route",
     "schema_trouble",
     "setting_scope",
+    "single_address",
     "split",
     "split_lines",
     "statement_kind",
     "statement_verb",
-    "find_place",
-    "is_loopback",
-    "single_address",
     "stop_nodes",
     "strip_comments",
     "token_finding",
@@ -925,7 +925,7 @@ class NodeEvents:
         """The next event as JSON, or None if there is none in time; at the end EOFError."""
 
 def find_place(
-    members: str, data_dir: str | os.PathLike[str], options: str
+    members: str, data_dir: str | os.PathLike[str], options: str, is_command: bool
 ) -> tuple[str | None, str | None]:
     """The address of this machine's node, and why this program does not run that node."""
 

@@ -2,6 +2,6 @@
 
 use std::path::Path;
 
-pub(crate) const fn is_of_another_user(_: &Path) -> bool {
+pub(crate) const fn is_of_another_user(_: &Path, _is_command: bool) -> bool {
     false
 }

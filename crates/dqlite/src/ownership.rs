@@ -51,8 +51,11 @@ impl Drop for BorrowedDirectory {
 }
 
 /// Returns true if the node of this directory is, or will be, that of another user.
-pub(crate) fn is_of_another_user(data_dir: &Path) -> bool {
+pub(crate) fn is_of_another_user(data_dir: &Path, is_command: bool) -> bool {
+    let is_under_sudo = env::var_os("SUDO_UID").is_some();
+    let is_server_of_root = geteuid().is_root() && !is_command && !is_under_sudo;
     match fs::metadata(data_dir.join("info.yaml")) {
+        Ok(of_node) if is_server_of_root && !is_of_known_user(&of_node) => return false,
         Ok(of_node) => return of_node.uid() != geteuid().as_raw(),
         Err(error) if error.kind() == ErrorKind::PermissionDenied => return true,
         Err(_) => {}
@@ -60,11 +63,7 @@ pub(crate) fn is_of_another_user(data_dir: &Path) -> bool {
 
     // Only root can take a new directory away from the user for whom it was prepared. Under `sudo`,
     // the same holds for a directory that this user's server would create.
-    let levels = if env::var_os("SUDO_UID").is_some() {
-        usize::MAX
-    } else {
-        1
-    };
+    let levels = if is_under_sudo { usize::MAX } else { 1 };
     let nearest = data_dir
         .ancestors()
         .take(levels)

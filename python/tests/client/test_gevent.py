@@ -44,6 +44,12 @@ with gevent.Timeout(0.1, False):
     conn.fetchval(endless)
 assert conn.fetchval("SELECT 7") == 7
 """,
+    "hub": """
+seen = []
+gevent.get_hub().loop.run_callback(lambda: seen.append(conn.fetchval("SELECT 7")))
+gevent.sleep(0)
+assert seen == [7]
+""",
     "connecting": """
 waiting = gevent.spawn(dqlite.connect, address, connect_timeout=60)
 gevent.sleep(0.1)

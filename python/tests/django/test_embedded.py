@@ -221,6 +221,23 @@ def test_reload_gives_the_node_its_new_options(tmp_path, until):
     until(lambda: not machine.has_node())
 
 
+def test_migrate_fails_if_the_running_node_does_not_start_with_its_options(machines, until):
+    members, (first, *_) = machines
+    for machine in machines[1]:
+        machine.start()
+    with dqlite.Client(members, secret=SECRET, timeout=60) as client:
+        until(lambda: sum(it.role == dqlite.Role.VOTER for it in client.cluster()) == 3)
+    with (first.folder / "settings.py").open("a") as settings:
+        settings.write('DATABASES["default"]["OPTIONS"]["node"]["extensions"] = ["/no/such.so"]\n')
+
+    def fails():
+        done = first.run("-m", "django", "migrate")
+        return done.returncode != 0 and "/no/such.so" in done.stderr
+
+    # A start does not wait for a restart that the cluster cannot spare yet.
+    until(fails)
+
+
 def test_command_that_keeps_running_gets_a_node(machines, until):
     _, (worker, *servers) = machines
     for machine in worker, *servers:

@@ -276,3 +276,16 @@ def test_root_leaves_no_files_in_the_directory_of_another_user(
     with dqlite.Node(addresses(1)[0], data) as node:
         node.wait_ready()
     assert {path.stat().st_uid for path in data.iterdir()} == {nobody}
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+def test_server_of_root_runs_a_volume_whose_user_does_not_exist(start, tmp_path, monkeypatch):
+    monkeypatch.delenv("SUDO_UID", raising=False)
+    data = tmp_path / "data"
+    first = start([], data)
+    first.run("CREATE TABLE t AS SELECT 7")
+    first.stop()
+    for path in data, *data.iterdir():
+        os.chown(path, 43210, 43210)
+
+    assert start([], data).run("SELECT * FROM t") == "7"

@@ -146,6 +146,15 @@ def test_other_secret_is_refused_and_a_copy_is_not(worker, tmp_path):
             worker(**other)
 
 
+def test_node_restarts_after_the_file_of_its_secret_was_deleted(worker, tmp_path):
+    for name in "old", "new":
+        (tmp_path / name).write_text(SECRET)
+    worker(secret_file=tmp_path / "old").wait_ready()
+    (tmp_path / "old").unlink()
+
+    assert weight_of(worker(secret_file=tmp_path / "new", weight=3)) == 3
+
+
 def test_lingering_node_gives_way_to_another_address(worker, addresses):
     worker(shared_linger=3600).stop()
     (address,) = addresses(1)
@@ -208,6 +217,16 @@ def test_former_options_go_on_if_the_new_ones_do_not_start(worker, until):
 
     # Two trials, and two returns to the former options.
     assert (weight_of(first), first.restarts) == (3, 4)
+
+
+def test_each_failing_program_has_its_own_pause(worker, until):
+    first = worker()
+    for name in ["/no/such/one.so", "/no/such/other.so"] * 3:
+        with pytest.raises(dqlite.NodeStartError, match="former settings"):
+            worker(extensions=[name])
+        until(lambda: first.state == "ready")
+
+    assert first.restarts == 8
 
 
 def test_node_gets_a_newer_version_and_keeps_it(worker, tmp_path):

@@ -52,6 +52,7 @@ def test_leader_without_the_archive_is_a_problem_until_an_operator_forgets_it(
     first, *_ = start("a", "a", "a")
     lead(first)
     until(lambda: first.status()["archive"]["recorded"])
+    assert "the leader still writes" in run(members, "archive", "forget")
 
     start(None, None, None)
     until(lambda: "lacks the option archive" in run(members, "cluster", "status"))

@@ -1,7 +1,6 @@
 //! What the sqlx driver needs beyond [`Connection`]: transactions that borrow nothing, and one call
 //! for rows and counts. Level 0 is the transaction, and each further level a savepoint.
 
-use std::sync::Arc;
 use std::vec;
 
 use crate::clock;
@@ -14,7 +13,7 @@ use crate::statement::transaction_state::Behavior;
 use crate::types::row::Row;
 
 pub use super::may_pass;
-pub use super::migration_lease::take_migration_lease;
+pub use super::migration_lease::{RunningMigration, take_migration_lease};
 
 #[derive(Debug)]
 pub struct Session(Connection);
@@ -33,24 +32,6 @@ pub struct Answer {
 pub struct Reading<'a> {
     session: &'a mut Session,
     answer: &'a mut Answer,
-}
-
-/// Lifts the default timeout of a connection until it is dropped. A timeout that somebody has
-/// chosen stays.
-///
-/// It borrows nothing, so a migration whose future is dropped also restores the timeout.
-#[derive(Debug)]
-#[must_use = "the default timeout returns when this is dropped"]
-pub struct RunningMigration {
-    _alive: Arc<()>,
-}
-
-impl RunningMigration {
-    pub fn on(connection: &mut Connection) -> Self {
-        let alive = Arc::new(());
-        connection.core.migration = Arc::downgrade(&alive);
-        Self { _alive: alive }
-    }
 }
 
 impl Session {

@@ -1,15 +1,34 @@
 //! The lease that a run of sqlx's or refinery's migrations holds, as Django's and Alembic's do.
 //!
 //! The lease only makes runs wait for each other. The row of each migration in the history keeps
-//! that migration from running twice, also beside programs of earlier versions, which take no lease.
+//! that migration from running twice, also beside programs of earlier versions, which take none.
 
-use super::driver::RunningMigration;
+use std::sync::Arc;
+
 use super::may_pass;
 use crate::connection::tokio::Connection;
 use crate::coordination::tokio::Lease;
 use crate::coordination::{MIGRATION_LEASE, MIGRATION_TTL, MIGRATION_WAIT_TIMEOUT};
 use crate::error::{Error, ErrorKind, Result};
 use crate::{FailureKind, clock};
+
+/// Lifts the default timeout of a connection until it is dropped. A timeout that somebody has
+/// chosen stays.
+///
+/// It borrows nothing, so a migration whose future is dropped also restores the timeout.
+#[derive(Debug)]
+#[must_use = "the default timeout returns when this is dropped"]
+pub struct RunningMigration {
+    _alive: Arc<()>,
+}
+
+impl RunningMigration {
+    pub fn on(connection: &mut Connection) -> Self {
+        let alive = Arc::new(());
+        connection.core.migration = Arc::downgrade(&alive);
+        Self { _alive: alive }
+    }
+}
 
 /// Waits for the lease. Returns `None` for a client that may not write, and so needs none.
 pub async fn take_migration_lease(connection: &mut Connection) -> Result<Option<Lease>> {

@@ -25,9 +25,8 @@ use refinery_core::{Migration, Report, Target};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::driver::RunningMigration;
 use super::may_pass;
-use super::migration_lease::take_migration_lease;
+use super::migration_lease::{RunningMigration, take_migration_lease};
 use crate::clock;
 use crate::connection::tokio::Connection;
 use crate::error::{Error, Result};

@@ -17,15 +17,15 @@ use super::step_back::{self, wait_for_readers};
 use super::stop::StopPlan;
 use super::watchdog::Watchdog;
 use crate::admin::AdminListener;
-use crate::archive::{self, Archiving};
+use crate::archive::Archiving;
 use crate::command::{Bye, Command};
 use crate::error::HostError;
 use crate::failure_detector;
 use crate::membership::disk_handover;
 use crate::membership::handover::{self, HandoverResult};
 use crate::membership::{
-    MembershipLoop, cluster_record, directory_sync, leader_watch, leave, member_versions,
-    peer_check, revocation_sync,
+    MembershipLoop, archive_sync, cluster_record, directory_sync, leader_watch, leave,
+    member_versions, peer_check, revocation_sync,
 };
 use crate::node_context::NodeContext;
 use crate::replica::upkeep::page_maintenance::Maintenance;
@@ -74,7 +74,7 @@ impl<'a> RunningNode<'a> {
         tasks.spawn(cluster_record::run(Arc::clone(&node)));
         tasks.spawn(member_versions::run(Arc::clone(&node)));
         tasks.spawn(directory_sync::run(Arc::clone(&node)));
-        tasks.spawn(archive::record::run(Arc::clone(&node)));
+        tasks.spawn(archive_sync::run(Arc::clone(&node)));
         tasks.spawn(revocation_sync::run(Arc::clone(&node), known.clone()));
         tasks.spawn(freshness_probe::run(Arc::clone(&node)));
         let (disk, state) = (Arc::clone(&node.replica.disk), Arc::clone(&node.state));

@@ -2,6 +2,7 @@
 //! members up to date, and assigns roles while the node leads.
 
 pub(crate) mod adjust_roles;
+pub(crate) mod archive_sync;
 pub mod bootstrap;
 pub(crate) mod cluster_record;
 pub(crate) mod directory_sync;

@@ -79,9 +79,9 @@ pub(crate) fn compare(own: &Own, peers: &BTreeMap<String, Report>) -> Comparison
         Standing::Sound
     } else {
         Standing::Apart(format!(
-            "this node is not in the cluster of its peers: {}; to join them, stop it, move its \
-             directory aside, and start it again; to keep it, empty theirs or correct the option \
-             `cluster`",
+            "this node is not in the cluster of its peers: {}; its directory may have the only \
+             copy of its data; to keep that data, empty theirs or correct the option `cluster`; to \
+             join them instead, stop this node, move its directory aside, and start it again",
             rivals.join(", ")
         ))
     };

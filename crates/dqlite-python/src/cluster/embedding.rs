@@ -22,13 +22,14 @@ fn find_place(
     members: &str,
     data_dir: PathBuf,
     options: &str,
+    is_command: bool,
 ) -> PyResult<(Option<String>, Option<String>)> {
     let mut embedding = Embedding::new(members, data_dir);
     for (name, value) in parse_options(options)? {
         embedding = embedding.option(&name, value);
     }
 
-    match detach(py, || embedding.place()) {
+    match detach(py, || embedding.place(is_command)) {
         Ok(Place::Member(address)) => Ok((Some(address), None)),
         Ok(Place::Client { address, reason }) => Ok((address, Some(reason))),
         Err(NodeError::Config(complaints)) if complaints[0].option == "members" => {

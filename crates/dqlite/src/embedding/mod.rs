@@ -80,7 +80,7 @@ impl Embedding {
     /// Starts or joins the node of this machine, and waits up to a minute until the node knows a
     /// leader. The first start of a cluster needs all its machines.
     pub fn start(self) -> Result<Embedded, NodeError> {
-        let (node, config) = match self.place()? {
+        let (node, config) = match self.place(false)? {
             Place::Member(address) => {
                 let node = self.node(&address)?;
                 node.start()?;
@@ -101,10 +101,11 @@ impl Embedding {
     }
 
     /// For the Python package: finds what a program with these settings is on this machine.
+    /// `is_command` is true for a command of Django, which is never the server.
     #[doc(hidden)]
-    pub fn place(&self) -> Result<Place, NodeError> {
+    pub fn place(&self, is_command: bool) -> Result<Place, NodeError> {
         let named = self.options.get("address").and_then(Value::as_str);
-        let place = find_place(&self.member_addresses()?, &self.data_dir, named);
+        let place = find_place(&self.member_addresses()?, &self.data_dir, named, is_command);
         let place = place.map_err(unclear_members)?;
 
         if let Place::Member(address) = &place

@@ -35,6 +35,7 @@ pub(super) fn find_place(
     members: &[String],
     data_dir: &Path,
     address: Option<&str>,
+    is_command: bool,
 ) -> Result<Place, String> {
     let own = match address {
         Some(address) => Some(address.to_owned()),
@@ -56,7 +57,7 @@ pub(super) fn find_place(
             reason,
         });
     };
-    if is_of_another_user(data_dir) {
+    if is_of_another_user(data_dir, is_command) {
         let reason = format!(
             "the node in {} belongs to another user. Start the application or this command as that \
              user, or choose a directory of your own",

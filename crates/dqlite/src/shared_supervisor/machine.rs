@@ -32,6 +32,7 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// A service manager repeats a failed start every few seconds. The node tries the same settings
 /// twice, for an operator who has mended the cause, and then only once in this time.
 const FAILURE_PAUSE: Duration = Duration::from_mins(1);
+const MAX_FAILURES: usize = 16;
 
 pub(super) struct Machine {
     starter: Starter,
@@ -41,7 +42,8 @@ pub(super) struct Machine {
     next_review: Instant,
     /// Why the cluster could not spare the node, and when to ask again.
     deferral: Option<(String, Instant)>,
-    last_failure: Option<FailedChange>,
+    /// The latest failed changes, one for each program, and the oldest first.
+    failures: Vec<FailedChange>,
     /// The warnings that the node's status has.
     shown: Vec<String>,
     /// Whether this process has received a signal to stop, and whether the node has.
@@ -98,7 +100,7 @@ impl Machine {
             phase: Phase::Starting { failed: Vec::new() },
             next_review: Instant::now(),
             deferral: None,
-            last_failure: None,
+            failures: Vec::new(),
             shown: Vec::new(),
             is_terminated: false,
             is_node_terminated: false,
@@ -226,8 +228,8 @@ impl Machine {
     fn review(&mut self) {
         let mut waiting = None;
         while let Some(change) = self.next_change() {
-            if let Some(failed) = &self.last_failure
-                && failed.program == change.program
+            let failed = self.failures.iter().find(|it| it.program == change.program);
+            if let Some(failed) = failed
                 && Instant::now() < failed.next_attempt
             {
                 self.workers.fail(&change.program, &failed.failure);
@@ -278,7 +280,7 @@ impl Machine {
     }
 
     fn ask_for_turn(&mut self) {
-        let (options, inputs) = (self.run.node.options.clone(), self.starter.inputs.clone());
+        let (options, inputs) = (self.run.keep_secret(), self.starter.inputs.clone());
         let ask = move || {
             inputs
                 .send(Input::Turn(Turn::take(&options).map(Box::new)))
@@ -376,6 +378,7 @@ impl Machine {
 
     /// Gives the error to the workers whose change has not started.
     fn reject(&mut self, change: Change, failure: &NodeFailure) {
+        // Python's `_embedding.py` knows the error by its first words.
         let text = format!(
             "the shared node keeps its former settings, because it does not start with the new \
              ones ({}): {}",
@@ -389,17 +392,18 @@ impl Machine {
         self.workers.fail(&change.program, &failure);
 
         let mut next_attempt = Instant::now();
-        if self
-            .last_failure
-            .as_ref()
-            .is_some_and(|it| it.program == change.program)
-        {
+        if self.failures.iter().any(|it| it.program == change.program) {
             next_attempt += FAILURE_PAUSE;
             failure
                 .text
                 .push_str("; the same settings are tried only once a minute");
         }
-        self.last_failure = Some(FailedChange {
+
+        self.failures.retain(|it| it.program != change.program);
+        if self.failures.len() == MAX_FAILURES {
+            self.failures.remove(0);
+        }
+        self.failures.push(FailedChange {
             program: change.program,
             failure,
             next_attempt,

@@ -151,6 +151,22 @@ impl NodeRun {
         names.cloned().unwrap_or_default()
     }
 
+    /// Replaces a deleted file of the secret by its content, so that the node can start again.
+    /// Returns the options for a connection to the node.
+    pub(super) fn keep_secret(&mut self) -> CheckedOptions {
+        let options = &mut self.with.settings.options;
+        if let (None, Some(secret)) = (secret_in(options), &self.secret) {
+            options.remove("secret_file");
+            options.insert("secret".to_owned(), secret.as_str().into());
+        }
+
+        let mut for_client = self.node.options.clone();
+        if let Some(secret) = options.get("secret").and_then(Value::as_str) {
+            for_client.node.secret = Some(secret.to_owned());
+        }
+        for_client
+    }
+
     /// Returns true if a program has the node's secret, perhaps in a copy of the file, or if both
     /// have none.
     pub(super) fn has_secret_of(&self, program: &Settings) -> bool {

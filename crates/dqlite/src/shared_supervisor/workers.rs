@@ -195,7 +195,8 @@ impl Workers {
             for name in own.flat_map(|(_, names)| names) {
                 let text = format!(
                     "the shared node runs with another value of {name}; that changes when all \
-                     programs of its machine name the same value"
+                     programs of its machine name the same value, and a minute later if the node \
+                     has had that value before"
                 );
                 if worker.logged.insert(name.clone()) {
                     worker.send(&ToWorker::Log(text.clone()));

@@ -3,7 +3,7 @@
 //! That supervisor is killed, and not stopped. After a stop, its workers would give up the node for
 //! good. After a kill, they join the next supervisor, and so keep the node when this program ends.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::os::unix::net::UnixStream;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
@@ -12,6 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::{Pid, geteuid};
 
+use super::sharing::{archive_variables, is_archive_variable, service_of, this_service};
 use super::turn::{self, Turn};
 use crate::checked_options::CheckedOptions;
 
@@ -24,9 +25,8 @@ pub(super) struct Replacement {
 impl Replacement {
     /// Returns `None` if this process cannot take the place of the supervisor behind `stream`.
     pub(super) fn begin(stream: &UnixStream, options: &CheckedOptions) -> Option<Self> {
-        // A process in another container has the id 0.
         let peer = getsockopt(stream, sockopt::PeerCredentials).ok()?;
-        if peer.pid() <= 0 || peer.uid() != geteuid().as_raw() {
+        if peer.uid() != geteuid().as_raw() || !has_surroundings_of(peer.pid()) {
             return None;
         }
 
@@ -52,6 +52,25 @@ impl Replacement {
             let _panicked = thread.join();
         }
     }
+}
+
+/// Returns true if a supervisor that this process starts would be in the same service as `pid`, and
+/// have its keys for S3.
+///
+/// The older workers can restore neither. A timer would take the node with it when its unit ends,
+/// and a script without the keys would stop the archive.
+fn has_surroundings_of(pid: i32) -> bool {
+    // A process in another container has the id 0, and so no such file.
+    let Ok(environment) = fs::read(format!("/proc/{pid}/environ")) else {
+        return false;
+    };
+    let environment = String::from_utf8_lossy(&environment);
+    let variables = environment.split('\0').filter_map(|it| it.split_once('='));
+
+    let own = archive_variables();
+    let mut keys = variables.filter(|(name, _)| is_archive_variable(name));
+    let has_keys = keys.all(|(name, value)| own.get(name).is_some_and(|it| it == value));
+    has_keys && service_of(&pid.to_string()) == this_service()
 }
 
 fn try_to_replace(options: &CheckedOptions, supervisor: Pid, ended: &Receiver<()>) -> bool {

@@ -87,11 +87,17 @@ pub(crate) fn decide(running: &Settings, program: &Settings, all: &Programs<'_>)
     for (name, wanted) in &program.options {
         let present = running.options.get(name);
         let in_force = present.cloned().or_else(|| Some(find(name)?.default()));
-        if SECRETS.contains(&name.as_str()) || in_force.is_some_and(|it| is_same(&it, wanted)) {
+        if SECRETS.contains(&name.as_str())
+            || in_force.as_ref().is_some_and(|it| is_same(it, wanted))
+        {
             continue;
         }
 
-        if let Some(present) = present {
+        // A default that a program names is a value like any other.
+        let mut named = all.settings.iter().filter_map(|it| it.options.get(name));
+        let chosen =
+            in_force.filter(|value| present.is_some() || named.any(|it| is_same(it, value)));
+        if let Some(present) = &chosen {
             if !may_replace(running, name, wanted, all) {
                 decision.disputed.push(name.clone());
                 continue;
@@ -262,6 +268,15 @@ mod tests {
         assert_eq!(settle(&mut node, &[&old, &new], true), (0, disputed));
         assert_eq!(settle(&mut node, &[&new], false), (1, Vec::new()));
         assert_eq!(node.options, new.options);
+    }
+
+    #[test]
+    fn named_default_is_not_replaced_while_its_program_runs() {
+        let (default, other) = (weighing(0), weighing(2));
+        let mut node = program("1.0.0", &json!({}));
+
+        let disputed = vec!["weight".to_owned()];
+        assert_eq!(settle(&mut node, &[&default, &other], true), (0, disputed));
     }
 
     #[test]

@@ -138,9 +138,18 @@ impl Join {
 
 /// Identifies the processes that a service manager or a container ends together with this one.
 pub(crate) fn this_service() -> String {
-    let namespace = fs::read_link("/proc/self/ns/pid").unwrap_or_default();
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    service_of("self")
+}
+
+/// `process` is the name of a directory in `/proc`.
+pub(super) fn service_of(process: &str) -> String {
+    let namespace = fs::read_link(format!("/proc/{process}/ns/pid")).unwrap_or_default();
+    let groups = fs::read_to_string(format!("/proc/{process}/cgroup")).unwrap_or_default();
     format!("{} {groups}", namespace.display())
+}
+
+pub(super) fn is_archive_variable(name: &str) -> bool {
+    name.starts_with("AWS_")
 }
 
 /// Returns the variables of this process from which an archive in S3 takes its keys.
@@ -148,7 +157,7 @@ pub(crate) fn archive_variables() -> Options {
     let mut variables = Options::new();
     for (name, value) in std::env::vars_os() {
         if let (Some(name), Some(value)) = (name.to_str(), value.to_str())
-            && name.starts_with("AWS_")
+            && is_archive_variable(name)
         {
             variables.insert(name.to_owned(), value.into());
         }

@@ -406,8 +406,8 @@ impl<'a> Worker<'a> {
         }
         if connection.replacement.is_none() {
             self.supervisor.shared.log(format!(
-                "the shared node keeps the version {version} until all programs of this machine \
-                 have stopped"
+                "the shared node keeps the version {version} until the service that has started \
+                 it is upgraded or stopped"
             ));
         }
     }

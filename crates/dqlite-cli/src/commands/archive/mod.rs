@@ -56,7 +56,7 @@ enum Action {
     Compact(Compact),
     /// Tell a cluster that it no longer has an archive. No file is deleted.
     ///
-    /// First remove the option `archive` from all nodes. A leader with that option records it again.
+    /// First remove the option `archive` from all nodes.
     Forget(Forget),
 }
 
