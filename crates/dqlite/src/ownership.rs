@@ -43,8 +43,8 @@ impl Drop for BorrowedDirectory {
             if entry.metadata().is_ok_and(is_own)
                 && let Err(error) = lchown(entry.path(), Some(user), Some(group))
             {
-                let path = entry.path();
-                tracing::warn!(target: "dqlite::node", "give {} to user {user}: {error}", path.display());
+                let path = entry.path().display().to_string();
+                tracing::warn!(target: "dqlite::node", "give {path} to user {user}: {error}");
             }
         }
     }

@@ -10,16 +10,19 @@ from __future__ import annotations
 import signal
 import sys
 from collections.abc import Callable
-from functools import cache, wraps
+from functools import wraps
+from typing import Final
+
+_known: Final[set[Callable[[], None]]] = set()
 
 
 def call_before(stop: Callable[[], None]) -> None:
     """Call `stop` before this program ends itself with a signal, if it has loaded uvicorn."""
-    if "uvicorn" in sys.modules:
+    if "uvicorn" in sys.modules and stop not in _known:
+        _known.add(stop)
         _wrap_raise_signal(stop)
 
 
-@cache
 def _wrap_raise_signal(stop: Callable[[], None]) -> None:
     original = signal.raise_signal
 

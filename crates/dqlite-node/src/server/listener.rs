@@ -52,8 +52,8 @@ impl Listeners {
         let place = config.listen_address();
         let tcp = if let Some(port) = hidden_port(config, members).await {
             tracing::info!(
-                "this machine gives {place} a loopback address, so the node listens on all addresses; \
-                 bind_address chooses one"
+                "this machine gives {place} a loopback address, so the node listens on all \
+                 addresses; bind_address chooses one"
             );
             listen_everywhere(port)
         } else {

@@ -1,8 +1,9 @@
 //! Waits that let the other greenlets of gevent run.
 //!
 //! A switch to another greenlet moves this one's stack away. So two rules hold for each caller. It
-//! holds no lock during the wait, and no other thread borrows from its stack. It also stays attached
-//! to the interpreter: pyo3 counts attachments for each thread, and all greenlets share that count.
+//! holds no lock during the wait, and no other thread borrows from its stack. It also stays
+//! attached to the interpreter: pyo3 counts attachments for each thread, and all greenlets share
+//! that count.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,7 +45,7 @@ pub(crate) fn detect(py: Python<'_>) -> PyResult<bool> {
     Ok(is_active())
 }
 
-/// Waits until a descriptor is ready, or until the time. Returns the readable and the writable ones.
+/// Waits until a descriptor is ready, or until the time. Returns the readable and writable ones.
 pub(crate) fn wait(
     py: Python<'_>,
     readers: &[RawFd],

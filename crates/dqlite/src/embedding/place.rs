@@ -109,8 +109,8 @@ fn own_member(
             ))
         }
         [] => {
-            // The name or the address of a member may come late after a power cut. As a client, that
-            // machine would never vote.
+            // The name or the address of a member may come late after a power cut. As a client,
+            // that machine would never vote.
             let is_stored = |name: &&&str| stored.map(canonical) == Some(canonical(name));
             if let Some(name) = names.iter().find(is_stored) {
                 return Ok(Some((*name).to_owned()));

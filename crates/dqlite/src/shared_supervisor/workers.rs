@@ -101,7 +101,7 @@ impl Workers {
         }
     }
 
-    /// Adds a worker. One that is starting learns the node's state only from [`admit`](Self::admit).
+    /// Adds a worker. A starting one learns the node's state only from [`admit`](Self::admit).
     pub(super) fn add(&mut self, run: &NodeRun, id: u64, stream: UnixStream, join: &Join) {
         let linger = SharingOptions::read_checked(&join.options).shared_linger;
         let program = join.program.as_ref();
@@ -176,7 +176,7 @@ impl Workers {
         });
     }
 
-    /// Tells each worker once of each option that it does not get. Returns all that is not in force.
+    /// Tells each worker once of each option that it does not get. Returns the warnings.
     pub(super) fn report_unmet(&mut self, running: &Settings) -> Vec<String> {
         let programs = self.programs();
         let mut disputes = Vec::new();
