@@ -23,6 +23,7 @@ pub struct RunningMigration {
 }
 
 impl RunningMigration {
+    /// Lifts the default timeout of `connection`.
     pub fn on(connection: &mut Connection) -> Self {
         let alive = Arc::new(());
         connection.core.migration = Arc::downgrade(&alive);
