@@ -60,7 +60,7 @@ pub(super) fn find_place(
     if is_of_another_user(data_dir, is_command) {
         let reason = format!(
             "the node in {} belongs to another user. Start the application or this command as that \
-             user, or choose a directory of your own",
+             user. If that user runs it no more, take the directory over with `chown -R`",
             data_dir.display()
         );
         return Ok(Place::Client {
