@@ -370,7 +370,7 @@ tests:
         exp_alerts:
           - exp_labels: { job: db, severity: critical }
             exp_annotations:
-              summary: "The archiver of db fails."
+              summary: "The archiver of db fails, or its leader runs none."
               description: "`dqlite cluster status` shows the error."
       - eval_time: 8m
         alertname: DqliteArchiveBehind
