@@ -32,16 +32,21 @@ simulate: build-tests ## 10,000 seeds of leader changes, partitions and crashes 
 .PHONY: simulate-cluster
 SIMULATE := cargo test --locked --lib -- --nocapture
 SIMULATE_CLUSTER := $(SIMULATE) clusters_keep_their_promises
-simulate-cluster: build-tests ## whole clusters under simulated faults, for a minute, and short failovers; SEEDS= runs this many, SEED= prints the events of one
+simulate-cluster: build-tests ## whole clusters under simulated faults, for a minute, short failovers, and pressure; SEEDS= runs this many, SEED= prints the events of one
 	tools/plant-faults --check
 	DQLITE_SIM_SEED=$(SEED) DQLITE_SIM_SEEDS=$(or $(SEEDS),1000000) DQLITE_SIM_SECONDS=$(if $(SEEDS),,60) \
 	  $(if $(SEED),,$(STAGE) "simulated clusters") $(SIMULATE_CLUSTER)
-	$(if $(SEED),,$(MAKE) --assume-old=build-tests simulate-failovers)
+	$(if $(SEED),,$(MAKE) --assume-old=build-tests simulate-failovers simulate-pressure)
 
 .PHONY: simulate-failovers
 simulate-failovers: build-tests ## only the short runs, whose clients ask for lost replies, for 20 s; SEEDS= and SEED= as above
 	DQLITE_SIM_SEED=$(SEED) DQLITE_SIM_SEEDS=$(or $(SEEDS),1000000) DQLITE_SIM_SECONDS=$(if $(SEEDS),,20) \
 	  $(if $(SEED),,$(STAGE) "simulated failovers") $(SIMULATE) failovers_keep_their_promises
+
+.PHONY: simulate-pressure
+simulate-pressure: build-tests ## only the runs with slow disks and starved nodes, for 15 s; SEEDS= and SEED= as above
+	DQLITE_SIM_SEED=$(SEED) DQLITE_SIM_SEEDS=$(or $(SEEDS),1000000) DQLITE_SIM_SECONDS=$(if $(SEEDS),,15) \
+	  $(if $(SEED),,$(STAGE) "simulated pressure") $(SIMULATE) leaders_emerge_under_pressure
 
 .PHONY: plant-faults
 plant-faults: build-tests ## puts faults into a copy of the source, one at a time, and shows the seed that finds each (slow); NAME= for one

@@ -166,7 +166,8 @@ fn with_leader(survey: &Survey, leader: &Answer, members: &[MemberHealth<'_>]) -
         Some(None) => Some(true),
         Some(Some(error)) => {
             let failure = vec![format!("{} leads, but: {error}", leader.address)];
-            let advice = [failure, problems].concat().join("; ");
+            let shortages = warnings(members, |report| &report.shortages);
+            let advice = [failure, problems, shortages].concat().join("; ");
             return Diagnosis::stopped(Verdict::CannotCommit, advice);
         }
         None if leader.report.is_none() => None,
@@ -203,7 +204,10 @@ fn with_leader(survey: &Survey, leader: &Answer, members: &[MemberHealth<'_>]) -
     advice.extend(unchecked(members));
     advice.extend(unchecked_revocations(members));
     advice.extend(expiry_warnings(members));
-    advice.extend(settings_warnings(members));
+    // Old and new programs disagree during each deployment, and a shortage is named for minutes
+    // after its end. So neither makes a cluster degraded.
+    advice.extend(warnings(members, |report| &report.settings_warnings));
+    advice.extend(warnings(members, |report| &report.shortages));
     let outside = outsiders.join(" or ");
     advice.extend((!outside.is_empty()).then(|| format!("no member has the address {outside}")));
     Diagnosis {
@@ -237,11 +241,10 @@ fn too_few_fixed(members: &[MemberHealth<'_>]) -> Option<String> {
     })
 }
 
-/// Old and new programs disagree during each deployment, so this does not make a cluster degraded.
-fn settings_warnings(members: &[MemberHealth<'_>]) -> Vec<String> {
+fn warnings(members: &[MemberHealth<'_>], texts: fn(&Report) -> &[String]) -> Vec<String> {
     let mut warnings = Vec::new();
     for member in members {
-        for text in member.report().iter().flat_map(|it| &it.settings_warnings) {
+        for text in member.report().into_iter().flat_map(texts) {
             warnings.push(format!("warning: on {}, {text}", member.info.address));
         }
     }
@@ -334,7 +337,12 @@ fn without_leader(members: &[MemberHealth<'_>]) -> Diagnosis {
     };
     let mut facts = vec![format!("{up} of {} voters respond", count(|_| true))];
     facts.extend(problems(members.iter().filter(is_cause)));
-    let facts = facts.join("; ");
+    let shortages = warnings(members, |report| &report.shortages);
+    let facts = [&facts[..], &shortages].concat().join("; ");
+    if up >= majority && !shortages.is_empty() {
+        let advice = format!("{facts}. Elections take longer under this pressure");
+        return Diagnosis::stopped(Verdict::NoLeader, advice);
+    }
     if up >= majority {
         let advice = format!(
             "{facts}. An election takes about a second; if this stays, the nodes cannot reach each \

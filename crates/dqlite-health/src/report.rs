@@ -27,6 +27,8 @@ pub struct Report {
     /// The settings of its machine's programs that are not in force. Only an administrator gets
     /// them.
     pub(super) settings_warnings: Vec<String>,
+    /// What it is short of.
+    pub(super) shortages: Vec<String>,
     /// `None` for a version without `dqlite secret revoke`.
     pub(super) revoked: Option<Revoked>,
     /// `None` without TLS. Only an administrator gets it.

@@ -385,6 +385,7 @@ unsafe extern "C" {
         configuration: *mut raft_configuration,
     ) -> c_int;
     pub fn electionTimerExpired(raft: *mut raft) -> bool;
+    pub fn electionResetTimer(raft: *mut raft);
     pub fn convertToFollower(raft: *mut raft);
     pub fn convertToCandidate(raft: *mut raft, disrupts_leader: bool) -> c_int;
     pub fn progressMatchIndex(raft: *mut raft, position: c_uint) -> u64;

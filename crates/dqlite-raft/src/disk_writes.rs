@@ -1,6 +1,6 @@
 //! How raft's writes to the disk are getting on. PURE.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The writes of entries, of the term and of the vote. Any thread can read this, also while raft's
 /// own waits for the disk.
@@ -21,6 +21,10 @@ pub struct DiskWrites {
     pub blocking_voters: Vec<String>,
     /// The size of all writes since the start.
     pub total_bytes: u64,
+    /// The number of small writes since the start. Each ends with a sync.
+    pub syncs: u64,
+    /// The time of these writes.
+    pub sync_time: Duration,
     queued_writes: u64,
     queued_bytes: u64,
 }
@@ -64,6 +68,11 @@ impl DiskWrites {
         self.total_bytes - self.queued_bytes
     }
 
+    pub(crate) fn add_sync(&mut self, time: Duration) {
+        self.syncs += 1;
+        self.sync_time += time;
+    }
+
     pub(crate) fn begin(&mut self, bytes: u64, since: Instant) {
         self.total_bytes += bytes;
         self.queued_writes += 1;
@@ -89,8 +98,6 @@ impl DiskWrites {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]

@@ -14,6 +14,7 @@ use crate::driver::{self, Parts, Shared};
 use crate::error::Error;
 use crate::event_loop;
 use crate::interface::{Change, Config, Done, Host, Snapshot, SnapshotTicket, StateMachine};
+use crate::read_index::Confirmation;
 use crate::simulation::Simulation;
 use crate::status::{Peer, Status, Topology};
 
@@ -163,9 +164,9 @@ impl Raft {
         self.shared.post(driver::Call::Barrier(done));
     }
 
-    /// Waits until this follower has applied all that was committed before this call. `done` gets
-    /// false if the leader does not confirm that within an election timeout.
-    pub fn confirm_read(&self, done: Done<bool>) {
+    /// Waits until this follower has applied all that was committed before this call. The wait
+    /// ends after an election timeout.
+    pub fn confirm_read(&self, done: Done<Confirmation>) {
         self.shared.post(driver::Call::Read(done));
     }
 

@@ -35,7 +35,8 @@ pub struct Config {
     pub bootstrap: bool,
     /// A leader sends a message at least this often.
     pub heartbeat: Duration,
-    /// A follower waits between one and two of these for a message. No lease is longer.
+    /// A follower waits between one and two of these for a message, and longer under pressure. No
+    /// lease is longer.
     pub election_timeout: Duration,
     /// Sets a damaged end of the log aside, instead of failing.
     pub auto_recovery: bool,

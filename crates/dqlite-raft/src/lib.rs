@@ -37,6 +37,7 @@ mod libdqlite;
 #[expect(unsafe_code, reason = "calls of the C library")]
 pub mod memory_advice;
 mod offer_cost;
+mod patience;
 #[expect(unsafe_code, reason = "two calls of the C library")]
 mod process;
 mod promise;
@@ -59,6 +60,8 @@ pub use interface::{
     Change, Config, Content, Differences, Done, Host, Snapshot, SnapshotTicket, StateMachine,
     WholeEntries,
 };
+pub use patience::Pressure;
 pub use process::{exit_now, limit_heaps, release_free_memory, release_large_blocks};
+pub use read_index::Confirmation;
 pub use simulation::{Packet, Simulation};
 pub use status::{Congestion, Member, Peer, Role, State, Status, Topology};

@@ -66,6 +66,17 @@ impl ReadMessage {
     }
 }
 
+/// How the wait of a reader has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Confirmation {
+    /// The read may begin.
+    Confirmed,
+    /// The leader has not confirmed it in time. That says nothing about the next read.
+    Late,
+    /// This node lags, or follows no leader that confirms reads.
+    Refused,
+}
+
 /// The questions of a follower whose readers still wait, the oldest first.
 #[derive(Debug)]
 pub(crate) struct Questions<R>(VecDeque<Question<R>>);
@@ -139,7 +150,7 @@ impl<R> Questions<R> {
         committed
     }
 
-    /// Removes the readers that wait no longer. Each comes with true if it may read.
+    /// Removes the readers that wait no longer.
     ///
     /// `term` is `None` while the node follows no leader.
     pub(crate) fn take_decided(
@@ -147,16 +158,18 @@ impl<R> Questions<R> {
         applied: u64,
         term: Option<u64>,
         now: Instant,
-    ) -> Vec<(R, bool)> {
+    ) -> Vec<(R, Confirmation)> {
         let mut decided = Vec::new();
         self.0.retain_mut(|question| {
-            let is_confirmed = match question.state {
-                QuestionState::Answered { index } if index <= applied => true,
-                QuestionState::Refused => false,
-                _ if term != Some(question.term) || now >= question.deadline => false,
-                _ => return true,
+            let confirmation = match question.state {
+                QuestionState::Answered { index } if index <= applied => Confirmation::Confirmed,
+                _ if term != Some(question.term) => Confirmation::Refused,
+                QuestionState::Refused => Confirmation::Late,
+                _ if now < question.deadline => return true,
+                QuestionState::Sent => Confirmation::Late,
+                QuestionState::Answered { .. } => Confirmation::Refused,
             };
-            decided.extend(question.readers.drain(..).map(|it| (it, is_confirmed)));
+            decided.extend(question.readers.drain(..).map(|it| (it, confirmation)));
             false
         });
         decided
@@ -167,6 +180,7 @@ impl<R> Questions<R> {
 mod tests {
     use std::time::Duration;
 
+    use super::Confirmation::{Confirmed, Late, Refused};
     use super::*;
     use crate::stamp::LeaseRequest;
 
@@ -214,7 +228,10 @@ mod tests {
 
         questions.answer(7, Some(20));
         assert_eq!(questions.take_decided(19, Some(TERM), now), []);
-        assert_eq!(questions.take_decided(20, Some(TERM), now), [("a", true)]);
+        assert_eq!(
+            questions.take_decided(20, Some(TERM), now),
+            [("a", Confirmed)]
+        );
 
         // A repeated answer, and the answer for an earlier process.
         questions.answer(7, Some(20));
@@ -231,25 +248,28 @@ mod tests {
         assert_eq!(questions.committed(TERM), 20);
         assert_eq!(questions.committed(TERM + 1), 0);
         let decided = questions.take_decided(20, Some(TERM), now);
-        assert_eq!(decided, [("a", true), ("b", true)]);
+        assert_eq!(decided, [("a", Confirmed), ("b", Confirmed)]);
     }
 
     #[test]
     fn readers_are_refused_without_a_leader_or_an_answer() {
         let (now, second) = (Instant::now(), Duration::from_secs(1));
-        let refused = [("a", false), ("b", false)];
-
-        for (term, time) in [
-            (None, now),
-            (Some(TERM + 1), now),
-            (Some(TERM), now + second),
+        for (term, time, end) in [
+            (None, now, Refused),
+            (Some(TERM + 1), now, Refused),
+            (Some(TERM), now + second, Late),
         ] {
             let mut questions = two_questions(now + second);
-            assert_eq!(questions.take_decided(99, term, time), refused);
+            let decided = questions.take_decided(99, term, time);
+            assert_eq!(decided, [("a", end), ("b", end)]);
         }
 
+        // This node lags behind the first answer, and the leader has no lease for the second.
         let mut questions = two_questions(now + second);
+        questions.answer(7, Some(100));
         questions.answer(8, None);
-        assert_eq!(questions.take_decided(99, Some(TERM), now), refused);
+        assert_eq!(questions.take_decided(99, Some(TERM), now), [("b", Late)]);
+        let decided = questions.take_decided(99, Some(TERM), now + second);
+        assert_eq!(decided, [("a", Refused)]);
     }
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io::{self, Read as _, Write};
 use std::sync::Arc;
+use std::time::Duration;
 
 use dqlite_log::message::{Decoder, Frame, Message};
 use dqlite_log::{SimulatedDirectory, Writer};
@@ -59,6 +60,11 @@ impl Simulation {
     /// Lets raft look at its clock. A real node does this once in each heartbeat interval.
     pub fn tick(&self) {
         self.driver.tick();
+    }
+
+    /// Tells raft that its thread has had no CPU for this time. Call this before a late tick.
+    pub fn note_lateness(&self, lateness: Duration) {
+        self.driver.note_lateness(lateness);
     }
 
     /// Gives raft a message of another node.
@@ -155,6 +161,20 @@ impl Simulation {
                 assert!(bytes.is_empty(), "bytes follow the message");
                 return Ok(frame);
             }
+        }
+    }
+}
+
+impl Packet {
+    /// The term and the candidate, if this message asks for a binding vote or gives one. The sender
+    /// must then have that vote on its disk.
+    pub fn vote(&self) -> Option<(u64, u64)> {
+        match self.frame.message().ok()? {
+            Message::RequestVote(it) if !it.is_pre_vote => Some((it.term, it.candidate)),
+            Message::VoteResult(it) if it.is_granted && it.is_pre_vote == Some(false) => {
+                Some((it.term, self.recipient.id))
+            }
+            _ => None,
         }
     }
 }

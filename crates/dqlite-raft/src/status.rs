@@ -5,6 +5,7 @@ use std::time::Duration;
 pub use dqlite_log::{Member, Role};
 
 use crate::disk_room::DiskRoom;
+use crate::patience::Pressure;
 
 /// A node of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,6 +87,10 @@ pub struct Status {
     pub lease_end: Option<Duration>,
     /// From this time on, [`Raft::use_lease`](crate::Raft::use_lease) asks for a renewal.
     pub lease_renewal: Option<Duration>,
+    /// The present election timeout, which grows under pressure. It is 0 before raft has started.
+    pub election_timeout: Duration,
+    /// What has made that timeout longer than the configured one.
+    pub pressure: Pressure,
 }
 
 impl Status {

@@ -118,8 +118,8 @@ options! {
         failure_domain: Id = Id(0), UnsignedId { min: 0 };
         /// Nodes with a lower weight are promoted first.
         weight: u32 = 0, Integer(0, (1 << 31) - 1);
-        /// The one-way latency between nodes. The election timeout is 15 to 30 times this. All
-        /// nodes need the same value.
+        /// The one-way latency between nodes. The election timeout is 15 to 30 times this, and
+        /// grows under pressure. All nodes need the same value.
         network_latency_ms: u32 = 20, Integer(1, HOUR_MS);
         /// How long a write waits while another transaction holds the write lock.
         busy_timeout_ms: u32 = 5000, Integer(0, HOUR_MS);
@@ -224,7 +224,8 @@ options! {
         /// Has no effect: every query reads the node's own memory.
         local_reads: bool = true, Bool;
         /// TCP keep-alive of client connections: idle seconds, seconds between probes, and the
-        /// number of probes.
+        /// number of probes. A client that keeps writers waiting gets a quarter of that time, and
+        /// at least 3 s.
         keepalive: (u32, u32, u32) = (3, 3, 3), Keepalive;
         /// A connection is closed if the client does not acknowledge sent data for this long; 0
         /// uses the default of the system.

@@ -216,6 +216,18 @@ impl SimulatedDirectory {
         }
     }
 
+    /// A copy of these files with only what is synced, and so survives any loss of power.
+    #[must_use]
+    pub fn synced_copy(&self, names: &[&str]) -> Self {
+        let (disk, copy) = (self.disk.lock(), Self::new(0));
+        for name in names {
+            if let Some(inode) = disk.synced_names.get(*name) {
+                copy.put(name, &inode.lock().synced);
+            }
+        }
+        copy
+    }
+
     /// The content of all files.
     pub fn files(&self) -> BTreeMap<String, Vec<u8>> {
         let disk = self.disk.lock();

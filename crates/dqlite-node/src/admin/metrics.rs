@@ -21,6 +21,9 @@ dqlite_raft_term | gauge | /raft/term | The current term.
 dqlite_raft_committed_index | gauge | /raft/committed | Last entry that is known to be committed.
 dqlite_raft_applied_index | gauge | /raft/applied | Last entry that is applied on this node.
 dqlite_raft_stored_index | gauge | /raft/stored | Last entry on the disk of this node.
+dqlite_raft_election_timeout_seconds | gauge | /raft/election_timeout_s | Grows under pressure.
+dqlite_raft_syncs_total | counter | /raft/syncs | Small writes of raft, each with a sync.
+dqlite_raft_sync_seconds_total | counter | /raft/sync_s | Time of these writes.
 dqlite_memory_limit_bytes | gauge | /process/memory_limit | Memory that the node may use.
 dqlite_databases | gauge | /database_count | Databases on this node.
 dqlite_connections | gauge | /connections/clients | Open connections of clients.

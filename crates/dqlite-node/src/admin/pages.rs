@@ -16,7 +16,7 @@ use super::activity::{Activity, Sight};
 use super::observations::Observations;
 use super::{console, metrics};
 use crate::config::runtime::RuntimeOptions;
-use crate::membership::roles;
+use crate::membership::{TIMEOUTS_OF_ELECTION, roles};
 use crate::server::status_document;
 use crate::status::node_state::NodeState;
 use crate::tls::Security;
@@ -111,7 +111,7 @@ impl Pages {
 
     /// Fails if the node cannot serve clients; optionally also if it does not replicate.
     fn ready(&self, without_leader: bool, must_replicate: bool) -> Page {
-        let state = self.state.current();
+        let state = self.state_by_raft();
         let document = self.document();
         let refusal = document["node"]["refusal"].as_str();
         let has_state = state == State::Ready || (without_leader && state == State::NoLeader);
@@ -149,6 +149,21 @@ impl Pages {
             body.push('\n');
         }
         text(status_of(is_ready && is_disk_ready && lack.is_none()), body)
+    }
+
+    /// The state changes only after a search for the leader. On a machine that is cut off, that
+    /// search waits seconds for its timeouts, while raft has long known that there is no leader.
+    fn state_by_raft(&self) -> State {
+        let state = self.state.current();
+        let (Some(replica), Some(time)) = (self.observations.replica(), self.state.leaderless())
+        else {
+            return state;
+        };
+
+        if state == State::Ready && time >= replica.election_timeout() * TIMEOUTS_OF_ELECTION {
+            return State::NoLeader;
+        }
+        state
     }
 
     /// Why the cluster cannot count on this node while another one stops.

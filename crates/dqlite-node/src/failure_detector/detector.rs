@@ -32,11 +32,8 @@ pub(crate) struct Decision {
 impl Detector {
     pub(crate) fn look(&mut self, observed: &Observation<'_>) -> Decision {
         let (now, times) = (observed.now, observed.times);
-        self.followed.set(observed.leader, observed.own);
-        if let Some(lost) = self
-            .followed
-            .take_lost(now, times.election, observed.voters)
-        {
+        self.followed.update(observed);
+        if let Some(lost) = self.followed.take_lost(observed) {
             self.replace(lost, "is silent", now, observed);
         }
         let step = self.election.as_mut().map(|it| it.step(observed));
@@ -58,13 +55,19 @@ impl Detector {
     pub(crate) fn leader_ended(&mut self, id: u64, observed: &Observation<'_>) {
         // Its last messages may still be on their way.
         let silent_from = observed.now + observed.times.heartbeat;
-        self.replace(id, "has ended", silent_from, observed);
+        self.replace((id, observed.term), "has ended", silent_from, observed);
     }
 
-    fn replace(&mut self, id: u64, why: &str, silent_from: Duration, observed: &Observation<'_>) {
+    fn replace(
+        &mut self,
+        (id, term): (u64, u64),
+        why: &str,
+        silent_from: Duration,
+        observed: &Observation<'_>,
+    ) {
         if self.election.is_none() {
             tracing::info!("leader {id} {why}: starting an election");
-            self.election = Some(Election::new(id, silent_from, observed));
+            self.election = Some(Election::new((id, term), silent_from, observed));
         }
     }
 }

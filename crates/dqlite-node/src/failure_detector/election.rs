@@ -6,7 +6,8 @@
 //! ignores a timeout while it stores entries, and no voter asks or answers during the leader's
 //! lease.
 //!
-//! If the new term brings no leader, the votes were split. Then the voters try in turns.
+//! If the new term brings no leader, the votes were split. Then the voters try in turns. A skip
+//! would end an election that still runs, so the turns begin again with each new term.
 
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ pub(super) struct Election {
     lost: u64,
     /// A message of the lost leader after this time means that it is back.
     silent_from: Duration,
+    /// The term at the last step, and at first that of the lost leader.
+    term: u64,
     phase: Phase,
     /// The time of the next step.
     pub(super) due: Duration,
@@ -28,15 +31,10 @@ pub(super) struct Election {
 
 #[derive(Clone, Copy, Debug)]
 enum Phase {
-    /// All voters skip their timeouts while this term lasts, but not beyond the deadline.
-    Together {
-        term: u64,
-        deadline: Duration,
-    },
-    InTurns {
-        begun: Duration,
-        round: u32,
-    },
+    /// All voters skip their timeouts while the term lasts, but not beyond the deadline.
+    Together { deadline: Duration },
+    /// This node has had so many turns.
+    InTurns { turns: u32 },
 }
 
 /// What a step asks for.
@@ -48,12 +46,16 @@ pub(super) enum Step {
 }
 
 impl Election {
-    pub(super) fn new(lost: u64, silent_from: Duration, observed: &Observation<'_>) -> Self {
+    pub(super) fn new(
+        (lost, term): (u64, u64),
+        silent_from: Duration,
+        observed: &Observation<'_>,
+    ) -> Self {
         Self {
             lost,
             silent_from,
+            term,
             phase: Phase::Together {
-                term: observed.term,
                 deadline: observed.now + observed.times.election,
             },
             due: observed.now,
@@ -62,30 +64,52 @@ impl Election {
 
     pub(super) fn step(&mut self, observed: &Observation<'_>) -> Step {
         let now = observed.now;
+        let is_new_term = std::mem::replace(&mut self.term, observed.term) != observed.term;
         match self.phase {
-            _ if now < self.due => Step::Wait,
-            Phase::Together { term, deadline } => {
-                if now < deadline && observed.term == term && self.lacks_leader(observed) {
-                    self.due = now + observed.times.heartbeat / 2;
-                    return Step::SkipTimeout;
-                }
-                self.wait_for_turn(now, 0, observed);
+            Phase::Together { .. } if is_new_term => {
+                self.wait_for_turn(0, observed);
                 Step::Wait
             }
-            Phase::InTurns { begun, round } if round < ROUNDS && self.lacks_leader(observed) => {
-                self.wait_for_turn(begun, round + 1, observed);
+            Phase::InTurns { turns } if is_new_term => {
+                self.wait_for_turn(turns, observed);
+                Step::Wait
+            }
+            _ if now < self.due => Step::Wait,
+            Phase::Together { deadline } if now < deadline && self.lacks_leader(observed) => {
+                self.due = now + observed.times.heartbeat / 2;
+                Step::SkipTimeout
+            }
+            Phase::Together { .. } => {
+                self.wait_for_turn(0, observed);
+                Step::Wait
+            }
+            Phase::InTurns { turns } if turns < ROUNDS && self.lacks_leader(observed) => {
+                self.due += self
+                    .delay(1, observed)
+                    .saturating_sub(self.delay(0, observed));
+                self.phase = Phase::InTurns { turns: turns + 1 };
                 Step::SkipTimeout
             }
             Phase::InTurns { .. } => Step::End,
         }
     }
 
-    fn wait_for_turn(&mut self, begun: Duration, round: u32, observed: &Observation<'_>) {
-        let (own, heartbeat) = (observed.own, observed.times.heartbeat);
+    /// Begins the first round now.
+    fn wait_for_turn(&mut self, turns: u32, observed: &Observation<'_>) {
+        self.phase = Phase::InTurns { turns };
+        self.due = observed.now + self.delay(0, observed);
+    }
+
+    fn delay(&self, round: u32, observed: &Observation<'_>) -> Duration {
         let others = observed.voters.iter().map(|voter| voter.id);
-        let voters: Vec<u64> = others.chain([own]).collect();
-        self.phase = Phase::InTurns { begun, round };
-        self.due = begun + election_delay(own, self.lost, &voters, round, heartbeat);
+        let voters: Vec<u64> = others.chain([observed.own]).collect();
+        election_delay(
+            observed.own,
+            self.lost,
+            &voters,
+            round,
+            observed.times.election,
+        )
     }
 
     /// Returns true if this node knows no leader, or only the lost one, which is not back.

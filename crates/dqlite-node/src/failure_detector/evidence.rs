@@ -21,6 +21,7 @@ pub(crate) struct VoterEvidence {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Observation<'a> {
     pub(crate) now: Duration,
+    /// With the present election timeout.
     pub(crate) times: RaftTimes,
     pub(crate) own: u64,
     pub(crate) term: u64,
@@ -104,13 +105,14 @@ pub(crate) fn election_delay(
     dead: u64,
     voters: &[u64],
     round: u32,
-    heartbeat: Duration,
+    election_timeout: Duration,
 ) -> Duration {
     let alive = voters.iter().filter(|id| **id != dead);
     let [count, rank] = [alive.clone().count(), alive.filter(|id| **id < own).count()]
         .map(|number| u32::try_from(number).unwrap_or_default());
-    // Raft looks at its clock once in a heartbeat interval. The rest is for the election.
-    heartbeat * 5 / 2 * (round * count + rank + 1)
+    // A turn takes 2.5 heartbeat intervals, or more under pressure. Raft looks at its clock once in
+    // an interval, and the rest is for the election.
+    election_timeout / 4 * (round * count + rank + 1)
 }
 
 #[cfg(test)]
@@ -120,6 +122,7 @@ mod tests {
     use super::*;
 
     const HEARTBEAT: Duration = Duration::from_millis(30);
+    const TIMEOUT: Duration = Duration::from_millis(300);
 
     const fn ms(millis: u64) -> Duration {
         Duration::from_millis(millis)
@@ -205,7 +208,7 @@ mod tests {
     #[test]
     fn survivors_repeat_the_election_in_turns() {
         let delays = |voters: &[u64], attempt| -> Vec<u64> {
-            let delay = |id: &u64| election_delay(*id, 1, voters, attempt, HEARTBEAT).as_millis();
+            let delay = |id: &u64| election_delay(*id, 1, voters, attempt, TIMEOUT).as_millis();
             let alive = voters.iter().filter(|id| **id != 1);
             alive.map(|id| u64::try_from(delay(id)).unwrap()).collect()
         };
@@ -220,7 +223,7 @@ mod tests {
             let turns = |attempt| {
                 voters[1..]
                     .iter()
-                    .map(move |id| election_delay(*id, 1, voters, attempt, HEARTBEAT))
+                    .map(move |id| election_delay(*id, 1, voters, attempt, TIMEOUT))
             };
             let times: Vec<Duration> = (0..5).flat_map(turns).collect();
             assert!(

@@ -118,7 +118,7 @@ impl Task {
                     let ended = self.exchange(stream).await;
                     tracing::debug!("link to {} ended: {ended:?}", self.other.address);
                     if matches!(ended, Ok(Activity::Stopping)) {
-                        sleep(self.node.replica.times.election / 2).await;
+                        sleep(self.node.replica.election_timeout() / 2).await;
                     }
                     self.check_leader().await;
                     RECONNECT_DELAY

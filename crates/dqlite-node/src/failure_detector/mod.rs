@@ -90,7 +90,8 @@ fn look(
     links: &HashMap<u64, Link>,
     ended: Option<u64>,
 ) -> Decision {
-    let (replica, times) = (&node.replica, node.replica.times);
+    let (replica, status) = (&node.replica, node.replica.raft.status());
+    let times = replica.times.under_pressure(&status);
     let Signals { clock, traffic, .. } = &*replica.signals;
     let sending = traffic.is_sending_any_large_message().then(process_time);
     let busy_since = clock.busy_since(times.heartbeat).or(sending);
@@ -106,7 +107,7 @@ fn look(
         now: process_time(),
         times,
         own: node.id,
-        term: replica.raft.status().term,
+        term: status.term,
         leader: replica.raft.topology().leader.map(|leader| leader.id),
         busy_since,
         voters: &voters,

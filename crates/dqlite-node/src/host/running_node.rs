@@ -29,7 +29,7 @@ use crate::membership::{
 };
 use crate::node_context::NodeContext;
 use crate::replica::upkeep::page_maintenance::Maintenance;
-use crate::resources::memory_limit;
+use crate::resources::{memory_limit, shortages};
 use crate::server::status_document;
 use crate::server::{Backend, Server};
 use crate::status::blocked_writers;
@@ -79,6 +79,7 @@ impl<'a> RunningNode<'a> {
         tasks.spawn(freshness_probe::run(Arc::clone(&node)));
         let (disk, state) = (Arc::clone(&node.replica.disk), Arc::clone(&node.state));
         tasks.spawn(disk.watch(node.dir.path().to_owned(), state));
+        tasks.spawn(shortages::run(Arc::clone(&node)));
         tasks.spawn(disk_handover::run(Arc::clone(&node)));
         let state = Arc::clone(&node.state);
         tasks.spawn(blocked_writers::warn(Arc::clone(&state)));

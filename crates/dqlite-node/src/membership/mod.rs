@@ -51,6 +51,8 @@ use crate::peer::leader_search::{LeaderClient, REQUEST_TIMEOUT};
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A promotion waits until the new voter has caught up.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// A node stays ready without a leader for this many election timeouts.
+pub(crate) const TIMEOUTS_OF_ELECTION: u32 = 2;
 const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time between two checks of a list that does not contain this node.
 const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -318,7 +320,7 @@ impl MembershipLoop {
     /// A ready node stays ready during an election.
     fn miss_leader(&mut self, missing: Vec<Missing>) {
         let since = *self.lost_since.get_or_insert_with(Instant::now);
-        let limit = 2 * self.node.config.election_timeout();
+        let limit = self.node.replica.election_timeout() * TIMEOUTS_OF_ELECTION;
         let state = &self.node.state;
         match state.current() {
             State::Ready if since.elapsed() < limit => {}

@@ -15,6 +15,7 @@
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use dqlite_raft::Status;
 use parking_lot::Mutex;
 
 use super::thread_activity;
@@ -53,6 +54,14 @@ impl RaftTimes {
         Self {
             heartbeat: latency * 3 / 2,
             election: latency * 15,
+        }
+    }
+
+    /// The times with the election timeout that raft has now.
+    pub(crate) fn under_pressure(self, status: &Status) -> Self {
+        Self {
+            election: self.election.max(status.election_timeout),
+            ..self
         }
     }
 }

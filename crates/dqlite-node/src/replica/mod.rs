@@ -252,6 +252,11 @@ impl Replica {
             .filter(|_| !self.raft.status().lease_end.is_some_and(has_expired))
     }
 
+    /// The present election timeout. It is longer than that of `times` under pressure.
+    pub(crate) fn election_timeout(&self) -> Duration {
+        self.times.under_pressure(&self.raft.status()).election
+    }
+
     /// Returns true if a read may begin at once. Regular calls keep the lease from ending.
     pub(crate) fn has_lease(&self) -> bool {
         self.raft.use_lease(boot_time())

@@ -3,8 +3,6 @@
 //! Without a limit the system would end the process, possibly in the middle of a commit, and the
 //! next leader would follow.
 
-use std::fs;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,6 +10,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::memory_budget::{MemoryBudget, release_free_memory};
+use super::system_memory::SystemMemory;
 use crate::config::NodeConfig;
 use crate::status::node_state::NodeState;
 use crate::time::until_next;
@@ -76,11 +75,12 @@ pub(crate) async fn run(budget: &Arc<MemoryBudget>, state: &NodeState) {
 
 /// The memory that a node with this configuration may use.
 pub(crate) fn budget(config: &NodeConfig) -> MemoryBudget {
+    let available = SystemMemory::find().limit();
     let limit = match config.memory_limit_bytes {
         Some(bytes) => (bytes > 0).then_some(bytes),
-        None => available().map(|bytes| bytes / 100 * DEFAULT_PERCENT),
+        None => available.map(|bytes| bytes / 100 * DEFAULT_PERCENT),
     };
-    MemoryBudget::new(limit, available())
+    MemoryBudget::new(limit, available)
 }
 
 /// Keeps the free memory of the process small beside a small limit.
@@ -144,53 +144,6 @@ fn next(level: Level, used: u64, limit: u64) -> Level {
     }
 }
 
-/// The memory of the machine, or of the container if that is less.
-fn available() -> Option<u64> {
-    let read = |path: &Path| fs::read_to_string(path).ok();
-    let machine = read(Path::new("/proc/meminfo")).and_then(|text| machine_bytes(&text));
-    let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
-    let container = limit_files(&groups)
-        .iter()
-        .filter_map(|path| read(path)?.trim().parse().ok())
-        .min();
-    machine.into_iter().chain(container).min()
-}
-
-fn machine_bytes(meminfo: &str) -> Option<u64> {
-    let total = meminfo
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kibibytes: u64 = total.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    Some(kibibytes << 10)
-}
-
-/// The files with the limits of the process's control groups, in versions 1 and 2. A limit of a
-/// group also counts for the groups in it.
-fn limit_files(groups: &str) -> Vec<PathBuf> {
-    let mut files = Vec::new();
-    for line in groups.lines() {
-        let mut parts = line.splitn(3, ':');
-        let (Some(_), Some(controllers), Some(group)) = (parts.next(), parts.next(), parts.next())
-        else {
-            continue;
-        };
-        let (root, file) = match controllers {
-            "" => ("/sys/fs/cgroup", "memory.max"),
-            _ if controllers.split(',').any(|one| one == "memory") => {
-                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
-            }
-            _ => continue,
-        };
-        let group = Path::new(group.trim_start_matches('/'));
-        files.extend(
-            group
-                .ancestors()
-                .map(|group| Path::new(root).join(group).join(file)),
-        );
-    }
-    files
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -213,28 +166,5 @@ mod tests {
             level = next(level, used << 20, 100 << 20);
             assert_eq!(level, wanted, "{used}");
         }
-    }
-
-    #[test]
-    fn limits_of_containers_are_found() {
-        let files = |text| {
-            let files = limit_files(text).into_iter();
-            files
-                .map(|path| path.to_string_lossy().into_owned())
-                .collect::<Vec<_>>()
-        };
-        assert_eq!(
-            files("0::/pod/node\n"),
-            [
-                "/sys/fs/cgroup/pod/node/memory.max",
-                "/sys/fs/cgroup/pod/memory.max",
-                "/sys/fs/cgroup/memory.max"
-            ]
-        );
-        assert_eq!(
-            files("5:cpu,cpuacct:/x\n4:memory:/\n"),
-            ["/sys/fs/cgroup/memory/memory.limit_in_bytes"]
-        );
-        assert_eq!(machine_bytes("MemTotal:       2048 kB\n"), Some(2 << 20));
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::listener::{Listeners, TcpOptions};
 use super::registry::{Demand, Origin, Place};
-use super::{Shared, connection};
+use super::{Shared, connection, lock_probes};
 use crate::channel::Socket;
 use crate::status::counters::{RefusalReason, add};
 
@@ -48,7 +48,7 @@ pub(super) async fn run(shared: Arc<Shared>, listeners: Listeners, options: TcpO
             shared.check_certificates();
         }
     };
-    tokio::join!(tcp, unix, checks);
+    tokio::join!(tcp, unix, checks, lock_probes::run(&shared.state, &options));
 }
 
 async fn accept_tcp(
@@ -95,7 +95,9 @@ async fn admit(shared: &Shared) -> Place {
 }
 
 fn start_plain(shared: &Arc<Shared>, stream: impl Into<OwnedFd>, place: Place) -> io::Result<()> {
-    connection::spawn(Arc::clone(shared), Socket::plain(stream)?, place, None)
+    let socket = Socket::plain(stream)?;
+    let _reported = connection::spawn(Arc::clone(shared), socket, place, None);
+    Ok(())
 }
 
 async fn start_tls(shared: Arc<Shared>, tls: Tls, stream: TcpStream, place: Place) {
@@ -113,9 +115,10 @@ async fn start_tls(shared: Arc<Shared>, tls: Tls, stream: TcpStream, place: Plac
         }
     };
     let certificate = stream.peer();
-    let started =
-        Socket::tls(stream).and_then(|it| connection::spawn(shared, it, place, certificate));
-    if let Err(reason) = started {
-        tracing::warn!("accept: {reason}");
+    match Socket::tls(stream) {
+        Ok(socket) => {
+            let _reported = connection::spawn(shared, socket, place, certificate);
+        }
+        Err(reason) => tracing::warn!("accept: {reason}"),
     }
 }

@@ -5,6 +5,7 @@
 use std::io;
 use std::sync::Arc;
 use std::thread;
+use std::time::Instant;
 
 use dqlite_proto::activity::{SessionInfo, application_in};
 use dqlite_proto::encoding::Reader;
@@ -30,6 +31,7 @@ use crate::status::line::LineHandle;
 /// A fatal TLS alert that the user's client reports: `no_application_protocol`.
 const NO_TLS_HERE: [u8; 7] = [21, 3, 3, 0, 2, 2, 120];
 
+/// Fails if no thread can be started. The status and the log then report that shortage.
 pub(super) fn spawn(
     shared: Arc<Shared>,
     socket: Socket,
@@ -39,9 +41,15 @@ pub(super) fn spawn(
     if !place.attach(LineHandle::Socket(socket.handle())) {
         return Ok(());
     }
-    start_thread(move || {
+
+    let state = Arc::clone(&shared.state);
+    let started = start_thread(move || {
         serve(&shared, socket, place, certificate.as_ref());
-    })
+    });
+    if let Err(reason) = &started {
+        *state.thread_failure.lock() = Some((Instant::now(), reason.to_string()));
+    }
+    started
 }
 
 /// Starts a thread that may run SQLite.

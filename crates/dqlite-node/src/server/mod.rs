@@ -16,6 +16,7 @@ mod dump;
 mod http;
 mod http_session;
 mod listener;
+mod lock_probes;
 mod membership_changes;
 mod peer_streams;
 mod permission;

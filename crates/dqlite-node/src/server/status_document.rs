@@ -39,7 +39,15 @@ const MAX_NAMES: usize = 256;
 const DISK_USAGE_INTERVAL: Duration = Duration::from_secs(5);
 /// What a client without administration rights sees, besides [`PUBLIC_FIELDS`]. Other requests tell
 /// it most of this. It gets no paths, no certificates, and no texts that may name them.
-const PUBLIC_PARTS: [&str; 6] = ["schema", "now_ms", "leader", "members", "raft", "reads"];
+const PUBLIC_PARTS: [&str; 7] = [
+    "schema",
+    "now_ms",
+    "leader",
+    "members",
+    "raft",
+    "reads",
+    "shortages",
+];
 const PUBLIC_FIELDS: [(&str, &[&str]); 4] = [
     (
         "node",
@@ -106,6 +114,8 @@ pub(crate) fn document(
     all.insert("directories".to_owned(), directories.into());
     let warnings = state.settings_warnings.lock().clone();
     all.insert("settings_warnings".to_owned(), warnings.into());
+    let shortages = state.shortages.lock().clone();
+    all.insert("shortages".to_owned(), shortages.into());
     all
 }
 
@@ -182,13 +192,16 @@ fn disk(state: &NodeState, replica: Option<&Replica>) -> Value {
 }
 
 fn raft(replica: &Replica) -> Value {
-    let status = replica.raft.status();
+    let (status, writes) = (replica.raft.status(), replica.raft.disk_writes());
     json!({
         "term": status.term,
         "committed": status.committed,
         "applied": status.applied,
         "stored": status.stored,
         "wanted_voters": replica.wanted_voters,
+        "election_timeout_s": replica.election_timeout().as_secs_f64(),
+        "syncs": writes.syncs,
+        "sync_s": writes.sync_time.as_secs_f64(),
     })
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dqlite_proto::fresh::MAX_ANSWER_AGE;
 use dqlite_proto::{Code, Failure};
-use dqlite_raft::boot_time;
+use dqlite_raft::{Confirmation, boot_time};
 use dqlite_store::Connection;
 
 use super::failures::failure;
@@ -59,21 +59,28 @@ pub(super) fn confirm_read(
         return Ok(());
     }
 
-    let is_confirmed = if replica.raft.status().is_elected() {
-        replica.wait_for_lease()
-    } else {
+    let confirmation = if !replica.raft.status().is_elected() {
         ask_leader(replica)
+    } else if replica.wait_for_lease() {
+        Confirmation::Confirmed
+    } else {
+        Confirmation::Refused
     };
     replica.reads.add_wait(boot_time().saturating_sub(arrived));
-    if !is_confirmed {
-        return Err(refuse(
-            "the leader has not confirmed its data in time",
-            replica,
-        ));
-    }
 
-    scope.set(scope.get().after_answer(arrived));
-    Ok(())
+    match confirmation {
+        Confirmation::Confirmed => {
+            scope.set(scope.get().after_answer(arrived));
+            Ok(())
+        }
+        // With this code, a client sends only this statement to the leader. With the other one, a
+        // busy leader would get all reads of the machine for seconds.
+        Confirmation::Late => Err(Failure {
+            code: Code::READONLY,
+            ..refuse("the leader has not confirmed its data in time", replica)
+        }),
+        Confirmation::Refused => Err(refuse("it lags, or has lost its leader", replica)),
+    }
 }
 
 /// Refuses at once what this node could not confirm. A transaction must not begin here then: an
@@ -88,16 +95,17 @@ pub(super) fn check_available(replica: &Replica) -> Result<(), Failure> {
     Ok(())
 }
 
-fn ask_leader(replica: &Replica) -> bool {
+fn ask_leader(replica: &Replica) -> Confirmation {
     let (done, answer) = mpsc::sync_channel(1);
-    let reader = move |is_confirmed| {
+    let reader = move |confirmation| {
         // The session may have stopped waiting.
-        let _ = done.send(is_confirmed);
+        let _ = done.send(confirmation);
     };
     replica.raft.confirm_read(Box::new(reader));
 
-    // Raft has the same timeout, but its thread may be blocked.
-    answer.recv_timeout(replica.times.election) == Ok(true)
+    // Raft decides within one timeout, unless its thread is blocked.
+    let answer = answer.recv_timeout(replica.election_timeout() * 2);
+    answer.unwrap_or(Confirmation::Refused)
 }
 
 fn refuse(why: &str, replica: &Replica) -> Failure {

@@ -61,6 +61,19 @@ impl Disk {
         }
     }
 
+    /// A node that forgot its vote in a crash could vote again in the same term.
+    pub(super) fn check_vote(&self, (term, candidate): (u64, u64)) {
+        let synced = self.directory.synced_copy(&names::METADATA);
+        let loaded = dqlite_log::load(&synced, &|_, _| Ok(()));
+        let stored = loaded.expect("the disk is in memory").metadata;
+
+        let is_synced = (stored.term(), stored.vote()) == (term, candidate);
+        assert!(
+            is_synced || stored.term() > term,
+            "a vote of term {term} is sent before its sync"
+        );
+    }
+
     /// The space that each file takes.
     pub(super) fn file_sizes(&self) -> BTreeMap<String, u64> {
         let mut sizes = BTreeMap::new();

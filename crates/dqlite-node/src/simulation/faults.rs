@@ -270,7 +270,7 @@ impl World {
     }
 
     /// Returns true if the cluster has three voters, and has got over the last loss of a member.
-    fn survives_loss_of(&self, server: usize) -> bool {
+    pub(super) fn survives_loss_of(&self, server: usize) -> bool {
         let members = &self.history.members;
         let is_leaving = |it: &Server| it.duty == Duty::Leaving;
         let voters = members.iter().filter(|it| it.role == Role::Voter);

@@ -3,6 +3,7 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
+use dqlite_raft::Confirmation;
 use dqlite_store::{Access, Connection};
 
 use super::clients::{last_row, open};
@@ -88,7 +89,7 @@ impl World {
         if raft.status().is_elected() {
             reader(raft.use_lease(arrived));
         } else {
-            raft.confirm_read(Box::new(reader));
+            raft.confirm_read(Box::new(move |it| reader(it == Confirmation::Confirmed)));
         }
         let waiting = &mut self.fresh_sessions[server].waiting;
         waiting.push((read, arrived, answer));

@@ -22,7 +22,7 @@
 //! of both [`Versions`].
 //!
 //! The runs of [`failover`] are much shorter. Their clients speak the protocol, ask for lost
-//! replies, and send writes again.
+//! replies, and send writes again. Those of [`pressure`] have slow disks and starved processes.
 
 mod applications;
 mod clients;
@@ -35,6 +35,7 @@ mod membership;
 mod network;
 mod padding;
 mod pages;
+mod pressure;
 mod process;
 mod raft;
 mod rare_orders;
@@ -59,6 +60,7 @@ use self::fresh::{FreshRead, FreshSessions};
 use self::history::History;
 use self::membership::Membership;
 use self::network::Network;
+use self::pressure::Slowness;
 use self::process::Fetch;
 use self::scenario::{SERVERS, Scenario, Versions};
 use self::server::Server;
@@ -87,6 +89,7 @@ struct World {
     /// `None` in a run without lasting faults.
     storage: Option<Storage>,
     failovers: Failovers,
+    slowness: Slowness,
     /// The number of applications that run.
     programs: usize,
     phase: Phase,
@@ -116,6 +119,7 @@ enum Event {
     Fault(Option<usize>),
     TurnOn(usize),
     FreeSpace(usize),
+    Starve(usize),
     /// These two belong to the runs of [`failover`].
     Client(usize, ClientEvent),
     Mishap(usize),
@@ -180,22 +184,7 @@ fn run_with(seed: u64, versions: Versions, is_traced: bool) -> History {
     }
 
     world.phase = Phase::Quiet;
-    world.run_until("an application has not ended", |world| world.programs == 0);
-    world.run_until("the replicas have not caught up", World::is_caught_up);
-    world.run_until("a draft outlives its author", |world| {
-        world.is_caught_up() && !world.has_draft()
-    });
-    world.run_until("an allocation outlives its transaction", |world| {
-        let mut processes = world.servers.iter().flat_map(|it| &it.process);
-        processes.all(|it| !it.machine.host.space.has_allocations())
-    });
-
-    // A write that no disk had stored above can commit during the last wait. Its client has the
-    // reply before the followers apply the entry.
-    world.run_until("the replicas have not caught up", World::is_caught_up);
-    world.check_replicas();
-    world.history.record_end(world.planned);
-    world.history
+    world.finish()
 }
 
 impl World {
@@ -224,6 +213,7 @@ impl World {
             history: History::default(),
             storage: None,
             failovers: Failovers::default(),
+            slowness: Slowness::default(),
             programs: 0,
             scenario,
             random,
@@ -241,6 +231,26 @@ impl World {
         (0..self.scenario.members).for_each(|server| self.install(server));
         self.plan(Duration::ZERO, Event::Request);
         self.run_until("no cluster has formed", Self::is_complete);
+    }
+
+    /// Lets a quiet cluster end its work, and compares the replicas.
+    fn finish(mut self) -> History {
+        self.run_until("an application has not ended", |world| world.programs == 0);
+        self.run_until("the replicas have not caught up", Self::is_caught_up);
+        self.run_until("a draft outlives its author", |world| {
+            world.is_caught_up() && !world.has_draft()
+        });
+        self.run_until("an allocation outlives its transaction", |world| {
+            let mut processes = world.servers.iter().flat_map(|it| &it.process);
+            processes.all(|it| !it.machine.host.space.has_allocations())
+        });
+
+        // A write that no disk had stored above can commit during the last wait. Its client has the
+        // reply before the followers apply the entry.
+        self.run_until("the replicas have not caught up", Self::is_caught_up);
+        self.check_replicas();
+        self.history.record_end(self.planned);
+        self.history
     }
 
     fn plan(&mut self, delay: Duration, event: Event) {
@@ -287,6 +297,7 @@ impl World {
                 Event::Fault(server) => self.inject_fault(server),
                 Event::TurnOn(server) => self.turn_on(server),
                 Event::FreeSpace(server) => self.servers[server].disk.directory.heal(),
+                Event::Starve(server) => self.starve(server),
                 Event::Client(client, event) => self.run_client(client, event),
                 Event::Mishap(server) => self.inject_mishap(server),
             }

@@ -51,6 +51,10 @@ pub(super) struct Process {
     pub(super) detector: Detector,
     /// The number of the detector's next look.
     pub(super) looks: u64,
+    /// When its next tick would come without a stall.
+    pub(super) tick_due: Duration,
+    /// The number of raft's syncs whose time has been planned.
+    pub(super) timed_syncs: u64,
     /// True while the end of a write is planned.
     pub(super) is_writing: bool,
     /// The last entry whose pages were compared with those of the other replicas.
@@ -175,6 +179,8 @@ impl Process {
             padded,
             detector: Detector::default(),
             looks: 0,
+            tick_due: Duration::MAX,
+            timed_syncs: 0,
             is_writing: false,
             compared: 0,
             long_read: dqlite_store::Snapshot::default(),

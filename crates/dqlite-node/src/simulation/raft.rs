@@ -45,11 +45,18 @@ impl World {
     }
 
     pub(super) fn tick(&mut self, server: usize) {
-        self.servers[server].running().simulation.tick();
+        // A thread that computes, as in `Fault::BusyRaft`, does not count as late.
+        let stalled_until = self.servers[server].stalls.delayed_until().min(self.now);
+        let process = self.servers[server].running();
+        let lateness = stalled_until.saturating_sub(process.tick_due);
+        process.simulation.note_lateness(lateness);
+        process.simulation.tick();
+
         if self.storage.is_none() && !self.scenario.is_short() {
             self.maintain_pages(server);
         }
         let interval = self.servers[server].true_time(self.times().heartbeat);
+        self.servers[server].running().tick_due = self.now + interval;
         self.plan_step(interval, server, Step::Tick);
     }
 
@@ -63,6 +70,7 @@ impl World {
         let process = self.servers[server].running();
         process.is_writing = false;
         process.simulation.finish_write();
+        process.timed_syncs = process.raft.disk_writes().syncs;
     }
 
     pub(super) fn finish_fetch(&mut self, server: usize, fetch: Fetch) {
@@ -112,12 +120,15 @@ impl World {
         let Some(mut process) = self.servers[server].process.take() else {
             return;
         };
+        self.wait_for_votes(server, &mut process);
         process
             .simulation
             .settle(|message| self.send(server, message));
+        self.wait_for_votes(server, &mut process);
         if process.simulation.is_writing() && !process.is_writing {
             process.is_writing = true;
-            let time = self.draw_time(self.scenario.write_time);
+            let slow_sync = self.draw_slow_sync();
+            let time = slow_sync.unwrap_or_else(|| self.draw_time(self.scenario.write_time));
             self.plan_step(time, server, Step::FinishWrite);
         }
         let fetches = std::mem::take(&mut process.host.state().fetches);
@@ -145,6 +156,18 @@ impl World {
         self.run_sessions(server);
     }
 
+    /// Raft's thread itself syncs terms and votes. A step takes no time here, so the thread stands
+    /// still afterwards, and its messages leave only then.
+    fn wait_for_votes(&mut self, server: usize, process: &mut Process) {
+        let syncs = process.raft.disk_writes().syncs;
+        for _ in std::mem::replace(&mut process.timed_syncs, syncs)..syncs {
+            if let Some(time) = self.draw_slow_sync() {
+                let stalls = &mut self.servers[server].stalls;
+                stalls.vote = stalls.vote.max(self.now) + time;
+            }
+        }
+    }
+
     /// No former leader may have a lease when its successor takes writes.
     fn check_leases(&self, server: usize) {
         let status = self.servers[server].status();
@@ -160,6 +183,10 @@ impl World {
 
     /// Returns false if no stream can be opened. A stream checks its recipient.
     fn send(&mut self, from: usize, message: Packet) -> bool {
+        if let Some(vote) = message.vote() {
+            self.servers[from].disk.check_vote(vote);
+        }
+
         let Peer { id, address } = &message.recipient;
         let to = self.server_at(address);
         let recipient = self.servers[to].process.as_ref();
@@ -168,7 +195,9 @@ impl World {
         {
             return false;
         }
-        if let Some(delay) = self.network.delay((from, to), self.now, &mut self.random) {
+        let sent = self.now.max(self.servers[from].stalls.vote);
+        if let Some(delay) = self.network.delay((from, to), sent, &mut self.random) {
+            let delay = delay + sent.saturating_sub(self.now);
             self.plan_step(delay, to, Step::Receive(message));
         }
         true
@@ -232,12 +261,12 @@ impl World {
         let (times, busy_since) = (self.times(), self.busy_since(server));
         let now = self.servers[server].clock(self.now);
         let process = self.servers[server].running();
-        let state = process.host.state();
+        let (state, status) = (process.host.state(), process.raft.status());
         let observed = Observation {
             now,
-            times,
+            times: times.under_pressure(&status),
             own: process.own.id,
-            term: process.raft.status().term,
+            term: status.term,
             leader: state.leader(),
             busy_since,
             voters: &state.evidence(process.own.id),
@@ -250,7 +279,7 @@ impl World {
         let server = &self.servers[server];
         let read_at = server.process.as_ref()?.host.state().read_at;
         let is_long = server.clock(self.now) > read_at + self.times().heartbeat * BUSY_INTERVALS;
-        (server.stalls.raft > self.now && is_long).then_some(read_at)
+        (server.stalls.raft.max(server.stalls.vote) > self.now && is_long).then_some(read_at)
     }
 
     /// The server at this address, if it answers requests of the server `from`.
@@ -265,7 +294,7 @@ impl World {
         found.expect("raft knows only the addresses of servers")
     }
 
-    fn times(&self) -> RaftTimes {
+    pub(super) fn times(&self) -> RaftTimes {
         RaftTimes::new(self.scenario.config.network_latency_ms)
     }
 }

@@ -42,12 +42,19 @@ pub(super) enum Duty {
 pub(super) struct Stalls {
     pub(super) process: Duration,
     pub(super) raft: Duration,
+    /// Raft's thread waits for the sync of a term or a vote.
+    pub(super) vote: Duration,
     pub(super) disk: Duration,
 }
 
 impl Stalls {
     pub(super) fn raft_until(self) -> Duration {
-        self.process.max(self.raft)
+        self.delayed_until().max(self.raft)
+    }
+
+    /// Until when raft's thread stands still for another reason than its own work.
+    pub(super) fn delayed_until(self) -> Duration {
+        self.process.max(self.vote)
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::failover::{self, Cases};
 use super::history::Counts;
 use super::scenario::Versions;
-use super::{run, run_with};
+use super::{pressure, run, run_with};
 
 fn setting(name: &str) -> Option<u64> {
     let text = env::var(name).ok().filter(|text| !text.is_empty())?;
@@ -50,6 +50,18 @@ fn long_tier_clusters_keep_their_promises_under_faults() {
     let passed = run_seeds(30, |seed| total += run(seed, false).counts);
     println!("\n{passed} seeds have passed: {total:?}");
     assert!(total.writes > 0 && total.reads > 0 && total.faults > 0);
+}
+
+#[test]
+fn long_tier_leaders_emerge_under_pressure() {
+    if let Some(seed) = setting("DQLITE_SIM_SEED") {
+        return println!("{:?}", pressure::run(seed, true).counts);
+    }
+
+    let mut total = Counts::default();
+    let passed = run_seeds(30, |seed| total += pressure::run(seed, false).counts);
+    println!("\n{passed} seeds have passed: {total:?}");
+    assert!(total.writes > 0 && total.faults > 0);
 }
 
 #[test]

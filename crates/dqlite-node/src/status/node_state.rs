@@ -62,6 +62,10 @@ pub(crate) struct NodeState {
     pub(crate) archiver: Mutex<Weak<Archiver>>,
     /// The settings of this machine's programs that are not in force, as the supervisor tells them.
     pub(crate) settings_warnings: Mutex<Vec<String>>,
+    /// What the node is short of, in sentences.
+    pub(crate) shortages: Mutex<Vec<String>>,
+    /// When and why a connection has last got no thread.
+    pub(crate) thread_failure: Mutex<Option<(Instant, String)>>,
 }
 
 #[derive(Debug)]
@@ -147,6 +151,8 @@ impl NodeState {
             http: Arc::default(),
             archiver: Mutex::default(),
             settings_warnings: Mutex::default(),
+            shortages: Mutex::default(),
+            thread_failure: Mutex::default(),
         }
     }
 

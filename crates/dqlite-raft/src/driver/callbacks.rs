@@ -41,11 +41,12 @@ impl Callbacks for Driver {
     }
 
     fn store_term(&self, term: u64) -> bool {
-        self.store_term_and_vote(term, 0)
+        self.begin_term(term);
+        true
     }
 
     fn store_vote(&self, candidate: u64) -> bool {
-        self.store_term_and_vote(self.disk.term(), candidate)
+        self.store_term_and_vote(self.disk.newest_term(), candidate)
     }
 
     fn send(&self, recipient: Peer, message: LentMessage) {

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use dqlite_log::{Directory, Metadata, is_lack_of_space};
 
@@ -11,12 +12,17 @@ use crate::disk_room::DiskRoom;
 use crate::disk_writes::{DiskFitness, WriteFailure};
 use crate::error::Error;
 use crate::followers::Follower;
+use crate::patience::Delay;
 use crate::status::Role;
 
 pub(super) struct Disk {
     pub(super) directory: Arc<dyn Directory>,
     /// The term and the vote on the disk.
     metadata: Cell<Metadata>,
+    /// A term that raft has begun, and that is not on the disk yet: rule 30.
+    unstored_term: Cell<Option<u64>>,
+    /// How long raft's thread has waited for terms and votes since the last tick.
+    pub(super) blocked_time: Cell<Duration>,
     /// True once this node has tried to create both files for the term and the vote.
     has_tried_both_files: Cell<bool>,
 }
@@ -26,12 +32,19 @@ impl Disk {
         Self {
             directory,
             metadata: Cell::new(metadata),
+            unstored_term: Cell::new(None),
+            blocked_time: Cell::default(),
             has_tried_both_files: Cell::new(false),
         }
     }
 
     pub(super) const fn term(&self) -> u64 {
         self.metadata.get().term()
+    }
+
+    /// The term that raft has last begun, stored or not.
+    pub(super) fn newest_term(&self) -> u64 {
+        self.unstored_term.get().unwrap_or_else(|| self.term())
     }
 
     /// The node that has got the vote of the stored term, or 0.
@@ -43,6 +56,19 @@ impl Disk {
 impl Driver {
     pub(super) fn is_unwritable(&self) -> bool {
         self.host.disk() == DiskFitness::Unwritable
+    }
+
+    /// Rule 30. Only notes the term, because a vote often follows in the same step of raft.
+    pub(super) fn begin_term(&self, term: u64) {
+        self.disk.unstored_term.set(Some(term));
+        self.change_patience(|patience| patience.note_new_term(self.host.instant()));
+    }
+
+    /// Rule 30. Call this before a message, an entry or another thread can see raft's term.
+    pub(super) fn store_new_term(&self) {
+        if let Some(term) = self.disk.unstored_term.get() {
+            self.store_term_and_vote(term, 0);
+        }
     }
 
     /// Returns true if the term and the vote are durable. Otherwise the node has failed.
@@ -58,6 +84,7 @@ impl Driver {
             "the vote of term {term} changes from {old_vote} to {vote}"
         );
 
+        self.disk.unstored_term.set(None);
         match self.write_metadata(term, vote) {
             Ok(()) => true,
             Err(reason) => {
@@ -150,7 +177,7 @@ impl Driver {
             };
 
             // The room of a voter that has frozen, or needs a snapshot, helps no entry to commit.
-            let has_answered = follower.has_answered_within(self.config.election_timeout, now);
+            let has_answered = follower.has_answered_within(self.election_timeout(), now);
             if has_answered && !offers.contains_key(&voter.id) {
                 present.push(follower.last_room);
             } else {
@@ -194,12 +221,22 @@ impl Driver {
         }
     }
 
+    /// A write has ended whose time is that of its sync, because it was small.
+    pub(super) fn record_sync(&self, time: Duration) {
+        self.shared.disk_writes.lock().add_sync(time);
+        self.note_delay(Delay::Sync(time));
+    }
+
     fn write_metadata(&self, term: u64, vote: u64) -> io::Result<()> {
-        let mut metadata = self.disk.metadata.get();
+        let (mut metadata, began) = (self.disk.metadata.get(), self.host.instant());
         self.record_write(0);
         let stored = metadata.store(&*self.disk.directory, term, vote);
         self.record_write_end(0, &stored);
         self.disk.metadata.set(metadata);
+
+        let time = self.host.instant() - began;
+        self.disk.blocked_time.update(|before| before + time);
+        self.record_sync(time);
         stored
     }
 }

@@ -41,7 +41,7 @@ impl Driver {
 
         // Rule 3. Raft refuses all candidates while it knows a leader, and only a voter forgets its
         // leader after the timeout. The flag lets raft disregard the leader.
-        if now >= self.leader_heard() + self.config.election_timeout {
+        if now >= self.leader_heard() + self.election_timeout() {
             request.disrupts_leader = true;
         }
         self.raft.deliver_as_voter(self, sender, request);
@@ -55,7 +55,7 @@ impl Driver {
 
         // Rule 4. Raft answers a pre-vote with the term that was asked for, even if its own is
         // newer.
-        answer.term = answer.term.max(self.disk.term());
+        answer.term = answer.term.max(self.disk.newest_term());
         answer
     }
 
@@ -160,7 +160,7 @@ impl Driver {
             return;
         }
 
-        let (term, own_id) = (self.disk.term() + 1, self.config.own.id);
+        let (term, own_id) = (self.disk.newest_term() + 1, self.config.own.id);
         if self.store_term_and_vote(term, own_id) {
             self.raft.overwrite_term_and_vote(term, own_id);
         }

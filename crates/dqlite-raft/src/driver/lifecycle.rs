@@ -22,6 +22,7 @@ use super::{Driver, Parts, Phase};
 use crate::error::Error;
 use crate::interface::{Config, Snapshot};
 use crate::libdqlite::{self, Consensus, Settings, StoredState, WriteResult, milliseconds};
+use crate::patience::Patience;
 use crate::status::{Member, Role};
 
 /// Raft asks for a snapshot again after this time. A member that has its ticket ignores it.
@@ -87,6 +88,7 @@ impl Driver {
         Ok(Self {
             raft: Consensus::new(&config.own, settings)?,
             phase: Cell::new(Phase::Starting),
+            patience: Cell::new(Patience::new(config.election_timeout, host.instant())),
             following: Following::default(),
             leadership: Leadership::new(host.instant()),
             followers: RefCell::default(),

@@ -41,6 +41,7 @@ mod send_queue;
 mod shared;
 mod snapshot_job;
 mod snapshots;
+mod timeouts;
 mod write_queue;
 
 use std::cell::{Cell, RefCell};
@@ -67,6 +68,7 @@ use crate::error::Error;
 use crate::followers::Follower;
 use crate::interface::{Config, Host, StateMachine};
 use crate::libdqlite::{Consensus, RaftState};
+use crate::patience::Patience;
 use crate::status::{Peer, State};
 
 /// What a driver is made of.
@@ -90,6 +92,7 @@ pub(crate) struct Driver {
     // The state of this node.
     raft: Consensus<Self>,
     phase: Cell<Phase>,
+    patience: Cell<Patience>,
     following: Following,
     leadership: Leadership,
     /// What this node knows about each node to which it has sent a message, by id.
@@ -125,6 +128,7 @@ impl Driver {
         // After a failure, a leader may still step down. But the node must not begin an election:
         // it sends no message any more, and its log may be incomplete.
         if self.is_running() || self.is_elected() {
+            self.adapt_election_timeout();
             self.restart_expired_election();
             self.raft.tick(self);
         }
@@ -143,6 +147,7 @@ impl Driver {
         }
 
         if self.is_running() {
+            self.adapt_election_timeout();
             self.deliver_snapshot();
             self.schedule_snapshot();
             self.lead();

@@ -68,6 +68,8 @@ impl Driver {
             congestion: self.congestion(),
             lease_end: self.lease_end(),
             lease_renewal: self.lease_renewal(),
+            election_timeout: self.election_timeout(),
+            pressure: self.patience.get().pressure(),
         };
         self.shared.update(|published| {
             self.assert_progress(published, &status);
@@ -87,6 +89,7 @@ impl Driver {
         if self.is_closing() {
             return;
         }
+        self.store_new_term();
 
         // Raft does not learn of every failure, and would name its last leader for ever.
         let has_failed = self.phase.get() == Phase::Failed;

@@ -25,14 +25,13 @@ use dqlite_log::message::{AppendEntries, Message};
 
 use super::Driver;
 use crate::interface::Done;
-use crate::read_index::{MAX_FIRST_NUMBER, Questions, ReadMessage};
+use crate::read_index::{Confirmation, MAX_FIRST_NUMBER, Questions, ReadMessage};
 use crate::status::{Peer, State};
 
 /// A leader without a lease keeps at most this many questions, and refuses the others.
 const MAX_HELD_QUESTIONS: usize = 4096;
 
-/// It gets true if the read may begin.
-type Reader = Done<bool>;
+type Reader = Done<Confirmation>;
 
 #[derive(Default)]
 pub(super) struct Reads {
@@ -98,8 +97,8 @@ impl Driver {
         let term = can_ask.then(|| self.raft.term());
         let (applied, now) = (self.raft.last_applied(), self.host.instant());
         let decided = (self.reads.questions.borrow_mut()).take_decided(applied, term, now);
-        for (reader, is_confirmed) in decided {
-            reader(is_confirmed);
+        for (reader, confirmation) in decided {
+            reader(confirmation);
         }
     }
 
@@ -114,7 +113,7 @@ impl Driver {
         let leader = self.can_ask_leader().then(|| self.raft.leader());
         let Some(leader) = leader.flatten() else {
             for reader in readers {
-                reader(false);
+                reader(Confirmation::Refused);
             }
             return;
         };
@@ -126,7 +125,7 @@ impl Driver {
         self.reads.last_number.set(Some(number));
 
         let term = self.raft.term();
-        let deadline = self.host.instant() + self.config.election_timeout;
+        let deadline = self.host.instant() + self.election_timeout();
         (self.reads.questions.borrow_mut()).add(number, term, deadline, readers);
         self.send_read_message(leader, ReadMessage::Question { number, term });
     }
@@ -192,7 +191,7 @@ impl Driver {
             // The follower commits by the log of the leader of its term, so no other may answer.
             let is_asked_leader = self.is_elected() && question.term == self.raft.term();
             let is_covered = lease_end.is_some_and(|end| question.arrived < end);
-            let may_wait = now < question.arrived + self.config.election_timeout;
+            let may_wait = now < question.arrived + self.election_timeout();
 
             let index = match (is_asked_leader, is_covered) {
                 (true, true) => Some(self.raft.commit_index()),

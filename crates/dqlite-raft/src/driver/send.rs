@@ -76,6 +76,7 @@ impl Driver {
 
     /// Puts a message into the outbox.
     pub(super) fn enqueue(&self, recipient: Peer, header: Vec<u8>, data: Data) {
+        self.store_new_term();
         if matches!(self.phase.get(), Phase::Failed | Phase::Closing) {
             if let Data::Entries(lent) = data {
                 self.return_later(lent);

@@ -16,6 +16,7 @@ use super::offers::Offer;
 use crate::disk_writes::DiskWrites;
 use crate::error::Error;
 use crate::interface::{Change, Done, Snapshot, SnapshotTicket, WholeEntries};
+use crate::read_index::Confirmation;
 use crate::spreading::DuePart;
 use crate::status::{Peer, State, Status, Topology};
 use crate::waker::Waker;
@@ -27,7 +28,7 @@ pub(crate) enum Call {
     Resigned,
     Barrier(Done<Result<(), Error>>),
     /// A read waits until this follower has all that was committed before.
-    Read(Done<bool>),
+    Read(Done<Confirmation>),
     Change(Change, Done<Result<(), Error>>),
     /// The write of this node's own snapshot has ended.
     SnapshotWritten(io::Result<()>),
@@ -51,7 +52,7 @@ impl Call {
     pub(super) fn refuse(self) {
         match self {
             Self::Barrier(done) | Self::Change(_, done) => done(Err(Error::NotLeader)),
-            Self::Read(done) => done(false),
+            Self::Read(done) => done(Confirmation::Refused),
             _ => {}
         }
     }

@@ -10,6 +10,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
+use std::time::Instant;
 
 use dqlite_log::{Writer, is_lack_of_space};
 
@@ -29,6 +30,8 @@ pub(super) struct WriteQueue {
     requests: RefCell<VecDeque<WriteRequest>>,
     /// The number of requests at the front that the running write serves.
     running: Cell<usize>,
+    /// When the running write has begun, if it is a small append.
+    sync_began: Cell<Option<Instant>>,
 }
 
 pub(super) enum WriteRequest {
@@ -189,6 +192,7 @@ impl WriteQueue {
 impl Driver {
     /// The next change of the log. The caller runs it, and calls [`Self::end_write`].
     pub(crate) fn begin_write(&self) -> Option<LogWrite> {
+        self.store_new_term();
         if !self.is_running() {
             return None;
         }
@@ -206,6 +210,9 @@ impl Driver {
         if let Some(bytes) = write.watched_bytes() {
             self.record_write(bytes);
         }
+        if !write.is_large() {
+            self.write_queue.sync_began.set(Some(self.host.instant()));
+        }
         Some(write)
     }
 
@@ -215,6 +222,9 @@ impl Driver {
         assert!(count > 0, "no write is running");
         if let Some(bytes) = write.watched_bytes {
             self.record_write_end(bytes, &write.result);
+        }
+        if let Some(began) = self.write_queue.sync_began.take() {
+            self.record_sync(self.host.instant() - began);
         }
 
         // The node has failed or was stopped during the write. The drop ends the requests.

@@ -12,6 +12,7 @@
 //! runs the loop meanwhile, so heartbeats and commits by the other voters go on. One mutex holds
 //! the loop with its driver, and raft's thread releases it only for a write.
 
+mod lateness;
 mod stand_in;
 mod streams;
 
@@ -190,9 +191,12 @@ impl EventLoop {
     /// A follower ticks with each message of its leader, so its timer fires only after a silence.
     /// The random part keeps the followers from becoming candidates at the same moment.
     fn tick(&mut self, has_heard_leader: bool) {
-        if !has_heard_leader && Instant::now() < self.next_tick {
+        let now = Instant::now();
+        if !has_heard_leader && now < self.next_tick {
             return;
         }
+        self.driver
+            .note_lateness(lateness::since(self.next_tick, now));
         self.driver.tick();
 
         let intervals = if has_heard_leader {

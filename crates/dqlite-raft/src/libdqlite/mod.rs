@@ -107,7 +107,7 @@ struct RunningCall<'a, C> {
     owner: &'a C,
 }
 
-/// The settings that do not change while raft runs.
+/// The settings with which raft starts.
 #[derive(Clone, Copy)]
 pub(crate) struct Settings {
     /// At least 1 ms, and less than the election timeout.
@@ -343,6 +343,17 @@ impl<C> Consensus<C> {
         let threshold = if is_due { 1 } else { u32::MAX };
         // SAFETY: an initialized raft. The call only stores the number.
         unsafe { sys::raft_set_snapshot_threshold(self.raft.as_ptr(), threshold) };
+    }
+
+    /// Returns true if the timeout has changed. A running election timer keeps its length.
+    pub(crate) fn set_election_timeout(&self, timeout: Duration) -> bool {
+        let (old, new) = (
+            self.read(|raft| raft.election_timeout),
+            milliseconds(timeout),
+        );
+        // SAFETY: an initialized raft. The call only stores the number.
+        unsafe { sys::raft_set_election_timeout(self.raft.as_ptr(), new) };
+        old != new
     }
 
     /// Raft keeps this many entries of a snapshot in its log when the snapshot is stored.

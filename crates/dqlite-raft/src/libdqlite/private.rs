@@ -1,4 +1,4 @@
-//! All that we use of libdqlite beyond raft's header: eight functions, and four fields that we
+//! All that we use of libdqlite beyond raft's header: nine functions, and four fields that we
 //! overwrite.
 //!
 //! Upstream may change any of these in any release, and a changed signature would still link. So
@@ -10,6 +10,7 @@
 //! | `term_of` | `logTermOf` | rules 7, 11, 13, 14 and 21; snapshots |
 //! | `committed_members` | `membershipFetchLastCommittedConfiguration` | offers, retries |
 //! | `has_election_timed_out` | `electionTimerExpired` | rule 5 |
+//! | `reset_election_timer` | `electionResetTimer` | rule 29 |
 //! | `restart_election` | `convertToFollower`, `convertToCandidate` | rule 5 |
 //! | `deliver_as_voter` | writes `raft_server.role` | rule 3 |
 //! | `overwrite_term_and_vote` | writes `raft.current_term`, `raft.voted_for` | rule 8 |
@@ -69,6 +70,14 @@ impl<C: Callbacks> Consensus<C> {
         }
         // SAFETY: a candidate has an election timer.
         self.call(owner, |raft| unsafe { sys::electionTimerExpired(raft) })
+    }
+
+    /// Starts the timer of a follower or a candidate again, with a new random length.
+    pub(crate) fn reset_election_timer(&self, owner: &C) {
+        let state = self.state();
+        assert!(matches!(state, RaftState::Follower | RaftState::Candidate));
+        // SAFETY: both states have an election timer.
+        self.call(owner, |raft| unsafe { sys::electionResetTimer(raft) });
     }
 
     /// Lets a candidate begin again with a pre-vote, and keeps its term.

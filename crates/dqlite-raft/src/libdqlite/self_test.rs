@@ -170,6 +170,13 @@ fn check_election(node: &TestNode) -> Check {
     let after = raft.has_election_timed_out(recorder);
     require(!before && after, "another `electionTimerExpired`")?;
 
+    raft.set_election_timeout(SETTINGS.election_timeout * 4);
+    raft.reset_election_timer(recorder);
+    node.pass_election_timeout();
+    let is_longer = !raft.has_election_timed_out(recorder);
+    raft.set_election_timeout(SETTINGS.election_timeout);
+    require(is_longer, "another `electionResetTimer`")?;
+
     recorder.states.take();
     recorder.request.take();
     raft.restart_election(recorder);

@@ -315,6 +315,31 @@
 //!
 //! - Code: `stop_repeating_entries` in `send.rs`
 //! - Tests: `silent_member_gets_few_entries_and_all_when_it_returns`
+//!
+//! # Pressure
+//!
+//! ## 29. A slow node has a longer election timeout
+//!
+//! 1. All disks need 0.4 s for a sync, and A dies.
+//! 2. B stands. C stores its vote, and answers after 0.4 s.
+//! 3. B has given that election up by then. So does each later candidate, although B and C could
+//!    commit.
+//!
+//! The same happens if all machines are short of CPU. [`crate::patience`] has the numbers.
+//!
+//! - Code: `adapt_election_timeout` in `timeouts.rs`
+//! - Tests: `late_follower_waits_longer_for_its_leader_until_it_is_calm`
+//!
+//! ## 30. A term and its vote take one sync
+//!
+//! 1. B stands. Raft stores the term, and then the vote.
+//! 2. C gets the request, and does the same. The election has taken four syncs in a row.
+//!
+//! So a term is stored with its vote, or else before anything can show it. A crash before that sync
+//! loses a term of which nobody knows.
+//!
+//! - Code: `begin_term` and `store_new_term` in `disk.rs`
+//! - Tests: `term_and_vote_take_one_sync`, `term_without_a_vote_is_stored_before_its_answer`
 
 #[cfg(test)]
 pub(super) mod scripted_node;

@@ -508,3 +508,49 @@ fn silent_member_gets_few_entries_and_all_when_it_returns() {
     a.tick_after(HEARTBEAT);
     assert_eq!(a.last_entries(C), Some((1, 1)));
 }
+
+#[test]
+fn late_follower_waits_longer_for_its_leader_until_it_is_calm() {
+    let mut b = ScriptedNode::start(B, &VOTERS);
+    b.receive_entries((A, 2), FIRST, 0, 1);
+    for _ in 0..2 {
+        b.driver.note_lateness(TIMEOUT);
+    }
+    b.tick_after(3 * TIMEOUT);
+    b.tick_after(3 * TIMEOUT);
+    assert_eq!(b.status().state, State::Follower);
+    assert_eq!(b.status().election_timeout, 4 * TIMEOUT);
+
+    while b.status().election_timeout > TIMEOUT {
+        b.receive_entries((A, 2), FIRST, 0, 1);
+        b.tick_after(TIMEOUT / 2);
+    }
+    b.time_out();
+    assert_eq!(b.status().state, State::Candidate);
+}
+
+#[test]
+fn term_and_vote_take_one_sync() {
+    let syncs = |node: &ScriptedNode| node.driver.shared.disk_writes.lock().syncs;
+    let [mut b, mut c] = [B, C].map(|id| ScriptedNode::start(id, &VOTERS));
+    b.time_out();
+    c.time_out();
+    let before = [syncs(&b), syncs(&c)];
+
+    b.receive_vote(C, 2, true);
+    assert!(c.grants(b.last_vote_request(C).unwrap()));
+    assert_eq!([syncs(&b), syncs(&c)], before.map(|count| count + 1));
+
+    c.disk.lose_power();
+    let c = c.restart(C);
+    assert_eq!((c.driver.disk.term(), c.driver.disk.vote()), (2, B));
+}
+
+#[test]
+fn term_without_a_vote_is_stored_before_its_answer() {
+    let mut b = ScriptedNode::start(B, &VOTERS);
+    b.disk.fail_changes(0, u64::MAX);
+    b.receive_entries((A, 2), FIRST, 0, 1);
+    assert_eq!(b.last_answer(A), None);
+    assert_eq!(b.status().state, State::Unavailable);
+}
