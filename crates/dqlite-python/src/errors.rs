@@ -187,7 +187,7 @@ fn escape(text: &str) -> String {
 pub(crate) enum Loss {
     /// The server closed the connection, or the kernel reports it as broken.
     Connection(String),
-    /// The client has left a silent server, because another one leads.
+    /// The client or its kernel has left a silent server.
     Replaced(String),
     /// The server sent something that is not the protocol.
     Protocol(String),

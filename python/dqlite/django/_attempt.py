@@ -72,8 +72,11 @@ class Attempt:
         if not error.retryable:
             return
 
-        # A request that has not got the lock in time would only make the queue longer.
-        if isinstance(error, exceptions.BusyError) and error.code != codes.SQLITE_BUSY_SNAPSHOT:
+        # A request that has not got the lock in time would only make the queue longer. One that has
+        # found no leader has waited for `connect_timeout`, and keeps a worker from other requests.
+        is_busy = isinstance(error, exceptions.BusyError)
+        lacks_lock = is_busy and error.code != codes.SQLITE_BUSY_SNAPSHOT
+        if lacks_lock or isinstance(error, exceptions.NoLeaderError):
             self.is_final = True
         elif self.failure is None:
             self.failure = error

@@ -20,7 +20,7 @@ A request never runs again once it has:
 - changed, saved or deleted its session, unless ``SESSION_ENGINE`` is Django's ``db`` or
   ``signed_cookies``;
 - closed an upload that earlier middleware has parsed;
-- had a timeout of the lock, or left a transaction open.
+- had a timeout of the lock, found no leader in time, or left a transaction open.
 
 Its later transactions take the lock at the start instead, by the same rule, but one that is open
 already can still have a conflict. Errors of streamed responses are not retried.

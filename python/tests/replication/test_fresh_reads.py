@@ -666,3 +666,12 @@ def test_request_of_django_is_a_scope(machine, server, setting):
             print(file=process.stdin, flush=True)
     assert process.returncode == 0
     assert 0 < machine.total("waits") - waits < machine.total("fresh") - reads
+
+
+@pytest.mark.long
+def test_slow_near_node_is_left_only_after_two_seconds(fragile):
+    with fragile.connect() as conn:
+        fragile.cluster.pause(fragile.node)
+        began = time.monotonic()
+        assert conn.fetchval(COUNT) == 0
+        assert time.monotonic() - began > 1.9

@@ -365,12 +365,12 @@ impl Error {
     /// No reply arrived. [`after_loss`](Self::after_loss) adds the outcome for the request.
     pub(crate) fn lost(address: &str, why: Loss) -> Self {
         let kind = match why {
-            Loss::Closed | Loss::Io(_) | Loss::Replaced(_) => ErrorKind::Lost,
+            Loss::Closed | Loss::Io(_) | Loss::Silent(_) => ErrorKind::Lost,
             Loss::Deadline(_) => ErrorKind::Timeout,
             Loss::Protocol(_) => ErrorKind::Protocol,
             Loss::Interrupted => ErrorKind::Usage,
         };
-        let has_left_silent_server = matches!(why, Loss::Replaced(_));
+        let has_left_silent_server = why.is_silence();
 
         let (text, source) = why.describe(address);
         let mut error = Self::new(kind, text)
@@ -431,13 +431,28 @@ pub(crate) enum Loss {
     Deadline(Duration),
     /// The reply is invalid.
     Protocol(ProtocolError),
-    /// The server is silent, and the node at this address leads now.
-    Replaced(String),
+    /// The server is silent, and the client has left it for this reason.
+    Silent(String),
     /// The caller interrupted the wait.
     Interrupted,
 }
 
 impl Loss {
+    /// Returns true if this side has given up. After a crash, the server's machine would have
+    /// closed the connection.
+    fn is_silence(&self) -> bool {
+        use std::io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+
+        match self {
+            Self::Silent(_) => true,
+            Self::Io(error) => matches!(
+                error.kind(),
+                TimedOut | HostUnreachable | NetworkUnreachable
+            ),
+            _ => false,
+        }
+    }
+
     fn describe(self, who: &str) -> (String, Option<Box<dyn std::error::Error + Send + Sync>>) {
         match self {
             Self::Closed => (format!("the server {who} closed the connection"), None),
@@ -453,8 +468,8 @@ impl Loss {
                 let text = format!("the server {who} sent an invalid reply: {error}");
                 (text, Some(Box::new(error)))
             }
-            Self::Replaced(leader) => {
-                let text = format!("connection to {who} lost: no answer, and {leader} leads now");
+            Self::Silent(reason) => {
+                let text = format!("connection to {who} lost: no answer, and {reason}");
                 (text, None)
             }
             Self::Interrupted => (format!("interrupted while waiting for {who}"), None),

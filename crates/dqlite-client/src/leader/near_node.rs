@@ -15,8 +15,11 @@ use crate::discovery::cache::single_flight::lock;
 use crate::error::Result;
 use crate::transport::socket::{self, Target};
 
-/// Another node answers if the near one has not accepted a session by then.
-const NEAR_TIMEOUT: Duration = Duration::from_millis(300);
+/// Another node answers if the near one has not accepted a session by then. A busy node is slow to
+/// accept one, and must keep its reads.
+const NEAR_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for a node that has just failed. Each attempt with a frozen node delays a read.
+const REPEATED_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The near node, for the drivers of the level `fresh`.
 #[doc(hidden)]
@@ -54,7 +57,7 @@ pub(super) async fn search<P: Probes>(
     deadline: Instant,
 ) -> Result<Option<P::Link>> {
     let near = &config.leader_cache.near;
-    let deadline = deadline.min(P::now() + NEAR_TIMEOUT);
+    let deadline = deadline.min(P::now() + timeout(config, P::now(), deadline));
     let listed = listed_node(config);
     let first = listed.cloned().or_else(|| near.address());
     let search = config.search(first.as_ref(), deadline);
@@ -94,6 +97,16 @@ pub(super) async fn search<P: Probes>(
         }
     }
     Ok(give_up(probes, config))
+}
+
+fn timeout(config: &Config, now: Instant, deadline: Instant) -> Duration {
+    if config.leader_cache.near.has_failed_lately(now) {
+        return REPEATED_TIMEOUT;
+    }
+
+    // The other half is for the node that answers instead.
+    let half = deadline.saturating_duration_since(now) / 2;
+    half.clamp(REPEATED_TIMEOUT, NEAR_TIMEOUT)
 }
 
 /// The host that is known to be on this machine without a name server. No other host is tried then,

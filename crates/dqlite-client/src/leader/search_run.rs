@@ -51,6 +51,7 @@ pub(super) async fn search<P: Probes>(
     deadline: Instant,
 ) -> Result<P::Link> {
     let (started, mut permit) = (P::now(), None);
+    let deadline = config.leader_cache.search_deadline(deadline, started);
     let mut first = config.first_server();
     let mut search = config.search(first.as_ref(), deadline);
 

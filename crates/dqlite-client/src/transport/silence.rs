@@ -2,12 +2,12 @@
 //!
 //! A frozen leader, or one without a network, closes no connection. So a call that gets no byte for
 //! [`SILENCE_TIMEOUT`] reports its connection to a [`SilenceObserver`], which finds out whether
-//! another node leads now. If so, the observer ends the connection, and the call returns like after
-//! any other loss. Until then the call continues to wait.
+//! an answer can still come. If not, the observer ends the connection, and the call returns like
+//! after any other loss. Until then the call continues to wait.
 
 use std::fmt;
-use std::net::Shutdown;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::net::{Shutdown, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use socket2::Socket;
@@ -36,7 +36,20 @@ pub(crate) struct SilentConnection {
     server: Address,
     socket: Arc<Socket>,
     until: Instant,
-    successor: OnceLock<Address>,
+    state: Mutex<State>,
+}
+
+/// The call and the observer decide in this one place which of them was first. The observer's
+/// questions take time, and it must not end a connection that has gone on to its next statement.
+#[derive(Debug)]
+enum State {
+    /// Nothing has shown since this time that the server is alive.
+    Silent {
+        last_sign: Instant,
+    },
+    Answered,
+    /// The observer has ended the connection for this reason.
+    Ended(String),
 }
 
 impl SilentConnection {
@@ -44,18 +57,60 @@ impl SilentConnection {
         &self.server
     }
 
-    /// Returns true if the connection is still observed.
-    pub(crate) fn is_observed(&self, now: Instant) -> bool {
-        now < self.until && self.successor.get().is_none()
+    /// The IP address and the port of the server; `None` for a Unix socket.
+    pub(crate) fn peer(&self) -> Option<SocketAddr> {
+        self.socket.peer_addr().ok()?.as_socket()
     }
 
-    /// Ends the connection, because `successor` leads now. Bytes that have arrived can still be
-    /// read.
-    pub(crate) fn end(&self, successor: &Address) {
-        if self.successor.set(successor.clone()).is_ok() {
+    /// Returns true if the connection is still observed.
+    pub(crate) fn is_observed(&self, now: Instant) -> bool {
+        now < self.until && matches!(*self.state(), State::Silent { .. })
+    }
+
+    /// The server, its machine or one of its followers has answered a question of the observer.
+    pub(crate) fn note_sign(&self, now: Instant) {
+        if let State::Silent { last_sign } = &mut *self.state() {
+            *last_sign = now;
+        }
+    }
+
+    pub(crate) fn time_without_sign(&self, now: Instant) -> Duration {
+        match *self.state() {
+            State::Silent { last_sign } => now.saturating_duration_since(last_sign),
+            State::Answered | State::Ended(_) => Duration::ZERO,
+        }
+    }
+
+    /// Ends the connection, unless the server has answered meanwhile. Bytes that have arrived can
+    /// still be read.
+    pub(crate) fn end(&self, reason: String) {
+        let mut state = self.state();
+        if matches!(*state, State::Silent { .. }) {
+            *state = State::Ended(reason);
             // Fails if the connection has ended already.
             let _ = self.socket.shutdown(Shutdown::Both);
         }
+    }
+
+    /// Returns false if the observer has ended the connection before.
+    fn note_answer(&self) -> bool {
+        let mut state = self.state();
+        if matches!(*state, State::Ended(_)) {
+            return false;
+        }
+        *state = State::Answered;
+        true
+    }
+
+    fn loss(&self) -> Option<Loss> {
+        match &*self.state() {
+            State::Ended(reason) => Some(Loss::Silent(reason.clone())),
+            State::Silent { .. } | State::Answered => None,
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -93,7 +148,7 @@ impl SilenceReporter {
 
         let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
         let is_observed = |connection: &Arc<SilentConnection>| {
-            connection.successor.get().is_some() || connection.until >= deadline
+            connection.loss().is_some() || connection.until >= deadline
         };
         if reported.as_ref().is_some_and(is_observed) {
             return;
@@ -106,28 +161,78 @@ impl SilenceReporter {
             server: server.clone(),
             socket,
             until: deadline + OBSERVED_AFTER_CALL,
-            successor: OnceLock::new(),
+            state: Mutex::new(State::Silent {
+                last_sign: Instant::now(),
+            }),
         });
         observer.observe(&connection);
         *reported = Some(connection);
     }
 
-    /// Ends the observation: the server has answered, or the connection is closed.
+    /// Ends the observation: the server has answered, or the connection is closed. A connection
+    /// that the observer has ended keeps its reason, because the next call meets that end.
     pub(crate) fn stop(&mut self) {
         let reported = self.reported.get_mut();
-        *reported.unwrap_or_else(PoisonError::into_inner) = None;
+        let reported = reported.unwrap_or_else(PoisonError::into_inner);
+        reported.take_if(|connection| connection.note_answer());
     }
 
     /// The reason of the loss if the observer has ended the connection.
     pub(crate) fn loss(&self) -> Option<Loss> {
         let reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
-        let successor = reported.as_ref()?.successor.get()?;
-        Some(Loss::Replaced(successor.to_string()))
+        reported.as_ref()?.loss()
     }
 }
 
 impl fmt::Debug for SilenceReporter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SilenceReporter").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Observer(Mutex<Option<Arc<SilentConnection>>>);
+
+    impl SilenceObserver for Observer {
+        fn observe(&self, connection: &Arc<SilentConnection>) {
+            *self.0.lock().unwrap() = Some(Arc::clone(connection));
+        }
+    }
+
+    /// The observer holds the connection, as it does while it asks the servers.
+    fn reported(server: &TcpListener) -> (SilenceReporter, Arc<SilentConnection>) {
+        let address = server.local_addr().unwrap();
+        let socket = Arc::new(Socket::from(TcpStream::connect(address).unwrap()));
+        let address = Address::parse(&address.to_string()).unwrap();
+
+        let observer = Arc::new(Observer::default());
+        let reporter = SilenceReporter::new(observer.clone());
+        reporter.report(&address, || Some(socket), Instant::now());
+        let connection = observer.0.lock().unwrap().take().unwrap();
+        (reporter, connection)
+    }
+
+    #[test]
+    fn answered_connection_stays_open() {
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (mut reporter, connection) = reported(&server);
+        reporter.stop();
+        connection.end("late".to_owned());
+        assert_eq!(connection.socket.send(b"next").unwrap(), 4);
+    }
+
+    #[test]
+    fn ended_connection_keeps_its_reason_after_a_last_answer() {
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (mut reporter, connection) = reported(&server);
+        connection.end("early".to_owned());
+        reporter.stop();
+        assert!(matches!(reporter.loss(), Some(Loss::Silent(why)) if why == "early"));
     }
 }

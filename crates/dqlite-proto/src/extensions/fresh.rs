@@ -62,7 +62,7 @@ pub const MAX_ANSWER_AGE: Duration = Duration::from_millis(100);
 /// Why the leader must run a statement that has failed on the near node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Only the leader runs this statement.
+    /// Only the leader runs this statement, or the leader's confirmation has come late for it.
     Statement,
     /// The near node lags, stops, has no leader, or has a fault of its own.
     Node,

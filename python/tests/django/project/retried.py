@@ -25,6 +25,7 @@ from django.test import Client, override_settings
 from django.urls import path
 
 import dqlite
+from dqlite.testing import free_addresses
 
 HOST, MODE = sys.argv[1:]
 
@@ -42,6 +43,12 @@ settings.configure(
                 "busy_timeout": 0,
                 "init_command": "PRAGMA cache_size = -600",
             },
+        },
+        "lost": {
+            "ENGINE": "dqlite.django",
+            "NAME": "lost",
+            "HOST": free_addresses(1)[0],
+            "OPTIONS": {"connect_timeout": 0.1},
         },
         "foreign": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
     },
@@ -193,6 +200,17 @@ def timeout_of_the_lock_is_not_retried() -> None:
     with pytest.raises(OperationalError, match="is locked"):
         send(work)
     other.execute("ROLLBACK")
+    assert len(runs) == 1
+
+
+def failed_search_for_the_leader_is_not_retried() -> None:
+    """The request has waited for `connect_timeout` already."""
+
+    def work(_: Any) -> None:
+        run("SELECT 1", "lost")
+
+    with pytest.raises(OperationalError, match="leader"):
+        send(work, "/plain")
     assert len(runs) == 1
 
 
@@ -565,6 +583,7 @@ def main() -> None:
     run_atomic_that_only_reads_is_no_effect()
     attempts_are_limited()
     timeout_of_the_lock_is_not_retried()
+    failed_search_for_the_leader_is_not_retried()
     unknown_outcome_is_not_retried()
     request_with_effects_is_not_retried()
     any_use_of_another_backend_is_an_effect()

@@ -12,5 +12,6 @@ pub(crate) mod fresh_reads;
 mod group_commit;
 mod local_copy;
 mod local_reads;
+mod lost_machines;
 mod receipts;
 mod snapshots;

@@ -23,6 +23,8 @@ use single_flight::SearchSlot;
 
 /// The leader is asked for the members again after this time.
 const MEMBERS_MAX_AGE: Duration = Duration::from_secs(30);
+/// The time for a search after a call has waited for a server that cannot be reached.
+const LAST_SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_CLASSES: usize = 1024;
 
 /// Tells whether an idle connection can still be used.
@@ -56,6 +58,8 @@ struct LeaderState {
     epoch: u64,
     classes: HashMap<String, (ServerClass, Capabilities)>,
     members_read: Option<Instant>,
+    /// When a connection was last ended because its server could not be reached.
+    cut_off: Option<Instant>,
 }
 
 impl LeaderCache {
@@ -109,6 +113,19 @@ impl LeaderCache {
     pub(crate) fn replaced(&self, former: &Address, leader: &Address) {
         if self.leader().is_none_or(|known| known == *former) {
             self.found(leader);
+        }
+    }
+
+    /// A call has waited for most of `connect_timeout`, and no other leader was found meanwhile.
+    pub(crate) fn note_cut_off(&self, now: Instant) {
+        self.state().cut_off = Some(now);
+    }
+
+    /// The deadline of a search that begins now. That call must not wait a second time.
+    pub(crate) fn search_deadline(&self, wanted: Instant, now: Instant) -> Instant {
+        match self.state().cut_off {
+            Some(at) if now < at + LAST_SEARCH_TIMEOUT => wanted.min(now + LAST_SEARCH_TIMEOUT),
+            _ => wanted,
         }
     }
 

@@ -45,6 +45,12 @@ impl NearNode {
         self.state().pause.is_some_and(|(end, _)| now < end)
     }
 
+    pub(crate) fn has_failed_lately(&self, now: Instant) -> bool {
+        self.state()
+            .pause
+            .is_some_and(|(end, _)| now < end + MAX_PAUSE)
+    }
+
     /// Begins a pause, which is twice as long as one that has ended just before.
     pub(crate) fn avoid(&self, now: Instant) {
         let mut state = self.state();

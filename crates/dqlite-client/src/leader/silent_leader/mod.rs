@@ -6,6 +6,9 @@
 //!
 //! A silent server that names another leader is alive and connected. It finishes its queries, and
 //! fails its writes by itself. One that knows no leader may be cut off, and is left.
+//!
+//! A client whose own machine is cut off finds no successor. It leaves a server that neither
+//! answers nor has a follower, at the time at which a search for the leader would give up.
 
 mod monitor;
 
@@ -18,6 +21,11 @@ const REMAINING_ANSWERS_TIMEOUT: Duration = Duration::from_millis(300);
 /// The time for the answer of the silent server itself once all others have answered, unless they
 /// took longer.
 const SILENT_SERVER_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// A server without any sign of life is kept for at least this time.
+const MIN_TIME_WITHOUT_SIGN: Duration = Duration::from_secs(3);
+/// The part of `connect_timeout` that is left for the last check of that server, and for a search.
+const TIME_FOR_LAST_ATTEMPTS: Duration = Duration::from_secs(3);
 
 /// The answer of a server to the question which node leads.
 #[derive(Clone, Debug)]
@@ -90,17 +98,29 @@ fn assess_node<'c>(silent: &Address, reports: &'c [LeaderReport]) -> Silence<'c>
     other.map_or(Silence::Unknown, |report| Silence::Replaced(&report.server))
 }
 
+/// Returns true if the silent server has answered, or if another one follows it.
+fn has_sign_of_life(silent: &Address, reports: &[LeaderReport]) -> bool {
+    let is_sign = |report: &LeaderReport| report.is_from(silent) || report.names(silent);
+    reports.iter().any(is_sign)
+}
+
+/// The time after which a server without any sign of life is left.
+fn patience(connect_timeout: Duration) -> Duration {
+    let time = connect_timeout.saturating_sub(TIME_FOR_LAST_ATTEMPTS);
+    time.max(MIN_TIME_WITHOUT_SIGN)
+}
+
 /// The timeout for all answers if `silent` are the silent servers and `missing` those that have
 /// not answered yet. The last answer took `latest`.
 fn answer_timeout(silent: &[Address], missing: &[&Address], latest: Duration) -> Duration {
-    let is_silent = |server: &&Address| {
-        let mut silent = silent.iter();
-        silent.any(|silent| silent == *server || silent.is_named(server))
-    };
-    if missing.iter().all(is_silent) {
+    if missing.iter().all(|server| is_among(server, silent)) {
         return (latest * 2).clamp(SILENT_SERVER_TIMEOUT, REMAINING_ANSWERS_TIMEOUT);
     }
     REMAINING_ANSWERS_TIMEOUT
+}
+
+fn is_among(server: &Address, silent: &[Address]) -> bool {
+    silent.iter().any(|it| it == server || it.is_named(server))
 }
 
 #[cfg(test)]

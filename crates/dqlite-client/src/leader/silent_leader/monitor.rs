@@ -3,11 +3,17 @@
 //! All clones of a configuration share one thread, whatever the number of their silent connections.
 //! It ends when no connection is silent any more.
 
+use std::collections::HashMap;
+use std::io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{LeaderReport, Silence, answer_timeout, assess, assess_node};
+use super::{
+    LeaderReport, Silence, answer_timeout, assess, assess_node, has_sign_of_life, is_among,
+    patience,
+};
 use crate::address::Address;
 use crate::config::Config;
 use crate::discovery::search::{Probe, ProbeAnswer};
@@ -18,15 +24,21 @@ use crate::leader::probe_error::ProbeError;
 use crate::leader::probes::Probes as _;
 use crate::mode::blocking::complete;
 use crate::transport::nonblocking::never;
-use crate::transport::silence::{SilenceObserver, SilentConnection};
+use crate::transport::silence::{SILENCE_TIMEOUT, SilenceObserver, SilentConnection};
 
 /// The timeout for the answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// A node that answers reads is left only after 2 s of silence. If a busy one were left, another
+/// machine would get the reads of both, just when it has no room.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2).saturating_sub(SILENCE_TIMEOUT);
+/// Linux repeats a lost request for a connection after a second.
+const MACHINE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The pause between two rounds of questions during an election, and otherwise the first one.
 const MIN_PAUSE: Duration = Duration::from_millis(50);
 /// The shortest pause if the silent server runs a long statement.
 const MIN_PAUSE_OF_HEALTHY_LEADER: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(4);
+const MAX_PAUSE_WITHOUT_SIGN: Duration = Duration::from_millis(500);
 
 impl SilenceObserver for Config {
     fn observe(&self, connection: &Arc<SilentConnection>) {
@@ -58,50 +70,118 @@ fn ask_while_silent(config: &Config) {
     while let Some(connections) = monitor.silent_connections() {
         let connections: Vec<_> = connections.iter().filter_map(Weak::upgrade).collect();
         let silent: Vec<_> = connections.iter().map(|one| one.server().clone()).collect();
-        let reports = ask_servers(config, &silent);
+        let servers = servers_to_ask(config, &silent);
 
-        let mut min_pause = MIN_PAUSE;
-        for connection in connections {
-            let server = connection.server();
-            let silence = if config.is_local() || config.reads.is_near {
-                assess_node(server, &reports)
-            } else {
-                assess(server, &reports)
-            };
-            match silence {
-                Silence::Replaced(leader) => {
-                    tracing::info!(
-                        target: "dqlite",
-                        server = server.as_str(),
-                        leader = leader.as_str(),
-                        "the server is unresponsive, and there is a new leader"
-                    );
-                    if !config.reads.is_near {
-                        config.leader_cache.replaced(server, leader);
-                    }
-                    connection.end(leader);
-                }
-                Silence::LongStatement => min_pause = MIN_PAUSE_OF_HEALTHY_LEADER,
-                Silence::Election => pause = MIN_PAUSE,
-                Silence::Unknown => {}
-            }
-        }
-
-        let has_new = monitor.pause(min_pause, pause);
-        pause = if has_new {
-            MIN_PAUSE
+        let (min_pause, max_pause) = if servers.is_empty() {
+            (MIN_PAUSE, MAX_PAUSE)
+        } else if config.is_local() || config.reads.is_near {
+            end_with_dead_nodes(config, &connections, &ask_nodes(config, servers, &silent))
         } else {
-            (pause * 2).min(MAX_PAUSE)
+            let timeout = |missing: &[&Address], latest| answer_timeout(&silent, missing, latest);
+            let reports = ask(config, servers, ANSWER_TIMEOUT, timeout);
+            end_with_lost_leaders(config, &connections, &reports)
         };
+
+        pause = pause.min(max_pause);
+        let has_new = monitor.pause(min_pause, pause);
+        pause = if has_new { MIN_PAUSE } else { pause * 2 };
     }
 }
 
-/// Asks all servers which node leads. `silent` may not answer.
-fn ask_servers(config: &Config, silent: &[Address]) -> Vec<LeaderReport> {
+/// Ends the connections for reads whose node has not answered. Returns the least and the longest
+/// pause before the next round.
+fn end_with_dead_nodes(
+    config: &Config,
+    connections: &[Arc<SilentConnection>],
+    reports: &[LeaderReport],
+) -> (Duration, Duration) {
+    let mut min_pause = MIN_PAUSE;
+    for connection in connections {
+        let server = connection.server();
+        match assess_node(server, reports) {
+            Silence::Replaced(other) => {
+                if !config.reads.is_near {
+                    config.leader_cache.replaced(server, other);
+                }
+                end(connection, format!("{other} answers instead"));
+            }
+            Silence::LongStatement => min_pause = MIN_PAUSE_OF_HEALTHY_LEADER,
+            Silence::Election | Silence::Unknown => {}
+        }
+    }
+    (min_pause, MAX_PAUSE)
+}
+
+/// Ends the connections whose leader is replaced or out of reach. Returns the least and the longest
+/// pause before the next round.
+fn end_with_lost_leaders(
+    config: &Config,
+    connections: &[Arc<SilentConnection>],
+    reports: &[LeaderReport],
+) -> (Duration, Duration) {
+    let (mut min_pause, mut max_pause) = (MIN_PAUSE, MAX_PAUSE);
+    let mut machines = HashMap::new();
+    for connection in connections {
+        let server = connection.server();
+        match assess(server, reports) {
+            Silence::Replaced(leader) => {
+                config.leader_cache.replaced(server, leader);
+                end(connection, format!("{leader} leads now"));
+                continue;
+            }
+            Silence::LongStatement => min_pause = MIN_PAUSE_OF_HEALTHY_LEADER,
+            Silence::Election => max_pause = MIN_PAUSE,
+            Silence::Unknown => {}
+        }
+
+        let now = Instant::now();
+        if has_sign_of_life(server, reports) {
+            connection.note_sign(now);
+            continue;
+        }
+        max_pause = max_pause.min(MAX_PAUSE_WITHOUT_SIGN);
+        if connection.time_without_sign(now) < patience(config.connect_timeout) {
+            continue;
+        }
+
+        // Overloaded nodes miss all questions, too, and would still finish the statement. But the
+        // kernel of their machine answers.
+        let peer = connection.peer();
+        if *machines.entry(peer).or_insert_with(|| is_reachable(peer)) {
+            connection.note_sign(now);
+        } else {
+            config.leader_cache.note_cut_off(Instant::now());
+            end(connection, "its machine cannot be reached".to_owned());
+        }
+    }
+    (min_pause, max_pause)
+}
+
+fn end(connection: &SilentConnection, reason: String) {
+    let server = connection.server().as_str();
+    tracing::info!(target: "dqlite", server, "the server is unresponsive, and {reason}");
+    connection.end(reason);
+}
+
+/// Returns true if a machine accepts or refuses a connection. A Unix socket has no address.
+fn is_reachable(peer: Option<SocketAddr>) -> bool {
+    let Some(peer) = peer else {
+        return true;
+    };
+    match TcpStream::connect_timeout(&peer, MACHINE_TIMEOUT) {
+        Ok(_) => true,
+        Err(error) => !matches!(
+            error.kind(),
+            TimedOut | HostUnreachable | NetworkUnreachable
+        ),
+    }
+}
+
+/// Returns nothing if no other server is known.
+fn servers_to_ask(config: &Config, silent: &[Address]) -> Vec<Address> {
     let mut servers = config.servers();
-    let mut reports = Vec::new();
     if servers.len() < 2 {
-        return reports;
+        return Vec::new();
     }
 
     // A Unix socket without the address of its node is no member. Its node could never show that
@@ -111,27 +191,53 @@ fn ask_servers(config: &Config, silent: &[Address]) -> Vec<LeaderReport> {
             servers.push(server.clone());
         }
     }
+    servers
+}
 
+/// Asks the silent nodes that answer reads, and the other servers only if that fails.
+fn ask_nodes(config: &Config, servers: Vec<Address>, silent: &[Address]) -> Vec<LeaderReport> {
+    let (own, others) = servers.into_iter().partition(|it| is_among(it, silent));
+    let mut reports = ask(config, own, NODE_TIMEOUT, |_, _| NODE_TIMEOUT);
+
+    let has_answered = |server| reports.iter().any(|report| report.is_from(server));
+    if !silent.iter().all(has_answered) {
+        // One answer is enough.
+        reports.extend(ask(config, others, ANSWER_TIMEOUT, |_, _| Duration::ZERO));
+    }
+    reports
+}
+
+/// Asks servers which node leads. After each answer, `later_timeout` gives the new timeout, from
+/// the servers that are missing and the time that has passed.
+fn ask(
+    config: &Config,
+    servers: Vec<Address>,
+    timeout: Duration,
+    later_timeout: impl Fn(&[&Address], Duration) -> Duration,
+) -> Vec<LeaderReport> {
     let mut config = config.clone();
     // The answers count only together, so a single one must not change the known leader.
     config.leader_cache = Arc::default();
     let mut goal = HandshakeGoal::ANY_SERVER;
     goal.any = false;
     let (started, interrupt) = (Instant::now(), &mut never);
-    let (mut attempts, mut until) = (Attempts::new(interrupt), started + ANSWER_TIMEOUT);
+    let (mut attempts, mut until) = (Attempts::new(interrupt), started + timeout);
 
     for server in servers {
         // An attempt that ends at once has not reached its server, and so has no report.
         attempts.start(&config, Probe::single(server, until), goal.clone());
     }
 
+    let mut reports = Vec::new();
     while !attempts.addresses().is_empty()
         && Instant::now() < until
         && let Ok(ended) = complete(attempts.wait(until))
     {
         for (probe, result) in ended {
             reports.extend(report(probe.address, result.err()));
-            until = started + answer_timeout(silent, &attempts.addresses(), started.elapsed());
+            if !reports.is_empty() {
+                until = started + later_timeout(&attempts.addresses(), started.elapsed());
+            }
         }
     }
     reports

@@ -138,7 +138,7 @@ impl Link {
         }
         channel
             .flush(&self.socket)
-            .map_err(|error| Error::lost(self.address.as_str(), Loss::Io(error)))
+            .map_err(|error| self.lost(error))
     }
 
     /// Reads once. Then call [`event`](Self::event) until it returns `None`.
@@ -165,12 +165,14 @@ impl Link {
             }
             Err(error) => match error.kind() {
                 io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted => Ok(Filled::WouldBlock),
-                _ => {
-                    let loss = self.silence.loss().unwrap_or(Loss::Io(error));
-                    Err(Error::lost(self.address.as_str(), loss))
-                }
+                _ => Err(self.lost(error)),
             },
         }
+    }
+
+    fn lost(&self, error: io::Error) -> Error {
+        let loss = self.silence.loss().unwrap_or(Loss::Io(error));
+        Error::lost(self.address.as_str(), loss)
     }
 
     /// Reports silence of the server to this observer from now on.
