@@ -32,11 +32,15 @@ pub enum Fault {
     LargeTransaction,
     /// The process is killed, and blocks of its page file are damaged.
     FlippedBits,
+    /// All nodes stand still for most of the time.
+    Starvation,
+    /// All disks are slow, and a process is killed meanwhile.
+    SlowDisks,
 }
 
 impl Fault {
     /// All faults.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::Kill,
         Self::Freeze,
         Self::CutOff,
@@ -49,6 +53,8 @@ impl Fault {
         Self::StallingDisk,
         Self::LargeTransaction,
         Self::FlippedBits,
+        Self::Starvation,
+        Self::SlowDisks,
     ];
 
     /// Returns true if it needs a [`Network`](super::network::Network).
@@ -58,7 +64,7 @@ impl Fault {
 
     /// Returns true if it needs [`Disks`](super::disks::Disks).
     pub fn needs_disk(self) -> bool {
-        matches!(self, Self::FullDisk | Self::StallingDisk)
+        matches!(self, Self::FullDisk | Self::StallingDisk | Self::SlowDisks)
     }
 
     /// Returns true if its victims must be started again.
@@ -71,6 +77,7 @@ impl Fault {
                 | Self::LostDisk
                 | Self::LostDiskWithId
                 | Self::FlippedBits
+                | Self::SlowDisks
         )
     }
 }
@@ -90,6 +97,8 @@ impl fmt::Display for Fault {
             Self::StallingDisk => "stalling disk",
             Self::LargeTransaction => "large transaction",
             Self::FlippedBits => "flipped bits",
+            Self::Starvation => "starvation",
+            Self::SlowDisks => "slow disks",
         })
     }
 }
@@ -156,7 +165,11 @@ impl Iterator for Schedule {
         let fault = self.left.pop()?;
         let random = &mut self.random;
         let mut millis = |range| Duration::from_millis(random.u64(range));
-        let (quiet, lasts) = (millis(300..1500), millis(500..4000));
+        let (quiet, mut lasts) = (millis(300..1500), millis(500..4000));
+        // The nodes must have the time to elect a leader under that pressure.
+        if matches!(fault, Fault::Starvation | Fault::SlowDisks) {
+            lasts += Duration::from_secs(4);
+        }
         let hits_leader = random.u8(0..4) > 0;
         let most = match fault {
             Fault::LostDisk | Fault::LostDiskWithId => 1,

@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::disks::{Disk, Filling, Stall, flip_bits};
 use super::faults::{Fault, PastFault, Step, node_id};
 use super::network::Network;
+use super::pressure;
 use crate::cluster::{Cluster, ClusterError, await_that};
 
 /// The time in which a cluster must be complete after a fault.
@@ -61,13 +62,22 @@ impl Injector<'_> {
         let victims = self.victims(step)?;
 
         let from = origin.elapsed();
-        let begun = self.begin(step, &victims);
-        if begun.is_ok() && step.fault != Fault::LargeTransaction {
-            rest(step.lasts);
-        }
-
-        // This frees and thaws the disks.
-        let begun = begun.map(drop);
+        let begun = match step.fault {
+            Fault::Starvation => pressure::with_starved_nodes(self.cluster, || {
+                rest(step.lasts);
+                Ok(())
+            }),
+            Fault::SlowDisks => pressure::with_slow_disks(self.disks, || {
+                rest(step.lasts / 4);
+                self.begin(step, &victims)?;
+                rest(step.lasts * 3 / 4);
+                Ok(())
+            }),
+            Fault::LargeTransaction => self.begin(step, &victims).map(drop),
+            _ => self.begin(step, &victims).map(|_held| {
+                rest(step.lasts);
+            }),
+        };
         let ended = self.end(step.fault, &victims);
         let until = origin.elapsed();
 
@@ -125,7 +135,7 @@ impl Injector<'_> {
             network.unplug(node)?;
         }
         match fault {
-            Fault::Kill | Fault::PowerLoss => drop(self.cluster.kill(node)?),
+            Fault::Kill | Fault::PowerLoss | Fault::SlowDisks => drop(self.cluster.kill(node)?),
             Fault::LostDisk | Fault::LostDiskWithId => {
                 self.cluster.kill(node)?;
                 empty(self.cluster.node(node).data_dir())?;
@@ -138,7 +148,7 @@ impl Injector<'_> {
             Fault::StallingDisk => held.stalls.push(self.disks[node].stall()?),
             Fault::Freeze => self.cluster.pause(node)?,
             Fault::PlannedStop => drop(self.cluster.stop_node(node)?),
-            Fault::CutOff | Fault::Partition | Fault::LargeTransaction => {}
+            Fault::CutOff | Fault::Partition | Fault::LargeTransaction | Fault::Starvation => {}
         }
         Ok(())
     }

@@ -21,6 +21,7 @@ mod feed;
 mod http;
 pub(crate) mod injector;
 pub mod network;
+mod pressure;
 pub mod read_levels;
 pub mod report;
 pub mod serializability;

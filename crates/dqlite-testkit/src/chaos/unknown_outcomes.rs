@@ -158,7 +158,8 @@ pub fn judge(writes: &[UnknownWrite], faults: &[PastFault], log: &AnswerLog) -> 
 /// Returns `None` if only the answer of a node can explain the outcome.
 fn reason_of(write: &UnknownWrite, faults: &[PastFault]) -> Option<&'static str> {
     let meets_disk_fault = |past: &PastFault| {
-        past.fault.needs_disk() && past.from <= write.ended && write.began <= past.until
+        let fails_writes = matches!(past.fault, Fault::FullDisk | Fault::StallingDisk);
+        fails_writes && past.from <= write.ended && write.began <= past.until
     };
 
     if !write.client_asks {
