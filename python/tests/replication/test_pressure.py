@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 import signal
+import subprocess
 import time
 from pathlib import Path
 
@@ -63,10 +64,13 @@ def test_starved_node_says_that_cpu_is_short(own_trio, caplog, until):
     until(starve)
     assert node.status()["raft"]["election_timeout_s"] >= 1.2
     until(lambda: "CPU is short" in caplog.text)
-    until(lambda: f"on {node.address}, CPU is short" in node.status()["diagnosis"]["advice"])
+
+    command = [EXECUTABLE, "cluster", "status", node.address]
+    status = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert f"on {node.address}, CPU is short" in status.stdout
 
 
 def test_long_time_without_a_leader_is_a_warning(own_trio, caplog, until):
     for node in own_trio.nodes[1:]:
-        own_trio.kill(node)
+        node.stop()
     until(lambda: "has found no leader for 10 s" in caplog.text)

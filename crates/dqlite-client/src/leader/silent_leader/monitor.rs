@@ -184,9 +184,9 @@ fn servers_to_ask(config: &Config, silent: &[Address]) -> Vec<Address> {
         return Vec::new();
     }
 
-    // A Unix socket without the address of its node is no member. Its node could never show that
-    // it only runs a long query.
-    for server in silent.iter().filter(|server| server.path().is_some()) {
+    // A Unix socket, a proxy or a second name is no member's address. Its node could never show
+    // that it only runs a long query.
+    for server in silent {
         if !servers.iter().any(|it| it == server || server.is_named(it)) {
             servers.push(server.clone());
         }
