@@ -39,8 +39,8 @@ class NodeOptions(TypedDict, total=False):
     weight: integer, 0 to 2147483647; default 0
         Nodes with a lower weight are promoted first.
     network_latency_ms: integer, 1 to 3600000; default 20
-        The one-way latency between nodes. The election timeout is 15 to 30 times this. All
-        nodes need the same value.
+        The one-way latency between nodes. The election timeout is 15 to 30 times this, and
+        grows under pressure. All nodes need the same value.
     busy_timeout_ms: integer, 0 to 3600000; default 5000
         How long a write waits while another transaction holds the write lock.
     group_commit: true or false; default true
@@ -144,7 +144,8 @@ class NodeOptions(TypedDict, total=False):
         Has no effect: every query reads the node's own memory.
     keepalive: three integers, 1 to 32767; default 3, 3, 3
         TCP keep-alive of client connections: idle seconds, seconds between probes, and the
-        number of probes.
+        number of probes. A client that keeps writers waiting gets a quarter of that time, and
+        at least 3 s.
     user_timeout_ms: integer, 0 to 4294967295; default 30000
         A connection is closed if the client does not acknowledge sent data for this long; 0
         uses the default of the system.

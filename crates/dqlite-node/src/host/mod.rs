@@ -18,6 +18,7 @@ pub mod offline_recovery;
 pub mod offline_restore;
 mod recovery;
 mod running_node;
+mod shortages;
 mod step_back;
 pub(crate) mod stop;
 mod unpinned;

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::commands::CommandHandler;
 use super::freshness_probe;
+use super::shortages;
 use super::step_back::{self, wait_for_readers};
 use super::stop::StopPlan;
 use super::watchdog::Watchdog;
@@ -29,7 +30,7 @@ use crate::membership::{
 };
 use crate::node_context::NodeContext;
 use crate::replica::upkeep::page_maintenance::Maintenance;
-use crate::resources::{memory_limit, shortages};
+use crate::resources::memory_limit;
 use crate::server::status_document;
 use crate::server::{Backend, Server};
 use crate::status::blocked_writers;

@@ -3,5 +3,4 @@
 pub(crate) mod disk_health;
 pub(crate) mod memory_budget;
 pub(crate) mod memory_limit;
-pub(crate) mod shortages;
-mod system_memory;
+pub(crate) mod system_memory;

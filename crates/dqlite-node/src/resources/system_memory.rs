@@ -27,7 +27,7 @@ const VERSION_2: Files = Files {
 };
 
 #[derive(Debug)]
-pub(super) struct SystemMemory {
+pub(crate) struct SystemMemory {
     machine_bytes: Option<u64>,
     /// The control groups of this process that have less than the machine, each with its limit.
     groups: Vec<(Group, u64)>,
@@ -41,14 +41,14 @@ struct Group {
 
 /// The memory that all programs of a machine or a container use, without the cache of files.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Usage {
-    pub(super) place: &'static str,
-    pub(super) used_bytes: u64,
-    pub(super) limit_bytes: u64,
+pub(crate) struct Usage {
+    pub(crate) place: &'static str,
+    pub(crate) used_bytes: u64,
+    pub(crate) limit_bytes: u64,
 }
 
 impl SystemMemory {
-    pub(super) fn find() -> Self {
+    pub(crate) fn find() -> Self {
         let machine_bytes = meminfo_bytes(&read("/proc/meminfo"), "MemTotal:");
 
         let mut groups = Vec::new();
@@ -66,12 +66,12 @@ impl SystemMemory {
     }
 
     /// The memory of the machine, or of the container if that is less.
-    pub(super) fn limit(&self) -> Option<u64> {
+    pub(crate) fn limit(&self) -> Option<u64> {
         let of_groups = self.groups.iter().map(|(_, limit)| *limit);
         of_groups.chain(self.machine_bytes).min()
     }
 
-    pub(super) fn usages(&self) -> impl Iterator<Item = Usage> {
+    pub(crate) fn usages(&self) -> impl Iterator<Item = Usage> {
         let of_groups = self.groups.iter().filter_map(|(group, _)| group.usage());
         of_groups.chain(self.machine_usage())
     }
@@ -88,7 +88,7 @@ impl SystemMemory {
 }
 
 impl Usage {
-    pub(super) const fn exceeds(&self, percent: u64) -> bool {
+    pub(crate) const fn exceeds(&self, percent: u64) -> bool {
         self.used_bytes >= self.limit_bytes / 100 * percent
     }
 }

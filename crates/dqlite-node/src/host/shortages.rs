@@ -8,8 +8,8 @@ use dqlite_control::State;
 use dqlite_raft::Pressure;
 use tokio::time::sleep;
 
-use super::system_memory::{SystemMemory, Usage};
 use crate::node_context::NodeContext;
+use crate::resources::system_memory::{SystemMemory, Usage};
 use crate::time::until_next;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ const MEMORY_PERCENTS: [u64; 2] = [90, 80];
 type Shortages = BTreeMap<&'static str, String>;
 
 /// Warns once of each shortage that begins, for as long as the node runs.
-pub(crate) async fn run(node: Arc<NodeContext>) {
+pub(super) async fn run(node: Arc<NodeContext>) {
     let (state, memory) = (&node.state, SystemMemory::find());
     let mut known = Shortages::new();
     loop {
@@ -105,8 +105,8 @@ fn lack_of_memory(usage: Usage) -> String {
 
 fn lack_of_threads(reason: &str) -> String {
     format!(
-        "threads are short: a connection was closed, because no thread could be started ({reason}). \
-         Raise the limit of processes, such as TasksMax, or open fewer connections"
+        "threads are short: a connection was closed, because no thread could be started \
+         ({reason}). Raise the limit of processes, such as TasksMax, or open fewer connections"
     )
 }
 
