@@ -33,6 +33,11 @@ impl Driver {
             return;
         }
 
+        // Rule 31. Raft refuses all candidates while it knows a leader, even that leader.
+        if sender.id == self.raft.leader_id() && request.term > self.raft.term() {
+            request.disrupts_leader = true;
+        }
+
         let own_role = self.raft.role_of(self.config.own.id);
         let lacks_vote = matches!(own_role, Some(Role::StandBy | Role::Spare));
         if !lacks_vote || self.raft.state() != RaftState::Follower {
@@ -76,6 +81,8 @@ impl Driver {
     /// Raft becomes a candidate by its own timer. But without answers to its pre-vote it neither
     /// raises its term nor votes for itself, so it is enough to hold the pre-vote back.
     pub(super) fn may_ask_for_votes(&self, request: RequestVote) -> bool {
+        let pre_vote = request.is_pre_vote.then(|| (request, self.host.instant()));
+        self.following.pre_vote.set(pre_vote);
         if !request.is_pre_vote {
             self.assert_vote_is_stored(request.term, self.config.own.id);
             return true;
@@ -97,6 +104,34 @@ impl Driver {
     pub(super) fn restart_expired_election(&self) {
         if self.raft.has_election_timed_out(self) {
             self.raft.restart_election(self);
+        }
+    }
+
+    /// Rule 31. Call this after a tick in which a leader has stepped down.
+    pub(super) fn stand_again(&self) {
+        let is_voter = self.raft.role_of(self.config.own.id) == Some(Role::Voter);
+        if self.is_under_pressure() && self.is_running() && is_voter {
+            self.raft.begin_election(self);
+        }
+    }
+
+    /// Rule 31. A pre-vote changes nothing, so its request need not wait for a long timeout. The
+    /// answers to the earlier requests still count.
+    pub(super) fn repeat_pre_vote(&self) {
+        let Some((request, sent)) = self.following.pre_vote.get() else {
+            return;
+        };
+        let is_due = self.host.instant() >= sent + self.config.election_timeout;
+        let is_current =
+            self.raft.state() == RaftState::Candidate && request.term == self.raft.term() + 1;
+        if !(self.is_under_pressure() && is_due && is_current && self.may_ask_for_votes(request)) {
+            return;
+        }
+
+        for member in self.raft.members() {
+            if member.role == Role::Voter && member.id != self.config.own.id {
+                self.transmit((&member).into(), &Message::RequestVote(request));
+            }
         }
     }
 

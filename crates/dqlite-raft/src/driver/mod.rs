@@ -127,10 +127,18 @@ impl Driver {
     pub(crate) fn tick(&self) {
         // After a failure, a leader may still step down. But the node must not begin an election:
         // it sends no message any more, and its log may be incomplete.
-        if self.is_running() || self.is_elected() {
-            self.adapt_election_timeout();
-            self.restart_expired_election();
-            self.raft.tick(self);
+        let was_elected = self.is_elected();
+        if !self.is_running() && !was_elected {
+            return;
+        }
+
+        self.adapt_election_timeout();
+        self.restart_expired_election();
+        self.repeat_pre_vote();
+        self.raft.tick(self);
+
+        if was_elected && self.raft.state() == RaftState::Follower {
+            self.stand_again();
         }
     }
 

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::io;
 use std::time::{Duration, Instant};
 
-use dqlite_log::message::{AppendEntries, AppendResult, Frame, Message};
+use dqlite_log::message::{AppendEntries, AppendResult, Frame, Message, RequestVote};
 use dqlite_log::{EntryKind, Position};
 
 use super::Driver;
@@ -26,6 +26,8 @@ pub(super) struct Following {
     matched: Cell<(u64, u64)>,
     /// When this node first wanted to ask for votes in the present election.
     pub(super) candidate_since: Cell<Option<Instant>>,
+    /// The last request of this node for pre-votes, and when it was made.
+    pub(super) pre_vote: Cell<Option<(RequestVote, Instant)>>,
     /// Until then this node asks for commit notices.
     pub(super) wants_commits_until: Cell<Option<Instant>>,
     refusal_logged: Cell<Option<Instant>>,

@@ -24,6 +24,10 @@ impl Driver {
         self.patience.get().timeout()
     }
 
+    pub(super) fn is_under_pressure(&self) -> bool {
+        self.election_timeout() > self.config.election_timeout
+    }
+
     /// Tells raft of a new timeout. Not for callbacks.
     pub(super) fn adapt_election_timeout(&self) {
         if self.raft.leader_id() != 0 {

@@ -11,7 +11,8 @@
 //! | `committed_members` | `membershipFetchLastCommittedConfiguration` | offers, retries |
 //! | `has_election_timed_out` | `electionTimerExpired` | rule 5 |
 //! | `reset_election_timer` | `electionResetTimer` | rule 29 |
-//! | `restart_election` | `convertToFollower`, `convertToCandidate` | rule 5 |
+//! | `restart_election` | `convertToFollower` | rule 5 |
+//! | `begin_election` | `convertToCandidate` | rules 5 and 31 |
 //! | `deliver_as_voter` | writes `raft_server.role` | rule 3 |
 //! | `overwrite_term_and_vote` | writes `raft.current_term`, `raft.voted_for` | rule 8 |
 //! | `confirmed_index` | `progressMatchIndex` | rule 16 |
@@ -27,7 +28,7 @@ use super::Consensus;
 use super::callbacks::{Callbacks, RaftState};
 use super::memory::{self, Buffer, Configuration, Guarded};
 use crate::error::Error;
-use crate::status::{Member, Peer};
+use crate::status::{Member, Peer, Role};
 
 impl<C: Callbacks> Consensus<C> {
     /// The term of an entry of the log, or of the last entry of the snapshot. `None` for all other
@@ -84,10 +85,18 @@ impl<C: Callbacks> Consensus<C> {
     pub(crate) fn restart_election(&self, owner: &C) {
         assert_eq!(self.state(), RaftState::Candidate);
 
-        // SAFETY: raft allows both changes of state. A candidate is a voter in its own list of
-        // members, as the second call demands.
+        // SAFETY: raft allows this change of state.
+        self.call(owner, |raft| unsafe { sys::convertToFollower(raft) });
+        self.begin_election(owner);
+    }
+
+    /// Lets a follower that is a voter ask for pre-votes now.
+    pub(crate) fn begin_election(&self, owner: &C) {
+        assert_eq!(self.state(), RaftState::Follower);
+        assert_eq!(self.role_of(self.read(|raft| raft.id)), Some(Role::Voter));
+
+        // SAFETY: a follower that is a voter in its own list of members, as the call demands.
         let code = self.call(owner, |raft| unsafe {
-            sys::convertToFollower(raft);
             sys::convertToCandidate(raft, false)
         });
         assert_eq!(code, 0, "a pre-vote needs only memory");

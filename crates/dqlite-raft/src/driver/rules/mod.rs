@@ -340,6 +340,20 @@
 //!
 //! - Code: `begin_term` and `store_new_term` in `disk.rs`
 //! - Tests: `term_and_vote_take_one_sync`, `term_without_a_vote_is_stored_before_its_answer`
+//!
+//! ## 31. A slow leader that has stepped down is soon elected again
+//!
+//! 1. All nodes are short of CPU, and their timeouts have grown to 5 s. A misses the answers of B
+//!    and C once, and steps down.
+//! 2. A stands after up to 10 s. B and C refuse, because they still take A for their leader.
+//! 3. A is alive and busy, so its silence hardly counts for them (rule 10). Nobody is elected.
+//!
+//! So A stands at once, and repeats its request, which a promise may have dropped (rule 1). And the
+//! request of a leader for a later term proves that it leads no more.
+//!
+//! - Code: `stand_again`, `repeat_pre_vote` and `receive_candidate` in `elections.rs`
+//! - Tests: `slow_leader_stands_at_once_after_it_has_stepped_down`,
+//!   `follower_supports_its_own_leader_for_a_later_term`
 
 #[cfg(test)]
 pub(super) mod scripted_node;

@@ -554,3 +554,31 @@ fn term_without_a_vote_is_stored_before_its_answer() {
     assert_eq!(b.last_answer(A), None);
     assert_eq!(b.status().state, State::Unavailable);
 }
+
+#[test]
+fn slow_leader_stands_at_once_after_it_has_stepped_down() {
+    let mut a = ScriptedNode::leader(&VOTERS);
+    for _ in 0..2 {
+        a.driver.note_lateness(TIMEOUT);
+    }
+    while a.status().is_elected() {
+        a.tick_after(TIMEOUT);
+    }
+
+    for _ in 0..2 {
+        let request = a.last_vote_request(B).unwrap();
+        assert_eq!((request.is_pre_vote, request.term), (true, 3));
+        a.tick_after(TIMEOUT);
+    }
+}
+
+#[test]
+fn follower_supports_its_own_leader_for_a_later_term() {
+    let mut b = ScriptedNode::start(B, &VOTERS);
+    b.receive_entries((A, 2), FIRST, 0, 1);
+    b.wait(TIMEOUT);
+
+    assert!(!b.grants(b.candidate(C, 3)));
+    assert!(!b.grants(b.candidate(A, 2)));
+    assert!(b.grants(b.candidate(A, 3)));
+}
