@@ -178,6 +178,10 @@ pub trait Interrupt: Send + Sync + 'static {
     /// for the write lock polls every 20 to 150 ms.
     fn is_requested(&self) -> bool;
 
+    /// SQLite has run a hundred instructions. The call must be cheap, but may let the statement
+    /// wait for its turn.
+    fn note_progress(&self) {}
+
     /// Returns true if the requested interrupt may roll back the transaction around a query.
     fn allows_rollback(&self) -> bool {
         false

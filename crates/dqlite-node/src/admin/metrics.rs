@@ -33,6 +33,7 @@ dqlite_http_streams | gauge | /http/streams | HTTP streams that wait for their n
 dqlite_http_unknown_outcomes_total | counter | /http/unknown_outcomes | Writes without an outcome.
 dqlite_conflicts_total | counter | /totals/conflicts | Concurrent transactions with a conflict.
 dqlite_early_locks_total | counter | /totals/early_locks | Those that took the lock before COMMIT.
+dqlite_cpu_wait_seconds_total | counter | /totals/slot_wait_us | Waits of queries for their turn.
 dqlite_fresh_waits_total | counter | /reads/waits | Waits of fresh reads for the leader.
 dqlite_fresh_wait_seconds_total | counter | /reads/wait_us | Time of these waits.
 dqlite_fresh_refusals_total | counter | /reads/refusals | Fresh reads left to the leader.

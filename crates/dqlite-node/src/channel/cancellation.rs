@@ -12,6 +12,8 @@ use crate::status::counters::add;
 
 /// A running statement looks at the socket at most this often.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_millis(2);
+/// SQLite reports progress about every microsecond, which is too often for a clock and a lock.
+const CALLS_PER_SHARE: u64 = 32;
 
 /// Why a statement must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +58,15 @@ impl dqlite_store::Interrupt for Channel {
             self.polled_tick.store(tick, Ordering::Relaxed);
         }
         is_cancelled
+    }
+
+    fn note_progress(&self) {
+        // Only the thread of the session counts, so no atomic addition is needed.
+        let calls = self.progress_calls.load(Ordering::Relaxed).wrapping_add(1);
+        self.progress_calls.store(calls, Ordering::Relaxed);
+        if calls.is_multiple_of(CALLS_PER_SHARE) {
+            self.share_cpu();
+        }
     }
 
     /// A client also sends INTERRUPT when it needs no more rows, and then goes on.

@@ -13,6 +13,7 @@ mod keepalive;
 mod line;
 mod reader;
 mod sleep;
+mod slots;
 mod socket;
 
 use std::io;
@@ -31,6 +32,7 @@ use self::input::Input;
 use self::keepalive::{Guard, Holders};
 use self::line::Line;
 use self::reader::{CHECK_INTERVAL, LARGE_REPLY_BYTES, SlowReader};
+use self::slots::{Computing, Slots};
 use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
 use crate::status::counters::{Counters, RefusalReason, add};
@@ -62,6 +64,7 @@ pub(crate) struct ChannelSettings {
     is_draining: AtomicBool,
     last_active: LastActive,
     holders: Holders,
+    slots: Arc<Slots>,
 }
 
 impl ChannelSettings {
@@ -75,6 +78,7 @@ impl ChannelSettings {
             is_draining: AtomicBool::new(false),
             last_active: LastActive::default(),
             holders: Holders::default(),
+            slots: Arc::new(Slots::for_this_machine()),
         }
     }
 
@@ -134,6 +138,8 @@ pub(crate) struct Channel {
     state: Mutex<State>,
     /// The tick of the coarse clock in which the running statement was last found not cancelled.
     polled_tick: AtomicI64,
+    /// How often SQLite has reported progress.
+    progress_calls: AtomicU64,
     /// The waits for the write lock that no call has counted yet.
     lock_wait_ns: AtomicU64,
 }
@@ -163,6 +169,7 @@ struct State {
     replied_bytes: usize,
     reader: Option<SlowReader>,
     lock: Option<LockProbe>,
+    computing: Computing,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -207,10 +214,12 @@ impl Channel {
             replied_bytes: 0,
             reader: None,
             lock: None,
+            computing: Computing::Idle,
         });
         Self {
             state,
             polled_tick: AtomicI64::default(),
+            progress_calls: AtomicU64::default(),
             lock_wait_ns: AtomicU64::default(),
         }
     }
@@ -254,6 +263,7 @@ impl Channel {
     /// Sends the waiting replies if it is time to, and waits for the next request.
     pub(crate) fn receive(&self, request: &mut Request, client: ClientState) -> Result<(), Closed> {
         let mut state = self.state.lock();
+        state.computing = Computing::Idle;
         state.guard.take_if(|_| client != ClientState::Writer);
         if state.settings.is_draining() && state.input.missing() > 0 {
             return Err(state.stop(client));
@@ -386,6 +396,8 @@ impl State {
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), Closed> {
         if !self.is_broken && !bytes.is_empty() {
+            // The write may wait for the client.
+            self.computing.free_slot();
             self.replied_bytes = self.replied_bytes.saturating_add(bytes.len());
             let has_session =
                 matches!(self.client, ClientState::Database) || self.client.has_transaction();

@@ -123,6 +123,7 @@ impl Session<'_> {
         self.log.begin(kind, sql);
 
         let result = self.confirm().and_then(|()| work(self));
+        self.executor.channel.end_statement();
 
         self.record_statistics(result.is_err(), self.executor.transaction_status());
         result.map_err(|failure| failures::blame_disk(failure, self.executor.replica))

@@ -74,6 +74,8 @@ pub(crate) struct Counters {
     pub(crate) abandoned: AtomicU64,
     pub(crate) conflicts: AtomicU64,
     pub(crate) early_locks: AtomicU64,
+    /// How long statements have waited for their turn to compute.
+    pub(crate) slot_wait_us: AtomicU64,
     /// The answers to clients that have lost a reply with an earlier leader.
     pub(crate) committed_answers: AtomicU64,
     pub(crate) absent_answers: AtomicU64,
@@ -83,7 +85,7 @@ pub(crate) struct Counters {
 
 impl Counters {
     /// The totals with their names in the status document.
-    pub(crate) fn totals(&self) -> [(&'static str, u64); 9] {
+    pub(crate) fn totals(&self) -> [(&'static str, u64); 10] {
         let totals = [
             ("requests", &self.requests),
             ("replies", &self.replies),
@@ -94,6 +96,7 @@ impl Counters {
             ("abandoned", &self.abandoned),
             ("conflicts", &self.conflicts),
             ("early_locks", &self.early_locks),
+            ("slot_wait_us", &self.slot_wait_us),
         ];
         totals.map(|(name, counter)| (name, counter.load(Ordering::Relaxed)))
     }

@@ -118,8 +118,12 @@ impl Connection {
         vfs::auto_vacuum::limit(&sqlite, Arc::clone(&store.shared.host))?;
 
         let polled = Arc::clone(&client);
-        // Some aggregates go on after a failed allocation, and report it only with their result.
-        let must_end = move || polled.must_end() || has_violation();
+        let must_end = move || {
+            polled.interrupt.note_progress();
+            // Some aggregates go on after a failed allocation, and report it only with their
+            // result.
+            polled.must_end() || has_violation()
+        };
         sqlite.progress_handler(INTERRUPT_INTERVAL_INSTRUCTIONS, Some(must_end))?;
 
         let rowids = match &client.write_lock {
