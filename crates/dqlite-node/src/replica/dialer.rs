@@ -1,12 +1,14 @@
 //! Opens raft's streams to other nodes.
 //!
 //! Raft writes to a plain socket itself. With TLS it gets one end of a socket pair, and a task
-//! encrypts for it.
+//! encrypts for it. Those tasks have a thread of their own. On the node's runtime, heartbeats would
+//! wait behind the handshakes of all clients that connect in a peak.
 
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use dqlite_proto::RequestKind;
@@ -16,7 +18,8 @@ use dqlite_tls::stream::{self, Stream};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UnixStream};
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::clock::RaftTimes;
@@ -68,6 +71,39 @@ pub(super) struct Dialer {
     /// Older streams are closed, so that their certificates are checked again.
     max_tls_age: Option<Duration>,
     logged: LogLimiter,
+    /// `None` without TLS.
+    stream_thread: Option<StreamThread>,
+}
+
+/// A thread with a runtime. It ends when this is dropped.
+#[derive(Debug)]
+struct StreamThread {
+    runtime: Handle,
+    _alive: oneshot::Sender<()>,
+}
+
+impl StreamThread {
+    fn start() -> io::Result<Self> {
+        let (alive, dropped) = oneshot::channel();
+        let (report, started) = mpsc::sync_channel(1);
+
+        // A runtime must not be dropped within another one, so only its thread owns it.
+        let run = move || match Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => {
+                let _ = report.send(Ok(runtime.handle().clone()));
+                let _ = runtime.block_on(dropped);
+            }
+            Err(reason) => drop(report.send(Err(reason))),
+        };
+        thread::Builder::new()
+            .name("dqlite-streams".to_owned())
+            .spawn(run)?;
+
+        Ok(Self {
+            runtime: started.recv().map_err(io::Error::other)??,
+            _alive: alive,
+        })
+    }
 }
 
 impl Dialer {
@@ -77,7 +113,11 @@ impl Dialer {
         own: Peer,
         affiliation: Arc<Affiliation>,
     ) -> Arc<Self> {
+        // Without that thread, the node's runtime serves the streams.
+        let has_tls = network.security.tls().is_some();
+        let stream_thread = has_tls.then(StreamThread::start).and_then(Result::ok);
         Arc::new(Self {
+            stream_thread,
             network,
             own,
             affiliation,
@@ -95,30 +135,33 @@ impl Dialer {
         done: Done<io::Result<OwnedFd>>,
     ) {
         let (dialer, Peer { id, address }) = (Arc::clone(self), recipient.clone());
-        self.network.runtime.spawn(async move {
-            // The entries of an old copy would contradict those of the other members.
-            if let Standing::OldCopy(_) = dialer.affiliation.checked().await {
-                return done(Err(io::ErrorKind::NotConnected.into()));
-            }
-            let introduction = || Introduction {
-                has_answered: has_answered(),
-                ..dialer.affiliation.introduction(&dialer.own, id)
-            };
-            let connected = dialer.open(introduction, &address).await;
-            if let Err(reason) = &connected {
-                if dialer.network.security.tls().is_some() && dialer.logged.is_due(&address) {
-                    tracing::warn!("no stream to {address}: {reason}");
+        let own_runtime = self.stream_thread.as_ref().map(|thread| &thread.runtime);
+        own_runtime
+            .unwrap_or(&self.network.runtime)
+            .spawn(async move {
+                // The entries of an old copy would contradict those of the other members.
+                if let Standing::OldCopy(_) = dialer.affiliation.checked().await {
+                    return done(Err(io::ErrorKind::NotConnected.into()));
                 }
-                let is_numeric = address.parse::<SocketAddr>().is_ok();
-                sleep(if is_numeric {
-                    RETRY_DELAY
-                } else {
-                    NAME_RETRY_DELAY
-                })
-                .await;
-            }
-            done(connected);
-        });
+                let introduction = || Introduction {
+                    has_answered: has_answered(),
+                    ..dialer.affiliation.introduction(&dialer.own, id)
+                };
+                let connected = dialer.open(introduction, &address).await;
+                if let Err(reason) = &connected {
+                    if dialer.network.security.tls().is_some() && dialer.logged.is_due(&address) {
+                        tracing::warn!("no stream to {address}: {reason}");
+                    }
+                    let is_numeric = address.parse::<SocketAddr>().is_ok();
+                    sleep(if is_numeric {
+                        RETRY_DELAY
+                    } else {
+                        NAME_RETRY_DELAY
+                    })
+                    .await;
+                }
+                done(connected);
+            });
     }
 
     /// The introduction is made last, so it is never older than the process that gets it.

@@ -278,9 +278,14 @@ impl Replica {
         status.is_some_and(|status| status.state == State::Leader)
     }
 
-    /// An idle leader lets its lease end for some heartbeat intervals, which can be long.
+    /// An idle leader lets its lease end for some heartbeat intervals, which can be long. A slow one
+    /// gets each renewal late, and must not hide from its clients while raft lets it lead.
     fn lease_grace(&self) -> Duration {
-        LEASE_GRACE.max(self.times.election)
+        let timeout = self.election_timeout();
+        if timeout > self.times.election {
+            return LEASE_GRACE.max(timeout * 2);
+        }
+        LEASE_GRACE.max(timeout)
     }
 
     /// Waits until a majority has confirmed that this node leads.

@@ -59,13 +59,16 @@ use crate::status::{Member, Peer, Role};
 
 /// The only voter needs no answers. Its lease is renewed long before this ends.
 const SOLE_VOTER_LEASE: Duration = Duration::from_hours(24);
+/// Stamps repeat after 4.6 hours, so after a longer pause an old one could pass for a new one.
+const MAX_PAUSE_FOR_STAMPS: Duration = Duration::from_hours(1);
 
 /// All times are those of [`Host::boot_time`](crate::Host::boot_time).
 pub(super) struct Lease {
     /// When this thread last ran.
     last_active: Cell<Duration>,
-    /// Answers that arrive before this time may have waited in a socket during a pause.
-    trusts_answers_from: Cell<Duration>,
+    /// The end and the length of the last long pause of this thread. The answers that arrive just
+    /// after it may have waited in a socket.
+    last_pause: Cell<(Duration, Duration)>,
     /// There is no lease until an entry beyond this index is committed.
     suspended_until: Cell<u64>,
     /// What this node has promised as a follower.
@@ -76,7 +79,7 @@ impl Lease {
     pub(super) fn new(now: Duration) -> Self {
         Self {
             last_active: Cell::new(now),
-            trusts_answers_from: Cell::new(now),
+            last_pause: Cell::default(),
             suspended_until: Cell::new(0),
             promise: RefCell::default(),
         }
@@ -204,28 +207,32 @@ impl Driver {
     pub(super) fn confirm_lease(&self, id: u64, features: u64) {
         let now = self.host.boot_time();
         self.notice_pause(now);
-        if now < self.lease.trusts_answers_from.get() {
+
+        // A process that was frozen finds old answers in its sockets. A stamp tells their age, but
+        // upstream's nodes send none. A starved leader pauses all the time, and needs its answers.
+        let has_stamp = features & features::STAMPS != 0;
+        let (pause_end, pause) = self.lease.last_pause.get();
+        let may_be_old = !pause.is_zero() && now < pause_end + self.config.heartbeat;
+        if may_be_old && (!has_stamp || pause >= MAX_PAUSE_FOR_STAMPS) {
             return;
         }
 
         self.with_follower(id, |follower| {
-            if features & features::STAMPS == 0 {
+            if has_stamp {
+                follower.lease.confirm(features, now);
+            } else {
                 follower
                     .lease
                     .confirm_without_stamp(self.config.election_timeout);
-            } else {
-                follower.lease.confirm(features, now);
             }
         });
     }
 
-    /// Records that this thread runs. No answer counts shortly after a pause: a process that was
-    /// frozen finds old answers in its sockets, and the answers of upstream's nodes have no stamp.
+    /// Records that this thread runs.
     pub(super) fn notice_pause(&self, now: Duration) {
-        let last_active = self.lease.last_active.replace(now);
-        if now >= last_active + self.config.election_timeout {
-            let trusted = now + self.config.heartbeat;
-            self.lease.trusts_answers_from.set(trusted);
+        let pause = now.saturating_sub(self.lease.last_active.replace(now));
+        if pause >= self.config.election_timeout.min(MAX_PAUSE_FOR_STAMPS) {
+            self.lease.last_pause.set((now, pause));
         }
     }
 

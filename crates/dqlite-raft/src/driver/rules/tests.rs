@@ -582,3 +582,20 @@ fn follower_supports_its_own_leader_for_a_later_term() {
     assert!(!b.grants(b.candidate(A, 2)));
     assert!(b.grants(b.candidate(A, 3)));
 }
+
+#[test]
+fn starved_leader_renews_its_lease_with_the_answers_after_a_pause() {
+    let mut a = ScriptedNode::leader(&VOTERS);
+    let mut stamp = 0;
+    for (pause, counts) in [(2 * TIMEOUT, true), (Duration::from_hours(2), false)] {
+        a.receive_answer(B, 0, 2, features::STAMPS | stamp);
+        a.tick_after(2 * HEARTBEAT);
+        let (_, request) = LeaseRequest::decode(&a.last_answer(B).unwrap()).unwrap();
+        stamp = request.stamp;
+
+        let before = a.status().lease_end;
+        a.wait(pause);
+        a.receive_answer(B, 0, 2, features::STAMPS | stamp);
+        assert_eq!(a.status().lease_end > before, counts);
+    }
+}
