@@ -9,7 +9,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -57,18 +57,19 @@ class Nodes(Cluster):
         delayed: bool,
         delay_us: int = DELAY_US,
         serves_http: bool = False,
+        options: Mapping[str, Any] | None = None,
     ) -> None:
         super().__init__(free_addresses(3))
         self.nodes: list[dqlite.Node] = []
         self.http_addresses: dict[str, str] = {}
         for address in self.addresses:
-            options: dict[str, Any] = {"cluster": self.addresses, "executable": str(executable)}
+            own: dict[str, Any] = {"cluster": self.addresses, "executable": str(executable)}
             if serves_http:
-                options["http_address"] = self.http_addresses[address] = free_addresses(1)[0]
+                own["http_address"] = self.http_addresses[address] = free_addresses(1)[0]
             if delayed:
-                options["bind_address"] = free_addresses(1)[0]
-                relay(stack, bench, address, options["bind_address"], delay_us)
-            node = dqlite.Node(address, directory(stack), **options)
+                own["bind_address"] = free_addresses(1)[0]
+                relay(stack, bench, address, own["bind_address"], delay_us)
+            node = dqlite.Node(address, directory(stack), **own, **(options or {}))
             stack.callback(node.stop)
             node.start()
             self.nodes.append(node)

@@ -15,8 +15,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from clusters import DELAY_US, START_TIMEOUT_S, child, directory, relay, wait_for
+from control_groups import MemoryGroup, evict
 from measure import Bench, Results
-from memory_group import MemoryGroup, evict
 
 from dqlite.testing import free_addresses
 

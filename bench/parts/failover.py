@@ -97,7 +97,14 @@ def freeze(node: dqlite.Node) -> Callable[[], object]:
     """To the others, this looks like the loss of the machine's power or network."""
     pid = node.pid
     os.kill(pid, signal.SIGSTOP)
-    return partial(os.kill, pid, signal.SIGCONT)
+
+    # After a pause, a node has a longer election timeout, which would delay the next trial.
+    def restart() -> None:
+        os.kill(pid, signal.SIGCONT)
+        node.stop()
+        node.start()
+
+    return restart
 
 
 def stop(node: dqlite.Node) -> Callable[[], object]:

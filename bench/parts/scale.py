@@ -15,9 +15,9 @@ from functools import partial
 from pathlib import Path
 
 from clusters import DATABASE, Cluster, Nodes, directory
+from control_groups import MemoryGroup, evict
 from kernel import split_latencies, watched_checkpoints
 from measure import OURS, Bench, Results, Sides, Taken, digits, duration, latency, p99, rate
-from memory_group import MemoryGroup, evict
 from postgres import POSTGRES, Postgres
 
 import dqlite

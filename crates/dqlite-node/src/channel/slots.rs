@@ -3,9 +3,9 @@
 //! Each session has a thread. In a peak, dozens of them would share the CPU with raft's thread, so
 //! heartbeats would be late, and each statement would end just after its client has given up.
 //!
-//! A statement needs a *slot* once it has computed for about 2 ms without a sleep. So point queries
-//! need none, and neither do statements that wait for the disk or their client. The kernel tells
-//! whether a thread has slept. A writer needs no slot, because other writers wait for its lock.
+//! A statement needs a *CPU slot* once it has computed for about 2 ms without a sleep. So point
+//! queries need none, and neither do statements that wait for the disk or their client. The kernel
+//! tells whether a thread has slept. A writer needs none, because other writers wait for its lock.
 //!
 //! # Waiting cannot deadlock
 //!
