@@ -144,8 +144,8 @@ class NodeOptions(TypedDict, total=False):
         Has no effect: every query reads the node's own memory.
     keepalive: three integers, 1 to 32767; default 3, 3, 3
         TCP keep-alive of client connections: idle seconds, seconds between probes, and the
-        number of probes. A client that keeps writers waiting gets a quarter of that time, and
-        at least 3 s.
+        number of probes. A client that keeps writers waiting is probed each second, and gets a
+        quarter of that time since its last answer, but at least 3 s.
     user_timeout_ms: integer, 0 to 4294967295; default 30000
         A connection is closed if the client does not acknowledge sent data for this long; 0
         uses the default of the system.

@@ -62,6 +62,12 @@ impl Patience {
         self.timeout
     }
 
+    /// The timeout that the lack of CPU alone would have caused. A follower with a slow disk lags,
+    /// and must leave its reads to the leader. A busy one must keep them.
+    pub(crate) fn timeout_without_disk(&self) -> Duration {
+        (self.pressure.cpu_wait * DELAYS_PER_TIMEOUT).clamp(self.configured, self.timeout)
+    }
+
     pub(crate) const fn pressure(&self) -> Pressure {
         self.pressure
     }
@@ -143,6 +149,7 @@ mod tests {
             patience.note_delay(Delay::Sync(ms(400)), now);
             assert_eq!(patience.timeout(), ms(timeout));
         }
+        assert_eq!(patience.timeout_without_disk(), ms(300));
         for _ in 0..3 {
             patience.note_delay(Delay::Cpu(ms(9000)), now);
             assert_eq!(patience.timeout(), ms(4800));

@@ -123,14 +123,16 @@ impl<R> Questions<R> {
 
     /// Takes the answer to a question. It also answers the earlier questions, which may be lost.
     ///
-    /// An unknown number belongs to a question that has ended, or to an earlier process.
-    pub(crate) fn answer(&mut self, number: u64, index: Option<u64>) {
+    /// An unknown number belongs to a question that has ended, or to an earlier process. The node
+    /// lags if it has not applied the index at `deadline`.
+    pub(crate) fn answer(&mut self, number: u64, index: Option<u64>, deadline: Instant) {
         let Some(last) = self.0.iter().position(|it| it.number == number) else {
             return;
         };
 
         for question in self.0.iter_mut().take(last + 1) {
             if question.state == QuestionState::Sent {
+                question.deadline = deadline;
                 question.state = match index {
                     Some(index) => QuestionState::Answered { index },
                     None => QuestionState::Refused,
@@ -226,7 +228,7 @@ mod tests {
         let now = Instant::now();
         let mut questions = two_questions(now + Duration::from_secs(1));
 
-        questions.answer(7, Some(20));
+        questions.answer(7, Some(20), now + Duration::from_secs(1));
         assert_eq!(questions.take_decided(19, Some(TERM), now), []);
         assert_eq!(
             questions.take_decided(20, Some(TERM), now),
@@ -234,8 +236,8 @@ mod tests {
         );
 
         // A repeated answer, and the answer for an earlier process.
-        questions.answer(7, Some(20));
-        questions.answer(900, Some(20));
+        questions.answer(7, Some(20), now + Duration::from_secs(1));
+        questions.answer(900, Some(20), now + Duration::from_secs(1));
         assert_eq!(questions.take_decided(20, Some(TERM), now), []);
     }
 
@@ -244,7 +246,7 @@ mod tests {
         let now = Instant::now();
         let mut questions = two_questions(now + Duration::from_secs(1));
 
-        questions.answer(8, Some(20));
+        questions.answer(8, Some(20), now + Duration::from_secs(1));
         assert_eq!(questions.committed(TERM), 20);
         assert_eq!(questions.committed(TERM + 1), 0);
         let decided = questions.take_decided(20, Some(TERM), now);
@@ -266,8 +268,8 @@ mod tests {
 
         // This node lags behind the first answer, and the leader has no lease for the second.
         let mut questions = two_questions(now + second);
-        questions.answer(7, Some(100));
-        questions.answer(8, None);
+        questions.answer(7, Some(100), now + Duration::from_secs(1));
+        questions.answer(8, None, now + Duration::from_secs(1));
         assert_eq!(questions.take_decided(99, Some(TERM), now), [("b", Late)]);
         let decided = questions.take_decided(99, Some(TERM), now + second);
         assert_eq!(decided, [("a", Refused)]);

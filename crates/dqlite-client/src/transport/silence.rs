@@ -67,6 +67,12 @@ impl SilentConnection {
         now < self.until && matches!(*self.state(), State::Silent { .. })
     }
 
+    /// The time until the deadline of the call.
+    pub(crate) fn time_left(&self, now: Instant) -> Duration {
+        self.until
+            .saturating_duration_since(now + OBSERVED_AFTER_CALL)
+    }
+
     /// The server, its machine or one of its followers has answered a question of the observer.
     pub(crate) fn note_sign(&self, now: Instant) {
         if let State::Silent { last_sign } = &mut *self.state() {

@@ -224,8 +224,8 @@ options! {
         /// Has no effect: every query reads the node's own memory.
         local_reads: bool = true, Bool;
         /// TCP keep-alive of client connections: idle seconds, seconds between probes, and the
-        /// number of probes. A client that keeps writers waiting gets a quarter of that time, and
-        /// at least 3 s.
+        /// number of probes. A client that keeps writers waiting is probed each second, and gets a
+        /// quarter of that time since its last answer, but at least 3 s.
         keepalive: (u32, u32, u32) = (3, 3, 3), Keepalive;
         /// A connection is closed if the client does not acknowledge sent data for this long; 0
         /// uses the default of the system.

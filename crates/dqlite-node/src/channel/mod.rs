@@ -214,7 +214,7 @@ impl Channel {
             replied_bytes: 0,
             reader: None,
             lock: None,
-            computing: Computing::Idle,
+            computing: Computing::default(),
         });
         Self {
             state,
@@ -263,7 +263,7 @@ impl Channel {
     /// Sends the waiting replies if it is time to, and waits for the next request.
     pub(crate) fn receive(&self, request: &mut Request, client: ClientState) -> Result<(), Closed> {
         let mut state = self.state.lock();
-        state.computing = Computing::Idle;
+        state.computing = Computing::default();
         state.guard.take_if(|_| client != ClientState::Writer);
         if state.settings.is_draining() && state.input.missing() > 0 {
             return Err(state.stop(client));
@@ -396,8 +396,6 @@ impl State {
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), Closed> {
         if !self.is_broken && !bytes.is_empty() {
-            // The write may wait for the client.
-            self.computing.free_slot();
             self.replied_bytes = self.replied_bytes.saturating_add(bytes.len());
             let has_session =
                 matches!(self.client, ClientState::Database) || self.client.has_transaction();

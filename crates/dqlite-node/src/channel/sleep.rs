@@ -34,7 +34,6 @@ impl Channel {
     /// the connection. The next `receive` finds those.
     pub(crate) fn sleep(&self, wakeup: &Wakeup, deadline: Instant) {
         let mut state = self.state.lock();
-        state.computing.free_slot();
         let Ok(socket) = state.line.socket().map(|it| it.handle()) else {
             return;
         };

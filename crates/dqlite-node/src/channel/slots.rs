@@ -29,6 +29,8 @@ use super::Channel;
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// After this much CPU time, a statement lets the waiting ones go first.
 const TURN: Duration = Duration::from_millis(50);
+/// A new statement goes before those that have had a turn, unless they have waited for this time.
+const HEAD_START: Duration = Duration::from_secs(1);
 /// A slot is free if its holder has not computed for this time. A container's quota can stop a
 /// holder for 100 ms.
 const EXPIRY: Duration = Duration::from_millis(150);
@@ -47,7 +49,8 @@ pub(super) struct Slots {
 struct Queue {
     /// Each with the time at which its slot expires.
     holders: Vec<(ThreadId, Instant)>,
-    waiters: VecDeque<Thread>,
+    /// In the order of their ranks.
+    waiters: VecDeque<(Instant, Thread)>,
 }
 
 /// A thread's slot, or its place in the queue. Dropping this frees either.
@@ -57,25 +60,17 @@ pub(super) struct Ticket {
     thread: ThreadId,
 }
 
-/// What the running statement of a channel has to do with slots.
+/// What the running statement of a channel has to do with slots. The default is a new statement.
 #[derive(Debug, Default)]
-pub(super) enum Computing {
-    #[default]
-    Idle,
-    Begun {
-        checked: Instant,
-    },
-    Watched {
-        checked: Instant,
-        sleeps: i64,
-    },
-    Holding {
-        checked: Instant,
-        sleeps: i64,
-        ticket: Ticket,
-        /// The CPU time of the thread at which the turn is over.
-        turn_end: Duration,
-    },
+pub(super) struct Computing {
+    /// When the statement has last looked at its state.
+    checked: Option<Instant>,
+    /// The thread's count of sleeps at that time. The first look does not ask the kernel.
+    sleeps: Option<i64>,
+    /// The CPU time of the thread at which its turn is over; `None` before the first turn.
+    turn_end: Option<Duration>,
+    /// A statement that has slept has given its slot up, and keeps the rest of its turn.
+    ticket: Option<Ticket>,
 }
 
 /// What the kernel has counted for this thread.
@@ -90,83 +85,56 @@ impl Channel {
     /// is cancelled.
     pub(super) fn share_cpu(&self) {
         let (mut state, now) = (self.state.lock(), Instant::now());
-        let sleeps = match state.computing {
-            Computing::Idle => {
-                state.computing = Computing::Begun { checked: now };
-                return;
-            }
-            Computing::Begun { checked }
-            | Computing::Watched { checked, .. }
-            | Computing::Holding { checked, .. }
-                if now < checked + CHECK_INTERVAL =>
-            {
-                return;
-            }
-            Computing::Begun { .. } => None,
-            Computing::Watched { sleeps, .. } | Computing::Holding { sleeps, .. } => Some(sleeps),
-        };
+        if now < *state.computing.checked.get_or_insert(now) + CHECK_INTERVAL {
+            return;
+        }
 
         let usage = Usage::of_this_thread();
         let has_lock = state
             .lock
             .as_ref()
             .is_some_and(|it| it.position().is_some());
-        if sleeps != Some(usage.sleeps) || has_lock {
-            let (checked, sleeps) = (now, usage.sleeps);
-            state.computing = Computing::Watched { checked, sleeps };
+        let computing = &mut state.computing;
+        computing.checked = Some(now);
+        let has_slept = computing.sleeps.replace(usage.sleeps) != Some(usage.sleeps);
+        if has_slept || has_lock {
+            computing.ticket = None;
             return;
         }
 
-        if let Computing::Holding {
-            checked,
-            ticket,
-            turn_end,
-            ..
-        } = &mut state.computing
-            && usage.cpu_time < *turn_end
-            && ticket.renew(now)
-        {
-            *checked = now;
+        // A query with many rows sleeps each millisecond. If it queued after each sleep, a few
+        // reports would slow it a hundredfold.
+        if computing.turn_end.is_some_and(|end| usage.cpu_time < end) {
+            if let Some(ticket) = &computing.ticket {
+                ticket.renew(now);
+            }
             return;
         }
 
         // The former slot must be free before this thread waits.
-        state.computing = Computing::Idle;
+        computing.ticket = None;
+        let rank = now + computing.turn_end.map_or(Duration::ZERO, |_| HEAD_START);
         let settings = Arc::clone(&state.settings);
         drop(state);
-        let ticket = settings.slots.take(|| self.poll_cancellation().is_some());
+        let ticket = (settings.slots).take(rank, || self.poll_cancellation().is_some());
 
-        let (checked, usage) = (Instant::now(), Usage::of_this_thread());
-        let waited = u64::try_from((checked - now).as_micros()).unwrap_or(u64::MAX);
+        let (admitted, usage) = (Instant::now(), Usage::of_this_thread());
+        let waited = u64::try_from((admitted - now).as_micros()).unwrap_or(u64::MAX);
         settings
             .counters
             .slot_wait_us
             .fetch_add(waited, Ordering::Relaxed);
-        if let Some(ticket) = ticket {
-            self.state.lock().computing = Computing::Holding {
-                checked,
-                sleeps: usage.sleeps,
-                ticket,
-                turn_end: usage.cpu_time + TURN,
-            };
-        }
+        self.state.lock().computing = Computing {
+            checked: Some(admitted),
+            sleeps: Some(usage.sleeps),
+            turn_end: Some(usage.cpu_time + TURN),
+            ticket,
+        };
     }
 
     /// Frees the slot of a statement that has ended. [`Self::receive`] does that, too.
     pub(crate) fn end_statement(&self) {
-        self.state.lock().computing = Computing::Idle;
-    }
-}
-
-impl Computing {
-    /// A statement that computes on queues again at its next check.
-    pub(super) fn free_slot(&mut self) {
-        if let Self::Holding {
-            checked, sleeps, ..
-        } = *self
-        {
-            *self = Self::Watched { checked, sleeps };
-        }
+        self.state.lock().computing = Computing::default();
     }
 }
 
@@ -185,19 +153,19 @@ impl Slots {
     }
 
     /// Waits for a slot. Returns `None` if the statement is cancelled meanwhile.
-    fn take(self: &Arc<Self>, is_cancelled: impl Fn() -> bool) -> Option<Ticket> {
+    fn take(self: &Arc<Self>, rank: Instant, is_cancelled: impl Fn() -> bool) -> Option<Ticket> {
         let thread = thread::current();
         let ticket = Ticket {
             slots: Arc::clone(self),
             thread: thread.id(),
         };
-        self.queue.lock().waiters.push_back(thread);
+        self.queue.lock().add(rank, thread);
 
         loop {
             let mut queue = self.queue.lock();
             queue.admit(self.count, Instant::now());
             // A slot may have expired before this thread has seen it. That counts as its turn.
-            if queue.waiters.iter().all(|it| it.id() != ticket.thread) {
+            if queue.waiters.iter().all(|it| it.1.id() != ticket.thread) {
                 return Some(ticket);
             }
             drop(queue);
@@ -211,6 +179,11 @@ impl Slots {
 }
 
 impl Queue {
+    fn add(&mut self, rank: Instant, thread: Thread) {
+        let position = self.waiters.partition_point(|(other, _)| *other <= rank);
+        self.waiters.insert(position, (rank, thread));
+    }
+
     /// Gives the free and the expired slots to the first waiters.
     fn admit(&mut self, count: usize, now: Instant) {
         if self.waiters.is_empty() {
@@ -219,7 +192,7 @@ impl Queue {
 
         self.holders.retain(|(_, expiry)| now < *expiry);
         while self.holders.len() < count
-            && let Some(waiter) = self.waiters.pop_front()
+            && let Some((_, waiter)) = self.waiters.pop_front()
         {
             self.holders.push((waiter.id(), now + EXPIRY));
             waiter.unpark();
@@ -228,11 +201,12 @@ impl Queue {
 }
 
 impl Ticket {
-    /// Returns false if the slot has expired, and another thread has asked for it.
-    fn renew(&self, now: Instant) -> bool {
+    /// Does nothing if the slot has expired, and another thread has got it.
+    fn renew(&self, now: Instant) {
         let mut queue = self.slots.queue.lock();
-        let own = queue.holders.iter_mut().find(|it| it.0 == self.thread);
-        own.map(|(_, expiry)| *expiry = now + EXPIRY).is_some()
+        if let Some((_, expiry)) = queue.holders.iter_mut().find(|it| it.0 == self.thread) {
+            *expiry = now + EXPIRY;
+        }
     }
 }
 
@@ -240,7 +214,9 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         let mut queue = self.slots.queue.lock();
         queue.holders.retain(|(holder, _)| *holder != self.thread);
-        queue.waiters.retain(|waiter| waiter.id() != self.thread);
+        queue
+            .waiters
+            .retain(|(_, waiter)| waiter.id() != self.thread);
         queue.admit(self.slots.count, Instant::now());
     }
 }
@@ -263,18 +239,18 @@ mod tests {
     #[test]
     fn holder_that_waits_for_a_waiter_loses_its_slot() {
         let slots = Arc::new(Slots::new(1));
-        let (began, ticket) = (Instant::now(), slots.take(|| false).unwrap());
+        let began = Instant::now();
+        let _ticket = slots.take(began, || false).unwrap();
 
         let is_served =
-            thread::scope(|scope| scope.spawn(|| slots.take(|| false).is_some()).join());
+            thread::scope(|scope| scope.spawn(|| slots.take(began, || false).is_some()).join());
         assert!(is_served.unwrap() && began.elapsed() >= EXPIRY);
-        assert!(!ticket.renew(Instant::now()));
     }
 
     #[test]
     fn cancelled_waiter_leaves_the_queue() {
         let slots = Arc::new(Slots::new(0));
-        assert!(slots.take(|| true).is_none());
+        assert!(slots.take(Instant::now(), || true).is_none());
         assert!(slots.queue.lock().waiters.is_empty());
     }
 
@@ -282,7 +258,9 @@ mod tests {
     fn free_slots_go_to_the_first_waiters() {
         let threads = [(); 3].map(|()| thread::spawn(thread::current).join().unwrap());
         let (mut queue, now) = (Queue::default(), Instant::now());
-        queue.waiters.extend(threads.clone());
+        queue.add(now + HEAD_START, threads[2].clone());
+        queue.add(now, threads[0].clone());
+        queue.add(now, threads[1].clone());
         let holders = |queue: &Queue| -> Vec<_> { queue.holders.iter().map(|it| it.0).collect() };
 
         queue.admit(2, now);

@@ -278,8 +278,8 @@ impl Replica {
         status.is_some_and(|status| status.state == State::Leader)
     }
 
-    /// An idle leader lets its lease end for some heartbeat intervals, which can be long. A slow one
-    /// gets each renewal late, and must not hide from its clients while raft lets it lead.
+    /// An idle leader lets its lease end for some heartbeat intervals, which can be long. A slow
+    /// one gets each renewal late, and must not hide from its clients while raft lets it lead.
     fn lease_grace(&self) -> Duration {
         let timeout = self.election_timeout();
         if timeout > self.times.election {

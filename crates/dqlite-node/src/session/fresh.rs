@@ -103,7 +103,7 @@ fn ask_leader(replica: &Replica) -> Confirmation {
     };
     replica.raft.confirm_read(Box::new(reader));
 
-    // Raft decides within one timeout, unless its thread is blocked.
+    // Raft waits one timeout for the answer and one for the entries, unless its thread is blocked.
     let answer = answer.recv_timeout(replica.election_timeout() * 2);
     answer.unwrap_or(Confirmation::Refused)
 }

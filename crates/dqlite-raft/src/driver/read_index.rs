@@ -69,7 +69,8 @@ impl Driver {
         match message {
             ReadMessage::Question { number, term } => self.hold_question(sender, number, term),
             ReadMessage::Answer { number, index } => {
-                self.reads.questions.borrow_mut().answer(number, index);
+                let deadline = self.host.instant() + self.patience.get().timeout_without_disk();
+                (self.reads.questions.borrow_mut()).answer(number, index, deadline);
             }
         }
     }

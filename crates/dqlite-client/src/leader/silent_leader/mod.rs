@@ -15,6 +15,7 @@ mod monitor;
 use std::time::Duration;
 
 use crate::address::Address;
+use crate::transport::silence::SILENCE_TIMEOUT;
 
 /// The time for all answers once one server has answered. A frozen server never does.
 const REMAINING_ANSWERS_TIMEOUT: Duration = Duration::from_millis(300);
@@ -22,6 +23,10 @@ const REMAINING_ANSWERS_TIMEOUT: Duration = Duration::from_millis(300);
 /// took longer.
 const SILENT_SERVER_TIMEOUT: Duration = Duration::from_millis(50);
 
+/// A node that answers reads is left only after 2 s of silence. If a busy one were left, another
+/// machine would get the reads of both, just when it has no room.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2).saturating_sub(SILENCE_TIMEOUT);
+const MIN_NODE_TIMEOUT: Duration = Duration::from_millis(300);
 /// A server without any sign of life is kept for at least this time.
 const MIN_TIME_WITHOUT_SIGN: Duration = Duration::from_secs(3);
 /// The part of `connect_timeout` that is left for the last check of that server, and for a search.
@@ -96,6 +101,15 @@ fn assess_node<'c>(silent: &Address, reports: &'c [LeaderReport]) -> Silence<'c>
     }
     let other = reports.first();
     other.map_or(Silence::Unknown, |report| Silence::Replaced(&report.server))
+}
+
+/// The time for the answer of such a node. A call with a short timeout keeps half of its remaining
+/// time for another node, unless that would come too late anyway.
+fn node_timeout(times_left: impl Iterator<Item = Duration>) -> Duration {
+    let shortest = times_left.filter(|left| *left > MIN_NODE_TIMEOUT).min();
+    shortest.map_or(NODE_TIMEOUT, |left| {
+        (left / 2).clamp(MIN_NODE_TIMEOUT, NODE_TIMEOUT)
+    })
 }
 
 /// Returns true if the silent server has answered, or if another one follows it.
@@ -182,6 +196,16 @@ mod tests {
         let answers = [report("a", "c"), report("b", "c")];
         assert_eq!(assess_node(&a, &answers), Silence::LongStatement);
         assert_eq!(assess_node(&a, &[]), Silence::Unknown);
+    }
+
+    #[test]
+    fn call_with_a_short_timeout_leaves_a_silent_node_in_time() {
+        let timeout = |left_ms: [u64; 2]| {
+            node_timeout(left_ms.into_iter().map(Duration::from_millis)).as_millis()
+        };
+        assert_eq!(timeout([60_000, 0]), 1500);
+        assert_eq!(timeout([60_000, 1500]), 750);
+        assert_eq!(timeout([500, 200]), 300);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::{
     LeaderReport, Silence, answer_timeout, assess, assess_node, has_sign_of_life, is_among,
-    patience,
+    node_timeout, patience,
 };
 use crate::address::Address;
 use crate::config::Config;
@@ -24,13 +24,10 @@ use crate::leader::probe_error::ProbeError;
 use crate::leader::probes::Probes as _;
 use crate::mode::blocking::complete;
 use crate::transport::nonblocking::never;
-use crate::transport::silence::{SILENCE_TIMEOUT, SilenceObserver, SilentConnection};
+use crate::transport::silence::{SilenceObserver, SilentConnection};
 
 /// The timeout for the answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// A node that answers reads is left only after 2 s of silence. If a busy one were left, another
-/// machine would get the reads of both, just when it has no room.
-const NODE_TIMEOUT: Duration = Duration::from_secs(2).saturating_sub(SILENCE_TIMEOUT);
 /// Linux repeats a lost request for a connection after a second.
 const MACHINE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The pause between two rounds of questions during an election, and otherwise the first one.
@@ -75,7 +72,9 @@ fn ask_while_silent(config: &Config) {
         let (min_pause, max_pause) = if servers.is_empty() {
             (MIN_PAUSE, MAX_PAUSE)
         } else if config.is_local() || config.reads.is_near {
-            end_with_dead_nodes(config, &connections, &ask_nodes(config, servers, &silent))
+            let times_left = connections.iter().map(|it| it.time_left(Instant::now()));
+            let reports = ask_nodes(config, servers, &silent, node_timeout(times_left));
+            end_with_dead_nodes(config, &connections, &reports)
         } else {
             let timeout = |missing: &[&Address], latest| answer_timeout(&silent, missing, latest);
             let reports = ask(config, servers, ANSWER_TIMEOUT, timeout);
@@ -195,9 +194,14 @@ fn servers_to_ask(config: &Config, silent: &[Address]) -> Vec<Address> {
 }
 
 /// Asks the silent nodes that answer reads, and the other servers only if that fails.
-fn ask_nodes(config: &Config, servers: Vec<Address>, silent: &[Address]) -> Vec<LeaderReport> {
+fn ask_nodes(
+    config: &Config,
+    servers: Vec<Address>,
+    silent: &[Address],
+    timeout: Duration,
+) -> Vec<LeaderReport> {
     let (own, others) = servers.into_iter().partition(|it| is_among(it, silent));
-    let mut reports = ask(config, own, NODE_TIMEOUT, |_, _| NODE_TIMEOUT);
+    let mut reports = ask(config, own, timeout, |_, _| timeout);
 
     let has_answered = |server| reports.iter().any(|report| report.is_from(server));
     if !silent.iter().all(has_answered) {
