@@ -1,6 +1,8 @@
 //! Adds the [rules](super::rules) for elections that libdqlite's raft lacks. Raft itself still
 //! judges each vote.
 
+use std::time::Instant;
+
 use dqlite_log::EntryKind;
 use dqlite_log::message::{AppendEntries, Message, RequestVote, VoteResult};
 
@@ -57,11 +59,37 @@ impl Driver {
         if answer.is_granted && answer.is_pre_vote == Some(false) {
             self.assert_vote_is_stored(answer.term, candidate);
         }
+        if answer.is_granted && answer.is_pre_vote == Some(true) {
+            self.give_way(candidate);
+        }
 
         // Rule 4. Raft answers a pre-vote with the term that was asked for, even if its own is
         // newer.
         answer.term = answer.term.max(self.disk.newest_term());
         answer
+    }
+
+    /// Rule 32. Of two nodes that ask at the same time, the one with the lower id goes on.
+    fn give_way(&self, candidate: u64) {
+        let term = self.raft.term();
+        let goes_first = self.current_pre_vote().is_some() && self.config.own.id < candidate;
+
+        // A candidate that cannot win must not hold the others back again and again.
+        let has_given_way = self
+            .following
+            .gives_way
+            .get()
+            .is_some_and(|it| it.0 == term);
+        if self.is_under_pressure() && !goes_first && !has_given_way {
+            let until = self.host.instant() + self.election_timeout() / 2;
+            self.following.gives_way.set(Some((term, until)));
+        }
+    }
+
+    fn is_giving_way(&self) -> bool {
+        let gives_way = self.following.gives_way.get();
+        gives_way
+            .is_some_and(|(term, until)| term == self.raft.term() && self.host.instant() < until)
     }
 
     /// A node that forgot its vote in a crash could vote again in the same term.
@@ -88,15 +116,15 @@ impl Driver {
             return true;
         }
 
-        // Rule 1.
-        !self.has_promised() && self.disk_allows_candidacy()
+        // Rules 1, 9 and 32.
+        !self.has_promised() && self.disk_allows_candidacy() && !self.is_giving_way()
     }
 
-    /// Rule 1. Returns false for a late answer to a pre-vote, which would let this node vote for
-    /// itself during its promise. The first version of the message lacks the flag.
+    /// Rules 1 and 32. Returns false for an answer to a pre-vote that would let this node vote for
+    /// itself while it must not. The first version of the message lacks the flag.
     pub(super) fn may_count(&self, answer: VoteResult) -> bool {
         let is_pre_vote = answer.is_pre_vote == Some(true);
-        !(is_pre_vote && self.has_promised())
+        !(is_pre_vote && (self.has_promised() || self.is_giving_way()))
     }
 
     /// Rule 5. Call this before each tick. After an election has timed out, raft's tick would raise
@@ -118,13 +146,11 @@ impl Driver {
     /// Rule 31. A pre-vote changes nothing, so its request need not wait for a long timeout. The
     /// answers to the earlier requests still count.
     pub(super) fn repeat_pre_vote(&self) {
-        let Some((request, sent)) = self.following.pre_vote.get() else {
+        let Some((request, sent)) = self.current_pre_vote() else {
             return;
         };
         let is_due = self.host.instant() >= sent + self.config.election_timeout;
-        let is_current =
-            self.raft.state() == RaftState::Candidate && request.term == self.raft.term() + 1;
-        if !(self.is_under_pressure() && is_due && is_current && self.may_ask_for_votes(request)) {
+        if !(self.is_under_pressure() && is_due && self.may_ask_for_votes(request)) {
             return;
         }
 
@@ -133,6 +159,13 @@ impl Driver {
                 self.transmit((&member).into(), &Message::RequestVote(request));
             }
         }
+    }
+
+    /// The last request and its time, while this node waits for pre-votes.
+    fn current_pre_vote(&self) -> Option<(RequestVote, Instant)> {
+        let is_candidate = self.raft.state() == RaftState::Candidate;
+        let last = self.following.pre_vote.get();
+        last.filter(|(request, _)| is_candidate && request.term == self.raft.term() + 1)
     }
 
     /// Rules 6 and 9. Returns true if this node may follow a leader's request to succeed it.

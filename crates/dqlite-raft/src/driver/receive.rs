@@ -28,6 +28,8 @@ pub(super) struct Following {
     pub(super) candidate_since: Cell<Option<Instant>>,
     /// The last request of this node for pre-votes, and when it was made.
     pub(super) pre_vote: Cell<Option<(RequestVote, Instant)>>,
+    /// The term in which this node has last let another candidate go first, and until when.
+    pub(super) gives_way: Cell<Option<(u64, Instant)>>,
     /// Until then this node asks for commit notices.
     pub(super) wants_commits_until: Cell<Option<Instant>>,
     refusal_logged: Cell<Option<Instant>>,

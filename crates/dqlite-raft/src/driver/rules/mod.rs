@@ -354,6 +354,15 @@
 //! - Code: `stand_again`, `repeat_pre_vote` and `receive_candidate` in `elections.rs`
 //! - Tests: `slow_leader_stands_at_once_after_it_has_stepped_down`,
 //!   `follower_supports_its_own_leader_for_a_later_term`
+//!
+//! ## 32. A slow node that gives a pre-vote lets that candidate go first
+//!
+//! 1. A is dead, and each message between B and C takes a second.
+//! 2. B asks for pre-votes. Before its answer arrives, C asks, too. Each grants the other's.
+//! 3. Both vote for themselves. The next attempt comes after seconds, and often ends the same way.
+//!
+//! - Code: `give_way` in `elections.rs`
+//! - Tests: `of_two_slow_candidates_one_goes_first`
 
 #[cfg(test)]
 pub(super) mod scripted_node;

@@ -599,3 +599,25 @@ fn starved_leader_renews_its_lease_with_the_answers_after_a_pause() {
         assert_eq!(a.status().lease_end > before, counts);
     }
 }
+
+#[test]
+fn of_two_slow_candidates_one_goes_first() {
+    let [mut b, mut c] = [B, C].map(|id| ScriptedNode::start(id, &VOTERS));
+    for node in [&mut b, &mut c] {
+        node.driver.note_lateness(TIMEOUT);
+        node.settle();
+        node.tick_after(4 * TIMEOUT);
+    }
+
+    let (from_b, from_c) = (b.last_vote_request(C), c.last_vote_request(B));
+    assert!(b.grants(from_c.unwrap()) && c.grants(from_b.unwrap()));
+    b.receive_vote(C, 2, true);
+    c.receive_vote(B, 2, true);
+    assert_eq!((b.status().term, c.status().term), (2, 1));
+
+    // If B gets no further, C does not wait for it a second time.
+    c.tick_after(TIMEOUT);
+    assert!(c.grants(from_b.unwrap()));
+    c.receive_vote(A, 2, true);
+    assert_eq!(c.status().term, 2);
+}
