@@ -160,7 +160,7 @@ impl Pages {
             return state;
         };
 
-        if state == State::Ready && time >= replica.election_timeout() * TIMEOUTS_OF_ELECTION {
+        if state == State::Ready && time >= replica.times.election * TIMEOUTS_OF_ELECTION {
             return State::NoLeader;
         }
         state

@@ -9,6 +9,7 @@ use dqlite_raft::Pressure;
 use tokio::time::sleep;
 
 use crate::node_context::NodeContext;
+use crate::replica::thread_activity::wait_of_main_thread;
 use crate::resources::system_memory::{SystemMemory, Usage};
 use crate::time::until_next;
 
@@ -23,17 +24,50 @@ const MEMORY_PERCENTS: [u64; 2] = [90, 80];
 /// The text of each shortage, by the code of its warning.
 type Shortages = BTreeMap<&'static str, String>;
 
+/// What Linux has counted. Under a quota, raft's timers are only a little late, while each sync
+/// waits for the CPU several times. Raft alone would then blame the disk.
+struct CpuWaits {
+    total: Duration,
+    longest: Duration,
+}
+
+impl CpuWaits {
+    fn new() -> Self {
+        Self {
+            total: wait_of_main_thread(),
+            longest: Duration::ZERO,
+        }
+    }
+
+    /// Call this once in each interval. Returns the most time that the node has waited within one
+    /// interval since the pressure began.
+    fn longest(&mut self, is_under_pressure: bool) -> Duration {
+        let before = std::mem::replace(&mut self.total, wait_of_main_thread());
+        let waited = self.total.saturating_sub(before);
+        if !is_under_pressure {
+            self.longest = Duration::ZERO;
+        }
+        if waited > INTERVAL / 10 {
+            self.longest = self.longest.max(waited);
+        }
+        self.longest
+    }
+}
+
 /// Warns once of each shortage that begins, for as long as the node runs.
 pub(super) async fn run(node: Arc<NodeContext>) {
     let (state, memory) = (&node.state, SystemMemory::find());
-    let mut known = Shortages::new();
+    let (mut known, mut cpu_waits) = (Shortages::new(), CpuWaits::new());
     loop {
         sleep(until_next(INTERVAL)).await;
 
         let mut found = Shortages::new();
         let status = node.replica.raft.status();
+        let mut pressure = status.pressure;
+        let cpu_wait = cpu_waits.longest(pressure != Pressure::default());
+        pressure.cpu_wait = pressure.cpu_wait.max(cpu_wait);
         if status.election_timeout > node.replica.times.election * 2 {
-            found.extend(slowness(status.pressure, status.election_timeout));
+            found.extend(slowness(pressure, status.election_timeout));
         }
 
         let percent = MEMORY_PERCENTS[usize::from(known.contains_key("memory_short"))];
@@ -78,7 +112,7 @@ fn slowness(pressure: Pressure, timeout: Duration) -> Shortages {
     }
     if !cpu_wait.is_zero() && cpu_wait * 4 >= sync {
         let seconds = cpu_wait.as_secs_f64();
-        let text = format!("CPU is short: raft has not been able to run for {seconds:.2} s");
+        let text = format!("CPU is short: the node has been kept waiting for {seconds:.2} s");
         causes.insert("cpu_short", text);
     }
     if causes.is_empty() {

@@ -25,6 +25,13 @@ pub(crate) fn activity(thread: u32) -> (Duration, bool) {
     (Duration::from_millis(ticks * (1000 / TICKS)), at_work)
 }
 
+/// How long the main thread has waited for a CPU since its start; 0 if Linux does not count that.
+pub(crate) fn wait_of_main_thread() -> Duration {
+    let numbers = fs::read_to_string("/proc/self/schedstat").unwrap_or_default();
+    let nanoseconds = numbers.split_ascii_whitespace().nth(1);
+    Duration::from_nanos(nanoseconds.and_then(|it| it.parse().ok()).unwrap_or(0))
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Instant;

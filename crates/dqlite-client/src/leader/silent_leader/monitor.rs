@@ -35,7 +35,9 @@ const MIN_PAUSE: Duration = Duration::from_millis(50);
 /// The shortest pause if the silent server runs a long statement.
 const MIN_PAUSE_OF_HEALTHY_LEADER: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(4);
-const MAX_PAUSE_WITHOUT_SIGN: Duration = Duration::from_millis(500);
+/// The longest pause while the silent leader itself does not answer. A slow cluster may replace it
+/// only after seconds.
+const MAX_PAUSE_OF_MISSING_LEADER: Duration = Duration::from_secs(1);
 
 impl SilenceObserver for Config {
     fn observe(&self, connection: &Arc<SilentConnection>) {
@@ -130,7 +132,7 @@ fn end_with_lost_leaders(
             }
             Silence::LongStatement => min_pause = MIN_PAUSE_OF_HEALTHY_LEADER,
             Silence::Election => max_pause = MIN_PAUSE,
-            Silence::Unknown => {}
+            Silence::Unknown => max_pause = max_pause.min(MAX_PAUSE_OF_MISSING_LEADER),
         }
 
         let now = Instant::now();
@@ -138,7 +140,6 @@ fn end_with_lost_leaders(
             connection.note_sign(now);
             continue;
         }
-        max_pause = max_pause.min(MAX_PAUSE_WITHOUT_SIGN);
         if connection.time_without_sign(now) < patience(config.connect_timeout) {
             continue;
         }
