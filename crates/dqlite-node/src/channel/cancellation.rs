@@ -99,6 +99,7 @@ impl dqlite_store::Interrupt for Channel {
 impl State {
     /// Sends earlier replies and reads ahead, while a statement runs.
     fn look(&mut self, now: Instant) -> Option<Cancellation> {
+        self.probe_for_lock(self.request_begun);
         let has_ended =
             !self.is_ordered_to_end() && (self.flush().is_err() || self.read_ahead().is_err());
 

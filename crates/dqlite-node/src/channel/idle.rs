@@ -50,9 +50,15 @@ impl State {
                 Ok(0) if self.settings.is_draining() => return Err(self.stop(client)),
                 _ if would_block(&read) => {
                     self.check_reader(begun)?;
+                    self.probe_for_lock(begun);
                     now = Instant::now();
                 }
-                _ => return self.check_killed().and(Err(Closed)),
+                _ => {
+                    if let Err(error) = &read {
+                        self.outlast_lost_waiters(error);
+                    }
+                    return self.check_killed().and(Err(Closed));
+                }
             }
         }
     }

@@ -15,6 +15,7 @@ mod reader;
 mod sleep;
 mod slots;
 mod socket;
+mod tcp_options;
 
 use std::io;
 use std::sync::Arc;
@@ -33,6 +34,7 @@ use self::keepalive::{Guard, Holders};
 use self::line::Line;
 use self::reader::{CHECK_INTERVAL, LARGE_REPLY_BYTES, SlowReader};
 use self::slots::{Computing, Slots};
+use self::tcp_options::Probing;
 use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
 use crate::status::counters::{Counters, RefusalReason, add};
@@ -44,6 +46,7 @@ pub(crate) use self::cancellation::Cancellation;
 pub(crate) use self::input::Request;
 pub(crate) use self::sleep::Wakeup;
 pub(crate) use self::socket::{Socket, Wait, has_ended};
+pub(crate) use self::tcp_options::TcpOptions;
 
 /// Replies are sent when this many bytes wait, or when they have waited for this long.
 const MAX_UNSENT_BYTES: usize = 64 << 10;
@@ -65,6 +68,7 @@ pub(crate) struct ChannelSettings {
     last_active: LastActive,
     holders: Holders,
     slots: Arc<Slots>,
+    tcp: TcpOptions,
 }
 
 impl ChannelSettings {
@@ -79,6 +83,7 @@ impl ChannelSettings {
             last_active: LastActive::default(),
             holders: Holders::default(),
             slots: Arc::new(Slots::for_this_machine()),
+            tcp: TcpOptions::new(config),
         }
     }
 
@@ -170,6 +175,7 @@ struct State {
     reader: Option<SlowReader>,
     lock: Option<LockProbe>,
     computing: Computing,
+    probing: Probing,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -215,6 +221,7 @@ impl Channel {
             reader: None,
             lock: None,
             computing: Computing::default(),
+            probing: Probing::Usual,
         });
         Self {
             state,
@@ -280,6 +287,7 @@ impl Channel {
             state.check_size()?;
         }
         state.check_killed()?;
+        state.set_probing(Probing::Usual);
         // A client that has sent several requests at once may still read the first result.
         state.reader.take_if(|it| it.has_caught_up());
         state.replied_bytes = 0;
@@ -415,6 +423,7 @@ impl State {
 
     /// Waits beyond `progress_timeout` for a client that lives, and is in nobody's way.
     fn write_large_reply(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.set_probing(Probing::Usual);
         let limit = self.statement_timeout();
         let socket = self.line.socket()?;
         if self.reader.is_none() {

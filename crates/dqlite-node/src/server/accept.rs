@@ -10,10 +10,10 @@ use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::listener::{Listeners, TcpOptions};
+use super::listener::Listeners;
 use super::registry::{Demand, Origin, Place};
-use super::{Shared, connection, lock_probes};
-use crate::channel::Socket;
+use super::{Shared, connection};
+use crate::channel::{Socket, TcpOptions};
 use crate::status::counters::{RefusalReason, add};
 
 /// Accepting fails if no descriptor is free. This pause prevents a busy loop.
@@ -48,7 +48,7 @@ pub(super) async fn run(shared: Arc<Shared>, listeners: Listeners, options: TcpO
             shared.check_certificates();
         }
     };
-    tokio::join!(tcp, unix, checks, lock_probes::run(&shared.state, &options));
+    tokio::join!(tcp, unix, checks);
 }
 
 async fn accept_tcp(

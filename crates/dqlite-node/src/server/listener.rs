@@ -12,8 +12,8 @@ use std::time::Duration;
 use dqlite_proto::NodeInfo;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::Mode;
-use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
-use tokio::net::{TcpListener, TcpStream, UnixListener, lookup_host};
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::net::{TcpListener, UnixListener, lookup_host};
 use tokio::time::timeout;
 
 use crate::config::{NodeConfig, address};
@@ -21,10 +21,6 @@ use crate::error::HostError;
 use crate::tls::is_loopback;
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A connection survives the loss of one probe or of its answer.
-const MIN_URGENT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Linux takes no higher number.
-const MAX_PROBES: u32 = 127;
 const BACKLOG: i32 = 1024;
 /// The kernel limits the path of a socket to this length and a NUL.
 const MAX_UNIX_PATH: usize = 107;
@@ -41,26 +37,6 @@ pub(super) struct Listeners {
 pub(super) struct Unix {
     pub(super) listener: UnixListener,
     path: PathBuf,
-}
-
-/// The socket options of accepted TCP connections.
-#[derive(Clone, Debug)]
-pub(super) struct TcpOptions {
-    keepalive: TcpKeepalive,
-    user_timeout: Option<Duration>,
-    /// The time after which an idle connection ends if no probe is answered.
-    usual_timeout: Duration,
-}
-
-/// How soon Linux ends a connection whose other machine does not answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Probing {
-    /// As the options say.
-    Usual,
-    /// After the usual time, with a probe each second.
-    Frequent,
-    /// After a quarter of that time.
-    Urgent,
 }
 
 impl Listeners {
@@ -93,57 +69,6 @@ impl Listeners {
     /// The path of the Unix listener.
     pub(super) fn unix_path(&self) -> Option<&Path> {
         self.unix.as_ref().map(|unix| unix.path.as_path())
-    }
-}
-
-impl TcpOptions {
-    pub(super) fn new(config: &NodeConfig) -> Self {
-        let (idle, interval, probes) = config.keepalive;
-        let keepalive = TcpKeepalive::new()
-            .with_time(Duration::from_secs(idle.into()))
-            .with_interval(Duration::from_secs(interval.into()))
-            .with_retries(probes);
-        let timeout = Duration::from_millis(config.user_timeout_ms.into());
-        // The kernel ignores the number of probes while a user timeout is set. Without this limit a
-        // dead client would hold its locks for the longer of both times.
-        let probed = Duration::from_secs((idle + interval * probes).into());
-        let user_timeout = (!timeout.is_zero()).then_some(timeout.min(probed));
-
-        let usual_timeout = user_timeout.unwrap_or(probed);
-        Self {
-            keepalive,
-            user_timeout,
-            usual_timeout,
-        }
-    }
-
-    /// Without NODELAY, small replies would wait for acknowledgements.
-    pub(super) fn set(&self, stream: &TcpStream) -> io::Result<()> {
-        stream.set_nodelay(true)?;
-        self.set_probing(&SockRef::from(stream), Probing::Usual)
-    }
-
-    pub(super) fn set_probing(&self, socket: &Socket, probing: Probing) -> io::Result<()> {
-        let usual = self.usual_timeout;
-        let (timeout, user_timeout) = match probing {
-            Probing::Usual => {
-                socket.set_tcp_user_timeout(self.user_timeout)?;
-                return socket.set_tcp_keepalive(&self.keepalive);
-            }
-            Probing::Frequent => (usual, self.user_timeout),
-            Probing::Urgent => {
-                let timeout = (usual / 4).max(MIN_URGENT_TIMEOUT).min(usual);
-                (timeout, Some(timeout))
-            }
-        };
-
-        let probes = timeout.as_secs().clamp(1, MAX_PROBES.into());
-        let each_second = TcpKeepalive::new()
-            .with_time(Duration::from_secs(1))
-            .with_interval(Duration::from_secs(1))
-            .with_retries(u32::try_from(probes).unwrap_or(MAX_PROBES));
-        socket.set_tcp_user_timeout(user_timeout)?;
-        socket.set_tcp_keepalive(&each_second)
     }
 }
 
@@ -263,8 +188,11 @@ fn make_room(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use socket2::SockRef;
+    use tokio::net::TcpStream;
 
     use super::*;
+    use crate::channel::TcpOptions;
 
     #[tokio::test]
     async fn socket_options_and_permissions() {
@@ -299,7 +227,8 @@ mod tests {
         drop(client);
         config.keepalive = (3, 3, 3);
         config.user_timeout_ms = 30_000;
-        let timeout = TcpOptions::new(&config).user_timeout;
+        TcpOptions::new(&config).set(&accepted).unwrap();
+        let timeout = socket.tcp_user_timeout().unwrap();
         assert_eq!(timeout, Some(Duration::from_secs(12)));
     }
 }

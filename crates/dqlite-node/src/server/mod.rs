@@ -16,7 +16,6 @@ mod dump;
 mod http;
 mod http_session;
 mod listener;
-mod lock_probes;
 mod membership_changes;
 mod peer_streams;
 mod permission;
@@ -40,7 +39,7 @@ use tokio::task::JoinHandle;
 use self::certified::CertifiedConnections;
 use self::listener::Listeners;
 use self::registry::{Capacity, Origin, Registry};
-use crate::channel::{ChannelSettings, Socket};
+use crate::channel::{ChannelSettings, Socket, TcpOptions};
 use crate::config::{ExtraConfig, NodeConfig};
 use crate::error::HostError;
 use crate::peer::authorization::PeerAuthorizer;
@@ -167,7 +166,7 @@ impl Server {
                 .map(|path| path.to_string_lossy().into_owned()),
             admin: self.shared.state.admin_url(),
         };
-        let options = listener::TcpOptions::new(config);
+        let options = TcpOptions::new(config);
         self.accepting = Some(tokio::spawn(accept::run(
             Arc::clone(&self.shared),
             listeners,

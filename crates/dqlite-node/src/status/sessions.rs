@@ -66,15 +66,6 @@ pub(crate) struct LockHolder {
     pub(crate) held_for: Duration,
 }
 
-/// A session that holds a write lock, or waits for one.
-#[derive(Debug)]
-pub(crate) struct LockUser {
-    pub(crate) id: u64,
-    pub(crate) line: LineHandle,
-    /// True if it waits, or if another session waits for it.
-    pub(crate) is_contended: bool,
-}
-
 /// Keeps a session in the list until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Listed<'a> {
@@ -162,25 +153,6 @@ impl Sessions {
             })
         };
         self.snapshot().iter().filter_map(blocker).collect()
-    }
-
-    /// The users of write locks that have neither begun nor ended a request within this time.
-    pub(crate) fn lock_users(&self, silence: Duration) -> Vec<LockUser> {
-        let user = |session: &Arc<Session>| {
-            let work = session.work.lock().clone();
-            let is_idle = !work.is_active && work.transaction_since.is_none();
-            if is_idle || work.since.elapsed() < silence {
-                return None;
-            }
-
-            let lock = session.handles.lock.as_ref()?;
-            Some(LockUser {
-                id: session.identity.id,
-                line: session.handles.line.clone(),
-                is_contended: lock.position()? > 0 || lock.blocked_for().is_some(),
-            })
-        };
-        self.snapshot().iter().filter_map(user).collect()
     }
 
     /// Returns true while a statement or a transaction goes on that has begun before `time`. A
