@@ -74,6 +74,7 @@ class Site:
     def __init__(self, stack: ExitStack, admin_hosts: list[str]) -> None:
         self.acknowledged: list[str] = []
         self.failed: list[str] = []
+        self.killing = threading.Lock()
 
         self.servers = {}
         for host in HOSTS:
@@ -130,6 +131,9 @@ class Site:
         def order() -> None:
             while not has_ended.is_set():
                 self.request("POST")
+                # A dying server can reset one request, and still accept the next.
+                with self.killing:
+                    pass
 
         with ThreadPoolExecutor(1) as pool:
             ordering = pool.submit(order)
@@ -140,8 +144,9 @@ class Site:
             ordering.result()
 
     def kill_server(self, host: str) -> None:
-        self.servers[host].kill()
-        self.servers[host].join()
+        with self.killing:
+            self.servers[host].kill()
+            self.servers[host].join()
 
     def check_orders(self, most_failures: int = 0) -> None:
         with connect() as conn:
