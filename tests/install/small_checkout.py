@@ -27,6 +27,7 @@ categories = []
 readme = "README.md"
 
 [workspace.dependencies]
+hmac-sha256 = { version = "1.1", default-features = false }
 tempfile = "3"
 
 [workspace.lints]
