@@ -6,6 +6,7 @@ import os
 import random
 import shutil
 import signal
+import subprocess
 import sys
 import threading
 import time
@@ -17,10 +18,10 @@ from itertools import count, pairwise
 from pathlib import Path
 from typing import Protocol
 
-from clusters import START_TIMEOUT_S, Nodes, child, wait_for
+from clusters import DATABASE, START_TIMEOUT_S, Nodes, child, wait_for
 from control_groups import CpuGroup
 from etcd import Etcd
-from measure import OURS, Bench, Results, Sides, digits, duration
+from measure import OURS, Bench, Results, Sides, duration
 
 import dqlite
 
@@ -116,7 +117,7 @@ def pressure(bench: Bench) -> None:
     taken = bench.in_turns(dict(sorted(sides.items(), key=lambda it: it[0][1])), TURNS)
 
     def cell(results: Results) -> str:
-        return f"{duration(results['median_ms'])}, {digits(results['elections'])} elections"
+        return f"{duration(results['median_ms'])}, elections: {results['elections']:.0f}"
 
     bench.grid("pressure", "", dict(taken), cell)
     for case, most_s in ((BUSY, 10), (SLOW, 6), (PEAK, 15)):
@@ -153,7 +154,8 @@ def slow_disks(start: Start) -> Results:
         with writing(system) as results, ExitStack() as tracers:
             for pid in system.pids():
                 strace = ["strace", "-qq", "-f", "-o", os.devnull, "-e", "trace=fsync,fdatasync"]
-                child(tracers, [*strace, "-e", delay, "-p", pid], signal.SIGTERM)
+                command = [*strace, "-e", delay, "-p", pid]
+                child(tracers, command, signal.SIGTERM, stderr=subprocess.DEVNULL)
             time.sleep(3)
             os.kill(leader, signal.SIGKILL)
             time.sleep(12)
@@ -220,8 +222,8 @@ class Machine:
     """The application beside a node. Its requests wait in a queue for a connection."""
 
     def __init__(self, stack: ExitStack, node: dqlite.Node) -> None:
-        pool = dqlite.create_pool(node, database="bench", max_size=POOL_SIZE, consistency="fresh")
-        self.pool = stack.enter_context(pool)
+        options = {"database": DATABASE, "max_size": POOL_SIZE, "consistency": "fresh"}
+        self.pool = stack.enter_context(dqlite.ConnectionPool(node, **options))
         self.threads = stack.enter_context(ThreadPoolExecutor(POOL_SIZE))
         self.last_slow = 0.0
         """When the last request has arrived that has failed, or has taken a second."""
