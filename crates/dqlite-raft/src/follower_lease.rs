@@ -26,6 +26,8 @@ pub(crate) struct FollowerLease {
     measured: Option<SentRequest>,
     /// The last two round trips. The shorter one counts, so that a single delay has no effect.
     round_trips: [Duration; 2],
+    /// When the last request was sent whose round trip is known.
+    answered_request: Option<Duration>,
     /// When the first message since the follower's last answer was sent.
     unanswered_since: Option<Duration>,
 }
@@ -46,6 +48,22 @@ impl SentRequest {
 impl FollowerLease {
     pub(crate) const fn end(&self) -> Option<Duration> {
         self.end
+    }
+
+    /// `None` before the first answer with a stamp.
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        let [older, newer] = self.round_trips;
+        let shorter = if older.is_zero() {
+            newer
+        } else {
+            older.min(newer)
+        };
+        self.answered_request.map(|_| shorter)
+    }
+
+    /// The follower has answered after this time.
+    pub(crate) fn answered_request(&self) -> Duration {
+        self.answered_request.unwrap_or_default()
     }
 
     /// From this time on, a read asks for a renewal. The last request covers all earlier reads.
@@ -72,11 +90,11 @@ impl FollowerLease {
     pub(crate) fn request(
         &mut self,
         now: Duration,
-        heartbeat: Duration,
+        shortest_promise: Duration,
         election_timeout: Duration,
     ) -> LeaseRequest {
         let round_trip = self.round_trips[0].min(self.round_trips[1]);
-        let wanted = (heartbeat * 3 / 2).max(round_trip * ROUND_TRIPS);
+        let wanted = shortest_promise.max(round_trip * ROUND_TRIPS);
         let promise = whole_milliseconds(wanted.min(election_timeout));
 
         let sent = SentRequest { at: now, promise };
@@ -92,6 +110,7 @@ impl FollowerLease {
             stamp: stamp::of(sent.lease_end()),
             promise: Some(promise),
             answers_questions: true,
+            grants_permits: false,
         }
     }
 
@@ -115,6 +134,7 @@ impl FollowerLease {
             && sent.lease_end() <= end
         {
             self.measured = None;
+            self.answered_request = Some(sent.at);
             self.round_trips = [self.round_trips[1], now.saturating_sub(sent.at)];
         }
     }
@@ -142,6 +162,7 @@ mod tests {
     use super::*;
 
     const HEARTBEAT: Duration = ms(30);
+    const SHORTEST: Duration = ms(45);
     const TIMEOUT: Duration = ms(300);
 
     const fn ms(milliseconds: u64) -> Duration {
@@ -151,8 +172,8 @@ mod tests {
     #[test]
     fn a_late_answer_confirms_only_its_own_request() {
         let mut lease = FollowerLease::default();
-        let first = lease.request(ms(1000), HEARTBEAT, TIMEOUT);
-        lease.request(ms(9000), HEARTBEAT, TIMEOUT);
+        let first = lease.request(ms(1000), SHORTEST, TIMEOUT);
+        lease.request(ms(9000), SHORTEST, TIMEOUT);
         lease.confirm(first.stamp, ms(9001));
         assert_eq!(lease.end(), Some(ms(1040)));
     }
@@ -172,7 +193,7 @@ mod tests {
         let (mut lease, mut now) = (FollowerLease::default(), ms(0));
         let promises = [1, 200, 1, 50, 50, 200, 200, 1, 1].map(|round_trip| {
             now += ms(1000);
-            let request = lease.request(now, HEARTBEAT, TIMEOUT);
+            let request = lease.request(now, SHORTEST, TIMEOUT);
             lease.confirm(request.stamp, now + ms(round_trip));
             request.promise.unwrap()
         });
@@ -182,7 +203,7 @@ mod tests {
     #[test]
     fn an_idle_leader_sends_a_request_with_every_second_heartbeat() {
         let mut lease = FollowerLease::default();
-        let request = lease.request(ms(0), HEARTBEAT, TIMEOUT);
+        let request = lease.request(ms(0), SHORTEST, TIMEOUT);
         lease.confirm(request.stamp, ms(1));
         assert!(!lease.note_message(HEARTBEAT, HEARTBEAT));
         assert!(lease.note_message(HEARTBEAT * 2, HEARTBEAT));

@@ -55,6 +55,8 @@ pub(crate) mod features {
     pub(crate) const TAKES_DIFFERENCES: u64 = 1 << 6;
     /// The follower also lets the leader write new ones.
     pub(crate) const WANTS_DIFFERENCES: u64 = 1 << 5;
+    /// The follower inherits the grants of read permits if it becomes the leader.
+    pub(crate) const PERMITS: u64 = 1 << 4;
 }
 
 /// How many of the missing entries, given by term and size, form the next message. `None` if they
@@ -94,6 +96,13 @@ pub(crate) fn confirmed_by_majority(mut others: Vec<Option<Duration>>) -> Option
     // `None` comes first, as the earliest time.
     others.sort_unstable();
     others.get(others.len() / 2).copied().flatten()
+}
+
+/// The highest index that a majority has reached, given the index of each voter.
+pub(crate) fn reached_by_majority(mut indexes: Vec<u64>) -> u64 {
+    indexes.sort_unstable();
+    let middle = indexes.len().saturating_sub(1) / 2;
+    indexes.get(middle).copied().unwrap_or(0)
 }
 
 /// What this node knows about another one, besides what raft knows.
@@ -190,6 +199,16 @@ impl Follower {
     /// `None` if that is not known.
     pub(crate) fn returns_stamps(&self) -> Option<bool> {
         self.features.map(|it| it & features::STAMPS != 0)
+    }
+
+    /// `None` while the follower has not answered on its present stream.
+    pub(crate) fn knows_permits(&self) -> Option<bool> {
+        self.features.map(|it| it & features::PERMITS != 0)
+    }
+
+    /// The last entry that the follower has reported as stored in this term.
+    pub(crate) const fn stored(&self) -> u64 {
+        self.stored
     }
 
     /// From when on a read renews the lease from this follower. `None` if the follower cannot be
@@ -405,6 +424,13 @@ mod tests {
             at(3)
         );
         assert_eq!(confirmed_by_majority(vec![at(4), None, None, None]), None);
+    }
+
+    #[test]
+    fn majority_of_an_even_number_is_more_than_half() {
+        assert_eq!(reached_by_majority(vec![9, 3]), 3);
+        assert_eq!(reached_by_majority(vec![9, 3, 5]), 5);
+        assert_eq!(reached_by_majority(vec![9, 3, 5, 7]), 5);
     }
 
     #[test]

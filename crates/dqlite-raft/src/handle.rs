@@ -15,6 +15,7 @@ use crate::error::Error;
 use crate::event_loop;
 use crate::interface::{Change, Config, Done, Host, Snapshot, SnapshotTicket, StateMachine};
 use crate::read_index::Confirmation;
+use crate::read_permit::PermitStatistics;
 use crate::simulation::Simulation;
 use crate::status::{Peer, Status, Topology};
 
@@ -124,6 +125,22 @@ impl Raft {
         }
 
         status.has_lease(now)
+    }
+
+    /// Lets this follower ask for a read permit, and keep it for the next second. That needs no
+    /// wake-up: a holder has a timer, and any other read calls [`Self::confirm_read`].
+    pub fn want_permit(&self) {
+        self.shared.wants_permit.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the read permit of this node for good, so that no commit waits for its stop.
+    pub fn stop_reading(&self) {
+        self.shared.post(driver::Call::StopReading);
+    }
+
+    /// The holders of this leader's grants, and the commits that have waited for holders.
+    pub fn permit_statistics(&self) -> PermitStatistics {
+        self.shared.permit_statistics.lock().clone()
     }
 
     /// The leader and the members.

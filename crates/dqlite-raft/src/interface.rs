@@ -127,6 +127,18 @@ pub trait StateMachine: Send + Sync {
     fn next_entry(&self, members: Differences) -> Option<Box<dyn Content>>;
     /// Checks an entry from another node before it enters the log.
     fn check(&self, entry: &[u8]) -> io::Result<()>;
+    /// Returns true if the machine keeps the announced entries for its readers. Otherwise the node
+    /// neither holds, grants nor inherits read permits, like an earlier version.
+    fn knows_permits(&self) -> bool {
+        false
+    }
+    /// The log has got this entry, and has lost any later ones. Barriers and changes of the members
+    /// have no `command`.
+    fn announce(&self, _index: u64, _command: Option<&[u8]>) {}
+    /// The log now ends at this index, and any entry that is not applied may change anything.
+    fn announce_unknown(&self, _log_end: u64) {}
+    /// Tells the index of the entry that `apply` gets next.
+    fn prepare_to_apply(&self, _index: u64) {}
     /// Applies a committed entry completely, or not at all.
     fn apply(&self, entry: &[u8]) -> io::Result<Expansion>;
     /// Tells the index of the entry that `apply` has just applied.

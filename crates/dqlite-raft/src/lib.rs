@@ -19,7 +19,7 @@
 //!
 //! Only the module `libdqlite` touches the C library. The driver is safe code, and
 //! `driver/rules.rs` lists the rules that it adds to raft. `driver/lease.rs` explains what stops
-//! the reads of a deposed leader.
+//! the reads of a deposed leader, and `read_permit` how a follower reads without asking.
 
 mod boot_clock;
 mod compaction;
@@ -42,6 +42,7 @@ mod patience;
 mod process;
 mod promise;
 mod read_index;
+mod read_permit;
 mod simulation;
 mod spreading;
 mod stamp;
@@ -63,5 +64,6 @@ pub use interface::{
 pub use patience::Pressure;
 pub use process::{exit_now, limit_heaps, release_free_memory, release_large_blocks};
 pub use read_index::Confirmation;
+pub use read_permit::{PermitStatistics, ReadPermit};
 pub use simulation::{Packet, Simulation};
 pub use status::{Congestion, Member, Peer, Role, State, Status, Topology};

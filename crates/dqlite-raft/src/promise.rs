@@ -98,6 +98,7 @@ mod tests {
     fn grant(promise: &mut Promise, term: u64, now: u64, length: Option<u64>) {
         let request = LeaseRequest {
             answers_questions: true,
+            grants_permits: false,
             stamp: now,
             promise: length.map(ms),
         };

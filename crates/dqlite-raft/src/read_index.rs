@@ -219,6 +219,7 @@ mod tests {
             stamp: 0,
             promise: None,
             answers_questions: true,
+            grants_permits: false,
         };
         assert_eq!(ReadMessage::decode(&request.encode(TERM)), None);
     }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{self, Read as _, Write};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dqlite_log::message::{Decoder, Frame, Message};
 use dqlite_log::{SimulatedDirectory, Writer};
@@ -65,6 +65,11 @@ impl Simulation {
     /// Tells raft that its thread has had no CPU for this time. Call this before a late tick.
     pub fn note_lateness(&self, lateness: Duration) {
         self.driver.note_lateness(lateness);
+    }
+
+    /// When [`Self::settle`] has work even without an event, by the clock of the host.
+    pub fn wake_time(&self) -> Option<Instant> {
+        self.driver.wake_time()
     }
 
     /// Gives raft a message of another node.

@@ -13,8 +13,9 @@ use dqlite_log::message::AppendResult;
 const LEASE_REQUEST_TERM: u64 = 0;
 /// The bits of an answer's features below the stamp.
 const SHIFT: u32 = 40;
-/// A flag beside the stamp of a request. Older followers ignore the bits below the stamp.
+/// The flags beside the stamp of a request. Older followers ignore the bits below the stamp.
 const ANSWERS_QUESTIONS: u64 = 1;
+const GRANTS_PERMITS: u64 = 2;
 /// The number of milliseconds after which stamps repeat: 4.6 hours. 0 means that there is none.
 const PERIOD_MS: u128 = (1 << (u64::BITS - SHIFT)) - 1;
 
@@ -26,7 +27,7 @@ const PERIOD_MS: u128 = (1 << (u64::BITS - SHIFT)) - 1;
 /// |---|---|
 /// | `term` | [`LEASE_REQUEST_TERM`] |
 /// | `rejected` | the term of the leader |
-/// | `last_index` | the stamp, and [`ANSWERS_QUESTIONS`] |
+/// | `last_index` | the stamp, [`ANSWERS_QUESTIONS`] and [`GRANTS_PERMITS`] |
 /// | `features` | the length of the promise in milliseconds, or 0 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaseRequest {
@@ -35,17 +36,22 @@ pub(crate) struct LeaseRequest {
     pub(crate) promise: Option<Duration>,
     /// True if the leader answers the questions of [`read_index`](crate::read_index).
     pub(crate) answers_questions: bool,
+    /// True if the leader takes the requests of [`read_permit`](crate::read_permit).
+    pub(crate) grants_permits: bool,
 }
 
 impl LeaseRequest {
     /// The message with which the leader of this term asks.
     pub(crate) fn encode(self, term: u64) -> AppendResult {
         let promise_ms = self.promise.unwrap_or_default().as_millis();
-        let flags = if self.answers_questions {
-            ANSWERS_QUESTIONS
-        } else {
-            0
-        };
+        let mut flags = 0;
+        if self.answers_questions {
+            flags |= ANSWERS_QUESTIONS;
+        }
+        if self.grants_permits {
+            flags |= GRANTS_PERMITS;
+        }
+
         AppendResult {
             term: LEASE_REQUEST_TERM,
             rejected: term,
@@ -69,6 +75,7 @@ impl LeaseRequest {
             stamp: message.last_index >> SHIFT << SHIFT,
             promise,
             answers_questions: message.last_index & ANSWERS_QUESTIONS != 0,
+            grants_permits: message.last_index & GRANTS_PERMITS != 0,
         };
         Some((message.rejected, request))
     }
@@ -111,11 +118,12 @@ mod tests {
             stamp: 7 << SHIFT,
             promise: Some(Duration::from_millis(45)),
             answers_questions: true,
+            grants_permits: true,
         };
         let message = AppendResult {
             term: 0,
             rejected: 5,
-            last_index: 7 << SHIFT | 1,
+            last_index: 7 << SHIFT | 3,
             features: 45,
         };
         assert_eq!(request.encode(5), message);

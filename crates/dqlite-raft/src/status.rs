@@ -6,6 +6,7 @@ pub use dqlite_log::{Member, Role};
 
 use crate::disk_room::DiskRoom;
 use crate::patience::Pressure;
+use crate::read_permit::ReadPermit;
 
 /// A node of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,6 +88,8 @@ pub struct Status {
     pub lease_end: Option<Duration>,
     /// From this time on, [`Raft::use_lease`](crate::Raft::use_lease) asks for a renewal.
     pub lease_renewal: Option<Duration>,
+    /// The read permit of a follower, which may have ended; see [`Self::permit_at`].
+    pub permit: Option<ReadPermit>,
     /// The present election timeout, which grows under pressure. It is 0 before raft has started.
     pub election_timeout: Duration,
     /// What has made that timeout longer than the configured one.
@@ -105,6 +108,11 @@ impl Status {
     /// serves the waiting reads even if its round trip is longer than the lease.
     pub fn has_lease(&self, at: Duration) -> bool {
         self.state == State::Leader && self.lease_end.is_some_and(|end| at < end)
+    }
+
+    /// The read permit of this follower, if it covers a read that has arrived at this time.
+    pub fn permit_at(&self, arrived: Duration) -> Option<ReadPermit> {
+        self.permit.filter(|permit| arrived < permit.end)
     }
 
     /// Returns true if a read may begin whose client knows this position of the log.

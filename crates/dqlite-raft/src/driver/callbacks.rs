@@ -29,9 +29,11 @@ impl Callbacks for Driver {
         if old == RaftState::Leader {
             self.end_leadership();
             self.forget_followers();
+            self.forget_grants();
         }
         if new == RaftState::Leader {
             self.begin_own_term();
+            self.inherit_grants();
         }
 
         // Raft stops by itself after an error that it cannot handle, and gives no reason.
@@ -41,6 +43,7 @@ impl Callbacks for Driver {
     }
 
     fn store_term(&self, term: u64) -> bool {
+        self.drop_permit();
         self.begin_term(term);
         true
     }

@@ -8,6 +8,8 @@ use crate::interface::{Change, Done};
 use crate::libdqlite::Completion;
 use crate::status::{Peer, Role, State};
 
+pub(super) type WaitingChange = (Change, Done<Result<(), Error>>);
+
 impl Driver {
     /// Begins a change. Raft itself refuses it on a follower, and during another change.
     pub(super) fn change(&self, change: Change, done: Done<Result<(), Error>>) {
@@ -20,8 +22,31 @@ impl Driver {
             (State::Elected, Change::Add(_) | Change::Assign(..) | Change::Remove(_)) => {
                 self.change_after_barrier(change, done);
             }
+            (State::Leader, Change::Add(_) | Change::Assign(..) | Change::Remove(_))
+                if self.grants.are_in_force() =>
+            {
+                let mut waiting = self.leadership.waiting_changes.borrow_mut();
+                waiting.push((change, done));
+            }
             _ => self.submit_change(change, done),
         }
+    }
+
+    /// Rule 36. No grant is renewed while a change waits, so the wait ends with the last grant.
+    pub(super) fn submit_waiting_changes(&self) {
+        if self.grants.are_in_force() {
+            return;
+        }
+        for (change, done) in self.leadership.waiting_changes.take() {
+            self.change(change, done);
+        }
+    }
+
+    /// Returns true from the request for a change of the members until its commit.
+    pub(super) fn is_changing_members(&self) -> bool {
+        !self.leadership.waiting_changes.borrow().is_empty()
+            || self.promoted_member().is_some()
+            || self.raft.uncommitted_members_index() != 0
     }
 
     /// Rule 22. A leader must commit an entry of its term before it changes the members. Otherwise

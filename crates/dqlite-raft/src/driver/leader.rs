@@ -10,6 +10,7 @@ use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
 use super::Driver;
+use super::changes::WaitingChange;
 use super::promotion::Promotion;
 use crate::error::Error;
 use crate::followers::PART_BYTES;
@@ -31,6 +32,8 @@ pub(super) struct Leadership {
     /// Raft refuses entries during a transfer, so they wait for its end.
     pub(super) is_transferring: Cell<bool>,
     pub(super) promotion: Cell<Option<Promotion>>,
+    /// The changes of the members that wait for the end of all grants.
+    pub(super) waiting_changes: RefCell<Vec<WaitingChange>>,
     /// The size of the rounds whose first entry is not applied yet.
     uncommitted_bytes: Cell<u64>,
     /// The requests that wait for the next barrier. The running barrier may have begun before they
@@ -49,6 +52,7 @@ impl Leadership {
             is_established: Cell::new(false),
             is_transferring: Cell::new(false),
             promotion: Cell::new(None),
+            waiting_changes: RefCell::default(),
             uncommitted_bytes: Cell::new(0),
             barrier_waiters: RefCell::default(),
             is_barrier_running: Cell::new(false),
@@ -63,8 +67,8 @@ impl Leadership {
 }
 
 impl Driver {
-    /// When [`Self::settle`] has work even without an event.
-    pub(crate) fn wake_time(&self) -> Option<Instant> {
+    /// When the state machine wants to be asked for entries again.
+    pub(super) fn proposal_time(&self) -> Option<Instant> {
         if self.may_propose() {
             self.leadership.delayed_until.get()
         } else {
@@ -111,6 +115,9 @@ impl Driver {
             self.machine.follow();
         }
         for done in self.leadership.barrier_waiters.take() {
+            done(Err(Error::NotLeader));
+        }
+        for (_, done) in self.leadership.waiting_changes.take() {
             done(Err(Error::NotLeader));
         }
     }

@@ -159,6 +159,11 @@ impl Driver {
         members.iter().filter_map(|it| self.renewal_time(it)).min()
     }
 
+    /// Asks for a renewal on behalf of a follower's reads.
+    pub(super) fn want_lease(&self) {
+        self.shared.wants_lease.store(true, Ordering::Relaxed);
+    }
+
     /// Sends the voters a request and an early heartbeat, if a read has asked for a renewal.
     pub(super) fn renew_lease(&self) {
         if !self.shared.wants_lease.swap(false, Ordering::Relaxed) {
@@ -245,10 +250,18 @@ impl Driver {
     }
 
     fn request_lease(&self, recipient: Peer, term: u64, now: Duration) {
-        let (heartbeat, timeout) = (self.config.heartbeat, self.config.election_timeout);
-        let request = self.with_follower(recipient.id, |follower| {
-            follower.lease.request(now, heartbeat, timeout)
+        // Rule 37.
+        let timeout = self.config.election_timeout;
+        let shortest_promise = if self.grants.need_long_lease(now) {
+            timeout
+        } else {
+            self.config.heartbeat * 3 / 2
+        };
+
+        let mut request = self.with_follower(recipient.id, |follower| {
+            follower.lease.request(now, shortest_promise, timeout)
         });
+        request.grants_permits = self.machine.knows_permits();
         self.transmit(recipient, &Message::AppendResult(request.encode(term)));
     }
 }

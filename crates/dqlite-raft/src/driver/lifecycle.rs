@@ -10,11 +10,13 @@ use fastrand::Rng;
 
 use super::differences::Substitutes;
 use super::disk::Disk;
+use super::grants::Grants;
 use super::incoming_snapshot::IncomingSnapshots;
 use super::leader::Leadership;
 use super::lease::Lease;
 use super::publish::Published;
 use super::read_index::Reads;
+use super::read_permit::Holding;
 use super::receive::Following;
 use super::snapshots::Snapshots;
 use super::write_queue::WriteQueue;
@@ -94,6 +96,8 @@ impl Driver {
             followers: RefCell::default(),
             lease: Lease::new(host.boot_time()),
             reads: Reads::default(),
+            holding: Holding::default(),
+            grants: Grants::default(),
             snapshots: Snapshots::new(machine.compaction(), host.instant()),
             incoming: IncomingSnapshots::default(),
             substitutes: Substitutes::default(),

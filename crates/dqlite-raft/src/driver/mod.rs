@@ -25,6 +25,7 @@ mod commit_notices;
 mod differences;
 mod disk;
 mod elections;
+mod grants;
 mod incoming_snapshot;
 mod leader;
 mod lease;
@@ -34,6 +35,7 @@ mod offers;
 mod promotion;
 mod publish;
 mod read_index;
+mod read_permit;
 mod receive;
 pub(crate) mod rules;
 mod send;
@@ -47,6 +49,7 @@ mod write_queue;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 pub(crate) use self::send_queue::SendQueue;
 pub(crate) use self::shared::{Call, NewStream, Shared};
@@ -55,11 +58,13 @@ pub(crate) use self::write_queue::LogWrite;
 
 use self::differences::Substitutes;
 use self::disk::Disk;
+use self::grants::Grants;
 use self::incoming_snapshot::IncomingSnapshots;
 use self::leader::Leadership;
 use self::lease::Lease;
 use self::publish::Published;
 use self::read_index::Reads;
+use self::read_permit::Holding;
 use self::receive::Following;
 use self::send_queue::Outgoing;
 use self::snapshots::Snapshots;
@@ -99,6 +104,8 @@ pub(crate) struct Driver {
     followers: RefCell<HashMap<u64, Follower>>,
     lease: Lease,
     reads: Reads,
+    holding: Holding,
+    grants: Grants,
     snapshots: Snapshots,
     incoming: IncomingSnapshots,
     substitutes: Substitutes,
@@ -158,9 +165,12 @@ impl Driver {
             self.adapt_election_timeout();
             self.deliver_snapshot();
             self.schedule_snapshot();
+            self.release_commits();
+            self.submit_waiting_changes();
             self.lead();
             self.renew_lease();
             self.answer_questions();
+            self.serve_holders();
             self.send_commit_notices();
             self.limit_promotion();
             self.expire_offers();
@@ -170,12 +180,29 @@ impl Driver {
             self.create_both_metadata();
         }
         self.publish_due_part();
+        self.hold_permit();
         self.serve_readers();
         self.run_deferred();
 
         // The topology comes first, because the lease in the status is counted from its voters.
         self.publish_topology();
         self.publish_status();
+    }
+
+    /// When [`Self::settle`] has work even without an event.
+    pub(crate) fn wake_time(&self) -> Option<Instant> {
+        if !self.is_running() {
+            return None;
+        }
+
+        let permit_times = [self.holding.wake_time(), self.grants.wake_time()];
+        let for_permits = permit_times.into_iter().flatten().min();
+        let for_permits = for_permits
+            .map(|time| self.host.instant() + time.saturating_sub(self.host.boot_time()));
+        [for_permits, self.proposal_time()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Stops taking part in the cluster, and tells the host. Only the first failure counts.
@@ -208,6 +235,7 @@ impl Driver {
             }
             Call::Barrier(done) => self.queue_barrier(done),
             Call::Read(done) => self.reads.add_reader(done),
+            Call::StopReading => self.holding.is_stopping.set(true),
             Call::Change(change, done) => self.change(change, done),
             Call::SnapshotWritten(result) => self.snapshot_written(&result),
             Call::Received(snapshot) => self.snapshot_received(snapshot),

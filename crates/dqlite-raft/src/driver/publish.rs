@@ -42,8 +42,10 @@ impl Published {
 impl Driver {
     pub(super) fn publish_status(&self) {
         if !self.is_running() {
-            self.shared
-                .update(|status| status.state = State::Unavailable);
+            self.shared.update(|status| {
+                status.state = State::Unavailable;
+                status.permit = None;
+            });
             return;
         }
 
@@ -53,9 +55,9 @@ impl Driver {
         let restore_until = restore_until.min(self.raft.last_index());
         self.published.restore_until.set(restore_until);
 
-        let applied = self.raft.last_applied();
+        let (state, applied) = (self.state(), self.raft.last_applied());
         let status = Status {
-            state: self.state(),
+            state,
             term: self.raft.term(),
             committed: self.raft.commit_index(),
             applied,
@@ -68,6 +70,7 @@ impl Driver {
             congestion: self.congestion(),
             lease_end: self.lease_end(),
             lease_renewal: self.lease_renewal(),
+            permit: self.holding.permit().filter(|_| state == State::Follower),
             election_timeout: self.election_timeout(),
             pressure: self.patience.get().pressure(),
         };

@@ -1,4 +1,4 @@
-//! Lets a follower answer a read that misses no acknowledged write.
+//! Lets a follower without a [permit](crate::read_permit) answer a read that misses no commit.
 //!
 //! ```text
 //! follower B   A read arrives. B asks the leader: question 7.
@@ -20,8 +20,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dqlite_log::Position;
-use dqlite_log::message::{AppendEntries, Message};
+use dqlite_log::message::Message;
 
 use super::Driver;
 use crate::interface::Done;
@@ -92,7 +91,8 @@ impl Driver {
         }
 
         if can_ask {
-            self.commit_answered();
+            let committed = self.reads.questions.borrow().committed(self.raft.term());
+            self.commit_up_to(committed);
         }
 
         let term = can_ask.then(|| self.raft.term());
@@ -103,7 +103,7 @@ impl Driver {
         }
     }
 
-    fn can_ask_leader(&self) -> bool {
+    pub(super) fn can_ask_leader(&self) -> bool {
         self.state() == State::Follower
             && self.raft.leader_id() != 0
             && self.reads.answering_term.get() == self.raft.term()
@@ -130,35 +130,6 @@ impl Driver {
         (self.reads.questions.borrow_mut()).add(number, term, deadline, readers);
         self.send_read_message(leader, ReadMessage::Question { number, term });
     }
-
-    /// Tells raft of the commits that the answers have reported, by the heartbeat that the leader
-    /// could have sent with them. The next real message may come a heartbeat interval later.
-    fn commit_answered(&self) {
-        // An entry that this log does not share with the leader may be one of a former leader.
-        let term = self.raft.term();
-        let reported = self.reads.questions.borrow().committed(term);
-        let index = reported
-            .min(self.matched_index(term))
-            .min(self.raft.last_stored());
-        if index <= self.raft.commit_index() {
-            return;
-        }
-
-        let (Some(leader), Some(entry_term)) = (self.raft.leader(), self.raft.term_of(index))
-        else {
-            return;
-        };
-        let heartbeat = AppendEntries {
-            term,
-            previous: Position {
-                term: entry_term,
-                index,
-            },
-            committed: index,
-            entries: Vec::new(),
-        };
-        self.deliver(&leader, &Message::AppendEntries(heartbeat));
-    }
 }
 
 // The leader's side.
@@ -177,7 +148,7 @@ impl Driver {
             arrived: self.host.boot_time(),
         });
         // A question renews the lease as a read of this node does.
-        self.shared.wants_lease.store(true, Ordering::Relaxed);
+        self.want_lease();
     }
 
     /// Answers the questions that the lease covers, and refuses those that it will not cover.

@@ -10,6 +10,7 @@ use dqlite_log::{EntryKind, Position};
 use super::Driver;
 use crate::followers::features;
 use crate::read_index::ReadMessage;
+use crate::read_permit::message::PermitMessage;
 use crate::stamp::LeaseRequest;
 use crate::status::Peer;
 
@@ -22,6 +23,10 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) struct Following {
     /// When raft has last got a message of a leader, by its own clock.
     leader_heard: Cell<Duration>,
+    /// The term and the id of the last leader whose message raft has got.
+    pub(super) last_leader: Cell<(u64, u64)>,
+    /// True while raft gets a heartbeat that the driver has made. Nobody waits for its answer.
+    pub(super) is_own_heartbeat: Cell<bool>,
     /// The term of a leader, and the last entry that this log is known to share with it.
     matched: Cell<(u64, u64)>,
     /// When this node first wanted to ask for votes in the present election.
@@ -93,6 +98,37 @@ impl Driver {
         self.raft.deliver(self, sender, message);
     }
 
+    /// Tells raft of a commit that the leader of the present term has reported, by the heartbeat
+    /// that the leader could have sent. The next real message may come a heartbeat interval later.
+    pub(super) fn commit_up_to(&self, reported: u64) {
+        // An entry that this log does not share with the leader may be one of a former leader.
+        let term = self.raft.term();
+        let index = reported
+            .min(self.matched_index(term))
+            .min(self.raft.last_stored());
+        if index <= self.raft.commit_index() {
+            return;
+        }
+
+        let (Some(leader), Some(entry_term)) = (self.raft.leader(), self.raft.term_of(index))
+        else {
+            return;
+        };
+        let heartbeat = AppendEntries {
+            term,
+            previous: Position {
+                term: entry_term,
+                index,
+            },
+            committed: index,
+            entries: Vec::new(),
+        };
+
+        self.following.is_own_heartbeat.set(true);
+        self.deliver(&leader, &Message::AppendEntries(heartbeat));
+        self.following.is_own_heartbeat.set(false);
+    }
+
     /// Rule 11. The last entry that this log is known to share with the leader of `term`.
     ///
     /// Raft takes all that it has stored for the leader's as soon as one message fits. But entries
@@ -157,10 +193,15 @@ impl Driver {
     fn receive_result(&self, sender: &Peer, result: AppendResult) {
         if let Some(message) = ReadMessage::decode(&result) {
             self.receive_read_message(sender, message);
+        } else if let Some((term, message)) = PermitMessage::decode(&result) {
+            self.receive_permit_message(sender, term, message);
         } else if let Some((term, request)) = LeaseRequest::decode(&result) {
             self.lease.receive_request(term, request);
             if request.answers_questions {
                 self.reads.note_answering_leader(term);
+            }
+            if request.grants_permits {
+                self.holding.note_granting_leader(term);
             }
         } else {
             self.receive_answer(sender, result);
@@ -168,11 +209,12 @@ impl Driver {
     }
 
     /// Takes the answer of a follower.
-    fn receive_answer(&self, sender: &Peer, answer: AppendResult) {
+    fn receive_answer(&self, sender: &Peer, mut answer: AppendResult) {
         // An answer of an older term says nothing about this leadership, and one of a newer term
         // ends it. Raft handles both.
         if self.is_elected() && answer.term == self.raft.term() {
             self.note_answer(sender.id, &answer);
+            answer = self.limit_answer(sender, answer);
         }
         self.deliver(sender, &Message::AppendResult(answer));
     }
@@ -205,6 +247,7 @@ impl Driver {
 
         // The promise comes first, because raft's answer returns the stamp that proves it.
         self.following.leader_heard.set(self.host.now());
+        self.following.last_leader.set((term, sender.id));
         self.extend_promise(term);
 
         // Two logs that have one entry in common also have all entries before it in common. So a

@@ -34,6 +34,7 @@ impl Driver {
         match *lent.message() {
             // Only this kind has data of raft, and keeps the loan until it is written.
             Message::AppendEntries(_) => return self.send_entries(recipient, lent),
+            Message::AppendResult(_) if self.following.is_own_heartbeat.get() => {}
             Message::AppendResult(answer) => {
                 let answer = self.complete_answer(answer);
                 self.transmit(recipient, &Message::AppendResult(answer));
@@ -49,18 +50,22 @@ impl Driver {
                 let answer = self.complete_vote(recipient.id, answer);
                 self.transmit(recipient, &Message::VoteResult(answer));
             }
-            Message::TimeoutNow(..) => self.transmit(recipient, lent.message()),
+            Message::TimeoutNow(..) => {
+                if self.may_hand_over_to(recipient.id) {
+                    self.transmit(recipient, lent.message());
+                }
+            }
         }
         self.return_later(lent);
     }
 
-    /// Sends a heartbeat of an established leader before raft would.
+    /// Sends a heartbeat of the leader before raft would.
     pub(super) fn send_early_heartbeat(&self, recipient: Peer) {
         if self.with_follower(recipient.id, |it| it.is_congested()) {
             return;
         }
 
-        // An established leader has appended an entry of its own, so its log ends in its term.
+        // The leader has appended an entry of its own, so its log ends in its term.
         let (term, index) = (self.raft.term(), self.raft.last_index());
         debug_assert_eq!(self.raft.term_of(index), Some(term));
         let log_end = Position { term, index };
@@ -137,10 +142,13 @@ impl Driver {
             Differences::Wanted => features::TAKES_DIFFERENCES | features::WANTS_DIFFERENCES,
         };
         if self.is_log_full() {
-            flags |= features::PAUSED | features::LOG_FULL;
+            flags |= features::LOG_FULL;
         }
-        if self.is_paused() || self.write_queue.append_bytes() >= self.pause_bytes() {
+        if self.wants_no_entries() {
             flags |= features::PAUSED;
+        }
+        if self.machine.knows_permits() {
+            flags |= features::PERMITS;
         }
         if self.is_receiving_snapshot() {
             flags |= features::RECEIVING_SNAPSHOT;
@@ -155,6 +163,13 @@ impl Driver {
             flags |= features::WANTS_COMMITS;
         }
         flags
+    }
+
+    /// Returns true while this follower must write its snapshot or its log first.
+    pub(super) fn wants_no_entries(&self) -> bool {
+        self.is_log_full()
+            || self.is_paused()
+            || self.write_queue.append_bytes() >= self.pause_bytes()
     }
 
     /// Raft puts all entries that a follower lacks into one message, however many they are. The

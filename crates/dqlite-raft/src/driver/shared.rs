@@ -17,6 +17,7 @@ use crate::disk_writes::DiskWrites;
 use crate::error::Error;
 use crate::interface::{Change, Done, Snapshot, SnapshotTicket, WholeEntries};
 use crate::read_index::Confirmation;
+use crate::read_permit::PermitStatistics;
 use crate::spreading::DuePart;
 use crate::status::{Peer, State, Status, Topology};
 use crate::waker::Waker;
@@ -29,6 +30,8 @@ pub(crate) enum Call {
     Barrier(Done<Result<(), Error>>),
     /// A read waits until this follower has all that was committed before.
     Read(Done<Confirmation>),
+    /// The node stops, and holds no read permit from now on.
+    StopReading,
     Change(Change, Done<Result<(), Error>>),
     /// The write of this node's own snapshot has ended.
     SnapshotWritten(io::Result<()>),
@@ -73,6 +76,9 @@ pub(crate) struct Shared {
     pub(crate) wants_commits: AtomicBool,
     /// A read has asked for a renewal of the lease.
     pub(crate) wants_lease: AtomicBool,
+    /// A read has wanted a permit since raft's thread last looked.
+    pub(crate) wants_permit: AtomicBool,
+    pub(crate) permit_statistics: Mutex<PermitStatistics>,
     /// This node follows a leader that confirms its reads.
     pub(crate) can_ask_leader: AtomicBool,
     /// The snapshots that members may fetch, by their ids.

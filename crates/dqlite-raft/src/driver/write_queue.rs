@@ -265,6 +265,7 @@ impl Driver {
         );
 
         self.count_unapplied(index, append.entries().as_slice());
+        self.announce_entries(index, append.entries().as_slice());
         self.write_queue.push(WriteRequest::Append(append));
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Each rule comes with the events that go wrong without it. A, B and C are voters, unless the
 //! example says otherwise. "Raft" is libdqlite 1.18 alone. A test checks that the functions and
-//! tests named here exist. Most tests play the example, in `tests.rs` beside this file.
+//! tests named here exist. Most tests play the example, in the files beside this one.
 //!
 //! # Elections
 //!
@@ -363,7 +363,62 @@
 //!
 //! - Code: `give_way` in `elections.rs`
 //! - Tests: `of_two_slow_candidates_one_goes_first`
+//!
+//! # Read permits
+//!
+//! [`crate::read_permit`] has the invariants. In each example, C holds a permit and is cut off.
+//!
+//! ## 33. A commit waits for the holders
+//!
+//! 1. A and B store entry 8. Raft commits it, and A answers its client.
+//! 2. The client reads on C, whose permit still lasts, and misses its own write.
+//!
+//! - Code: `limit_answer` and `release_commits` in `grants.rs`
+//! - Tests: `commit_waits_for_the_report_of_a_holder_or_for_the_end_of_its_grant`,
+//!   `answer_that_was_held_does_not_count_after_a_rejection`
+//!
+//! ## 34. A holder drops its permit before it says anything in a later term
+//!
+//! 1. B wins term 6, and only its heartbeat reaches C. C answers.
+//! 2. B takes the answer for the end of the permit, and commits entry 8 without C.
+//! 3. C still reads under its permit of term 5, or takes a late grant of that term.
+//!
+//! - Code: `drop_permit` in `read_permit.rs`
+//! - Tests: `permit_ends_with_its_term_and_a_late_grant_counts_for_nothing`
+//!
+//! ## 35. A new leader inherits the grants
+//!
+//! 1. A hands over to B, which takes a few milliseconds.
+//! 2. B knows nothing of the grant of A, and commits entry 8 with A.
+//! 3. C misses the entry until its permit ends.
+//!
+//! - Code: `inherit_grants` in `grants.rs`
+//! - Tests: `new_leader_waits_for_each_member_but_its_predecessor`
+//!
+//! ## 36. The members change only while no grant is in force
+//!
+//! 1. A makes C a spare, and then hands over to B.
+//! 2. A spare has no permit, so B does not wait for C. But C has not heard of its new role.
+//!
+//! Raft commits that change only after the report of C. But B counts a change before its commit.
+//!
+//! - Code: `change` and `submit_waiting_changes` in `changes.rs`
+//! - Tests: `change_of_the_members_waits_for_the_end_of_the_grants`
+//!
+//! ## 37. No grant outlasts the lease if a successor might not inherit it
+//!
+//! 1. B stops, and returns with an earlier version. A has not heard of that yet.
+//! 2. A dies. Its lease has 40 ms left, and its grant 110 ms.
+//! 3. Among five voters, B wins without C, and commits at once.
+//!
+//! So A asks for longer promises while a voter is silent. It grants nothing while a voter has an
+//! earlier version, and hands over to such a voter only after the last grant.
+//!
+//! - Code: `inherits_until` and `may_hand_over_to` in `grants.rs`
+//! - Tests: `silent_voter_lengthens_the_lease_and_an_earlier_version_ends_the_grants`
 
+#[cfg(test)]
+mod permit_tests;
 #[cfg(test)]
 pub(super) mod scripted_node;
 #[cfg(test)]

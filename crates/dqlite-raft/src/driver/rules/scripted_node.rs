@@ -4,6 +4,7 @@ use std::io::{self, Read};
 use std::ops::RangeInclusive;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
@@ -124,6 +125,12 @@ impl ScriptedNode {
         let index = self.driver.raft.last_index();
         let term = self.driver.raft.term_of(index).unwrap();
         Position { term, index }
+    }
+
+    /// Lets the node hold, grant and inherit read permits from now on.
+    pub(crate) fn with_permits(self) -> Self {
+        self.machine.knows_permits.store(true, Ordering::Relaxed);
+        self
     }
 
     pub(crate) fn set_disk_fitness(&self, fitness: DiskFitness) {
@@ -337,7 +344,7 @@ impl ScriptedNode {
     }
 
     /// The last message of some kind since the last look. Forgets all messages.
-    fn last_sent<T>(
+    pub(crate) fn last_sent<T>(
         &mut self,
         recipient: u64,
         select: impl Fn(Message<'_>) -> Option<T>,
@@ -451,6 +458,7 @@ impl Host for ScriptedHost {
 #[derive(Default)]
 struct ScriptedMachine {
     proposal: Mutex<Proposal>,
+    knows_permits: AtomicBool,
 }
 
 #[derive(Default)]
@@ -494,6 +502,10 @@ impl StateMachine for ScriptedMachine {
 
     fn check(&self, _: &[u8]) -> io::Result<()> {
         Ok(())
+    }
+
+    fn knows_permits(&self) -> bool {
+        self.knows_permits.load(Ordering::Relaxed)
     }
 
     fn apply(&self, _: &[u8]) -> io::Result<Expansion> {

@@ -22,6 +22,7 @@ fn follower_supports_no_candidate_during_its_promise() {
     let mut b = ScriptedNode::start(B, &VOTERS);
     let request = LeaseRequest {
         answers_questions: true,
+        grants_permits: false,
         stamp: stamp::of(TIMEOUT),
         promise: Some(TIMEOUT / 2),
     };

@@ -18,6 +18,7 @@ impl Driver {
         assert!(index <= committed, "entry {index} is not committed");
 
         self.publish_commit(committed);
+        self.machine.prepare_to_apply(index);
         let expansion = match self.machine.apply(entry) {
             Ok(expansion) => expansion,
             Err(reason) => {
@@ -73,6 +74,7 @@ impl Driver {
         );
 
         self.publish_commit(index);
+        self.machine.announce_unknown(index);
         snapshot.install();
         self.machine.record_snapshot(index);
         self.snapshots.log.replace(AppliedLog::after(index));
