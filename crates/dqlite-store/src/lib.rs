@@ -33,6 +33,7 @@
 //! | `format` | the bytes of entries and of snapshots |
 //! | `concurrent` | the rowids and inputs that a concurrent transaction keeps |
 //! | `commit` | the write lock, the tip, and the commit groups on their way to raft |
+//! | `doubt` | the entries that a follower has received and not applied, and their previews |
 //! | `store` | all databases, as raft's state machine |
 //! | `checkpoint` | writing, loading, fetching and repairing checkpoints |
 //! | `whole` | drop, copy, restore and large commits, which replace a whole database |
@@ -45,7 +46,7 @@
 //!
 //! 1. The view of its connection. Only that connection uses it, so the thread may wait under it.
 //! 2. The write lock of a database. It is a queue, and each wait for it has a timeout.
-//! 3. The catalog of the store.
+//! 3. The catalog of the store, or its announced entries.
 //! 4. The versions of one database.
 //! 5. The mutex of the write lock's queue, and then that of its rowids.
 //!
@@ -58,6 +59,7 @@ mod commit;
 mod concurrent;
 mod connection;
 mod disk;
+mod doubt;
 mod error;
 mod format;
 mod host;
@@ -87,6 +89,8 @@ pub use crate::connection::rowid_supply::{
 };
 pub use crate::connection::upgrade::Restart;
 pub use crate::disk::PageFile;
+pub use crate::doubt::announced::Announced;
+pub use crate::doubt::{Doubts, Trial};
 pub use crate::error::{Error, in_database};
 pub use crate::format::FormatError;
 pub use crate::format::entry::{

@@ -12,6 +12,7 @@ use crate::commit::delay::CommitDelay;
 use crate::commit::versions::Presence;
 use crate::commit::write_lock::WriteLock;
 use crate::disk::{PageFile, forbid_access, page_checksum};
+use crate::doubt::announced::Announced;
 use crate::error::{Error, in_database};
 use crate::format::FormatError;
 use crate::format::differences::Differences;
@@ -132,6 +133,7 @@ pub(crate) struct Shared {
     pub(crate) page_file: Arc<PageFile>,
     /// Locked before the lock of any database.
     catalog: Mutex<Catalog>,
+    pub(crate) announced: Announced,
     outbox: Mutex<Outbox>,
     statistics: Mutex<Statistics>,
 }
@@ -169,6 +171,7 @@ impl Store {
             host,
             page_file: Arc::clone(&page_file),
             catalog: Mutex::new(catalog),
+            announced: Announced::default(),
             outbox: Mutex::default(),
             statistics: Mutex::default(),
         };
@@ -212,6 +215,11 @@ impl Store {
         let catalog = lock(&self.shared.catalog);
         let database = catalog.databases.get(name.as_ref())?;
         database.state(Presence::Stored)
+    }
+
+    /// The entries that the log has, and this store lacks.
+    pub fn announced(&self) -> &Announced {
+        &self.shared.announced
     }
 
     /// What group commit has achieved.

@@ -33,6 +33,7 @@ pub(crate) enum Presence {
 }
 
 /// A state with its identity.
+#[derive(Clone)]
 pub(crate) struct Version {
     pub(crate) state: State,
     /// Never used for two states of a database.

@@ -5,9 +5,10 @@
 //! SQL while it has locked the view.
 //!
 //! [`upgrade`] moves an open transaction to the tip. [`rowid_supply`] gives inserts the ids that
-//! concurrent transactions need.
+//! concurrent transactions need. [`trial`] runs a query while entries are in doubt.
 
 pub(crate) mod rowid_supply;
+mod trial;
 pub(crate) mod upgrade;
 
 use std::mem;

@@ -117,6 +117,17 @@ impl<'a> Differences<'a> {
         self.records.iter().map(|it| (it.number, it.checksum))
     }
 
+    /// The new first page, if the entry changes that page.
+    pub(crate) fn first_page(&self) -> Result<Option<Page>, FormatError> {
+        let Some(record) = self.records.first().filter(|it| it.number == 1) else {
+            return Ok(None);
+        };
+        match self.change(record)? {
+            PageChange::Whole(page) => Ok(Some(page)),
+            PageChange::Difference(..) => unreachable!("the first page stands alone"),
+        }
+    }
+
     /// Checks all that does not depend on the state: the pages that stand alone.
     pub(super) fn check(&self) -> Result<(), FormatError> {
         for record in &self.records {

@@ -279,12 +279,17 @@ impl<'a> Frames<'a> {
         self.numbers.iter().copied().zip(self.pages)
     }
 
+    /// The new first page, if the entry changes that page.
+    pub(crate) fn first_page(&self) -> Option<&'a [u8; PAGE_BYTES]> {
+        // An entry of upstream can have a page twice, and the last copy counts.
+        let last_copy = self.pages().filter(|(number, _)| *number == 1).last();
+        last_copy.map(|(_, page)| page)
+    }
+
     /// The state after this entry; `None` if it deletes the database.
     pub(crate) fn apply_to(&self, before: &State) -> Result<Option<State>, FormatError> {
-        // An entry of upstream can have a page twice, and the last copy counts.
-        let first_page = self.pages().filter(|(number, _)| *number == 1).last();
-        let page_count = match first_page {
-            Some((_, page)) => header::page_count(page),
+        let page_count = match self.first_page() {
+            Some(page) => header::page_count(page),
             None => before.page_count(),
         };
         check_page_count(page_count, before.page_count(), self.pages.len())

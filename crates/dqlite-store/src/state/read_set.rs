@@ -83,7 +83,7 @@ impl ReadSet {
         true
     }
 
-    fn contains(&self, number: u32) -> bool {
+    pub(crate) fn contains(&self, number: u32) -> bool {
         let (word, bit) = position(number);
         self.0.get(word).is_some_and(|word| word & bit != 0)
     }

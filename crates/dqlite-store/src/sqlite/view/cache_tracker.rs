@@ -20,6 +20,8 @@ pub(crate) struct CacheTracker {
     pub(crate) exact_pages: Option<PageSet>,
     /// The client watches `PRAGMA data_version`, which changes whenever the cache is emptied.
     pub(crate) has_data_version: bool,
+    /// The cache has pages of a preview, in place of the state with `number`.
+    has_preview: bool,
     /// The schema may come from a lost state. The same schema version can come back with another
     /// meaning.
     has_stale_schema: bool,
@@ -55,7 +57,7 @@ impl CacheTracker {
 
     /// Call this before SQLite begins to read the state with this number.
     pub(crate) fn begin(&mut self, number: u64, purpose: Purpose) {
-        let is_outdated = self.number != Some(number);
+        let is_outdated = mem::take(&mut self.has_preview) || self.number != Some(number);
         self.number = Some(number);
 
         // With an empty cache, SQLite must ask for each page that the transaction reads. The pages
@@ -65,14 +67,19 @@ impl CacheTracker {
             return;
         }
 
-        // The step is 2, because SQLite may remember the next value after a failed commit.
-        self.change_counter = self.change_counter.wrapping_add(2);
+        self.empty_cache();
         if purpose != Purpose::Upgrade {
             self.pages.clear();
             if let Some(exact_pages) = &mut self.exact_pages {
                 *exact_pages = PageSet::default();
             }
         }
+    }
+
+    /// Call this before SQLite begins to read a preview. What it has read so far still counts.
+    pub(crate) const fn begin_preview(&mut self) {
+        self.has_preview = true;
+        self.empty_cache();
     }
 
     /// Call this if SQLite has seen a state from which the next one may not descend.
@@ -84,5 +91,10 @@ impl CacheTracker {
     /// Returns true once if SQLite must forget its schema.
     pub(crate) fn take_stale_schema(&mut self) -> bool {
         mem::take(&mut self.has_stale_schema)
+    }
+
+    const fn empty_cache(&mut self) {
+        // The step is 2, because SQLite may remember the next value after a failed commit.
+        self.change_counter = self.change_counter.wrapping_add(2);
     }
 }

@@ -57,6 +57,8 @@ impl View {
         } else if let Some(former) = former {
             self.cache.begin(former.number, Purpose::Upgrade);
             former.state
+        } else if let Some(shown) = self.shown.clone() {
+            self.begin_trial_run(shown)?
         } else {
             self.newest_state()?
         };
@@ -222,19 +224,23 @@ impl View {
         } else {
             self.database.committed()
         };
+        self.check_schema_is_known()?;
 
-        // The counts are read after the version. In the other order, a drop or a snapshot could
-        // come in between, and SQLite would read the new pages with its old schema.
+        self.cache.begin(version.number, self.purpose);
+        self.note_seen(version.commit);
+        Ok(version.state)
+    }
+
+    /// Call this after the choice of a state. In the other order, a drop or a snapshot could come
+    /// in between, and SQLite would read the new pages with its old schema.
+    pub(super) fn check_schema_is_known(&mut self) -> Result<(), Refusal> {
         self.check_not_dropped()?;
         if self.snapshots != self.database.snapshots() {
             // SQLite cannot forget its schema inside a statement.
             self.cache.forget();
             return Err(self.fail(Error::SchemaForgotten));
         }
-
-        self.cache.begin(version.number, self.purpose);
-        self.note_seen(version.commit);
-        Ok(version.state)
+        Ok(())
     }
 
     /// Returns the tip if that is what SQLite is reading.

@@ -7,6 +7,7 @@
 //! | RESERVED lock | waits for the write lock; SQLite begins again if it has not seen the tip |
 //! | RESERVED lock of a private write | takes no lock; the pages can only be discarded |
 //! | SHARED lock in an upgrade | shows the tip, or the former state if the upgrade has failed |
+//! | SHARED lock in a [`trial`] | shows the state of that run |
 //! | fetch | lends a page without a copy |
 //! | write | keeps the page to itself, in memory or in a temporary file |
 //! | commit | stages the pages |
@@ -27,6 +28,7 @@ mod private_pages;
 pub(crate) mod schema_guard;
 mod spilling;
 mod statement_end;
+pub(crate) mod trial;
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -37,6 +39,7 @@ use self::preemptible_lock::PreemptibleLock;
 use self::private_pages::PrivatePages;
 use self::schema_guard::SchemaGuard;
 use self::spilling::Spilling;
+use self::trial::Shown;
 use crate::commit::changes::Staged;
 use crate::commit::database::{Database, Watch};
 use crate::commit::outcome::Commit;
@@ -127,6 +130,8 @@ pub(crate) struct View {
     purpose: Purpose,
     /// The state for the next SHARED lock, after an upgrade has failed.
     returns_to: Option<FormerState>,
+    /// The state for each SHARED lock during a run of a trial.
+    shown: Option<Shown>,
     /// Present while the view holds the write lock.
     guard: Option<WriteGuard>,
     preemptible: PreemptibleLock,
@@ -179,6 +184,7 @@ impl View {
             fetched: Vec::new(),
             purpose: Purpose::Statement,
             returns_to: None,
+            shown: None,
             guard: None,
             preemptible: PreemptibleLock::Absent,
             base: 0,
