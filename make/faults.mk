@@ -36,7 +36,7 @@ simulate-cluster: build-tests ## whole clusters under simulated faults, for a mi
 	tools/plant-faults --check
 	DQLITE_SIM_SEED=$(SEED) DQLITE_SIM_SEEDS=$(or $(SEEDS),1000000) DQLITE_SIM_SECONDS=$(if $(SEEDS),,60) \
 	  $(if $(SEED),,$(STAGE) "simulated clusters") $(SIMULATE_CLUSTER)
-	$(if $(SEED),,$(MAKE) --assume-old=build-tests simulate-failovers simulate-pressure)
+	$(if $(SEED),,$(MAKE) --assume-old=build-tests simulate-failovers simulate-pressure simulate-permits)
 
 .PHONY: simulate-failovers
 simulate-failovers: build-tests ## only the short runs, whose clients ask for lost replies, for 20 s; SEEDS= and SEED= as above
@@ -47,6 +47,11 @@ simulate-failovers: build-tests ## only the short runs, whose clients ask for lo
 simulate-pressure: build-tests ## only the runs with slow disks and starved nodes, for 15 s; SEEDS= and SEED= as above
 	DQLITE_SIM_SEED=$(SEED) DQLITE_SIM_SEEDS=$(or $(SEEDS),1000000) DQLITE_SIM_SECONDS=$(if $(SEEDS),,15) \
 	  $(if $(SEED),,$(STAGE) "simulated pressure") $(SIMULATE) leaders_emerge_under_pressure
+
+.PHONY: simulate-permits
+simulate-permits: build-tests ## only the runs whose faults aim at the holders of read permits, for 20 s; SEEDS= and SEED= as above
+	DQLITE_SIM_SEED=$(SEED) DQLITE_SIM_SEEDS=$(or $(SEEDS),1000000) DQLITE_SIM_SECONDS=$(if $(SEEDS),,20) \
+	  $(if $(SEED),,$(STAGE) "simulated permits") $(SIMULATE) read_permits_miss_no_commit
 
 .PHONY: plant-faults
 plant-faults: build-tests ## puts faults into a copy of the source, one at a time, and shows the seed that finds each (slow); NAME= for one

@@ -34,9 +34,14 @@ dqlite_http_unknown_outcomes_total | counter | /http/unknown_outcomes | Writes w
 dqlite_conflicts_total | counter | /totals/conflicts | Concurrent transactions with a conflict.
 dqlite_early_locks_total | counter | /totals/early_locks | Those that took the lock before COMMIT.
 dqlite_cpu_wait_seconds_total | counter | /totals/slot_wait_us | Waits of queries for their turn.
-dqlite_fresh_waits_total | counter | /reads/waits | Waits of fresh reads for the leader.
+dqlite_fresh_waits_total | counter | /reads/waits | Waits of fresh reads for the leader or a commit.
 dqlite_fresh_wait_seconds_total | counter | /reads/wait_us | Time of these waits.
 dqlite_fresh_refusals_total | counter | /reads/refusals | Fresh reads left to the leader.
+dqlite_fresh_questions_total | counter | /reads/questions | Fresh reads that have asked the leader.
+dqlite_read_permit | gauge | /reads/has_permit | 1 if this follower has a read permit.
+dqlite_read_permit_holders | gauge | /reads/permit_holder_count | Holders of this leader's permits.
+dqlite_commit_waits_total | counter | /reads/commit_waits | Waits of commits for these holders.
+dqlite_commit_wait_seconds_total | counter | /reads/commit_wait_us | Time of these waits.
 dqlite_drains_total | counter | /totals/drains | Waits for transactions before a handover or a stop.
 dqlite_expired_drains_total | counter | /totals/expired_drains | Those that left a transaction open.
 dqlite_group_commits_total | counter | /totals/groups | Commits for writes of several clients.

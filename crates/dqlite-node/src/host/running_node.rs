@@ -238,6 +238,7 @@ impl<'a> RunningNode<'a> {
         state.enter(State::Draining, "a stop was asked for", Vec::new());
         self.node.dir.draining();
         self.node.replica.freshness.stop();
+        self.node.replica.raft.stop_reading();
         self.node.replica.resources.hurry_snapshots_for_stop();
         self.membership.abort();
         let given = match stop.handover {

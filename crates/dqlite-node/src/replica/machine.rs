@@ -250,12 +250,29 @@ impl StateMachine for Machine {
         dqlite_store::check_entry(entry).map_err(io::Error::other)
     }
 
+    fn knows_permits(&self) -> bool {
+        true
+    }
+
+    fn announce(&self, index: u64, command: Option<&[u8]>) {
+        self.store.announced().add(index, command);
+    }
+
+    fn announce_unknown(&self, log_end: u64) {
+        self.store.announced().add_unknown(log_end);
+    }
+
+    fn prepare_to_apply(&self, index: u64) {
+        self.store.announced().begin_applying(index);
+    }
+
     fn apply(&self, entry: &[u8]) -> io::Result<Expansion> {
         let dqlite_store::Expansion { pages, bytes } = self.store.apply(entry)?;
         Ok(Expansion { pages, bytes })
     }
 
     fn record_entry(&self, index: u64, entry: &[u8]) {
+        self.store.announced().end_applying(index);
         self.host.outcomes.record_entry(index, entry);
     }
 

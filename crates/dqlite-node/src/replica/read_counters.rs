@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use dqlite_raft::{Raft, boot_time};
 use serde_json::{Value, json};
 
 use crate::time::micros;
@@ -13,7 +14,9 @@ pub(crate) struct ReadCounters {
     pub(crate) leader: AtomicU64,
     pub(crate) local: AtomicU64,
     pub(crate) fresh: AtomicU64,
-    /// The waits of fresh reads for the leader's confirmation, and their time.
+    /// The fresh reads for which this node has asked the leader.
+    pub(crate) questions: AtomicU64,
+    /// The waits of fresh reads for the leader's answer or for entries in doubt, and their time.
     waits: AtomicU64,
     wait_us: AtomicU64,
     /// The statements of fresh sessions that this node has left to the leader for lack of that.
@@ -27,15 +30,22 @@ impl ReadCounters {
     }
 
     /// The part `reads` of the status document.
-    pub(crate) fn to_json(&self) -> Value {
+    pub(crate) fn to_json(&self, raft: &Raft) -> Value {
+        let permits = raft.permit_statistics();
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         json!({
             "leader": count(&self.leader),
             "local": count(&self.local),
             "fresh": count(&self.fresh),
+            "questions": count(&self.questions),
             "waits": count(&self.waits),
             "wait_us": count(&self.wait_us),
             "refusals": count(&self.refusals),
+            "has_permit": raft.status().permit_at(boot_time()).is_some(),
+            "permit_holder_count": permits.holders.len(),
+            "permit_holders": permits.holders,
+            "commit_waits": permits.commit_waits,
+            "commit_wait_us": micros(permits.commit_wait_time),
         })
     }
 }

@@ -104,7 +104,7 @@ pub(crate) fn document(
     all.insert("http".to_owned(), state.http.to_json());
     all.insert("process".to_owned(), process(replica));
     all.insert("raft".to_owned(), replica.map(raft).into());
-    let reads = replica.map(|replica| replica.reads.to_json());
+    let reads = replica.map(|replica| replica.reads.to_json(&replica.raft));
     all.insert("reads".to_owned(), reads.into());
     all.insert("blocked".to_owned(), blocked_writers::describe(state));
     all.insert("disk".to_owned(), disk(state, replica));

@@ -8,7 +8,7 @@ use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Code, DecodeError, Failure, LogPosition};
 use dqlite_raft::{State, Status};
 use dqlite_store::rusqlite::{MAIN_DB, TransactionState};
-use dqlite_store::{Access, Connection};
+use dqlite_store::{Access, Connection, Trial};
 use tokio::runtime::Handle;
 
 use super::failures::{dropped, failure, not_leader, read_only};
@@ -29,11 +29,11 @@ pub(super) enum Consistency {
     Leader,
     /// Any node answers that meets the needs of the client.
     Local(Needs),
-    /// Any node answers once the leader has confirmed its data.
+    /// Any node answers that can confirm its data.
     Fresh(Cell<Scope>),
 }
 
-/// What a request is about. At the level `fresh`, only data is worth a question to the leader.
+/// What a request is about. At the level `fresh`, only data is worth a confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Subject {
     Data,
@@ -59,6 +59,10 @@ impl Consistency {
             Access::ReadOnly => Self::Local(Needs::default()),
             Access::Fresh => Self::Fresh(Cell::default()),
         }
+    }
+
+    pub(super) const fn is_fresh(&self) -> bool {
+        matches!(self, Self::Fresh(_))
     }
 
     /// Takes a SCOPE. It has no meaning at the other levels.
@@ -90,18 +94,7 @@ impl Consistency {
         connection: &Connection,
         runtime: &Handle,
     ) -> Result<(), Failure> {
-        // A node that may belong to another cluster than its peers must not show its data.
-        if !replica.affiliation.is_sound()
-            && let Some(why) = runtime.block_on(replica.affiliation.checked()).refusal()
-        {
-            return Err(match self {
-                Self::Leader => failure(Code::NOT_LEADER, format!("not leader: {why}")),
-                Self::Local(_) | Self::Fresh(_) => failure(Code::BUSY_STALE, why),
-            });
-        }
-        if connection.is_dropped() {
-            return Err(dropped());
-        }
+        self.check_database(replica, connection, runtime)?;
 
         match self {
             Self::Leader => confirm_leader(replica, connection),
@@ -116,6 +109,22 @@ impl Consistency {
                 Subject::Preparation | Subject::OpenTransaction => Ok(()),
             },
         }
+    }
+
+    /// The same for a query outside a transaction, which can be tried instead of waiting.
+    pub(super) fn confirm_query(
+        &self,
+        replica: &Replica,
+        connection: &Connection,
+        runtime: &Handle,
+    ) -> Result<Option<Trial>, Failure> {
+        if !matches!(self, Self::Fresh(scope) if scope.get() == Scope::Closed) {
+            self.confirm(Subject::Data, replica, connection, runtime)?;
+            return Ok(None);
+        }
+
+        self.check_database(replica, connection, runtime)?;
+        fresh::confirm_query(replica, connection)
     }
 
     /// Sets the needs of a POSITION, unless it has none, and waits until they are met.
@@ -139,6 +148,27 @@ impl Consistency {
         // A node that was just asked for the first time soon knows its age.
         let deadline = Instant::now() + new.timeout.min(FIRST_AGE_TIMEOUT);
         wait_until_fresh(replica, runtime, Duration::MAX, deadline);
+        Ok(())
+    }
+
+    fn check_database(
+        &self,
+        replica: &Replica,
+        connection: &Connection,
+        runtime: &Handle,
+    ) -> Result<(), Failure> {
+        // A node that may belong to another cluster than its peers must not show its data.
+        if !replica.affiliation.is_sound()
+            && let Some(why) = runtime.block_on(replica.affiliation.checked()).refusal()
+        {
+            return Err(match self {
+                Self::Leader => failure(Code::NOT_LEADER, format!("not leader: {why}")),
+                Self::Local(_) | Self::Fresh(_) => failure(Code::BUSY_STALE, why),
+            });
+        }
+        if connection.is_dropped() {
+            return Err(dropped());
+        }
         Ok(())
     }
 }

@@ -35,7 +35,7 @@ use std::time::Duration;
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::message::RequestEffect;
 use dqlite_proto::{Code, Failure, ParamsRef, RequestKind, Response, TransactionStatus, outcome};
-use dqlite_store::{Access, Connection, Inputs};
+use dqlite_store::{Access, Connection, Inputs, Trial};
 use tokio::runtime::Handle;
 
 use self::consistency::{Consistency, Subject};
@@ -355,7 +355,13 @@ impl<'a> Session<'a> {
         self.confirm_for(Subject::Preparation)?;
 
         let (first, tail) = first_statement(sql);
-        let Some(statement) = self.executor.prepare(first)? else {
+        let mut prepared = self.executor.prepare(first);
+        // An error is an answer, too: this node may lack a table that the leader has.
+        if prepared.is_err() && self.consistency.is_fresh() && !self.executor.in_transaction() {
+            self.confirm()?;
+            prepared = self.executor.prepare(first);
+        }
+        let Some(statement) = prepared? else {
             return Err(failures::empty_statement());
         };
         // Only version 1 of the reply can tell the client where the tail begins.
@@ -382,7 +388,7 @@ impl<'a> Session<'a> {
             self.refuse_if_local()?;
         }
         self.report_failed_repeat("")?;
-        self.confirm()?;
+        let trial = self.confirm_query()?;
 
         let Some(prepared) = self.statements.get(id) else {
             return Err(self.no_statement());
@@ -391,7 +397,8 @@ impl<'a> Session<'a> {
 
         if kind == RequestKind::QUERY {
             let only_reads = prepared.statement.readonly();
-            self.executor.run(prepared, params, Output::Client)?;
+            let output = trial.as_ref().map_or(Output::Client, Output::Trial);
+            self.executor.run(prepared, params, output)?;
             self.count_query(only_reads);
             Ok(())
         } else {
@@ -435,9 +442,10 @@ impl<'a> Session<'a> {
     fn query_sql(&mut self, sql: &str, params: ParamsRef<'_>) -> Result<(), Failure> {
         self.log.begin(RequestKind::QUERY_SQL, sql);
         self.report_failed_repeat(sql)?;
-        self.confirm()?;
+        let trial = self.confirm_query()?;
 
-        let only_reads = self.run_only(sql, params, Output::Client)?;
+        let output = trial.as_ref().map_or(Output::Client, Output::Trial);
+        let only_reads = self.run_only(sql, params, output)?;
         self.count_query(only_reads);
         Ok(())
     }
@@ -493,6 +501,20 @@ impl<'a> Session<'a> {
     /// Waits until this node may answer at the consistency level of the session.
     fn confirm(&self) -> Result<(), Failure> {
         self.confirm_for(Subject::Data)
+    }
+
+    /// The same for a query. Only a session at the level `fresh` gets a trial.
+    fn confirm_query(&self) -> Result<Option<Trial>, Failure> {
+        let Executor {
+            replica,
+            connection,
+            ..
+        } = self.executor;
+        if !self.executor.may_try_queries() {
+            return self.confirm().map(|()| None);
+        }
+        self.consistency
+            .confirm_query(replica, connection, &self.settings.runtime)
     }
 
     fn confirm_for(&self, subject: Subject) -> Result<(), Failure> {

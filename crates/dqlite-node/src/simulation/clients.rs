@@ -33,6 +33,8 @@ pub(super) struct Request {
 enum Operation {
     Create,
     Append(i64),
+    /// Changes only the schema.
+    CreateView(u64),
     LeaderRead,
     LinearizableRead,
     /// A read at level `local`, by a client that knows this position in the log.
@@ -114,6 +116,12 @@ impl World {
         let table = &self.history.tables[database];
         let (operation, least_row) = match self.random.u8(..8) {
             _ if !table.exists => (Operation::Create, 0),
+            3 if self.scenario.is_about_permits && self.random.u8(..3) == 0 => {
+                (Operation::CreateView(self.planned), 0)
+            }
+            3..6 if self.scenario.is_about_permits => {
+                (Operation::Append(self.planned.cast_signed()), 0)
+            }
             0..3 => (Operation::Append(self.planned.cast_signed()), 0),
             3..6 if self.scenario.has_good_clocks() => (Operation::LeaderRead, table.acknowledged),
             3..6 => (Operation::LeaderRead, 0),
@@ -146,6 +154,11 @@ impl World {
         let wait = match request.operation {
             Operation::Create => write(&connection, CREATE, []),
             Operation::Append(value) => write(&connection, APPEND, [value]),
+            Operation::CreateView(number) => write(
+                &connection,
+                &format!("CREATE VIEW v{number} AS SELECT 1"),
+                [],
+            ),
             Operation::LinearizableRead => {
                 let (done, result) = mpsc::channel();
                 let raft = &self.servers[server].running().raft;
@@ -217,6 +230,7 @@ impl World {
                 return self.history.expect_refusal(database, error);
             }
             (Operation::Create, Ok(Some(_))) => table.exists = true,
+            (Operation::CreateView(_), Ok(Some(_))) => table.views += 1,
             _ => return,
         }
         self.history.counts.writes += 1;

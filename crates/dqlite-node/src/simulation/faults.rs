@@ -250,13 +250,13 @@ impl World {
         }
     }
 
-    fn remove_member(&mut self, server: usize) {
+    pub(super) fn remove_member(&mut self, server: usize) {
         if self.survives_loss_of(server) && self.history.members.len() > 3 {
             self.servers[server].duty = Duty::Leaving;
         }
     }
 
-    fn hand_over(&mut self, server: usize, successor: usize) {
+    pub(super) fn hand_over(&mut self, server: usize, successor: usize) {
         if let Some(process) = &self.servers[server].process {
             let id = self.servers[successor].id.filter(|_| successor != server);
             let transfer = Change::Transfer(id.unwrap_or(0));

@@ -1,50 +1,113 @@
-//! Clients that read at the level `fresh`, on any node, in scopes of a few reads.
+//! Clients that read at the level `fresh`, on any node, alone or in scopes of a few reads.
+//!
+//! A read takes the steps of [`crate::session::fresh`], whose waits are events here. Each read must
+//! see what any client on any machine has written or seen before the read has arrived.
 
 use std::sync::mpsc;
 use std::time::Duration;
 
-use dqlite_raft::Confirmation;
-use dqlite_store::{Access, Connection};
+use dqlite_raft::{Confirmation, ReadPermit};
+use dqlite_store::{Access, Connection, Doubts, Trial, rusqlite};
 
-use super::clients::{last_row, open};
+use super::clients::{last_row, open, query};
 use super::history::DATABASES;
 use super::scenario::{SERVERS, pick};
 use super::{Event, Phase, Step, World};
-use crate::session::fresh::Scope;
+use crate::session::fresh::{DOUBT_TIMEOUT, Scope};
 
 const MAX_PAUSE: Duration = Duration::from_millis(60);
+/// The same in a run about permits.
+const SHORT_PAUSE: Duration = Duration::from_millis(12);
 /// Two of these pauses are longer than a scope may keep an answer, even on a slow clock.
 const READ_INTERVAL: Duration = Duration::from_millis(55);
 
-/// The next read of a scope.
+/// The next read of a scope, or a read without one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FreshRead {
     database: usize,
+    query: Query,
     scope: Scope,
     reads_left: u8,
     /// The read must see this row.
     least_row: i64,
     /// The newest row at the time of the last read. The read after this one must see that row.
     next_least_row: i64,
+    /// The read must see this many views.
+    least_views: i64,
+}
+
+/// Each append changes the page that the first three read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Query {
+    /// Each append changes the result.
+    LastRow,
+    /// Most appends leave the result as it is.
+    Tens,
+    /// Each second append brings the result back.
+    Parity,
+    /// Only a change of the first page changes the result.
+    Views,
+}
+
+/// Whether a read has needed raft's thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Served {
+    Alone,
+    WithRaft,
 }
 
 /// The fresh sessions of one process.
 #[derive(Default)]
 pub(super) struct FreshSessions {
     connections: [Option<Connection>; DATABASES.len()],
-    /// The reads that wait for raft, each with its arrival on the clock of the server.
-    waiting: Vec<(FreshRead, Duration, mpsc::Receiver<bool>)>,
+    /// The reads that wait, each with its arrival on the clock of the server.
+    waiting: Vec<(FreshRead, Duration, Wait)>,
     /// True once a read was confirmed after the faults.
     has_recovered: bool,
 }
 
+enum Wait {
+    /// For raft's verdict.
+    Answer(mpsc::Receiver<bool>),
+    /// For the entry at this index, under the permit that has covered the arrival.
+    Entry(u64, ReadPermit),
+}
+
+impl Query {
+    fn run(self, sqlite: &rusqlite::Connection) -> rusqlite::Result<i64> {
+        let sql = match self {
+            Self::LastRow => "SELECT coalesce(max(number), 0) FROM log",
+            Self::Tens => "SELECT coalesce(max(number), 0) / 10 FROM log",
+            Self::Parity => "SELECT coalesce(max(number), 0) % 2 FROM log",
+            Self::Views => "SELECT count(*) - 1 FROM sqlite_schema",
+        };
+        sqlite.query_row(sql, [], |row| row.get(0))
+    }
+}
+
+impl FreshRead {
+    /// Returns true if a node with this last row may give this result.
+    ///
+    /// A node may lack a row that the read must see, as long as that row leaves the result alone.
+    fn allows(&self, result: i64, own_row: i64) -> bool {
+        let row = own_row.max(self.least_row);
+        match self.query {
+            Query::LastRow => result == row,
+            Query::Tens => result == row / 10,
+            Query::Parity => result == row % 2,
+            Query::Views => result >= self.least_views,
+        }
+    }
+}
+
 impl World {
-    pub(super) fn begin_fresh_scope(&mut self) {
+    pub(super) fn begin_fresh_read(&mut self) {
         if self.phase == Phase::Quiet {
             return;
         }
-        let pause = self.draw_time(MAX_PAUSE);
-        self.plan(pause, Event::FreshScope);
+        let is_frequent = self.scenario.is_about_permits;
+        let pause = self.draw_time(if is_frequent { SHORT_PAUSE } else { MAX_PAUSE });
+        self.plan(pause, Event::FreshRead);
 
         let server = pick(
             &mut self.random,
@@ -55,36 +118,97 @@ impl World {
             return;
         }
 
+        // The first reads of a scope and of a transaction take the same steps.
         let acknowledged = self.binding_row(database);
-        let read = FreshRead {
+        let mut read = FreshRead {
             database,
-            scope: pick(&mut self.random, &[Scope::Closed, Scope::Open]),
+            query: Query::LastRow,
+            scope: Scope::Open,
             reads_left: pick(&mut self.random, &[1, 1, 5]),
             least_row: acknowledged,
             next_least_row: acknowledged,
+            least_views: 0,
         };
+        if self.random.u8(..4) > 0 {
+            let queries = [Query::LastRow, Query::Tens, Query::Parity, Query::Views];
+            (read.scope, read.query) = (Scope::Closed, pick(&mut self.random, &queries));
+            read.reads_left = 1;
+        }
         self.plan_step(Duration::ZERO, server, Step::FreshRead(read));
     }
 
     /// Begins a read. It is dropped where a real session would refuse.
-    pub(super) fn serve_fresh(&mut self, server: usize, mut read: FreshRead) {
+    pub(super) fn serve_fresh(&mut self, server: usize, mut read: FreshRead) -> Served {
         if self.phase == Phase::Quiet {
-            return;
+            return Served::Alone;
         }
         if read.scope == Scope::Closed {
             read.least_row = read.least_row.max(self.binding_row(read.database));
+            read.least_views = self.history.tables[read.database].views;
         }
 
         let arrived = self.servers[server].clock(self.now);
         if !read.scope.must_ask(arrived) {
-            return self.read_fresh(server, read);
+            self.read_fresh(server, read);
+            return Served::Alone;
         }
 
+        let raft = &self.servers[server].running().raft;
+        let status = raft.status();
+        if !status.is_elected() {
+            raft.want_permit();
+        }
+        let Some(permit) = status.permit_at(arrived) else {
+            self.ask_raft(server, read, arrived);
+            return Served::WithRaft;
+        };
+
+        self.history.counts.permitted_reads += 1;
+        self.read_under_permit(server, read, arrived, permit);
+        Served::Alone
+    }
+
+    /// Ends the reads whose wait is over.
+    pub(super) fn answer_fresh_reads(&mut self, server: usize) {
+        let applied = self.servers[server].status().applied;
+        let now = self.servers[server].clock(self.now);
+
+        for (read, arrived, wait) in std::mem::take(&mut self.fresh_sessions[server].waiting) {
+            match &wait {
+                Wait::Entry(index, permit) if *index <= applied => {
+                    self.read_under_permit(server, read, arrived, *permit);
+                }
+                Wait::Entry(..) if now >= arrived + DOUBT_TIMEOUT => {
+                    self.ask_raft(server, read, arrived);
+                    self.plan_step(Duration::ZERO, server, Step::Wake);
+                }
+                Wait::Answer(answer) if let Some(is_confirmed) = verdict(answer) => {
+                    if is_confirmed {
+                        self.read_confirmed(server, read, arrived);
+                    } else {
+                        self.history.counts.fresh_refusals += 1;
+                    }
+                }
+                _ => self.fresh_sessions[server]
+                    .waiting
+                    .push((read, arrived, wait)),
+            }
+        }
+    }
+
+    /// Returns true if each member with data has confirmed a read since the faults have ended.
+    pub(super) fn has_fresh_reads_everywhere(&self) -> bool {
+        let mut servers = self.servers.iter().zip(&self.fresh_sessions);
+        servers.all(|(server, sessions)| !self.holds_data(server) || sessions.has_recovered)
+    }
+
+    fn ask_raft(&mut self, server: usize, read: FreshRead, arrived: Duration) {
         let (done, answer) = mpsc::channel();
         let reader = move |is_confirmed| {
             // The process may have ended.
             let _ = done.send(is_confirmed);
         };
+
         let raft = &self.servers[server].running().raft;
         if raft.status().is_elected() {
             reader(raft.use_lease(arrived));
@@ -92,68 +216,123 @@ impl World {
             raft.confirm_read(Box::new(move |it| reader(it == Confirmation::Confirmed)));
         }
         let waiting = &mut self.fresh_sessions[server].waiting;
-        waiting.push((read, arrived, answer));
+        waiting.push((read, arrived, Wait::Answer(answer)));
     }
 
-    /// Ends the reads for which raft has decided.
-    pub(super) fn answer_fresh_reads(&mut self, server: usize) {
-        for (mut read, arrived, answer) in std::mem::take(&mut self.fresh_sessions[server].waiting)
-        {
-            let sessions = &mut self.fresh_sessions[server];
-            match answer.try_recv() {
-                Ok(true) => {
-                    sessions.has_recovered = self.phase == Phase::Recovery;
-                    read.scope = read.scope.after_answer(arrived);
-                    self.read_fresh(server, read);
-                }
-                Err(mpsc::TryRecvError::Empty) => sessions.waiting.push((read, arrived, answer)),
-                Ok(false) | Err(_) => self.history.counts.fresh_refusals += 1,
-            }
+    fn read_under_permit(
+        &mut self,
+        server: usize,
+        read: FreshRead,
+        arrived: Duration,
+        permit: ReadPermit,
+    ) {
+        let applied = self.servers[server].status().applied;
+        let connection = self.fresh_connection(server, read.database);
+
+        let index = match connection.doubts(applied, permit.received) {
+            Doubts::None => return self.read_confirmed(server, read, arrived),
+            Doubts::Wait(index) => index,
+            Doubts::Trial(trial) if self.try_fresh(server, read, &trial) => return,
+            Doubts::Trial(trial) => trial.last_index(),
+        };
+
+        self.history.counts.doubtful_reads += 1;
+        let waiting = &mut self.fresh_sessions[server].waiting;
+        waiting.push((read, arrived, Wait::Entry(index, permit)));
+    }
+
+    /// Returns true if the trial has answered the read.
+    fn try_fresh(&mut self, server: usize, read: FreshRead, trial: &Trial) -> bool {
+        if read.scope != Scope::Closed {
+            return false;
         }
+
+        let connection = self.fresh_connection(server, read.database);
+        let run = || read.query.run(connection.sqlite()).ok();
+        let Some(result) = connection.try_query(trial, run) else {
+            return false;
+        };
+
+        self.history.counts.tried_reads += 1;
+        self.check_fresh(server, read, result);
+        true
+    }
+
+    fn read_confirmed(&mut self, server: usize, mut read: FreshRead, arrived: Duration) {
+        self.fresh_sessions[server].has_recovered = self.phase == Phase::Recovery;
+        read.scope = read.scope.after_answer(arrived);
+        self.read_fresh(server, read);
     }
 
     fn read_fresh(&mut self, server: usize, mut read: FreshRead) {
-        let name = DATABASES[read.database];
-        let store = &self.servers[server].running().machine.store;
-        let connection = self.fresh_sessions[server].connections[read.database]
-            .get_or_insert_with(|| open(store, (name, Access::Fresh)).expect("it only reads"));
-
         // With wrong clocks, the node may not even have the table yet.
         if !self.scenario.has_good_clocks() {
             return;
         }
-        let row = match last_row(connection) {
-            Ok(row) => row,
-            Err(error) => return self.history.expect_refusal(name, &error),
-        };
 
-        let number = row.map_or(0, |(number, _)| number);
-        assert!(
-            number >= read.least_row,
-            "server {server} answers {read:?} with the older row {number}"
-        );
-        if let Some(row) = row {
-            self.history.tables[read.database].record_row(row);
-        }
-        self.history.counts.fresh_reads += 1;
-        self.record_position(server);
+        let connection = self.fresh_connection(server, read.database);
+        let result = match query(connection, |sqlite| read.query.run(sqlite)) {
+            Ok(result) => result,
+            Err(error) => {
+                return self
+                    .history
+                    .expect_refusal(DATABASES[read.database], &error);
+            }
+        };
+        self.check_fresh(server, read, result);
 
         read.reads_left -= 1;
         if read.reads_left > 0 {
-            read.least_row = number.max(read.next_least_row);
+            read.least_row = result.max(read.next_least_row);
             read.next_least_row = self.binding_row(read.database);
             self.plan_step(READ_INTERVAL, server, Step::FreshRead(read));
         }
     }
 
-    /// The last row that a scope must see if it begins now: no read may go back in time.
+    fn check_fresh(&mut self, server: usize, read: FreshRead, result: i64) {
+        if !self.scenario.has_good_clocks() {
+            return;
+        }
+
+        // The connection of a trial must show the applied state again, and nothing of a preview.
+        let row = match last_row(self.fresh_connection(server, read.database)) {
+            Ok(row) => row,
+            Err(error) => {
+                return self
+                    .history
+                    .expect_refusal(DATABASES[read.database], &error);
+            }
+        };
+        let own_row = row.map_or(0, |(number, _)| number);
+        assert!(
+            read.allows(result, own_row),
+            "server {server} with row {own_row} answers {read:?} with {result}"
+        );
+
+        if let Some(row) = row {
+            self.history.tables[read.database].record_row(row);
+        }
+        self.history.counts.fresh_reads += 1;
+        self.record_position(server);
+    }
+
+    fn fresh_connection(&mut self, server: usize, database: usize) -> &Connection {
+        let store = &self.servers[server].running().machine.store;
+        let connect = || open(store, (DATABASES[database], Access::Fresh)).expect("it only reads");
+        self.fresh_sessions[server].connections[database].get_or_insert_with(connect)
+    }
+
+    /// The last row that a read must see if it begins now: no read may go back in time.
     fn binding_row(&self, database: usize) -> i64 {
         self.history.tables[database].newest()
     }
+}
 
-    /// Returns true if each member with data has confirmed a read since the faults have ended.
-    pub(super) fn has_fresh_reads_everywhere(&self) -> bool {
-        let mut servers = self.servers.iter().zip(&self.fresh_sessions);
-        servers.all(|(server, sessions)| !self.holds_data(server) || sessions.has_recovered)
+/// `None` while raft has not decided.
+fn verdict(answer: &mpsc::Receiver<bool>) -> Option<bool> {
+    match answer.try_recv() {
+        Ok(is_confirmed) => Some(is_confirmed),
+        Err(mpsc::TryRecvError::Empty) => None,
+        Err(mpsc::TryRecvError::Disconnected) => Some(false),
     }
 }

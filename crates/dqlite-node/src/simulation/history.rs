@@ -29,6 +29,8 @@ pub(super) struct History {
     pub(super) tables: [Table; DATABASES.len()],
     /// The newest position in the log that a client has got.
     pub(super) position: u64,
+    /// The last entry that any node has known as committed.
+    pub(super) committed: u64,
     /// The newest members that are known to be committed, and the index at which they were.
     pub(super) members: Vec<NodeInfo>,
     members_index: u64,
@@ -54,6 +56,8 @@ pub(super) struct Table {
     refused: BTreeSet<i64>,
     /// The last row whose write was acknowledged.
     pub(super) acknowledged: i64,
+    /// The number of views whose creation was acknowledged.
+    pub(super) views: i64,
     /// Progress is a write beyond this row.
     expected_after: i64,
 }
@@ -85,6 +89,12 @@ pub(super) struct Counts {
     pub(super) reads: u64,
     pub(super) fresh_reads: u64,
     pub(super) fresh_refusals: u64,
+    /// The fresh reads that a follower has answered without a question.
+    pub(super) permitted_reads: u64,
+    /// Those that were answered while entries of their database were in doubt.
+    pub(super) tried_reads: u64,
+    /// Those that have waited for such entries.
+    pub(super) doubtful_reads: u64,
     /// The leases that were taken from a holder.
     pub(super) takeovers: u64,
     pub(super) jobs: u64,
@@ -282,6 +292,9 @@ impl std::ops::AddAssign for Counts {
         self.reads += other.reads;
         self.fresh_reads += other.fresh_reads;
         self.fresh_refusals += other.fresh_refusals;
+        self.permitted_reads += other.permitted_reads;
+        self.tried_reads += other.tried_reads;
+        self.doubtful_reads += other.doubtful_reads;
         self.takeovers += other.takeovers;
         self.jobs += other.jobs;
         self.lost_jobs += other.lost_jobs;

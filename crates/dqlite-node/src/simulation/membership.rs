@@ -210,9 +210,18 @@ impl World {
     pub(super) fn is_complete(&self) -> bool {
         let used = self.servers.iter().filter(|it| it.duty != Duty::Unused);
         let members = used.clone().count();
+
+        // Four members of a cluster that wants five voters keep the three or four that they have.
+        let (voters, wanted) = (self.history.voters(), self.scenario.config.voters as usize);
+        let has_its_voters = match members {
+            0..=2 => voters == 1,
+            4 if wanted == 5 => voters >= 3,
+            _ => voters == wanted.min(members),
+        };
+
         self.history.has_new_writes()
             && self.history.members.len() == members
-            && self.history.voters() == if members < 3 { 1 } else { 3 }
+            && has_its_voters
             && used
                 .clone()
                 .all(|it| it.duty == Duty::Member && self.holds_data(it))

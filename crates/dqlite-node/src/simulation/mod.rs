@@ -23,6 +23,7 @@
 //!
 //! The runs of [`failover`] are much shorter. Their clients speak the protocol, ask for lost
 //! replies, and send writes again. Those of [`pressure`] have slow disks and starved processes.
+//! Those of [`permits`] have fresh reads on all machines every few milliseconds.
 
 mod applications;
 mod clients;
@@ -35,6 +36,7 @@ mod membership;
 mod network;
 mod padding;
 mod pages;
+mod permits;
 mod pressure;
 mod process;
 mod raft;
@@ -56,7 +58,7 @@ use self::applications::Program;
 use self::clients::{Request, Sessions};
 use self::disk::Disk;
 use self::failover::{ClientEvent, Failovers, Input};
-use self::fresh::{FreshRead, FreshSessions};
+use self::fresh::{FreshRead, FreshSessions, Served};
 use self::history::History;
 use self::membership::Membership;
 use self::network::Network;
@@ -113,13 +115,15 @@ enum Event {
     /// A step of a server. It is dropped if the process with this number has ended.
     Step(usize, u64, Step),
     Request,
-    FreshScope,
+    FreshRead,
     Resume(Program),
     /// The next fault, on this server or on any.
     Fault(Option<usize>),
     TurnOn(usize),
     FreeSpace(usize),
     Starve(usize),
+    /// A fault that is aimed at the holder of a read permit.
+    Ambush,
     /// These two belong to the runs of [`failover`].
     Client(usize, ClientEvent),
     Mishap(usize),
@@ -128,6 +132,8 @@ enum Event {
 #[derive(Debug)]
 enum Step {
     Tick,
+    /// A timer of the driver.
+    Wake,
     /// The watchdog ends a process whose raft has stopped.
     Watchdog,
     Receive(Packet),
@@ -163,11 +169,12 @@ fn run_with(seed: u64, versions: Versions, is_traced: bool) -> History {
         world.scenario.waits_for_room = (seed / 32).is_multiple_of(7);
         world.run_with_lasting_fault();
     } else {
+        world.scenario.permit_versions = versions;
         world.form_cluster();
         if world.scenario.has_applications {
             world.start_applications();
         }
-        world.plan(Duration::ZERO, Event::FreshScope);
+        world.plan(Duration::ZERO, Event::FreshRead);
 
         world.begin_faults();
         world.run_for(FAULTS_DURATION);
@@ -292,12 +299,13 @@ impl World {
                 }
                 Event::Step(..) => {}
                 Event::Request => self.send_request(),
-                Event::FreshScope => self.begin_fresh_scope(),
+                Event::FreshRead => self.begin_fresh_read(),
                 Event::Resume(program) => self.resume(program),
                 Event::Fault(server) => self.inject_fault(server),
                 Event::TurnOn(server) => self.turn_on(server),
                 Event::FreeSpace(server) => self.servers[server].disk.directory.heal(),
                 Event::Starve(server) => self.starve(server),
+                Event::Ambush => self.ambush_holder(),
                 Event::Client(client, event) => self.run_client(client, event),
                 Event::Mishap(server) => self.inject_mishap(server),
             }
@@ -309,7 +317,7 @@ impl World {
         let stalls = self.servers[server].stalls;
         let stalled_until = match step {
             Step::FinishWrite => stalls.raft_until().max(stalls.disk),
-            Step::Tick | Step::Receive(_) => stalls.raft_until(),
+            Step::Tick | Step::Wake | Step::Receive(_) => stalls.raft_until(),
             _ => stalls.process,
         };
         if stalled_until > self.now {
@@ -319,6 +327,7 @@ impl World {
         self.servers[server].set_time(self.now);
         match step {
             Step::Tick => self.tick(server),
+            Step::Wake => {}
             Step::Watchdog => return self.kill(server, CONDITION_INTERVAL),
             Step::Receive(message) => self.receive(server, message),
             Step::FinishWrite => self.finish_write(server),
@@ -329,7 +338,12 @@ impl World {
             Step::Membership => return self.maintain_membership(server),
             Step::Upkeep => self.keep_up(server),
             Step::Serve(request) => self.serve(server, request),
-            Step::FreshRead(read) => self.serve_fresh(server, read),
+            Step::FreshRead(read) => {
+                // A read under a permit does not wake raft's thread.
+                if self.serve_fresh(server, read) == Served::Alone {
+                    return;
+                }
+            }
             Step::Input(input) => {
                 self.take_input(server, input);
                 return self.run_sessions(server);

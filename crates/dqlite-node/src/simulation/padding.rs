@@ -10,7 +10,7 @@ use fastrand::Rng;
 use parking_lot::Mutex;
 
 use super::receipts::{EMPTY_TRAILER_BYTES, ProcessReceipts, without_trailer};
-use super::scenario::Scenario;
+use super::scenario::{Scenario, Versions};
 use crate::replica::machine::Machine;
 
 const SECTOR_BYTES: usize = 512;
@@ -19,15 +19,23 @@ const SECTOR_BYTES: usize = 512;
 pub(super) struct PaddedMachine {
     machine: Arc<Machine>,
     random: Mutex<Rng>,
+    knows_permits: bool,
     /// `None` in a run whose clients ask for no receipts.
     pub(super) receipts: Option<ProcessReceipts>,
 }
 
 impl PaddedMachine {
     pub(super) fn new(machine: &Arc<Machine>, scenario: &Scenario, mut random: Rng) -> Self {
+        let knows_permits = match scenario.permit_versions {
+            Versions::Older => false,
+            Versions::Current => true,
+            Versions::Mixed => random.u8(..4) > 0,
+        };
+
         let draw = |fault| ProcessReceipts::draw(fault, &mut random);
         Self {
             machine: Arc::clone(machine),
+            knows_permits,
             receipts: scenario.receipt_fault.map(draw),
             random: Mutex::new(random),
         }
@@ -79,6 +87,22 @@ impl StateMachine for PaddedMachine {
             "a member gets differences that it does not take"
         );
         self.machine.check(entry)
+    }
+
+    fn knows_permits(&self) -> bool {
+        self.knows_permits
+    }
+
+    fn announce(&self, index: u64, command: Option<&[u8]>) {
+        self.machine.announce(index, command);
+    }
+
+    fn announce_unknown(&self, log_end: u64) {
+        self.machine.announce_unknown(log_end);
+    }
+
+    fn prepare_to_apply(&self, index: u64) {
+        self.machine.prepare_to_apply(index);
     }
 
     fn apply(&self, entry: &[u8]) -> io::Result<Expansion> {

@@ -27,10 +27,11 @@ pub(super) fn run(seed: u64, is_traced: bool) -> History {
     // Even seeds have no applications, whose leases would need longer times.
     let mut world = World::new(seed * 2, Versions::of_seed(seed), is_traced);
     world.scenario.members = world.scenario.members.max(3);
+    world.scenario.permit_versions = world.scenario.versions;
     world.scenario.splits_messages = false;
     world.scenario.spill_pages = None;
     world.form_cluster();
-    world.plan(Duration::ZERO, Event::FreshScope);
+    world.plan(Duration::ZERO, Event::FreshRead);
 
     world.begin_pressure();
     let time = world.draw_time(FAULTS_DURATION);

@@ -53,6 +53,8 @@ pub(super) struct Process {
     pub(super) looks: u64,
     /// When its next tick would come without a stall.
     pub(super) tick_due: Duration,
+    /// When raft is woken next, apart from its ticks.
+    pub(super) wake_due: Duration,
     /// The number of raft's syncs whose time has been planned.
     pub(super) timed_syncs: u64,
     /// True while the end of a write is planned.
@@ -180,6 +182,7 @@ impl Process {
             detector: Detector::default(),
             looks: 0,
             tick_due: Duration::MAX,
+            wake_due: Duration::ZERO,
             timed_syncs: 0,
             is_writing: false,
             compared: 0,

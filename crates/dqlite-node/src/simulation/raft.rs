@@ -131,6 +131,7 @@ impl World {
             let time = slow_sync.unwrap_or_else(|| self.draw_time(self.scenario.write_time));
             self.plan_step(time, server, Step::FinishWrite);
         }
+        self.plan_wake(server, &mut process);
         let fetches = std::mem::take(&mut process.host.state().fetches);
         for fetch in fetches {
             let time = self.draw_time(FETCH_TIME);
@@ -151,9 +152,26 @@ impl World {
         }
         self.servers[server].process = Some(process);
         self.check_leases(server);
+        self.check_permits(server);
         self.answer_clients(server);
         self.answer_fresh_reads(server);
         self.run_sessions(server);
+    }
+
+    /// Plans the timer for which a real event loop would end its sleep.
+    fn plan_wake(&mut self, server: usize, process: &mut Process) {
+        let Some(time) = process.simulation.wake_time() else {
+            return;
+        };
+        let own = &self.servers[server];
+        let pause = own.true_time(time.saturating_duration_since(own.instant(self.now)));
+
+        // A step that is planned for the same time or earlier plans the next one.
+        let is_planned = process.wake_due > self.now;
+        if !is_planned || self.now + pause + Duration::from_millis(1) < process.wake_due {
+            process.wake_due = self.now + pause;
+            self.plan_step(pause, server, Step::Wake);
+        }
     }
 
     /// Raft's thread itself syncs terms and votes. A step takes no time here, so the thread stands

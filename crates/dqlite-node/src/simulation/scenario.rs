@@ -13,7 +13,7 @@ use crate::replica::sizes::Sizes;
 /// The most members of a cluster.
 pub(super) const SERVERS: usize = 5;
 /// The lease is correct while no clock is off by more than this part.
-const TOLERATED_DRIFT: f64 = 0.04;
+pub(super) const TOLERATED_DRIFT: f64 = 0.04;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
@@ -102,7 +102,7 @@ pub(super) enum Ids {
     Unchecked,
 }
 
-/// What the members do with entries that have differences.
+/// What the members do with entries that have differences, or with read permits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Versions {
     /// No member writes any.
@@ -146,11 +146,15 @@ pub(super) struct Scenario {
     pub(super) waits_for_room: bool,
     pub(super) has_applications: bool,
     pub(super) versions: Versions,
+    /// Which processes know read permits. `Mixed` draws that for each process.
+    pub(super) permit_versions: Versions,
+    /// A run about read permits has many more reads and writes, and clients that change the schema.
+    pub(super) is_about_permits: bool,
     /// Each message has one entry, so a member catches up only while the clients pause.
     pub(super) splits_messages: bool,
     /// Only the short runs have receipts.
     pub(super) receipt_fault: Option<ReceiptFault>,
-    drift: f64,
+    pub(super) drift: f64,
 }
 
 impl Scenario {
@@ -182,6 +186,8 @@ impl Scenario {
             waits_for_room: false,
             has_applications,
             versions,
+            permit_versions: Versions::Older,
+            is_about_permits: false,
             splits_messages: !has_applications && random.bool(),
             receipt_fault: None,
             drift: pick(random, &[0.0, TOLERATED_DRIFT, TOLERATED_DRIFT, 0.5]),
@@ -248,6 +254,9 @@ impl std::fmt::Debug for Scenario {
             .field("spill_pages", &self.spill_pages)
             .field("waits_for_room", &self.waits_for_room)
             .field("versions", &self.versions)
+            .field("permit_versions", &self.permit_versions)
+            .field("voters", &self.config.voters)
+            .field("latency", &self.latency)
             .field("ids", &self.ids)
             .field("faults", &self.faults)
             .field("receipt_fault", &self.receipt_fault)

@@ -26,7 +26,7 @@ pub(super) struct Server {
     pub(super) starts: u64,
     pub(super) stalls: Stalls,
     origin: Instant,
-    clock_rate: f64,
+    pub(super) clock_rate: f64,
 }
 
 /// What the operator wants of a server.

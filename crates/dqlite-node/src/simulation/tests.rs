@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::failover::{self, Cases};
 use super::history::Counts;
 use super::scenario::Versions;
-use super::{pressure, run, run_with};
+use super::{permits, pressure, run, run_with};
 
 fn setting(name: &str) -> Option<u64> {
     let text = env::var(name).ok().filter(|text| !text.is_empty())?;
@@ -62,6 +62,18 @@ fn long_tier_leaders_emerge_under_pressure() {
     let passed = run_seeds(30, |seed| total += pressure::run(seed, false).counts);
     println!("\n{passed} seeds have passed: {total:?}");
     assert!(total.writes > 0 && total.faults > 0);
+}
+
+#[test]
+fn read_permits_miss_no_commit() {
+    if let Some(seed) = setting("DQLITE_SIM_SEED") {
+        return println!("{:?}", permits::run(seed, true).counts);
+    }
+
+    let mut total = Counts::default();
+    let passed = run_seeds(4, |seed| total += permits::run(seed, false).counts);
+    println!("\n{passed} seeds have passed: {total:?}");
+    assert!(total.permitted_reads > 0 && total.tried_reads > 0 && total.doubtful_reads > 0);
 }
 
 #[test]

@@ -5,6 +5,7 @@
 //! | function | adds |
 //! | --- | --- |
 //! | [`Executor::run`] | the [`Transaction`], the receipt, and the wait for the commit |
+//! | `trial` | the runs of a fresh query while entries are in doubt |
 //! | `admission` | the wait at the gate, while the node drains |
 //! | `run_recorded`, or `concurrent` | the history, until the transaction has the write lock |
 //! | `run_ordinary` | a second attempt on the tip, after an `upgrade` |
@@ -22,6 +23,7 @@ mod json_rows;
 mod prepare;
 mod receipts;
 mod step;
+mod trial;
 mod upgrade;
 
 use std::cell::{Cell, RefCell};
@@ -32,7 +34,7 @@ use dqlite_proto::fresh::DigestKey;
 use dqlite_proto::sql::{self, StatementKind};
 use dqlite_proto::{Code, Failure, ParamsRef, Response, TransactionStatus};
 use dqlite_store::rusqlite::{self, Statement, TransactionState};
-use dqlite_store::{Access, Connection, Error, Inputs, Violation};
+use dqlite_store::{Access, Connection, Error, Inputs, Trial, Violation};
 
 use self::concurrent::learning::ending_without_conflict;
 pub(super) use self::concurrent::learning::{LearnedLocks, Learning};
@@ -68,6 +70,8 @@ pub(super) enum Output<'a> {
     Client,
     /// To the client, but only when the statement has ended.
     Held,
+    /// To the client, but only when no entry of the trial changes them.
+    Trial(&'a Trial),
     /// Into the response of SQL over HTTP.
     Json(&'a mut dqlite_http::Output),
     /// The same, but no cursor sends them before the statement has ended.
@@ -270,7 +274,10 @@ impl<'a> Executor<'a> {
         let mut buffer = self.buffer.borrow_mut();
         let mut call = Call::new(sql, Write::of(sql, !may_write), params, output, &mut buffer);
 
-        let mut stepped = self.run_past_gate(transaction, statement, &mut call);
+        let mut stepped = match call.output {
+            Output::Trial(trial) => self.run_in_doubt(trial, transaction, statement, &mut call),
+            _ => self.run_past_gate(transaction, statement, &mut call),
+        };
         if stepped.is_ok() && call.write == Write::NewRows && is_about_token(sql) {
             if transaction.is_optimistic() {
                 self.tokens.borrow_mut().register(params);

@@ -136,6 +136,7 @@ impl Executor<'_> {
             Output::Json(_) | Output::HeldJson(_) => self.write_json(statement, call)?,
             Output::Digest if self.serves_http => self.write_json(statement, call)?,
             Output::Client | Output::Held | Output::Digest => self.send_rows(statement, call)?,
+            Output::Trial(_) => unreachable!("a trial has its own runs"),
         };
 
         if statement.column_count() == 0 {
@@ -216,7 +217,7 @@ impl Executor<'_> {
         Ok(digest)
     }
 
-    fn format(&self, max_bytes: usize) -> RowFormat {
+    pub(super) fn format(&self, max_bytes: usize) -> RowFormat {
         RowFormat {
             max_bytes: max_bytes.min(self.format.max_bytes),
             ..self.format
