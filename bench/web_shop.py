@@ -16,7 +16,6 @@ import time
 import uuid
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import nullcontext
 from functools import partial
 from statistics import median
 from typing import Any
@@ -56,13 +55,13 @@ def with_driver(given: argparse.Namespace) -> Request:
         import psycopg
 
         conn: Any = psycopg.connect(given.target, autocommit=True)
-        scope, transaction, mark = nullcontext, conn.transaction, "%s"
+        transaction, mark = conn.transaction, "%s"
     else:
         import dqlite
 
         hosts = given.target.split(",")
         conn = dqlite.connect(hosts, database=DATABASE, consistency=given.consistency)
-        scope, transaction, mark = conn.read_scope, partial(conn.transaction, "concurrent"), "?"
+        transaction, mark = partial(conn.transaction, "concurrent"), "?"
 
     def rows(sql: str, *values: object) -> list[Any]:
         cursor = conn.execute(sql.replace("?", mark), values)
@@ -70,17 +69,16 @@ def with_driver(given: argparse.Namespace) -> Request:
 
     def page() -> None:
         customer, products = draw(PRODUCTS_ON_PAGE)
-        with scope():
-            assert rows("SELECT name, spent FROM customers WHERE id = ?", customer)
-            sql = "SELECT id, address FROM orders WHERE customer = ? ORDER BY id DESC LIMIT 5"
-            last_order = rows(sql, customer)[0][0]
-            assert rows("SELECT product, amount FROM lines WHERE order_id = ?", last_order)
-            for product in products:
-                assert rows("SELECT name, stock FROM products WHERE id = ?", product)
+        assert rows("SELECT name, spent FROM customers WHERE id = ?", customer)
+        sql = "SELECT id, address FROM orders WHERE customer = ? ORDER BY id DESC LIMIT 5"
+        last_order = rows(sql, customer)[0][0]
+        assert rows("SELECT product, amount FROM lines WHERE order_id = ?", last_order)
+        for product in products:
+            assert rows("SELECT name, stock FROM products WHERE id = ?", product)
 
     def order() -> None:
         customer, products = draw(2, is_hot=given.hot)
-        with scope(), transaction():
+        with transaction():
             assert rows("SELECT name, spent FROM customers WHERE id = ?", customer)
             for product in products:
                 assert rows("SELECT name, stock FROM products WHERE id = ?", product)

@@ -37,12 +37,10 @@ pub enum Consistency {
     /// clones of the same configuration, and may miss newer ones of others. Writes are refused.
     Local,
     /// The node of this machine answers reads, and the leader runs writes. A read sees every write
-    /// that was acknowledged before its scope began, and the writes of its own process.
+    /// that was acknowledged before the call, as at the level `Leader`.
     ///
-    /// A scope is one loan of a pool's connection, or a `read_scope` of a connection. Elsewhere
-    /// each read is a scope, and waits for the leader's confirmation. A deferred or concurrent
-    /// transaction stays on this machine until its first write. The leader answers whenever the
-    /// node of this machine cannot.
+    /// A deferred or concurrent transaction stays on this machine until its first write. The leader
+    /// answers whenever the node of this machine cannot.
     Fresh,
 }
 

@@ -97,6 +97,18 @@ impl<'s> MemberHealth<'s> {
         Some(ratio(reads.wait_us, reads.waits)? / 1e3)
     }
 
+    /// Returns true if the member answers fresh reads without asking the leader.
+    pub fn has_read_permit(&self) -> bool {
+        let reads = self.report().and_then(|report| report.reads);
+        reads.is_some_and(|reads| reads.has_permit)
+    }
+
+    /// The mean time of the waits of its commits for holders of read permits, while it has led.
+    pub fn commit_wait_ms(&self) -> Option<f64> {
+        let reads = self.report()?.reads?;
+        Some(ratio(reads.commit_wait_us, reads.commit_waits)? / 1e3)
+    }
+
     fn reads(&self) -> Option<u64> {
         let reads = self.report()?.reads?;
         let on_any_node = reads.local.saturating_add(reads.fresh);
@@ -128,6 +140,8 @@ impl<'s> MemberHealth<'s> {
             ("memory", json!(report.map(|it| memory(it.process)))),
             ("read_share", json!(self.read_share())),
             ("read_wait_ms", json!(self.read_wait_ms())),
+            ("has_read_permit", json!(self.has_read_permit())),
+            ("commit_wait_ms", json!(self.commit_wait_ms())),
             ("problem", json!(self.problem().map(|it| it.to_string()))),
         ];
         let named = |(name, value): (&str, Value)| (name.to_owned(), value);

@@ -121,6 +121,12 @@ pub(super) struct Reads {
     pub(super) fresh: u64,
     pub(super) waits: u64,
     pub(super) wait_us: u64,
+    #[serde(default)]
+    pub(super) has_permit: bool,
+    #[serde(default)]
+    pub(super) commit_waits: u64,
+    #[serde(default)]
+    pub(super) commit_wait_us: u64,
 }
 
 #[derive(Clone, Debug, Deserialize)]

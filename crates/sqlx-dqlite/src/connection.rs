@@ -32,8 +32,7 @@ pub struct DqliteConnection {
     answered: Instant,
 }
 
-/// A connection whose reads share one question to the leader; see
-/// [`DqliteConnection::read_scope`].
+/// A connection whose reads share one confirmation; see [`DqliteConnection::read_scope`].
 #[derive(Debug)]
 pub struct DqliteReadScope<'c>(&'c mut DqliteConnection);
 
@@ -41,8 +40,8 @@ impl DqliteConnection {
     /// Begins a scope, which lasts until the result is dropped.
     ///
     /// With `consistency=fresh`, the reads of a scope see every write that was acknowledged before
-    /// this call. Only the first of them waits for the leader. A loan of a pool's connection is no
-    /// scope, because sqlx does not tell its driver of a loan.
+    /// this call. They can miss a later write of another process for 100 ms, and so they do not
+    /// wait for the leader.
     pub const fn read_scope(&mut self) -> DqliteReadScope<'_> {
         self.session.begin_scope();
         DqliteReadScope(self)

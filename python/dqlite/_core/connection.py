@@ -95,14 +95,15 @@ class SharedConnection(Generic[E]):
         return self._total_changes
 
     def read_scope(self) -> AbstractContextManager[None]:
-        """Return a block whose reads share one question to the leader, at the level ``fresh``::
+        """Return a block whose reads share one confirmation, at the level ``fresh``::
 
             with conn.read_scope():
                 ...
 
-        The reads see every write that was acknowledged before the block began. A connection from a
-        pool is in a scope already. The scope applies to all threads and tasks that share this
-        connection. At other levels, the block has no effect.
+        The reads see every write that was acknowledged before the block began. They can miss a
+        later write of another process for 100 ms, and in return they do not wait for the leader.
+        The scope applies to all threads and tasks that share this connection. At other levels, the
+        block has no effect.
         """
         return self._core.read_scope()
 

@@ -15,8 +15,8 @@ Consistency: TypeAlias = Literal["leader", "linearizable", "local", "fresh"]
 ``leader``: the leader; after a failover, a replaced leader can answer with older data for a moment.
 ``linearizable``: the leader, after a majority has confirmed that it leads, so that a statement
 sees every write that was acknowledged before the call, or before its transaction began. ``local``:
-any node, from its own memory. ``fresh``: the node of this machine, which sees every write that was
-acknowledged before the request, the loan of a pool's connection or the ``read_scope()`` began.
+any node, from its own memory. ``fresh``: the node of this machine, which sees all that a ``leader``
+read would see.
 """
 
 

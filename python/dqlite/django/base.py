@@ -35,7 +35,7 @@ from dqlite._core.transaction_control import (
 from dqlite._embedding import Embedding
 from dqlite._query_log import LoggedQuery
 from dqlite._sql.parameters import converted, is_repeatable
-from dqlite.django import _checks, _migrate, _private, _scopes, _server, _settings
+from dqlite.django import _checks, _migrate, _private, _requests, _server, _settings
 from dqlite.django._attempt import (
     CommitMarker,
     ReportingErrorWrapper,
@@ -311,7 +311,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
         # Under ASGI, no later request could use the connection.
         has_default = self.settings_dict["CONN_MAX_AGE"] == 0
-        is_asgi = _scopes.present_server() == "asgi"
+        is_asgi = _requests.present_server() == "asgi"
         if has_default and _settings.is_embedded(self.settings_dict) and not is_asgi:
             _private.keep_open(self)
 
@@ -331,7 +331,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:
         """Connect to the leader."""
         if isinstance(cluster := conn_params.get("target"), Embedding):
-            if _scopes.present_server() is None:
+            if _requests.present_server() is None:
                 _server.make_reachable(cluster, self.alias)
             else:  # the server has made its handler before Django has loaded this backend
                 _server.serve(cluster, self.alias)
@@ -345,7 +345,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         core.set_migrating(migrating=self._is_migrating)
         core.unsent_begin = partial(_unsent_begin, weakref.ref(self))
         self._set_up_sessions(connection)
-        _scopes.follow_request(core)
+        _requests.follow_request(core)
 
         if not self._reads_locally():  # else the first write searches the leader
             connection.open()

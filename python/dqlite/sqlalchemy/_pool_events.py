@@ -24,7 +24,7 @@ def register(pool: Any, *, is_async: bool) -> None:
     """Register the handlers for a pool; they also apply to pools that replace it."""
     event.listen(pool, "connect", _store_process)
     event.listen(pool, "checkout", _check_process)
-    event.listen(pool, "checkout", _begin_scope)
+    event.listen(pool, "checkout", _end_scopes)
     event.listen(pool, "checkin", _migrations.end)
     event.listen(pool, "checkin", _resume_foreign_keys)
     if is_async:
@@ -42,11 +42,12 @@ def _check_process(_connection: Any, record: Any, _proxy: Any) -> None:
         raise exc.DisconnectionError(text)
 
 
-def _begin_scope(connection: Any, _record: Any, _proxy: Any) -> None:
-    """Make the loan a scope of the level ``fresh``. A ``creator`` may return another driver."""
+def _end_scopes(connection: Any, _record: Any, _proxy: Any) -> None:
+    """End the ``read_scope()`` of a session that has committed inside that block."""
+    # A `creator` may return another driver.
     core = getattr(getattr(connection, "driver_connection", connection), "_core", None)
     if isinstance(core, Executor):
-        core.begin_loan()
+        core.end_scopes()
 
 
 def _store_loop(_connection: Any, record: Any) -> None:

@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -82,13 +83,12 @@ class Machine:
         """On a busy machine, the leader may answer some reads."""
         self._until(lambda: self.answers(read))
 
-    def await_shared_question(self, reads):
-        def shares():
-            before = self.total("fresh") - self.total("waits")
-            reads()
-            return self.total("fresh") - self.total("waits") > before
+    def await_no_question(self, reads):
+        def asks_nothing():
+            before = self.total("questions")
+            return self.answers(reads) and self.total("questions") == before
 
-        self._until(shares)
+        self._until(asks_nothing)
 
     def engine_url(self, scheme, query=""):
         first, *others = self.hosts
@@ -123,7 +123,7 @@ def test_read_outside_a_scope_sees_each_write(machine, reader):
         assert reader.fetchval(COUNT) == rows
 
 
-def test_scope_sees_the_writes_before_it_and_asks_once(machine, reader):
+def test_scope_sees_the_writes_before_it(machine, reader):
     def page():
         with reader.read_scope():
             return {reader.fetchval(COUNT) for _ in range(5)}
@@ -131,7 +131,7 @@ def test_scope_sees_the_writes_before_it_and_asks_once(machine, reader):
     for rows in range(1, ROUNDS):
         machine.insert()
         assert page() == {rows}
-    machine.await_shared_question(page)
+    machine.await_no_question(page)
 
 
 def test_scope_does_not_go_back_behind_a_statement_of_the_leader(machine, reader):
@@ -146,28 +146,28 @@ def test_scope_does_not_go_back_behind_a_statement_of_the_leader(machine, reader
 def test_loop_in_a_scope_sees_a_later_write(machine, reader, until):
     with reader.read_scope():
         assert reader.fetchval(COUNT) == 0
-        waits = machine.total("waits")
-        until(lambda: reader.fetchval(COUNT) == 0 and machine.total("waits") > waits + 1)
-
         machine.insert()
         until(lambda: reader.fetchval(COUNT) == 1)
 
 
-def test_loan_is_a_scope_and_sees_the_writes_of_its_process(machine):
-    options = {"database": machine.database, "consistency": "fresh"}
-    with dqlite.ConnectionPool(machine.hosts, **options) as pool:
+def test_scope_sees_the_writes_of_its_process(machine, reader):
+    with reader.read_scope():
+        for rows in range(1, ROUNDS):
+            machine.writer.execute(INSERT)
+            assert reader.fetchval(COUNT) == rows
 
-        def page():
-            with pool.acquire() as conn:
-                return {conn.fetchval(COUNT) for _ in range(5)}
 
-        machine.await_shared_question(page)
-        for rows in range(0, 2 * ROUNDS, 2):
-            machine.insert()
-            with pool.acquire() as conn:
-                assert conn.fetchval(COUNT) == rows + 1
-                machine.writer.execute(INSERT)
-                assert conn.fetchval(COUNT) == rows + 2
+def test_loan_sees_each_write_although_the_last_borrower_has_left_a_scope(machine):
+    options = {"database": machine.database, "consistency": "fresh", "max_size": 1}
+    with dqlite.ConnectionPool(machine.hosts, **options) as pool, ExitStack() as scopes:
+        with pool.acquire() as conn:
+            machine.await_no_question(lambda: conn.fetchval(COUNT))
+            scopes.enter_context(conn.read_scope())
+
+        with pool.acquire() as conn:
+            for rows in range(1, ROUNDS):
+                machine.insert()
+                assert conn.fetchval(COUNT) == rows
 
 
 async def test_tasks_read_near_and_move_their_transactions(machine):
@@ -621,20 +621,34 @@ def test_status_shows_who_answers(machine, reader):
 
 
 @pytest.mark.parametrize("mode", ["auto", "concurrent"])
-def test_session_of_sqlalchemy_is_a_scope(machine, mode):
+def test_session_of_sqlalchemy_reads_near_and_sees_each_write(machine, mode):
     engine = sa.create_engine(machine.engine_url("sqlite+dqlite", f"&session_mode={mode}"))
 
     def page():
         with orm.Session(engine) as session:
             return {session.scalar(sa.text(COUNT)) for _ in range(5)}
 
-    machine.await_shared_question(page)
+    machine.await_no_question(page)
     for rows in range(0, 2 * ROUNDS, 2):
         machine.insert()
         with orm.Session(engine) as session, session.begin():
             assert session.scalar(sa.text(COUNT)) == rows + 1
             session.execute(sa.text(INSERT))
         assert page() == {rows + 2}
+    engine.dispose()
+
+
+def test_scope_of_a_session_of_sqlalchemy_ends_with_its_loan(machine):
+    engine = sa.create_engine(machine.engine_url("sqlite+dqlite"))
+    with orm.Session(engine) as session:
+        driver = session.connection().connection.driver_connection
+        with driver.read_scope():
+            assert session.scalar(sa.text(COUNT)) == 0
+            session.commit()
+
+            for rows in range(1, ROUNDS):
+                machine.insert()
+                assert session.scalar(sa.text(COUNT)) == rows
     engine.dispose()
 
 
@@ -652,10 +666,10 @@ async def test_async_engine_reads_near(machine):
 
 @pytest.mark.parametrize("server", ["wsgi", "asgi"])
 @pytest.mark.parametrize("setting", ["kept", "new", "atomic"])
-def test_request_of_django_is_a_scope(machine, server, setting):
+def test_request_of_django_reads_near_and_sees_each_write(machine, server, setting):
     program = Path(__file__).parents[1] / "django" / "project" / "fresh.py"
     hosts = ",".join([str(machine.node.socket_path), *machine.hosts])
-    reads, waits = machine.total("fresh"), machine.total("waits")
+    reads = machine.total("fresh")
 
     command = [sys.executable, str(program), hosts, machine.database, server, setting]
     env = {name: value for name, value in os.environ.items() if name != "DQLITE_URL"}
@@ -665,7 +679,7 @@ def test_request_of_django_is_a_scope(machine, server, setting):
             machine.insert()
             print(file=process.stdin, flush=True)
     assert process.returncode == 0
-    assert 0 < machine.total("waits") - waits < machine.total("fresh") - reads
+    assert machine.total("fresh") > reads
 
 
 @pytest.mark.long

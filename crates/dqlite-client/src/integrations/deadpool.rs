@@ -48,9 +48,7 @@ impl managed::Manager for Manager {
     type Error = Error;
 
     async fn create(&self) -> Result<Connection, Error> {
-        let mut connection = connect(&self.config).await?;
-        connection.core.begin_loan();
-        Ok(connection)
+        connect(&self.config).await
     }
 
     async fn recycle(
@@ -64,11 +62,6 @@ impl managed::Manager for Manager {
         }
         let deadline = clock::after(self.config.connect_timeout.min(self.config.timeout));
         connection.core.reset(deadline).await?;
-        connection.core.begin_loan();
         Ok(connection.core.check(deadline).await?)
-    }
-
-    fn detach(&self, connection: &mut Connection) {
-        connection.core.end_scope();
     }
 }

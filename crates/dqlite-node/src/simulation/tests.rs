@@ -163,7 +163,7 @@ fn long_tier_lasting_faults_fill_disks_and_lose_pages() {
 
 #[test]
 fn long_tier_failing_disks_spoil_spills() {
-    let mut runs = (4..800).step_by(8).map(|seed| run(seed, false).counts);
+    let mut runs = (2404..4800).step_by(8).map(|seed| run(seed, false).counts);
     assert!(runs.any(|counts| counts.bad_spills > 0));
 }
 

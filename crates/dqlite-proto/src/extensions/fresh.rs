@@ -1,8 +1,11 @@
 //! The consistency level `fresh`: the *near node*, on the client's machine, answers its reads.
 //!
-//! A read sees every write that was acknowledged before its *scope* began, and the writes of its
-//! own process. The client has two sessions for that: one with the leader, and one that it opens on
-//! the near node with [`FRESH_SESSION`](crate::FRESH_SESSION).
+//! A read sees every write that was acknowledged before the call. The client has two sessions: one
+//! with the leader, and one that it opens on the near node with
+//! [`FRESH_SESSION`](crate::FRESH_SESSION).
+//!
+//! A program can open a *scope*, whose reads share one confirmation. They see the writes that were
+//! acknowledged before the scope began, and the writes of their own process.
 //!
 //! | request | to | purpose |
 //! |---|---|---|
@@ -13,10 +16,10 @@
 //!
 //! # Invariants
 //!
-//! 1. Before the first read of a scope, the near node asks the leader for its commit index, and
-//!    applies its log up to there. Outside a scope, it does so before each read.
+//! 1. The near node confirms each read: by its read permit, or by a question to the leader. In a
+//!    scope, it confirms the first read.
 //! 2. No read goes back in time. After a statement on the leader, the scope begins again.
-//! 3. The near node asks again after [`MAX_ANSWER_AGE`], so no loop and no stream stays behind.
+//! 3. A scope is confirmed again after [`MAX_ANSWER_AGE`], so no loop and no stream stays behind.
 //! 4. The near node never answers unconfirmed. It [refuses](Refusal), and the leader answers.
 //! 5. Both sessions mean the same. The near node refuses queries about the session itself. After a
 //!    temporary object, or a setting that changes results, the client reads on the leader.
@@ -56,7 +59,7 @@ use crate::params::{Params, ParamsRef};
 use crate::result_code::Code;
 use crate::value::ValueRef;
 
-/// The reads of a scope share a question to the leader for this time.
+/// The reads of a scope share a confirmation for this time.
 pub const MAX_ANSWER_AGE: Duration = Duration::from_millis(100);
 
 /// Why the leader must run a statement that has failed on the near node.

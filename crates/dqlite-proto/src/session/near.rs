@@ -149,7 +149,7 @@ impl Session {
         self.near.is_some()
     }
 
-    /// Makes the next read ask the leader. With `is_open`, later reads share that question.
+    /// Lets the node confirm the next read. With `is_open`, later reads share that confirmation.
     pub fn set_scope(&mut self, is_open: bool) {
         if let Some(near) = &mut self.near {
             (near.is_in_scope, near.has_new_scope) = (is_open, true);

@@ -6,6 +6,7 @@ mod catch_up;
 mod commits;
 mod damage;
 mod differences;
+mod doubts;
 mod formats;
 mod large_transactions;
 mod limits;

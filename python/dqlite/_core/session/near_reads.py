@@ -71,7 +71,7 @@ class NearReads(LostReplies):
 
     def _stays_near(self, sql: str) -> bool:
         """Return whether the current session is the near one, and can run a query as it is."""
-        if not (self.is_near and self._told_scope and self.options.consistency == "fresh"):
+        if not self.is_near or self._told_scope is None or self.options.consistency != "fresh":
             return False
         if not sql.startswith(_QUERIES) or self._route(sql) != "near":
             return False
@@ -109,7 +109,7 @@ class NearReads(LostReplies):
         session = self.session
         assert session is not None  # noqa: S101 - an invariant
 
-        # A stricter level asks the leader for each read, also in a transaction without a state yet.
+        # A stricter level confirms each read, also in a transaction without a state yet.
         is_in_scope = self._scopes > 0 and self.options.consistency == "fresh"
         if self._told_scope != is_in_scope:
             self._told_scope = is_in_scope

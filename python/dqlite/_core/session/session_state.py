@@ -122,7 +122,7 @@ class SessionState:
         """The number of open `announcing_write` blocks."""
         self._scopes = 0
         self._told_scope: bool | None = None
-        """Whether the near session is in a scope. None if its next read must ask the leader."""
+        """Whether the near session is in a scope. None if the session must be told."""
 
     @property
     def address(self) -> str | None:
@@ -237,20 +237,17 @@ class SessionState:
 
     @contextlib.contextmanager
     def read_scope(self) -> Generator[None]:
-        """Let the reads of a block share one question to the leader."""
+        """Let the reads of a block share one confirmation."""
         self._set_scopes(self._scopes + 1)
         try:
             yield
         finally:
             self._set_scopes(max(self._scopes - 1, 0))
 
-    def begin_loan(self) -> None:
-        """Begin the scope of a pool's loan, or of a request. It replaces all earlier scopes."""
-        self._set_scopes(1)
-
     def end_scopes(self) -> None:
-        """Let each read ask the leader again."""
-        self._set_scopes(0)
+        """End the scopes of a pool's last borrower, which may have returned it inside one."""
+        if self._scopes:
+            self._set_scopes(0)
 
     def _set_scopes(self, count: int) -> None:
         self._scopes, self._told_scope = count, None

@@ -161,7 +161,7 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
         return self._others[level]
 
     def read_scope(self) -> AbstractContextManager[None]:
-        """Return a block whose reads share one question, as `dqlite.Connection` does."""
+        """Return a block whose reads share one confirmation, as `dqlite.Connection` does."""
         return self._core.read_scope()
 
     def cursor(self) -> Cursor:

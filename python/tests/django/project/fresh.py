@@ -1,4 +1,4 @@
-"""Requests pages at the level ``fresh``, each right after a write of the parent process."""
+"""Requests pages at the level ``fresh``, each with a write of the parent process."""
 
 import asyncio
 import io
@@ -28,7 +28,14 @@ def count():
 
 
 def view(_request):
+    # A request in a transaction keeps the state of its first read.
+    if not connection.in_atomic_block:
+        count()
+    input("insert a row\n")
+
     (before,) = {count() for _ in range(5)}
+    with connection.connection.read_scope():
+        assert count() == before
     with connection.cursor() as cursor:
         cursor.execute(INSERT)
     return HttpResponse(f"{before} {count()}")
@@ -64,7 +71,6 @@ if __name__ == "__main__":
     django.setup()
 
     for rows in range(0, 40, 2):
-        input("insert a row\n")
         page = with_wsgi() if server == "wsgi" else asyncio.run(with_asgi())
         assert page.decode() == f"{rows + 1} {rows + 2}", page
 

@@ -120,11 +120,17 @@ fn memory(member: &MemberHealth<'_>) -> Option<String> {
 }
 
 fn reads(member: &MemberHealth<'_>) -> Option<String> {
-    let share = format!("{:.0} %", member.read_share()? * 100.0);
-    Some(match member.read_wait_ms() {
-        Some(wait) => format!("{share}, wait {wait:.1} ms"),
-        None => share,
-    })
+    let mut parts = vec![format!("{:.0} %", member.read_share()? * 100.0)];
+    if let Some(wait) = member.read_wait_ms() {
+        parts.push(format!("wait {wait:.1} ms"));
+    }
+    if member.has_read_permit() {
+        parts.push("permit".to_owned());
+    }
+    if let Some(wait) = member.commit_wait_ms() {
+        parts.push(format!("commits wait {wait:.1} ms"));
+    }
+    Some(parts.join(", "))
 }
 
 fn version(member: &MemberHealth<'_>) -> Option<String> {

@@ -68,9 +68,10 @@ fn start() -> (Trio, usize, Connection) {
 }
 
 #[test]
-fn each_scope_sees_the_writes_before_it_and_its_own() {
+fn each_read_and_each_scope_sees_the_writes_before_it() {
     let (trio, near, mut reader) = start();
     let pool = Pool::new(&beside(&trio, near), pool::Options::default()).unwrap();
+    let mut loan = pool.get().unwrap();
     let mut writer = other_process(&trio);
 
     for round in 0..20 {
@@ -78,7 +79,7 @@ fn each_scope_sees_the_writes_before_it_and_its_own() {
         assert_eq!(count(&mut reader), 4 * round + 1);
 
         writer.run(INSERT).unwrap();
-        assert_eq!(count(&mut pool.get().unwrap()), 4 * round + 2);
+        assert_eq!(count(&mut loan), 4 * round + 2);
 
         writer.run(INSERT).unwrap();
         let mut scope = reader.read_scope();

@@ -1,10 +1,10 @@
-//! The reads of one request, at the level `fresh`.
+//! Reads that share one confirmation, at the level `fresh`.
 
 use std::ops::{Deref, DerefMut};
 
 use super::Connection;
 
-/// A connection whose reads share one question to the leader; see [`Connection::read_scope`].
+/// A connection whose reads share one confirmation; see [`Connection::read_scope`].
 #[derive(Debug)]
 pub struct ReadScope<'c>(&'c mut Connection);
 
@@ -12,8 +12,8 @@ impl Connection {
     /// Begins a scope, which lasts until the result is dropped.
     ///
     /// At the level [`Fresh`](crate::Consistency::Fresh), the reads of a scope see every write that
-    /// was acknowledged before this call. Only the first of them waits for the leader. A connection
-    /// from a pool is in a scope already. At other levels, a scope has no effect.
+    /// was acknowledged before this call. They can miss a later write of another process for
+    /// 100 ms, and so they do not wait for the leader. At other levels, a scope has no effect.
     pub const fn read_scope(&mut self) -> ReadScope<'_> {
         self.core.begin_scope();
         ReadScope(self)

@@ -31,7 +31,7 @@ pub(super) struct NearReads<D> {
     parked: Option<Box<Parked<D>>>,
     /// The number of open scopes.
     scopes: u32,
-    /// True if the next read on the near node must ask the leader again.
+    /// True if the next read on the near node must be confirmed again.
     has_new_scope: bool,
     /// True if the leader must run the next statement.
     needs_leader: bool,
@@ -63,11 +63,6 @@ impl<D> ConnectionCore<D> {
 
     pub(crate) const fn end_scope(&mut self) {
         self.set_scopes(self.near.scopes.saturating_sub(1));
-    }
-
-    /// Begins the scope of a pool's loan. It replaces the scopes of the last borrower.
-    pub(crate) const fn begin_loan(&mut self) {
-        self.set_scopes(1);
     }
 
     const fn set_scopes(&mut self, scopes: u32) {

@@ -21,8 +21,7 @@ pub struct Guard(pub(super) Option<Checkout<Connection>>);
 const HELD: &str = "a guard holds its connection until it is dropped";
 
 impl Guard {
-    pub(super) fn lend(mut checkout: Checkout<Connection>) -> Self {
-        checkout.connection_mut().core.begin_loan();
+    pub(super) const fn lend(checkout: Checkout<Connection>) -> Self {
         Self(Some(checkout))
     }
 }

@@ -1,7 +1,7 @@
 //! Reads at the level `fresh`, by one client beside each node.
 //!
-//! The clients share nothing with the writers, so only the question to the leader keeps a read from
-//! being stale. A scope's reads are checked from the time at which the scope has begun.
+//! The clients share nothing with the writers, so only the near node keeps a read from being stale.
+//! Each read is checked from its own beginning, unless a transaction or a scope has begun earlier.
 
 use std::panic::resume_unwind;
 use std::thread;
@@ -12,7 +12,17 @@ use dqlite::{Config, Consistency, Result};
 use super::{Call, Observation};
 use crate::chaos::workloads::{PAUSE, Shared};
 
-const READS_PER_SCOPE: usize = 3;
+const READS_PER_TURN: usize = 3;
+
+/// What the reads of one turn have in common.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    Nothing,
+    Transaction,
+    Scope,
+}
+
+const TURNS: [Turn; 4] = [Turn::Nothing, Turn::Transaction, Turn::Nothing, Turn::Scope];
 
 /// Works until the run is over. Returns what the successful calls saw at all nodes.
 pub(super) fn run(config: &Config, shared: &Shared) -> Vec<Observation> {
@@ -42,33 +52,41 @@ pub(super) fn run(config: &Config, shared: &Shared) -> Vec<Observation> {
 
 fn read(config: &Config, shared: &Shared) -> Vec<Observation> {
     let (mut kept, mut seen) = (None, Vec::new());
-    for turn in (0..usize::MAX).take_while(|_| !shared.is_over()) {
+    for turn in TURNS.into_iter().cycle().take_while(|_| !shared.is_over()) {
         thread::sleep(PAUSE);
         let Ok(mut connection) = kept.take().map_or_else(|| Connection::open(config), Ok) else {
             continue;
         };
 
-        if read_scope(&mut connection, turn % 2 == 0, shared, &mut seen).is_ok() {
+        let result = match turn {
+            Turn::Scope => read_turn(&mut connection.read_scope(), turn, shared, &mut seen),
+            Turn::Nothing | Turn::Transaction => {
+                read_turn(&mut connection, turn, shared, &mut seen)
+            }
+        };
+        if result.is_ok() {
             kept = Some(connection);
         }
     }
     seen
 }
 
-fn read_scope(
+fn read_turn(
     connection: &mut Connection,
-    has_transaction: bool,
+    turn: Turn,
     shared: &Shared,
     seen: &mut Vec<Observation>,
 ) -> Result<()> {
-    let began = shared.now();
-    let mut scope = connection.read_scope();
-    if has_transaction {
-        scope.execute("BEGIN DEFERRED", ())?;
+    let mut began = shared.now();
+    if turn == Turn::Transaction {
+        connection.execute("BEGIN DEFERRED", ())?;
     }
 
-    for _ in 0..READS_PER_SCOPE {
-        let value = scope.query_scalar(Call::Read.sql(), ())?;
+    for _ in 0..READS_PER_TURN {
+        if turn == Turn::Nothing {
+            began = shared.now();
+        }
+        let value = connection.query_scalar(Call::Read.sql(), ())?;
         seen.push(Observation {
             call: Call::Read,
             began,
@@ -77,8 +95,8 @@ fn read_scope(
         });
     }
 
-    if has_transaction {
-        scope.execute("COMMIT", ())?;
+    if turn == Turn::Transaction {
+        connection.execute("COMMIT", ())?;
     }
     Ok(())
 }

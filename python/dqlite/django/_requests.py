@@ -1,8 +1,8 @@
 # pyright: basic
-"""Makes each request a scope of the level ``fresh``.
+"""Knows whether a thread runs a request, and for which server.
 
 Django sends both signals in the thread that has the request's connections, also under ASGI. A
-request that has begun before this module was imported is no scope, so each of its reads asks.
+request that has begun before this module was imported counts as none.
 """
 
 from __future__ import annotations
@@ -33,14 +33,9 @@ def present_server() -> Literal["wsgi", "asgi"] | None:
 
 
 def follow_request(core: Executor) -> None:
-    """Give a connection the scope of this thread's request, or none."""
+    """Let the transactions of a connection begin on the near node only during a request."""
     # The move to the leader can be a conflict, and no middleware retries a command or a task.
     core.begins_near = _thread.has_request
-
-    if _thread.has_request:
-        core.begin_loan()
-    else:
-        core.end_scopes()
 
 
 def _follow(*, has_request: bool) -> None:
