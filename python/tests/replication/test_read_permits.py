@@ -158,8 +158,8 @@ def test_prepare_finds_a_table_that_was_just_created(machine, reader, until):
 
     with socket.create_connection((host, int(port)), 45) as near, near.makefile("rb") as replies:
 
-        def ask(name, **fields):
-            near.sendall(wire.encode(name, **fields))
+        def ask(request, **fields):
+            near.sendall(wire.encode(request, **fields))
             header = replies.read(8)
             body = replies.read(8 * int.from_bytes(header[:4], "little"))
             return wire.decode(header + body, "replies")[0].name
