@@ -737,7 +737,7 @@ class Connection:
     def lost_begin(self) -> str | None:
         """The BEGIN of a lost transaction in which nothing else has run."""
     def set_scope(self, is_open: bool) -> None:
-        """Make the near node ask the leader again. With `is_open`, later reads share the answer."""
+        """Let the near node confirm the next read. With `is_open`, later reads share that."""
     @property
     def has_replies(self) -> bool:
         """Whether a result is unfinished, or the reply to a cancelled statement is missing."""

@@ -183,8 +183,11 @@ impl Raft {
 
     /// Waits until this follower has applied all that was committed before this call. The wait
     /// ends after an election timeout.
-    pub fn confirm_read(&self, done: Done<Confirmation>) {
-        self.shared.post(driver::Call::Read(done));
+    ///
+    /// A reader with a permit may know that the log up to the index `enough` has all of that. Its
+    /// wait then ends with that entry, unless the leader's answer is quicker.
+    pub fn confirm_read(&self, enough: Option<u64>, done: Done<Confirmation>) {
+        self.shared.post(driver::Call::Read(enough, done));
     }
 
     /// Returns false if [`confirm_read`](Self::confirm_read) would fail at once: this node follows

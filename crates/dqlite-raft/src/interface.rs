@@ -137,10 +137,8 @@ pub trait StateMachine: Send + Sync {
     fn announce(&self, _index: u64, _command: Option<&[u8]>) {}
     /// The log now ends at this index, and any entry that is not applied may change anything.
     fn announce_unknown(&self, _log_end: u64) {}
-    /// Tells the index of the entry that `apply` gets next.
-    fn prepare_to_apply(&self, _index: u64) {}
     /// Applies a committed entry completely, or not at all.
-    fn apply(&self, entry: &[u8]) -> io::Result<Expansion>;
+    fn apply(&self, index: u64, entry: &[u8]) -> io::Result<Expansion>;
     /// Tells the index of the entry that `apply` has just applied.
     fn record_entry(&self, _index: u64, _entry: &[u8]) {}
     /// Tells the last index of the snapshot that has just become the state.

@@ -72,6 +72,11 @@ impl Promise {
         };
     }
 
+    /// Lets the promise last at least until this time.
+    pub(crate) fn extend(&mut self, end: Duration) {
+        self.end = self.end.max(end);
+    }
+
     /// The stamp for an answer in this term, or 0. A stamp means nothing to another leader.
     pub(crate) const fn stamp(&self, term: u64) -> u64 {
         match self.granted {

@@ -141,6 +141,11 @@ impl<R> Questions<R> {
         }
     }
 
+    /// The waiting readers of each question.
+    pub(crate) fn readers(&mut self) -> impl Iterator<Item = &mut Vec<R>> {
+        self.0.iter_mut().map(|question| &mut question.readers)
+    }
+
     /// The highest index that the leader of this term has reported as committed.
     pub(crate) fn committed(&self, term: u64) -> u64 {
         let mut committed = 0;

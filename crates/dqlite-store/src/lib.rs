@@ -46,7 +46,7 @@
 //!
 //! 1. The view of its connection. Only that connection uses it, so the thread may wait under it.
 //! 2. The write lock of a database. It is a queue, and each wait for it has a timeout.
-//! 3. The catalog of the store, or its announced entries.
+//! 3. The announced entries of the store, and then its catalog.
 //! 4. The versions of one database.
 //! 5. The mutex of the write lock's queue, and then that of its rowids.
 //!

@@ -40,8 +40,8 @@ impl DqliteConnection {
     /// Begins a scope, which lasts until the result is dropped.
     ///
     /// With `consistency=fresh`, the reads of a scope see every write that was acknowledged before
-    /// this call. They can miss a later write of another process for 100 ms, and so they do not
-    /// wait for the leader.
+    /// this call. They can miss a later write of another process for 100 ms, and only one read
+    /// in that time can wait.
     pub const fn read_scope(&mut self) -> DqliteReadScope<'_> {
         self.session.begin_scope();
         DqliteReadScope(self)

@@ -101,7 +101,7 @@ class SharedConnection(Generic[E]):
                 ...
 
         The reads see every write that was acknowledged before the block began. They can miss a
-        later write of another process for 100 ms, and in return they do not wait for the leader.
+        later write of another process for 100 ms, and only one read in that time can wait.
         The scope applies to all threads and tasks that share this connection. At other levels, the
         block has no effect.
         """

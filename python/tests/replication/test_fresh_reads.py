@@ -85,8 +85,8 @@ class Machine:
 
     def await_no_question(self, reads):
         def asks_nothing():
-            before = self.total("questions")
-            return self.answers(reads) and self.total("questions") == before
+            before = self.total("waits")
+            return self.answers(reads) and self.total("waits") == before
 
         self._until(asks_nothing)
 

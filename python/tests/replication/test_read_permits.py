@@ -56,6 +56,30 @@ def reader(machine):
         yield conn
 
 
+@pytest.fixture
+def ask(machine, reader, until):
+    """Send a request that our drivers leave to the leader to a holder, and return the reply."""
+    await_permit(machine, reader, until)
+    host, _, port = machine.node.address.rpartition(":")
+
+    with socket.create_connection((host, int(port)), 45) as near, near.makefile("rb") as replies:
+
+        def exchange(request, **fields):
+            near.sendall(wire.encode(request, **fields))
+            header = replies.read(8)
+            return header + replies.read(8 * int.from_bytes(header[:4], "little"))
+
+        def until_confirmed(request, **fields):
+            """On a busy machine, the node may refuse a read."""
+            while b"ask the leader" in (reply := exchange(request, **fields)):
+                await_permit(machine, reader, until)
+            return reply
+
+        near.sendall(wire.encode("HANDSHAKE", version=1))
+        exchange("OPEN", name="app", flags=FRESH_SESSION, vfs="")
+        yield until_confirmed
+
+
 def of_leader(machine, name):
     return machine.cluster.wait_for_leader().status()["reads"][name]
 
@@ -87,17 +111,17 @@ def repeating(work):
         thread.join()
 
 
-def test_reads_under_a_permit_ask_nothing_and_see_each_write(machine, reader, until):
+def test_reads_under_a_permit_see_each_write(machine, reader, until):
     written = iter(range(1, 10**6))
 
-    def asks_nothing():
-        before = machine.total("questions"), machine.total("fresh")
+    def has_had_a_permit():
+        before = machine.total("without_permit"), machine.total("fresh")
         for _ in range(5):
             machine.insert()
             assert reader.fetchval(COUNT) == next(written)
-        return (machine.total("questions"), machine.total("fresh") - 5) == before
+        return (machine.total("without_permit"), machine.total("fresh") - 5) == before
 
-    until(asks_nothing)
+    until(has_had_a_permit)
 
 
 def test_permit_is_returned_when_the_reads_have_ended(machine, reader, until):
@@ -152,23 +176,19 @@ def test_no_read_goes_back_across_machines(machine, until):
         reader.close()
 
 
-def test_prepare_finds_a_table_that_was_just_created(machine, reader, until):
-    await_permit(machine, reader, until)
-    host, _, port = machine.node.address.rpartition(":")
+def test_prepare_finds_a_table_that_was_just_created(machine, ask):
+    for number in range(20):
+        machine.writer.execute(f"create table t{number}(a)")
+        reply = ask("PREPARE", sql=f"select a from t{number}")
+        assert wire.decode(reply, "replies")[0].name == "STMT"
 
-    with socket.create_connection((host, int(port)), 45) as near, near.makefile("rb") as replies:
 
-        def ask(request, **fields):
-            near.sendall(wire.encode(request, **fields))
-            header = replies.read(8)
-            body = replies.read(8 * int.from_bytes(header[:4], "little"))
-            return wire.decode(header + body, "replies")[0].name
-
-        near.sendall(wire.encode("HANDSHAKE", version=1))
-        assert ask("OPEN", name="app", flags=FRESH_SESSION, vfs="") == "DB"
-        for number in range(20):
-            machine.writer.execute(f"create table t{number}(a)")
-            assert ask("PREPARE", sql=f"select a from t{number}") == "STMT"
+def test_size_of_the_file_has_each_write(machine, ask):
+    replies = set()
+    for _ in range(100):
+        machine.writer.execute("insert into t(a) values (zeroblob(5000))")
+        replies.add(ask("QUERY_SQL", sql="pragma page_count"))
+    assert len(replies) == 100
 
 
 def test_status_names_the_holder(machine, reader, until):

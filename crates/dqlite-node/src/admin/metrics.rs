@@ -37,8 +37,8 @@ dqlite_cpu_wait_seconds_total | counter | /totals/slot_wait_us | Waits of querie
 dqlite_fresh_waits_total | counter | /reads/waits | Waits of fresh reads for the leader or a commit.
 dqlite_fresh_wait_seconds_total | counter | /reads/wait_us | Time of these waits.
 dqlite_fresh_refusals_total | counter | /reads/refusals | Fresh reads left to the leader.
-dqlite_fresh_questions_total | counter | /reads/questions | Fresh reads that have asked the leader.
 dqlite_read_permit | gauge | /reads/has_permit | 1 if this follower has a read permit.
+dqlite_reads_without_permit_total | counter | /reads/without_permit | Fresh reads that lacked one.
 dqlite_read_permit_holders | gauge | /reads/permit_holder_count | Holders of this leader's permits.
 dqlite_commit_waits_total | counter | /reads/commit_waits | Waits of commits for these holders.
 dqlite_commit_wait_seconds_total | counter | /reads/commit_wait_us | Time of these waits.

@@ -262,17 +262,14 @@ impl StateMachine for Machine {
         self.store.announced().add_unknown(log_end);
     }
 
-    fn prepare_to_apply(&self, index: u64) {
-        self.store.announced().begin_applying(index);
-    }
-
-    fn apply(&self, entry: &[u8]) -> io::Result<Expansion> {
-        let dqlite_store::Expansion { pages, bytes } = self.store.apply(entry)?;
+    fn apply(&self, index: u64, entry: &[u8]) -> io::Result<Expansion> {
+        let apply = || self.store.apply(entry);
+        let dqlite_store::Expansion { pages, bytes } =
+            self.store.announced().resolve(index, apply)?;
         Ok(Expansion { pages, bytes })
     }
 
     fn record_entry(&self, index: u64, entry: &[u8]) {
-        self.store.announced().end_applying(index);
         self.host.outcomes.record_entry(index, entry);
     }
 

@@ -14,8 +14,8 @@ pub(crate) struct ReadCounters {
     pub(crate) leader: AtomicU64,
     pub(crate) local: AtomicU64,
     pub(crate) fresh: AtomicU64,
-    /// The fresh reads for which this node has asked the leader.
-    pub(crate) questions: AtomicU64,
+    /// The fresh reads that this follower has got while it had no permit.
+    pub(crate) without_permit: AtomicU64,
     /// The waits of fresh reads for the leader's answer or for entries in doubt, and their time.
     waits: AtomicU64,
     wait_us: AtomicU64,
@@ -37,7 +37,7 @@ impl ReadCounters {
             "leader": count(&self.leader),
             "local": count(&self.local),
             "fresh": count(&self.fresh),
-            "questions": count(&self.questions),
+            "without_permit": count(&self.without_permit),
             "waits": count(&self.waits),
             "wait_us": count(&self.wait_us),
             "refusals": count(&self.refusals),

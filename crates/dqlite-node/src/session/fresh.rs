@@ -3,8 +3,8 @@
 //! | the node | confirms a read |
 //! |---|---|
 //! | leads | by its lease |
-//! | has a read permit | by itself, after it has tried or applied the entries in doubt |
-//! | has none, or an entry stays in doubt | by a question to the leader |
+//! | has a read permit | by itself, unless it must wait for an entry in doubt |
+//! | has none | by a question to the leader |
 
 use std::cell::Cell;
 use std::sync::mpsc;
@@ -18,10 +18,6 @@ use dqlite_store::{Connection, Doubts, Trial};
 use super::failures::failure;
 use crate::replica::Replica;
 use crate::status::counters::add;
-
-/// A read waits this long for an entry in doubt, and then asks the leader. The leader can answer
-/// while slow disks keep the entry from its commit, and the answer tells whether this node lags.
-pub(crate) const DOUBT_TIMEOUT: Duration = Duration::from_millis(30);
 
 /// Whether the reads of a session share a confirmation. PURE.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -87,14 +83,9 @@ pub(super) fn confirm_query(
     confirm_or_try(replica, connection, boot_time())
 }
 
-/// Waits until the entries of a trial are in doubt no more.
+/// Waits until the entries of a trial are applied, or known to be uncommitted.
 pub(super) fn wait_for_trial(replica: &Replica, trial: &Trial) -> Result<(), Failure> {
-    let began = Instant::now();
-    let confirmation = match wait_for_entry(replica, trial.last_index(), began) {
-        Some(_) => Confirmation::Confirmed,
-        None => ask_leader(replica),
-    };
-    end_wait(replica, began, confirmation)
+    ask_leader(replica, Some(trial.last_index()))
 }
 
 /// Refuses at once what this node could not confirm. A transaction must not begin here then: an
@@ -121,30 +112,14 @@ fn confirm_or_try(
 
     replica.raft.want_permit();
     let Some(permit) = status.permit_at(arrived) else {
-        let began = Instant::now();
-        return end_wait(replica, began, ask_leader(replica)).map(|()| None);
+        return ask_leader(replica, None).map(|()| None);
     };
 
-    // Each round applies an entry up to the last one of the permit, so the loop ends.
-    let (mut applied, mut began) = (status.applied, None);
-    let trial = loop {
-        let index = match connection.doubts(applied, permit.received) {
-            Doubts::None => break None,
-            Doubts::Trial(trial) => break Some(trial),
-            Doubts::Wait(index) => index,
-        };
-
-        let began = *began.get_or_insert_with(Instant::now);
-        match wait_for_entry(replica, index, began) {
-            Some(index) => applied = index,
-            None => return end_wait(replica, began, ask_leader(replica)).map(|()| None),
-        }
-    };
-
-    if let Some(began) = began {
-        replica.reads.add_wait(began.elapsed());
+    match connection.doubts(status.applied, permit.received) {
+        Doubts::None => Ok(None),
+        Doubts::Trial(trial) => Ok(Some(trial)),
+        Doubts::Wait(index) => ask_leader(replica, Some(index)).map(|()| None),
     }
-    Ok(trial)
 }
 
 fn wait_for_lease(replica: &Replica, arrived: Duration) -> Result<(), Failure> {
@@ -161,11 +136,20 @@ fn wait_for_lease(replica: &Replica, arrived: Duration) -> Result<(), Failure> {
     end_wait(replica, began, confirmation)
 }
 
-/// Returns the last applied index once the node has applied this one; `None` if that takes long.
-fn wait_for_entry(replica: &Replica, index: u64, began: Instant) -> Option<u64> {
-    let deadline = began + DOUBT_TIMEOUT;
-    let status = replica.raft.wait_for(deadline, |it| it.applied >= index)?;
-    Some(status.applied)
+/// Waits for the leader's answer, or until this node has applied the entry at the index `enough`.
+fn ask_leader(replica: &Replica, enough: Option<u64>) -> Result<(), Failure> {
+    add(&replica.reads.without_permit, enough.is_none().into());
+
+    let (began, (done, answer)) = (Instant::now(), mpsc::sync_channel(1));
+    let reader = move |confirmation| {
+        // The session may have stopped waiting.
+        let _ = done.send(confirmation);
+    };
+    replica.raft.confirm_read(enough, Box::new(reader));
+
+    // Raft waits one timeout for the answer and one for the entries, unless its thread is blocked.
+    let answer = answer.recv_timeout(replica.election_timeout() * 2);
+    end_wait(replica, began, answer.unwrap_or(Confirmation::Refused))
 }
 
 /// Counts a wait, and refuses the read unless it is confirmed.
@@ -182,21 +166,6 @@ fn end_wait(replica: &Replica, began: Instant, confirmation: Confirmation) -> Re
         }),
         Confirmation::Refused => Err(refuse("it lags, or has lost its leader", replica)),
     }
-}
-
-fn ask_leader(replica: &Replica) -> Confirmation {
-    add(&replica.reads.questions, 1);
-
-    let (done, answer) = mpsc::sync_channel(1);
-    let reader = move |confirmation| {
-        // The session may have stopped waiting.
-        let _ = done.send(confirmation);
-    };
-    replica.raft.confirm_read(Box::new(reader));
-
-    // Raft waits one timeout for the answer and one for the entries, unless its thread is blocked.
-    let answer = answer.recv_timeout(replica.election_timeout() * 2);
-    answer.unwrap_or(Confirmation::Refused)
 }
 
 fn refuse(why: &str, replica: &Replica) -> Failure {

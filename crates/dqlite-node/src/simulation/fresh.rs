@@ -6,14 +6,14 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use dqlite_raft::{Confirmation, ReadPermit};
+use dqlite_raft::Confirmation;
 use dqlite_store::{Access, Connection, Doubts, Trial, rusqlite};
 
 use super::clients::{last_row, open, query};
 use super::history::DATABASES;
 use super::scenario::{SERVERS, pick};
 use super::{Event, Phase, Step, World};
-use crate::session::fresh::{DOUBT_TIMEOUT, Scope};
+use crate::session::fresh::Scope;
 
 const MAX_PAUSE: Duration = Duration::from_millis(60);
 /// The same in a run about permits.
@@ -60,17 +60,10 @@ pub(super) enum Served {
 #[derive(Default)]
 pub(super) struct FreshSessions {
     connections: [Option<Connection>; DATABASES.len()],
-    /// The reads that wait, each with its arrival on the clock of the server.
-    waiting: Vec<(FreshRead, Duration, Wait)>,
+    /// The reads that wait for raft, each with its arrival on the clock of the server.
+    waiting: Vec<(FreshRead, Duration, mpsc::Receiver<bool>)>,
     /// True once a read was confirmed after the faults.
     has_recovered: bool,
-}
-
-enum Wait {
-    /// For raft's verdict.
-    Answer(mpsc::Receiver<bool>),
-    /// For the entry at this index, under the permit that has covered the arrival.
-    Entry(u64, ReadPermit),
 }
 
 impl Query {
@@ -159,39 +152,35 @@ impl World {
             raft.want_permit();
         }
         let Some(permit) = status.permit_at(arrived) else {
-            self.ask_raft(server, read, arrived);
+            self.ask_raft(server, read, arrived, None);
             return Served::WithRaft;
         };
 
         self.history.counts.permitted_reads += 1;
-        self.read_under_permit(server, read, arrived, permit);
-        Served::Alone
+        let connection = self.fresh_connection(server, read.database);
+        let enough = match connection.doubts(status.applied, permit.received) {
+            Doubts::None => {
+                self.read_confirmed(server, read, arrived);
+                return Served::Alone;
+            }
+            Doubts::Trial(trial) if self.try_fresh(server, read, &trial) => return Served::Alone,
+            Doubts::Trial(trial) => trial.last_index(),
+            Doubts::Wait(index) => index,
+        };
+
+        self.history.counts.doubtful_reads += 1;
+        self.ask_raft(server, read, arrived, Some(enough));
+        Served::WithRaft
     }
 
-    /// Ends the reads whose wait is over.
+    /// Ends the reads for which raft has decided.
     pub(super) fn answer_fresh_reads(&mut self, server: usize) {
-        let applied = self.servers[server].status().applied;
-        let now = self.servers[server].clock(self.now);
-
-        for (read, arrived, wait) in std::mem::take(&mut self.fresh_sessions[server].waiting) {
-            match &wait {
-                Wait::Entry(index, permit) if *index <= applied => {
-                    self.read_under_permit(server, read, arrived, *permit);
-                }
-                Wait::Entry(..) if now >= arrived + DOUBT_TIMEOUT => {
-                    self.ask_raft(server, read, arrived);
-                    self.plan_step(Duration::ZERO, server, Step::Wake);
-                }
-                Wait::Answer(answer) if let Some(is_confirmed) = verdict(answer) => {
-                    if is_confirmed {
-                        self.read_confirmed(server, read, arrived);
-                    } else {
-                        self.history.counts.fresh_refusals += 1;
-                    }
-                }
-                _ => self.fresh_sessions[server]
-                    .waiting
-                    .push((read, arrived, wait)),
+        for (read, arrived, answer) in std::mem::take(&mut self.fresh_sessions[server].waiting) {
+            let waiting = &mut self.fresh_sessions[server].waiting;
+            match answer.try_recv() {
+                Ok(true) => self.read_confirmed(server, read, arrived),
+                Err(mpsc::TryRecvError::Empty) => waiting.push((read, arrived, answer)),
+                Ok(false) | Err(_) => self.history.counts.fresh_refusals += 1,
             }
         }
     }
@@ -202,7 +191,7 @@ impl World {
         servers.all(|(server, sessions)| !self.holds_data(server) || sessions.has_recovered)
     }
 
-    fn ask_raft(&mut self, server: usize, read: FreshRead, arrived: Duration) {
+    fn ask_raft(&mut self, server: usize, read: FreshRead, arrived: Duration, enough: Option<u64>) {
         let (done, answer) = mpsc::channel();
         let reader = move |is_confirmed| {
             // The process may have ended.
@@ -213,32 +202,11 @@ impl World {
         if raft.status().is_elected() {
             reader(raft.use_lease(arrived));
         } else {
-            raft.confirm_read(Box::new(move |it| reader(it == Confirmation::Confirmed)));
+            let done = move |it| reader(it == Confirmation::Confirmed);
+            raft.confirm_read(enough, Box::new(done));
         }
         let waiting = &mut self.fresh_sessions[server].waiting;
-        waiting.push((read, arrived, Wait::Answer(answer)));
-    }
-
-    fn read_under_permit(
-        &mut self,
-        server: usize,
-        read: FreshRead,
-        arrived: Duration,
-        permit: ReadPermit,
-    ) {
-        let applied = self.servers[server].status().applied;
-        let connection = self.fresh_connection(server, read.database);
-
-        let index = match connection.doubts(applied, permit.received) {
-            Doubts::None => return self.read_confirmed(server, read, arrived),
-            Doubts::Wait(index) => index,
-            Doubts::Trial(trial) if self.try_fresh(server, read, &trial) => return,
-            Doubts::Trial(trial) => trial.last_index(),
-        };
-
-        self.history.counts.doubtful_reads += 1;
-        let waiting = &mut self.fresh_sessions[server].waiting;
-        waiting.push((read, arrived, Wait::Entry(index, permit)));
+        waiting.push((read, arrived, answer));
     }
 
     /// Returns true if the trial has answered the read.
@@ -325,14 +293,5 @@ impl World {
     /// The last row that a read must see if it begins now: no read may go back in time.
     fn binding_row(&self, database: usize) -> i64 {
         self.history.tables[database].newest()
-    }
-}
-
-/// `None` while raft has not decided.
-fn verdict(answer: &mpsc::Receiver<bool>) -> Option<bool> {
-    match answer.try_recv() {
-        Ok(is_confirmed) => Some(is_confirmed),
-        Err(mpsc::TryRecvError::Empty) => None,
-        Err(mpsc::TryRecvError::Disconnected) => Some(false),
     }
 }

@@ -101,12 +101,8 @@ impl StateMachine for PaddedMachine {
         self.machine.announce_unknown(log_end);
     }
 
-    fn prepare_to_apply(&self, index: u64) {
-        self.machine.prepare_to_apply(index);
-    }
-
-    fn apply(&self, entry: &[u8]) -> io::Result<Expansion> {
-        self.machine.apply(entry)
+    fn apply(&self, index: u64, entry: &[u8]) -> io::Result<Expansion> {
+        self.machine.apply(index, entry)
     }
 
     fn record_entry(&self, index: u64, entry: &[u8]) {

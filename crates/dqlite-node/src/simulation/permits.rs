@@ -36,7 +36,7 @@ enum Sequel {
     Nothing,
     Handover,
     Kill,
-    /// The leader makes the holder a spare, and then hands over.
+    /// The leader begins to make the holder a spare, and then dies or hands over.
     Demotion,
 }
 
@@ -46,7 +46,13 @@ pub(super) fn run(seed: u64, is_traced: bool) -> History {
     world.aim_at_permits(seed);
     world.form_cluster();
 
-    world.plan(Duration::ZERO, Event::FreshRead);
+    // In some runs, the readers begin only among the faults, as during a handover without grants.
+    let first_read = if seed.is_multiple_of(5) {
+        world.draw_time(FAULTS_DURATION)
+    } else {
+        Duration::ZERO
+    };
+    world.plan(first_read, Event::FreshRead);
     world.run_for(Duration::from_millis(100));
     world.begin_faults();
     world.plan(Duration::ZERO, Event::Ambush);
@@ -181,7 +187,7 @@ impl World {
         }
     }
 
-    /// The leader hands over as soon as the change is committed.
+    /// A leader that survives hands over as soon as the change is committed.
     fn demote(&mut self, holder: usize, leader: usize) {
         let Some(id) = self.servers[holder].id else {
             return;
@@ -201,5 +207,9 @@ impl World {
         let hand_over = move |_| next.change(Change::Transfer(0), Box::new(drop));
         raft.change(Change::Assign(id, Role::Spare), Box::new(hand_over));
         self.settle(leader);
+
+        if self.random.bool() {
+            self.kill(leader, MAX_AMBUSH_TIME);
+        }
     }
 }

@@ -13,6 +13,7 @@ use dqlite_log::message::{AppendResult, Message};
 
 use super::Driver;
 use crate::followers::{Follower, reached_by_majority};
+use crate::read_permit::GRANT_TIME;
 use crate::read_permit::grantor::{Candidate, Grantor, Leading};
 use crate::read_permit::message::PermitMessage;
 use crate::status::{Peer, Role};
@@ -27,6 +28,8 @@ pub(super) struct Grants {
     held: RefCell<BTreeMap<u64, HeldAnswer>>,
     /// Since when a commit has waited for a holder.
     waiting_since: Cell<Option<Duration>>,
+    /// The term and the log end of the last leader that has handed over without grants.
+    none_at: Cell<(u64, u64)>,
     /// True if the statistics name a holder.
     has_listed_holders: Cell<bool>,
 }
@@ -42,6 +45,11 @@ impl Grants {
     /// Returns true if a permit may be in use.
     pub(super) fn are_in_force(&self) -> bool {
         self.grantor.borrow().commit_limit().is_some()
+    }
+
+    /// The leader of this term has no grant in force, and grants none while its log ends here.
+    pub(super) fn note_none(&self, term: u64, log_end: u64) {
+        self.none_at.set((term, log_end));
     }
 
     pub(super) fn need_long_lease(&self, now: Duration) -> bool {
@@ -64,12 +72,18 @@ impl Driver {
             return;
         }
 
+        // After a failed transfer, the predecessor commits an entry before it grants: rule 24.
+        let log_end = self.raft.last_index();
+        let last_term = self.raft.term_of(log_end);
+        if last_term.map(|term| (term, log_end)) == Some(self.grants.none_at.get()) {
+            return;
+        }
+
         // The leader of this log's last term has no permit, so its death costs no wait. It could
         // have got one only from a later leader. But that one would have committed an entry of its
         // term first, and this log would have the entry.
-        let log_end = self.raft.last_index();
         let (term, leader) = self.following.last_leader.get();
-        let exempt = (self.raft.term_of(log_end) == Some(term)).then_some(leader);
+        let exempt = (last_term == Some(term)).then_some(leader);
         members.retain(|member| {
             member.role != Role::Spare
                 && member.id != self.config.own.id
@@ -94,9 +108,15 @@ impl Driver {
 
     /// Raft has stepped down. The next leader inherits the grants.
     pub(super) fn forget_grants(&self) {
+        // Rule 37. The long lease has counted on this node's own vote, too.
+        let now = self.host.boot_time();
+        if self.grants.need_long_lease(now) && self.grants.are_in_force() {
+            self.lease.promise_until(now + GRANT_TIME);
+        }
+
         self.grants.grantor.take();
         self.grants.held.take();
-        self.publish_permit_statistics(false, self.host.boot_time());
+        self.publish_permit_statistics(false, now);
     }
 }
 
@@ -178,10 +198,19 @@ impl Driver {
         }
     }
 
-    /// Rule 37. Returns true if this member may be asked to succeed this node.
-    pub(super) fn may_hand_over_to(&self, id: u64) -> bool {
-        let inherits = self.with_follower(id, |it| it.knows_permits()) == Some(true);
-        inherits || !self.grants.are_in_force()
+    /// Rule 37. Call this before a member is asked to take over. Returns false if it must not.
+    pub(super) fn prepare_successor(&self, successor: &Peer) -> bool {
+        let inherits = self.with_follower(successor.id, |it| it.knows_permits()) == Some(true);
+        if self.grants.are_in_force() {
+            return inherits;
+        }
+
+        if inherits && self.machine.knows_permits() {
+            let log_end = self.raft.last_index();
+            let message = PermitMessage::NoGrants { log_end };
+            self.send_permit_message(successor.clone(), self.raft.term(), message);
+        }
+        true
     }
 
     fn has_nothing_to_release(&self, now: Duration) -> bool {

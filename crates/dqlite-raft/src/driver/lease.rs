@@ -90,6 +90,11 @@ impl Lease {
         self.promise.borrow_mut().receive(term, request);
     }
 
+    /// This node supports no candidate until then, unless it follows a new leader.
+    pub(super) fn promise_until(&self, end: Duration) {
+        self.promise.borrow_mut().extend(end);
+    }
+
     /// The features for an answer in this term, with the stamp of the last promise.
     pub(super) fn features(&self, term: u64) -> u64 {
         features::STAMPS | self.promise.borrow().stamp(term)

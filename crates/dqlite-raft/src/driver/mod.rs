@@ -234,7 +234,7 @@ impl Driver {
                 self.published.forget_topology();
             }
             Call::Barrier(done) => self.queue_barrier(done),
-            Call::Read(done) => self.reads.add_reader(done),
+            Call::Read(enough, done) => self.reads.add_reader(enough, done),
             Call::StopReading => self.holding.is_stopping.set(true),
             Call::Change(change, done) => self.change(change, done),
             Call::SnapshotWritten(result) => self.snapshot_written(&result),

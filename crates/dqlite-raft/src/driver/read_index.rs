@@ -13,6 +13,9 @@
 //! 3. **The follower needs no clock.** An answer names its question, and the numbers of a process
 //!    begin at random. A frozen or restarted follower can find old answers in its sockets.
 //!
+//! A holder of a permit asks, too, if it must wait for an entry in doubt. On a quick network with
+//! slow disks, the answer comes long before the commit of that entry.
+//!
 //! A leader says in its lease requests that it answers questions. The readers of an older leader's
 //! followers are refused at once. [`crate::read_index`] has the messages.
 
@@ -30,7 +33,11 @@ use crate::status::{Peer, State};
 /// A leader without a lease keeps at most this many questions, and refuses the others.
 const MAX_HELD_QUESTIONS: usize = 4096;
 
-type Reader = Done<Confirmation>;
+struct Reader {
+    /// The reader needs no answer once this entry is applied.
+    enough: Option<u64>,
+    done: Done<Confirmation>,
+}
 
 #[derive(Default)]
 pub(super) struct Reads {
@@ -53,8 +60,8 @@ struct HeldQuestion {
 }
 
 impl Reads {
-    pub(super) fn add_reader(&self, reader: Reader) {
-        self.arrived.borrow_mut().push(reader);
+    pub(super) fn add_reader(&self, enough: Option<u64>, done: Done<Confirmation>) {
+        self.arrived.borrow_mut().push(Reader { enough, done });
     }
 
     /// The leader of this term answers questions.
@@ -82,7 +89,8 @@ impl Driver {
         let can_ask = self.can_ask_leader();
         self.shared.can_ask_leader.store(can_ask, Ordering::Relaxed);
 
-        let readers = self.reads.arrived.take();
+        let mut readers = self.reads.arrived.take();
+        self.wake_satisfied(&mut readers);
         if !readers.is_empty() {
             self.ask_leader(readers);
         }
@@ -95,11 +103,24 @@ impl Driver {
             self.commit_up_to(committed);
         }
 
+        for readers in self.reads.questions.borrow_mut().readers() {
+            self.wake_satisfied(readers);
+        }
+
         let term = can_ask.then(|| self.raft.term());
         let (applied, now) = (self.raft.last_applied(), self.host.instant());
         let decided = (self.reads.questions.borrow_mut()).take_decided(applied, term, now);
         for (reader, confirmation) in decided {
-            reader(confirmation);
+            (reader.done)(confirmation);
+        }
+    }
+
+    /// Wakes the readers whose entries in doubt are applied.
+    fn wake_satisfied(&self, readers: &mut Vec<Reader>) {
+        let applied = self.raft.last_applied();
+        let is_satisfied = |it: &mut Reader| it.enough.is_some_and(|index| index <= applied);
+        for reader in readers.extract_if(.., is_satisfied) {
+            (reader.done)(Confirmation::Confirmed);
         }
     }
 
@@ -114,7 +135,7 @@ impl Driver {
         let leader = self.can_ask_leader().then(|| self.raft.leader());
         let Some(leader) = leader.flatten() else {
             for reader in readers {
-                reader(Confirmation::Refused);
+                (reader.done)(Confirmation::Refused);
             }
             return;
         };

@@ -67,6 +67,7 @@ impl Driver {
                 log_end,
             } => self.holding.take_grant(term, (tenure, number), log_end),
             PermitMessage::Commit { index } => self.holding.note_commit(term, index),
+            PermitMessage::NoGrants { log_end } => self.grants.note_none(term, log_end),
             _ => self.receive_as_grantor(sender, term, message),
         }
     }

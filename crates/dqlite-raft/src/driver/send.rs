@@ -51,7 +51,7 @@ impl Driver {
                 self.transmit(recipient, &Message::VoteResult(answer));
             }
             Message::TimeoutNow(..) => {
-                if self.may_hand_over_to(recipient.id) {
+                if self.prepare_successor(&recipient) {
                     self.transmit(recipient, lent.message());
                 }
             }

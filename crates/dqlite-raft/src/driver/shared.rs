@@ -28,8 +28,9 @@ pub(crate) enum Call {
     /// Another thread has told the state machine that this node does not lead.
     Resigned,
     Barrier(Done<Result<(), Error>>),
-    /// A read waits until this follower has all that was committed before.
-    Read(Done<Confirmation>),
+    /// A read waits until this follower has all that was committed before, or the entry at this
+    /// index.
+    Read(Option<u64>, Done<Confirmation>),
     /// The node stops, and holds no read permit from now on.
     StopReading,
     Change(Change, Done<Result<(), Error>>),
@@ -55,7 +56,7 @@ impl Call {
     pub(super) fn refuse(self) {
         match self {
             Self::Barrier(done) | Self::Change(_, done) => done(Err(Error::NotLeader)),
-            Self::Read(done) => done(Confirmation::Refused),
+            Self::Read(_, done) => done(Confirmation::Refused),
             _ => {}
         }
     }

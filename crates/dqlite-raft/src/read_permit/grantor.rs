@@ -157,7 +157,9 @@ impl Grantor {
                 self.take_report(sender.id, tenure, received, now);
             }
             PermitMessage::Return { tenure } => self.take_return(sender.id, tenure),
-            PermitMessage::Grant { .. } | PermitMessage::Commit { .. } => {}
+            PermitMessage::Grant { .. }
+            | PermitMessage::Commit { .. }
+            | PermitMessage::NoGrants { .. } => {}
         }
     }
 

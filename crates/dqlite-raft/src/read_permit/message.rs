@@ -12,6 +12,7 @@ const REPORT: u64 = 2;
 const RETURN: u64 = 3;
 const GRANT: u64 = 4;
 const COMMIT: u64 = 5;
+const NO_GRANTS: u64 = 6;
 
 /// A message within one term.
 ///
@@ -49,6 +50,8 @@ pub(crate) enum PermitMessage {
     },
     /// The leader has committed its log up to this index.
     Commit { index: u64 },
+    /// The leader hands over, and has no grant in force. It grants none while its log ends here.
+    NoGrants { log_end: u64 },
 }
 
 impl PermitMessage {
@@ -67,6 +70,7 @@ impl PermitMessage {
                 log_end,
             } => (GRANT, tenure, number, log_end),
             Self::Commit { index } => (COMMIT, 0, 0, index),
+            Self::NoGrants { log_end } => (NO_GRANTS, 0, 0, log_end),
         };
         assert!(number <= MAX_NUMBER, "the number would change the kind");
 
@@ -104,6 +108,7 @@ impl PermitMessage {
                 log_end: index,
             },
             COMMIT => Self::Commit { index },
+            NO_GRANTS => Self::NoGrants { log_end: index },
             _ => return None,
         };
         Some((message.rejected, decoded))
@@ -138,6 +143,7 @@ mod tests {
                 log_end: 9,
             },
             PermitMessage::Commit { index: 9 },
+            PermitMessage::NoGrants { log_end: 9 },
         ] {
             let encoded = message.encode(5);
             assert_eq!(PermitMessage::decode(&encoded), Some((5, message)));

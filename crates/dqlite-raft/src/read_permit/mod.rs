@@ -30,6 +30,7 @@
 //!    the permit when it stands, receives a snapshot, or takes no entries.
 //! 6. **A new leader inherits the grants of its predecessors.** It commits nothing until each
 //!    member that gets the log has answered in the new term, or until a grant's time has passed.
+//!    A predecessor that hands over without any grant says so, and spares its successor that wait.
 //! 7. **Nothing of an entry in doubt reaches a client,** not even an error.
 //!
 //! Invariant 6 needs a successor that knows the holders, and knows permits:

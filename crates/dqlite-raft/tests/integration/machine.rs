@@ -90,7 +90,7 @@ impl StateMachine for Machine {
         self.parse(entry).map(drop)
     }
 
-    fn apply(&self, entry: &[u8]) -> io::Result<Expansion> {
+    fn apply(&self, _: u64, entry: &[u8]) -> io::Result<Expansion> {
         let (numbers, mut list) = (numbers(entry), self.list.lock());
         if list.damaged.is_some_and(|it| numbers.contains(&it)) {
             return Err(io::Error::other("a damaged number"));

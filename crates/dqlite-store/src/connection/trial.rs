@@ -20,7 +20,7 @@ impl Connection {
     /// Returns the result of a query if no entry of the trial changes that result.
     ///
     /// `run` steps and resets the query, and returns `None` if the query fails. It must show
-    /// nothing to a client. No transaction is open.
+    /// nothing to a client. No transaction is open, and the query is no PRAGMA.
     pub fn try_query<T: PartialEq>(
         &self,
         trial: &Trial,

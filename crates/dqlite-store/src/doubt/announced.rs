@@ -22,8 +22,6 @@ struct Log {
     /// By ascending index.
     entries: VecDeque<Arc<Doubt>>,
     log_end: u64,
-    /// The last entry that raft's thread has begun to apply.
-    applying: u64,
 }
 
 /// Only raft's thread calls the public methods.
@@ -47,19 +45,24 @@ impl Announced {
         lock(&self.0).forget(log_end);
     }
 
-    /// Call this before the store applies the entry at this index.
-    pub fn begin_applying(&self, index: u64) {
-        lock(&self.0).applying = index;
-    }
+    /// Lets `apply` apply the entry at this index, which is then in doubt no more.
+    pub fn resolve<T>(&self, index: u64, apply: impl FnOnce() -> T) -> T {
+        // A reader must not get a state with the entry, and the entry too: its preview would apply
+        // the entry twice. An entry without a preview can take long, and its readers only wait.
+        let log = lock(&self.0);
+        let first = log.entries.front().filter(|it| it.index == index);
+        let has_preview = first.is_some_and(|it| it.changes.is_some());
+        let kept_lock = has_preview.then_some(log);
 
-    /// Call this after the store has applied the entry at this index.
-    pub fn end_applying(&self, index: u64) {
-        let mut log = lock(&self.0);
+        let result = apply();
+
+        let mut log = kept_lock.unwrap_or_else(|| lock(&self.0));
         let applied = log.entries.pop_front_if(|it| it.index <= index);
 
         // A preview may have the last references to old pages, which are freed without the lock.
         drop(log);
         drop(applied);
+        result
     }
 
     /// See [`Connection::doubts`](crate::Connection::doubts).
@@ -76,12 +79,9 @@ impl std::fmt::Debug for Announced {
 
 impl Log {
     fn doubts(&self, database: &Database, applied: u64, received: u64) -> Doubts {
-        // A failed write has shortened the log. The leader may still commit what it was told of.
-        if received > self.log_end {
+        // A failed write can shorten the log. The leader may still commit what it was told of.
+        if received > self.log_end || self.unknown_until > applied {
             return Doubts::Wait(received);
-        }
-        if self.unknown_until > applied {
-            return Doubts::Wait(self.unknown_until.min(received));
         }
 
         let mut entries = Vec::new();
@@ -89,14 +89,6 @@ impl Log {
             if doubt.index > applied && doubt.database == database.name {
                 entries.push(Arc::clone(doubt));
             }
-        }
-
-        // The state below must lack these entries, or a preview would apply one of them twice. The
-        // lock of this log keeps raft's thread from beginning with the next one.
-        if let Some(first) = entries.first()
-            && first.index <= self.applying
-        {
-            return Doubts::Wait(first.index);
         }
         Doubts::of(database.committed(), entries)
     }

@@ -36,7 +36,7 @@ const MAX_TRIAL_ENTRIES: usize = 8;
 pub enum Doubts {
     /// The applied state of its database has them all.
     None,
-    /// The node must apply its log up to this index first. Later entries may stay in doubt.
+    /// The node has them all once it has applied its log up to this index.
     Wait(u64),
     /// A query may be [tried](crate::Connection::try_query). Any other read waits for the entries.
     Trial(Trial),
@@ -71,15 +71,12 @@ impl Doubts {
         let Some(last) = entries.last() else {
             return Self::None;
         };
-        if entries.len() > MAX_TRIAL_ENTRIES {
+
+        let has_previews = entries.iter().all(|it| it.has_preview(&applied.state));
+        if !has_previews || entries.len() > MAX_TRIAL_ENTRIES {
             return Self::Wait(last.index);
         }
-
-        let mut newest_first = entries.iter().rev();
-        match newest_first.find(|it| !it.has_preview(&applied.state)) {
-            Some(doubt) => Self::Wait(doubt.index),
-            None => Self::Trial(Trial { applied, entries }),
-        }
+        Self::Trial(Trial { applied, entries })
     }
 }
 
@@ -96,7 +93,7 @@ impl Trial {
     /// The pages that the entry at this position changes, without the first one.
     ///
     /// Each query reads the first page. But an entry with a preview changes only the size of the
-    /// file and the list of free pages there.
+    /// file and the list of free pages there, which only a PRAGMA shows.
     pub(crate) fn changed_pages(&self, position: usize) -> impl Iterator<Item = u32> {
         let changes = self.entries[position].changes.iter();
         let numbers = changes.flat_map(|it| it.numbers.iter().copied());
@@ -124,8 +121,9 @@ impl std::fmt::Debug for Trial {
 impl Doubt {
     /// `None` for an entry that changes no database. The entry has passed `check_entry`.
     fn of(index: u64, entry: &[u8]) -> Option<Self> {
-        let changes = |numbers: Vec<u32>, first_page| {
-            (numbers.len() <= MAX_PREVIEW_PAGES).then(|| PageChanges {
+        let changes = |numbers: Vec<u32>, first_page: Option<Page>| {
+            let is_drop = (first_page.as_ref()).is_some_and(|it| header::page_count(it) == 0);
+            (numbers.len() <= MAX_PREVIEW_PAGES && !is_drop).then(|| PageChanges {
                 entry: entry.into(),
                 numbers,
                 first_page,
@@ -160,10 +158,8 @@ impl Doubt {
             return false;
         };
 
-        changes.first_page.as_ref().is_none_or(|page| {
-            let is_drop = header::page_count(page) == 0;
-            !is_drop && header::is_same_content(page, applied.first_page())
-        })
+        let first_page = changes.first_page.as_ref();
+        first_page.is_none_or(|page| header::is_same_content(page, applied.first_page()))
     }
 }
 

@@ -66,9 +66,8 @@ impl Pair {
         let store = &self.follower.store;
         for (index, entry) in (1..=last).zip(self.leader.log()) {
             if index > self.applied {
-                store.announced().begin_applying(index);
-                store.apply(&entry).unwrap();
-                store.announced().end_applying(index);
+                let apply = || store.apply(&entry).unwrap();
+                store.announced().resolve(index, apply);
                 self.applied = index;
             }
         }
@@ -225,7 +224,7 @@ fn entry_of_another_database_or_after_the_arrival_is_not_in_doubt() {
 }
 
 #[test]
-fn read_waits_for_an_entry_that_is_unknown_lost_or_being_applied() {
+fn read_waits_for_an_entry_that_is_unknown_or_lost() {
     let in_doubt = || {
         let mut pair = Pair::new(true);
         pair.write(SET_NEIGHBOUR);
@@ -245,9 +244,4 @@ fn read_waits_for_an_entry_that_is_unknown_lost_or_being_applied() {
     let lost = in_doubt();
     lost.follower.store.announced().add(lost.applied + 1, None);
     assert_eq!(lost.must_wait_for(), lost.received);
-
-    let applying = in_doubt();
-    let next = applying.applied + 1;
-    applying.follower.store.announced().begin_applying(next);
-    assert_eq!(applying.must_wait_for(), next);
 }

@@ -13,7 +13,7 @@ impl Connection {
     ///
     /// At the level [`Fresh`](crate::Consistency::Fresh), the reads of a scope see every write that
     /// was acknowledged before this call. They can miss a later write of another process for
-    /// 100 ms, and so they do not wait for the leader. At other levels, a scope has no effect.
+    /// 100 ms, and only one read in that time can wait. At other levels, a scope has no effect.
     pub const fn read_scope(&mut self) -> ReadScope<'_> {
         self.core.begin_scope();
         ReadScope(self)

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Failure, ParamsRef, TransactionStatus};
 use dqlite_store::rusqlite::Statement;
 use dqlite_store::{Access, Trial};
@@ -16,6 +17,7 @@ use crate::session::failures::refused;
 use crate::session::fresh::wait_for_trial;
 use crate::session::rows::encode_rows;
 use crate::session::transaction::Transaction;
+use crate::session::verbs::kind;
 
 /// The time for all runs of a trial. A longer query loses less by the wait than by a second run.
 const TRIAL_TIMEOUT: Duration = Duration::from_millis(5);
@@ -39,8 +41,11 @@ impl Executor<'_> {
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<(), Failure> {
-        // A client can also send a BEGIN as a query, and that must run once.
-        let is_query = statement.readonly() && statement.column_count() > 0;
+        // A BEGIN must run once, and `PRAGMA page_count` reads what a trial does not compare.
+        let is_query = matches!(
+            kind(call.sql),
+            StatementKind::Select | StatementKind::Values
+        );
         if is_query
             && self.channel.cancellation().is_none()
             && let Some((message, rows)) = self.try_query(trial, statement, call.params)

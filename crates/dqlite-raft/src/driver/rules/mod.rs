@@ -393,7 +393,8 @@
 //! 3. C misses the entry until its permit ends.
 //!
 //! - Code: `inherit_grants` in `grants.rs`
-//! - Tests: `new_leader_waits_for_each_member_but_its_predecessor`
+//! - Tests: `new_leader_waits_for_each_member_but_its_predecessor`,
+//!   `successor_of_a_leader_without_grants_waits_for_nobody`
 //!
 //! ## 36. The members change only while no grant is in force
 //!
@@ -412,9 +413,9 @@
 //! 3. Among five voters, B wins without C, and commits at once.
 //!
 //! So A asks for longer promises while a voter is silent. It grants nothing while a voter has an
-//! earlier version, and hands over to such a voter only after the last grant.
+//! earlier version, and a transfer to such a voter fails while a grant is in force.
 //!
-//! - Code: `inherits_until` and `may_hand_over_to` in `grants.rs`
+//! - Code: `inherits_until` and `prepare_successor` in `grants.rs`
 //! - Tests: `silent_voter_lengthens_the_lease_and_an_earlier_version_ends_the_grants`
 
 #[cfg(test)]

@@ -1,13 +1,16 @@
 //! Plays the examples of the rules about read permits to one node.
 
 use std::sync::atomic::Ordering;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use dqlite_log::message::Message;
 
 use super::scripted_node::{A, B, C, FIRST, HEARTBEAT, ScriptedNode, TIMEOUT, VOTERS};
+use crate::driver::Call;
 use crate::followers::features::{PERMITS, STAMPS};
 use crate::interface::Change;
+use crate::read_index::{Confirmation, ReadMessage};
 use crate::read_permit::GRANT_TIME;
 use crate::read_permit::message::PermitMessage;
 use crate::stamp::LeaseRequest;
@@ -18,6 +21,17 @@ const MOMENT: Duration = Duration::from_millis(1);
 
 fn send(node: &mut ScriptedNode, (sender, term): (u64, u64), message: PermitMessage) {
     node.receive(sender, &Message::AppendResult(message.encode(term)));
+}
+
+/// The leader of this term says that it answers questions, and grants permits.
+fn announce_leader(follower: &mut ScriptedNode, (leader, term): (u64, u64)) {
+    let request = LeaseRequest {
+        stamp: 0,
+        promise: None,
+        answers_questions: true,
+        grants_permits: true,
+    };
+    follower.receive(leader, &Message::AppendResult(request.encode(term)));
 }
 
 /// Lets the leader ask for promises, and returns its request to B.
@@ -114,14 +128,8 @@ fn answer_that_was_held_does_not_count_after_a_rejection() {
 fn permit_ends_with_its_term_and_a_late_grant_counts_for_nothing() {
     let mut c = ScriptedNode::start(C, &VOTERS).with_permits();
     let follow = |c: &mut ScriptedNode, (leader, term)| {
-        let request = LeaseRequest {
-            stamp: 0,
-            promise: None,
-            answers_questions: true,
-            grants_permits: true,
-        };
         c.driver.shared.wants_permit.store(true, Ordering::Relaxed);
-        c.receive(leader, &Message::AppendResult(request.encode(term)));
+        announce_leader(c, (leader, term));
         c.receive_entries((leader, term), FIRST, 0, 1);
 
         let request = c.last_sent(leader, |message| match message {
@@ -166,6 +174,48 @@ fn new_leader_waits_for_each_member_but_its_predecessor() {
 
         a.tick_after(GRANT_TIME);
         assert_eq!(a.status().state, State::Leader);
+    }
+}
+
+#[test]
+fn successor_of_a_leader_without_grants_waits_for_nobody() {
+    // With another log end, the predecessor may have led on after a failed transfer.
+    for (log_end, state) in [(1, State::Leader), (0, State::Elected)] {
+        let mut a = ScriptedNode::start(A, &VOTERS).with_permits();
+        a.receive_entries((B, 1), FIRST, 0, 1);
+        send(&mut a, (B, 1), PermitMessage::NoGrants { log_end });
+
+        a.win_election();
+        a.receive_confirmation(B, 2);
+        assert_eq!(a.status().state, state);
+    }
+}
+
+#[test]
+fn reader_of_an_entry_in_doubt_wakes_with_the_answer_or_with_the_entry() {
+    for is_answered in [true, false] {
+        let mut c = ScriptedNode::start(C, &VOTERS);
+        announce_leader(&mut c, (A, 5));
+        c.receive_entries((A, 5), FIRST, 1, 1);
+
+        let (sender, woken) = mpsc::channel();
+        let done = Box::new(move |confirmation| sender.send(confirmation).unwrap());
+        c.driver.shared.post(Call::Read(Some(2), done));
+        c.settle();
+        assert!(woken.try_recv().is_err());
+
+        let question = c.last_answer(A).and_then(|it| ReadMessage::decode(&it));
+        let Some(ReadMessage::Question { number, .. }) = question else {
+            panic!("the reader does not ask");
+        };
+        if is_answered {
+            let index = Some(1);
+            let answer = ReadMessage::Answer { number, index };
+            c.receive(A, &Message::AppendResult(answer.encode()));
+        } else {
+            c.receive_entries((A, 5), c.log_end(), 0, 2);
+        }
+        assert_eq!(woken.try_recv(), Ok(Confirmation::Confirmed));
     }
 }
 

@@ -508,7 +508,7 @@ impl StateMachine for ScriptedMachine {
         self.knows_permits.load(Ordering::Relaxed)
     }
 
-    fn apply(&self, _: &[u8]) -> io::Result<Expansion> {
+    fn apply(&self, _: u64, _: &[u8]) -> io::Result<Expansion> {
         Ok(Expansion::default())
     }
 

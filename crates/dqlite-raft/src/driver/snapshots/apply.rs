@@ -18,8 +18,7 @@ impl Driver {
         assert!(index <= committed, "entry {index} is not committed");
 
         self.publish_commit(committed);
-        self.machine.prepare_to_apply(index);
-        let expansion = match self.machine.apply(entry) {
+        let expansion = match self.machine.apply(index, entry) {
             Ok(expansion) => expansion,
             Err(reason) => {
                 let text = format!("entry {index} of the log: {reason}");
