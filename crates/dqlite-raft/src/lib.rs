@@ -64,6 +64,6 @@ pub use interface::{
 pub use patience::Pressure;
 pub use process::{exit_now, limit_heaps, release_free_memory, release_large_blocks};
 pub use read_index::Confirmation;
-pub use read_permit::{PermitStatistics, ReadPermit};
+pub use read_permit::PermitStatistics;
 pub use simulation::{Packet, Simulation};
-pub use status::{Congestion, Member, Peer, Role, State, Status, Topology};
+pub use status::{Congestion, Member, Peer, ReadPermit, Role, State, Status, Topology};

@@ -6,7 +6,6 @@ pub use dqlite_log::{Member, Role};
 
 use crate::disk_room::DiskRoom;
 use crate::patience::Pressure;
-use crate::read_permit::ReadPermit;
 
 /// A node of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +55,15 @@ pub enum Congestion {
     Snapshot,
     /// A member that takes entries will soon need some that the log no longer has.
     Member,
+}
+
+/// What lets a follower answer a read without asking the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadPermit {
+    /// The permit covers the reads that arrive before this [`boot_time`](crate::boot_time).
+    pub end: Duration,
+    /// No later entry was committed when such a read arrived.
+    pub received: u64,
 }
 
 /// The progress of raft on this node.

@@ -10,7 +10,7 @@ use dqlite_store::rusqlite::{self, OptionalExtension as _};
 use dqlite_store::{Access, Connection, Error, Interrupt, PendingCommit, Store};
 
 use super::history::{DATABASES, Row};
-use super::scenario::{SERVERS, pick};
+use super::scenario::{Load, SERVERS, pick};
 use super::{Event, Phase, Step, World};
 
 const MAX_PAUSE: Duration = Duration::from_millis(30);
@@ -116,10 +116,10 @@ impl World {
         let table = &self.history.tables[database];
         let (operation, least_row) = match self.random.u8(..8) {
             _ if !table.exists => (Operation::Create, 0),
-            3 if self.scenario.is_about_permits && self.random.u8(..3) == 0 => {
+            3 if self.scenario.load == Load::ForPermits && self.random.u8(..3) == 0 => {
                 (Operation::CreateView(self.planned), 0)
             }
-            3..6 if self.scenario.is_about_permits => {
+            3..6 if self.scenario.load == Load::ForPermits => {
                 (Operation::Append(self.planned.cast_signed()), 0)
             }
             0..3 => (Operation::Append(self.planned.cast_signed()), 0),

@@ -11,7 +11,7 @@ use dqlite_store::{Access, Connection, Doubts, Trial, rusqlite};
 
 use super::clients::{last_row, open, query};
 use super::history::DATABASES;
-use super::scenario::{SERVERS, pick};
+use super::scenario::{Load, SERVERS, pick};
 use super::{Event, Phase, Step, World};
 use crate::session::fresh::Scope;
 
@@ -98,7 +98,7 @@ impl World {
         if self.phase == Phase::Quiet {
             return;
         }
-        let is_frequent = self.scenario.is_about_permits;
+        let is_frequent = self.scenario.load == Load::ForPermits;
         let pause = self.draw_time(if is_frequent { SHORT_PAUSE } else { MAX_PAUSE });
         self.plan(pause, Event::FreshRead);
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dqlite_raft::{Change, Role};
 
 use super::history::History;
-use super::scenario::{SERVERS, TOLERATED_DRIFT, Versions, pick};
+use super::scenario::{Load, SERVERS, TOLERATED_DRIFT, Versions, pick};
 use super::{Event, Phase, World};
 
 const FAULTS_DURATION: Duration = Duration::from_millis(1500);
@@ -117,7 +117,7 @@ impl World {
 
     fn aim_at_permits(&mut self, seed: u64) {
         let (scenario, random) = (&mut self.scenario, &mut self.random);
-        scenario.is_about_permits = true;
+        scenario.load = Load::ForPermits;
         scenario.permit_versions = match seed % 4 {
             3 => Versions::Mixed,
             _ => Versions::Current,

@@ -124,6 +124,14 @@ impl Versions {
     }
 }
 
+/// What the clients do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Load {
+    Usual,
+    /// More writes, many more fresh reads, and changes of the schema.
+    ForPermits,
+}
+
 pub(super) struct Scenario {
     /// The size of the cluster at the beginning.
     pub(super) members: usize,
@@ -148,8 +156,7 @@ pub(super) struct Scenario {
     pub(super) versions: Versions,
     /// Which processes know read permits. `Mixed` draws that for each process.
     pub(super) permit_versions: Versions,
-    /// A run about read permits has many more reads and writes, and clients that change the schema.
-    pub(super) is_about_permits: bool,
+    pub(super) load: Load,
     /// Each message has one entry, so a member catches up only while the clients pause.
     pub(super) splits_messages: bool,
     /// Only the short runs have receipts.
@@ -187,7 +194,7 @@ impl Scenario {
             has_applications,
             versions,
             permit_versions: Versions::Older,
-            is_about_permits: false,
+            load: Load::Usual,
             splits_messages: !has_applications && random.bool(),
             receipt_fault: None,
             drift: pick(random, &[0.0, TOLERATED_DRIFT, TOLERATED_DRIFT, 0.5]),

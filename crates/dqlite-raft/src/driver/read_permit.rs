@@ -8,10 +8,9 @@ use dqlite_log::message::Message;
 use dqlite_log::{Entry, EntryKind};
 
 use super::Driver;
-use crate::read_permit::ReadPermit;
 use crate::read_permit::holder::{LINGER, Tenure};
 use crate::read_permit::message::PermitMessage;
-use crate::status::Peer;
+use crate::status::{Peer, ReadPermit};
 
 #[derive(Default)]
 pub(super) struct Holding {

@@ -435,7 +435,9 @@ mod tests {
                 lease_end: ms(at + 40),
                 ..leading(7)
             };
-            ids.iter().for_each(|id| ask(&mut grantor, *id, TENURE, at));
+            for id in ids {
+                ask(&mut grantor, *id, TENURE, at);
+            }
             grantor.advance(7, ms(at));
             grantor.grant(&covering, ms(at));
             grantor.holders()

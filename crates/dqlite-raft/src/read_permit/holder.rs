@@ -5,9 +5,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::PERMIT_TIME;
 use super::message::{MAX_NUMBER, PermitMessage};
-use super::{PERMIT_TIME, ReadPermit};
-use crate::status::Peer;
+use crate::status::{Peer, ReadPermit};
 
 /// The time between two requests. A permit outlasts two lost ones.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(30);

@@ -55,15 +55,6 @@ pub(crate) const PERMIT_TIME: Duration = Duration::from_millis(100);
 /// How long a grant binds the leader after the arrival of its request, on the leader's clock.
 pub(crate) const GRANT_TIME: Duration = Duration::from_millis(112);
 
-/// What lets a follower answer a read without asking the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadPermit {
-    /// The permit covers the reads that arrive before this [`boot_time`](crate::boot_time).
-    pub end: Duration,
-    /// No later entry was committed when such a read arrived.
-    pub received: u64,
-}
-
 /// What the read permits of other members cost this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PermitStatistics {

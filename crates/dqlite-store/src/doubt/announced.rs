@@ -12,11 +12,11 @@ const MAX_ENTRIES: usize = 256;
 
 /// What raft's thread has announced to the readers of a store.
 #[derive(Default)]
-pub struct Announced(Mutex<Log>);
+pub struct Announced(Mutex<Unapplied>);
 
 /// Each entry up to `log_end` is applied, unknown, in `entries`, or changes no database.
 #[derive(Default)]
-struct Log {
+struct Unapplied {
     /// The entries up to this index may change anything.
     unknown_until: u64,
     /// By ascending index.
@@ -77,7 +77,7 @@ impl std::fmt::Debug for Announced {
     }
 }
 
-impl Log {
+impl Unapplied {
     fn doubts(&self, database: &Database, applied: u64, received: u64) -> Doubts {
         // A failed write can shorten the log. The leader may still commit what it was told of.
         if received > self.log_end || self.unknown_until > applied {
