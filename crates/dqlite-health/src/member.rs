@@ -97,10 +97,9 @@ impl<'s> MemberHealth<'s> {
         Some(ratio(reads.wait_us, reads.waits)? / 1e3)
     }
 
-    /// Returns true if the member answers fresh reads without asking the leader.
-    pub fn has_read_permit(&self) -> bool {
-        let reads = self.report().and_then(|report| report.reads);
-        reads.is_some_and(|reads| reads.has_permit)
+    /// Whether the member answers fresh reads without asking the leader.
+    pub fn has_read_permit(&self) -> Option<bool> {
+        Some(self.report()?.reads?.has_permit)
     }
 
     /// The mean time of the waits of its commits for holders of read permits, while it has led.

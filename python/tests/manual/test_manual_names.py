@@ -42,6 +42,7 @@ FOREIGN = {
 }
 FOREIGN |= {"ca_file", "max_over_time", "rule_files"}  # Prometheus
 FOREIGN |= {"include_name"}  # Alembic
+FOREIGN |= {"sync_to_async"}  # Django
 FOREIGN |= {"set_ignore_missing"}  # sqlx
 FOREIGN |= {"control_fully", "create_savepoint", "join_transaction_mode"}  # SQLAlchemy
 

@@ -124,7 +124,7 @@ fn reads(member: &MemberHealth<'_>) -> Option<String> {
     if let Some(wait) = member.read_wait_ms() {
         parts.push(format!("wait {wait:.1} ms"));
     }
-    if member.has_read_permit() {
+    if member.has_read_permit() == Some(true) {
         parts.push("permit".to_owned());
     }
     if let Some(wait) = member.commit_wait_ms() {

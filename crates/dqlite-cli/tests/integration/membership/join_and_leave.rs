@@ -441,6 +441,8 @@ fn leader_does_not_tell_the_successor_of_a_removed_member_that_it_has_answered()
     fleet.add(&place, |builder| builder.node_id(2));
     fleet.nodes[1].start().unwrap();
     fleet.admin().add(2, &place, Role::StandBy).unwrap();
+    // Until a member has answered, raft sends it only one message in each heartbeat interval.
+    wait_for_state(&fleet.nodes[1], State::Ready);
     fleet.fill();
     fleet.wait_until_equal();
     fleet.kill(1);
