@@ -436,21 +436,25 @@ fn stand_by_without_a_list_keeps_its_id_only_if_it_is_added_again() {
 
 #[test]
 fn leader_does_not_tell_the_successor_of_a_removed_member_that_it_has_answered() {
-    let mut fleet = Fleet::start(1);
+    let mut fleet = Fleet::start_with(1, |builder| builder.option("offline_after", 60.0));
     let place = ports::free_address().unwrap();
     fleet.add(&place, |builder| builder.node_id(2));
     fleet.nodes[1].start().unwrap();
     fleet.admin().add(2, &place, Role::StandBy).unwrap();
-    // Until a member has answered, raft sends it only one message in each heartbeat interval.
-    wait_for_state(&fleet.nodes[1], State::Ready);
     fleet.fill();
     fleet.wait_until_equal();
     fleet.kill(1);
-    // Raft dials from its first failed message on, and does not stop for a removal.
-    for _ in 0..5 {
-        fleet.execute("UPDATE numbers SET rowid = rowid");
-    }
+
+    // Raft dials while a message waits for the member, and does not stop for a removal. A member
+    // whose stream has ended gets only heartbeats, so the removal must come after one of them.
+    wait("heartbeats that the member has missed", || {
+        let now = fleet.nodes[0].explain(TIMEOUT).unwrap()["now"].clone();
+        let mut members = now["members"].as_array().into_iter().flatten();
+        let is_silent = members.any(|one| one["silent_ms"].as_u64() >= Some(1000));
+        if is_silent { Ok(()) } else { Err(now) }
+    });
     fleet.admin().remove(2).unwrap();
+
     let listener = TcpListener::bind(&place).unwrap();
     assert_eq!(next_introduction(&listener).last(), Some(&0));
 }
