@@ -27,6 +27,7 @@ __all__ = [
     "MIGRATION_TTL",
     "MIGRATION_WAIT_TIMEOUT",
     "REPEAT_TIMEOUT",
+    "TAKE_WRITE_LOCK",
     "TOKEN_CREATE",
     "TOKEN_FORGET",
     "TOKEN_INSERT",
@@ -322,6 +323,7 @@ FENCE_WRITE: str
 FENCE_CREATE: str
 TOKEN_CREATE: str
 BEGIN_CONCURRENT: str
+TAKE_WRITE_LOCK: str
 TOKEN_INSERT: str
 TOKEN_FORGET: str
 
@@ -725,6 +727,10 @@ class Connection:
         """This process was forked from the one that dialled."""
     @property
     def in_transaction(self) -> bool: ...
+    @property
+    def holds_write_lock(self) -> bool: ...
+    def needs_write_lock(self, sql: str) -> bool:
+        """Return whether `sql` is known to need the write lock, which the session lacks."""
     @property
     def has_barriers(self) -> bool:
         """The server can confirm that it leads before a statement: `barrier` may be true."""

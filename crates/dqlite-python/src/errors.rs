@@ -1,7 +1,9 @@
 //! Builds the exceptions of `dqlite.exceptions` from Rust errors.
 
-use dqlite_proto::outcome::{FailureVerdict, LOCKED, RequestContext};
-use dqlite_proto::{Code, Failure, FailureKind, Outcome, ProtocolError, Retry, Violation};
+use dqlite_proto::outcome::{self, Effect, FailureVerdict, LOCKED, RequestContext};
+use dqlite_proto::{
+    Code, Failure, FailureKind, Outcome, Progress, ProtocolError, Retry, Violation,
+};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
@@ -311,7 +313,19 @@ const fn lost_class(outcome: Outcome, in_transaction: bool) -> &'static str {
 }
 
 /// The error for a closed session on which nothing was sent.
-pub(crate) fn not_sent(py: Python<'_>, address: &str, reason: Option<&str>) -> PyErr {
+pub(crate) fn not_sent(
+    py: Python<'_>,
+    address: &str,
+    reason: Option<&str>,
+    in_transaction: bool,
+) -> PyErr {
+    let context = RequestContext {
+        effect: Effect::Read,
+        in_transaction,
+        one_query: false,
+    };
+    let (outcome, retry) = outcome::of_loss(Progress::Unsent, context);
+
     let reason = reason.map_or_else(String::new, |reason| format!(": {reason}"));
     ExceptionBuilder::new(
         py,
@@ -320,7 +334,7 @@ pub(crate) fn not_sent(py: Python<'_>, address: &str, reason: Option<&str>) -> P
     )
     .with("address", address)
     .with("stage", "lost")
-    .outcome(Outcome::NotSent, Retry::Elsewhere)
+    .outcome(outcome, retry)
     .error()
 }
 

@@ -6,10 +6,10 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use dqlite_client::fd::{self, Form};
+use dqlite_proto::outcome::RequestContext;
 use dqlite_proto::params::PARAMS_MAX;
-use dqlite_proto::sql::{
-    self, MixedParameters, Parameters, PositionalValues, StatementKind, TokenKind, Tokens,
-};
+use dqlite_proto::session::Transaction;
+use dqlite_proto::sql::{self, MixedParameters, Parameters, PositionalValues, StatementKind};
 use pyo3::exceptions::PyUnicodeEncodeError;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
@@ -33,8 +33,6 @@ pub(crate) struct Statement {
     pub(crate) positional: Result<PositionalValues, MixedParameters>,
     /// The first parameter that takes its value from a mapping only.
     pub(crate) needs_mapping: Option<String>,
-    /// The name of the savepoint, if the statement has one.
-    pub(crate) savepoint: String,
 }
 
 impl Deref for Statement {
@@ -91,7 +89,6 @@ impl Statement {
             names: names(py, &first.parameters)?,
             positional: first.parameters.positional_values(),
             needs_mapping: needs_mapping(&first.parameters),
-            savepoint: last_name(first.text),
         })
     }
 
@@ -101,7 +98,16 @@ impl Statement {
             names: Vec::new(),
             positional: Parameters::default().positional_values(),
             needs_mapping: None,
-            savepoint: String::new(),
+        }
+    }
+
+    /// What decides the outcome of a failure of this statement in `transaction`.
+    pub(crate) fn context(&self, transaction: &Transaction) -> RequestContext {
+        let commits = self.kind == StatementKind::Release && transaction.is_ended_by(&self.sql);
+        RequestContext {
+            effect: self.effect(transaction.is_open() && !commits),
+            in_transaction: transaction.is_open(),
+            one_query: self.is_query(),
         }
     }
 
@@ -161,22 +167,6 @@ fn needs_mapping(parameters: &Parameters<'_>) -> Option<String> {
     let mut names = parameters.names.iter().map(|(name, _)| *name);
     let name = names.find(|name| sql::ordinal(name).is_none())?;
     Some(String::from_utf8_lossy(name.get(1..)?).into_owned())
-}
-
-/// The last word of a SAVEPOINT, RELEASE or ROLLBACK TO, in lower case, because SQLite ignores
-/// case.
-fn last_name(text: &[u8]) -> String {
-    let last = Tokens::new(text)
-        .filter(|token| !matches!(token.kind, TokenKind::Comment | TokenKind::Semicolon))
-        .last();
-    last.map_or_else(String::new, |token| {
-        let quoted = matches!(token.kind, TokenKind::Quoted | TokenKind::Text);
-        let name = match token.text {
-            [_, name @ .., _] if quoted => name,
-            name => name,
-        };
-        String::from_utf8_lossy(name).to_lowercase()
-    })
 }
 
 /// Returns the text of a statement; a lone surrogate is an error.

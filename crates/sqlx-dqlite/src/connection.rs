@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::Lease;
 use dqlite_client::driver::Session;
-use dqlite_client::proto::sql::StatementKind;
 use sqlx_core::connection::{Connection, LogSettings};
 use sqlx_core::transaction::Transaction;
 use sqlx_core::{Error, Result};
@@ -25,8 +24,6 @@ pub struct DqliteConnection {
     /// The transaction and the savepoints of sqlx. A level counts from the call that begins it,
     /// because sqlx also rolls back a level whose beginning has failed.
     pub(crate) depth: usize,
-    /// True while a transaction may be open that the program has begun with SQL.
-    pub(crate) has_sql_transaction: bool,
     /// Held from `lock` to `unlock` of a run of migrations.
     pub(crate) migration_lease: Option<Lease>,
     answered: Instant,
@@ -52,14 +49,13 @@ impl DqliteConnection {
             session: Session::open(&options.config).await.map_err(wrap)?,
             log: options.log.clone(),
             depth: 0,
-            has_sql_transaction: false,
             migration_lease: None,
             answered: Instant::now(),
         })
     }
 
-    pub(crate) const fn has_transaction(&self) -> bool {
-        self.depth > 0 || self.has_sql_transaction
+    pub(crate) fn has_transaction(&self) -> bool {
+        self.depth > 0 || self.session.has_sql_transaction()
     }
 
     pub(crate) async fn release_migration_lease(&mut self) {
@@ -69,12 +65,8 @@ impl DqliteConnection {
         }
     }
 
-    /// Records what a statement that has succeeded means for the session.
-    pub(crate) fn note_success(&mut self, kind: StatementKind) {
+    pub(crate) fn note_answer(&mut self) {
         self.answered = Instant::now();
-        if matches!(kind, StatementKind::Commit | StatementKind::Rollback) {
-            self.has_sql_transaction = false;
-        }
     }
 }
 
@@ -112,11 +104,12 @@ impl Connection for DqliteConnection {
 
     /// Fails in a transaction that was begun with SQL, so that a pool closes the connection.
     async fn ping(&mut self) -> Result<()> {
-        if self.has_sql_transaction {
+        // A dropped call may have sent the BEGIN.
+        self.flush().await?;
+        if self.session.has_sql_transaction() {
             let text = "a transaction that was begun with SQL is still open; use begin() instead";
             return Err(Error::Protocol(text.to_owned()));
         }
-        self.flush().await?;
 
         // A run that sqlx has refused, as for a changed migration, returns to its pool unreleased.
         self.release_migration_lease().await;

@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use dqlite_client::Outcome;
-use dqlite_client::driver::Answer;
-use dqlite_client::proto::sql::{self, Statement, StatementKind};
+use dqlite_client::proto::sql;
 use futures_util::TryStreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
@@ -14,7 +12,6 @@ use sqlx_core::logger::QueryLogger;
 use sqlx_core::sql_str::SqlStr;
 use sqlx_core::{Either, Error, Result};
 
-use crate::arguments::Bindings;
 use crate::error::wrap;
 use crate::{Dqlite, DqliteArguments, DqliteColumn, DqliteConnection, DqliteRow, DqliteTypeInfo};
 
@@ -66,7 +63,8 @@ impl DqliteConnection {
                     (0, None) => arguments.all(),
                     _ => arguments.of_statement(sql, &mut taken),
                 };
-                let mut answer = self.start(&statement, bindings).await?;
+                let mut answer = self.session.start(sql, bindings).await.map_err(wrap)?;
+                self.note_answer();
                 let mut reading = self.session.read(&mut answer);
                 let mut columns = None;
                 while let Some(row) = reading.next_row().await.map_err(wrap)? {
@@ -93,38 +91,6 @@ impl DqliteConnection {
         let connection = self.session.connection();
         let row = Box::pin(connection.query_one("SELECT last_insert_rowid()", ())).await;
         row.and_then(|row| row.get(0)).ok()
-    }
-
-    /// Runs a statement until its first rows.
-    async fn start(&mut self, statement: &Statement<'_>, bindings: Bindings<'_>) -> Result<Answer> {
-        let (sql, kind) = (statement.sql().unwrap_or_default(), statement.kind);
-        let is_alone = !self.has_transaction();
-        if is_alone {
-            self.has_sql_transaction =
-                matches!(kind, StatementKind::Begin | StatementKind::Savepoint);
-        }
-
-        let error = match self.session.start(sql, bindings).await {
-            Ok(answer) => {
-                self.note_success(kind);
-                return Ok(answer);
-            }
-            Err(error) => error,
-        };
-
-        let is_lost = self.session.connection().is_lost();
-        let has_no_transaction = match kind {
-            StatementKind::Rollback => true,
-            StatementKind::Commit if is_lost => true,
-            _ => {
-                is_alone
-                    && (is_lost || error.failure().is_some() || error.outcome() == Outcome::NotSent)
-            }
-        };
-        if has_no_transaction {
-            self.has_sql_transaction = false;
-        }
-        Err(wrap(error))
     }
 }
 

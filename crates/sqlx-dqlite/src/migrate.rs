@@ -138,7 +138,7 @@ impl History<'_> {
             }
         }
         if let Err(error) = run(connection, migration).await {
-            if connection.has_sql_transaction {
+            if connection.session.has_sql_transaction() {
                 // The error of the migration says more than this one.
                 let _ = connection.execute("ROLLBACK").await;
             }

@@ -21,7 +21,7 @@ impl TransactionManager for DqliteTransactionManager {
         let is_concurrent =
             (statement.as_ref()).is_some_and(|it| sql::is_begin_concurrent(it.as_str()));
         let behavior = match (statement, connection.depth) {
-            _ if connection.has_sql_transaction => return Err(Error::BeginFailed),
+            _ if connection.session.has_sql_transaction() => return Err(Error::BeginFailed),
             (None, 1) => Behavior::Deferred,
             (Some(sql), 1) => behavior(sql.as_str()).ok_or(Error::BeginFailed)?,
             (None, _) => return connection.session.save().await.map_err(wrap),

@@ -348,6 +348,8 @@ class BlockingExecutor(Executor):
             session.wait_more(stream, self.seconds(...))
         except exceptions.Error as error:
             self._end_interrupted_calls()
+            if isinstance(error, exceptions.StatementTimeoutError) and session.in_transaction:
+                self.mark(broken=True)
             self.judge(session, error)
             raise
         finally:
@@ -427,10 +429,10 @@ class BlockingExecutor(Executor):
     def _note_thread_has_lock(self) -> None:
         enclosing.enter_until_end(self)
 
-    async def _run_statement_checks(self, sql: str, deadline: float | None) -> None:
-        await super()._run_statement_checks(sql, deadline)
+    def _run_statement_checks(self, sql: str) -> None:
+        super()._run_statement_checks(sql)
         if self.belongs_to_thread:
-            await enclosing.refuse_lock_of_thread(self, sql, deadline)
+            enclosing.refuse_lock_of_thread(self, sql)
 
     def _allowed(self) -> Allowed:
         call = self._calls.get(threading.get_ident()) if self._calls else None

@@ -19,11 +19,9 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from dqlite import _native, exceptions
-from dqlite._core import write_lock
 from dqlite._core.executor import Executor
 from dqlite._core.pool_state import PoolState
-
-_SCHEMAS: Final = "PRAGMA database_list"
+from dqlite._core.transaction_control import locks_at_begin
 
 
 class Enclosing(NamedTuple):
@@ -35,11 +33,6 @@ class Enclosing(NamedTuple):
     caller: object
     orm_pool: object
     """The pool of SQLAlchemy that has lent the connection, or None."""
-
-    @property
-    def has_taken_lock(self) -> bool:
-        """Whether it holds the write lock, whichever tables it has written."""
-        return self.core.address is not None and self.core.fate.lock == "held"
 
 
 _ENCLOSING: Final[ContextVar[tuple[Enclosing, ...]]] = ContextVar("dqlite_enclosing", default=())
@@ -91,9 +84,9 @@ def check_pool(pool: PoolState[Any, Any], mode: str) -> None:
         )
         raise exceptions.PoolTimeoutError(text, outcome="not_sent", retry="no")
 
-    if write_lock.locks_at_begin(mode):
+    if locks_at_begin(mode):
         for one in of_pool:
-            if one.has_taken_lock:
+            if one.core.holds_write_lock:
                 raise lock_error(one)
 
 
@@ -125,9 +118,9 @@ def lock_error(holder: Enclosing) -> exceptions.BusyError:
     return exceptions.BusyError(text, outcome="not_sent", retry="no")
 
 
-async def refuse_lock_of_thread(core: Executor, sql: str, deadline: float | None) -> None:
+def refuse_lock_of_thread(core: Executor, sql: str) -> None:
     """Raise if `sql` would wait for a lock that only the waiting thread can release."""
-    holder = await _awaited_transaction(core, sql, deadline)
+    holder = _awaited_transaction(core, sql)
     if holder is None:
         return
 
@@ -141,34 +134,21 @@ async def refuse_lock_of_thread(core: Executor, sql: str, deadline: float | None
     raise exceptions.BusyError(text, code, outcome="not_sent", retry="no")
 
 
-async def _check_statement(core: Executor, sql: str, deadline: float | None) -> None:
-    holder = await _awaited_transaction(core, sql, deadline)
+def _check_statement(core: Executor, sql: str) -> None:
+    holder = _awaited_transaction(core, sql)
     if holder is not None:
         raise lock_error(holder)
 
 
-async def _awaited_transaction(
-    core: Executor, sql: str, deadline: float | None
-) -> Enclosing | None:
+def _awaited_transaction(core: Executor, sql: str) -> Enclosing | None:
     """Return the enclosing transaction for whose lock `sql` would wait, or None."""
-    before = core.fate.lock
-    if before == "held":
-        return None
-
-    locks_at_write = before == "deferred" or not core.in_transaction
-    is_first_write = locks_at_write and write_lock.changes_rows(sql)
-    commits_writes = before == "concurrent_written" and _native.statement_verb(sql) == "commit"
-    if not (is_first_write or commits_writes or write_lock.state_after(before, sql) == "held"):
+    if core.session is None or not core.session.needs_write_lock(sql):
         return None
 
     for other in transactions():
-        if other.core is core or not _is_same_database(core, other.core):
-            continue
-        if not await _holds_lock(other, asker=core):
-            continue
-        if is_first_write and not _has_only_main(await core.inspect(_SCHEMAS, deadline)):
-            return None
-        return other
+        is_rival = other.core is not core and _is_same_database(core, other.core)
+        if is_rival and other.core.holds_write_lock:
+            return other
     return None
 
 
@@ -176,25 +156,6 @@ def _is_same_database(one: Executor, other: Executor) -> bool:
     """Compare the leaders of the sessions, because two targets can name one cluster."""
     has_same_leader = one.address is not None and one.address == other.address
     return has_same_leader and one.options.config.database == other.options.config.database
-
-
-async def _holds_lock(transaction: Enclosing, *, asker: Executor) -> bool:
-    core = transaction.core
-    if core.fate.lock != "deferred_written":
-        return transaction.has_taken_lock
-
-    # Synchronous code cannot wait for the answer of an asynchronous connection.
-    if type(core) is not type(asker):
-        return False
-    try:
-        return _has_only_main(await core.perform(core.projections.all, _SCHEMAS, ()))
-    except exceptions.Error:
-        return False  # if the session is lost, its commit says so
-
-
-def _has_only_main(schemas: list[Any] | None) -> bool:
-    """Return whether each write of a session needs the lock. Temporary tables do not."""
-    return schemas is not None and len(schemas) == 1
 
 
 def current_caller() -> tuple[int, object]:

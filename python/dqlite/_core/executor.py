@@ -26,7 +26,6 @@ from dqlite._core import foreign_keys
 from dqlite._core.session.attempts import Attempts
 from dqlite._core.session.waiting import RUN, UNSENT
 from dqlite._core.transaction_control import TransactionControl, check_readonly
-from dqlite._core.write_lock import LockState, state_after
 from dqlite._query_log import Logger, QueryTimer, shown_text
 
 if TYPE_CHECKING:
@@ -57,7 +56,8 @@ class Fate:
         self.state: Literal["ahead", "open", "committed", "lost"] = "ahead"
         self.is_of_block = False
         """Whether a block has begun the transaction, which then has no rows of other callers."""
-        self.lock: LockState = "unknown"
+        self.encloses_thread = False
+        """Whether `enclosing` knows that the thread holds the write lock in this transaction."""
         self.is_implied = False
         """Whether the driver has begun the transaction, and the program may not know that."""
         self.stage: foreign_keys.Stage = "unchanged"
@@ -173,7 +173,7 @@ class Executor(Attempts):
                     with self.observing():
                         self.trace(sql)
                 session = await self.ready(deadline)
-                await self._run_statement_checks(sql, deadline)
+                self._run_statement_checks(sql)
                 answer = await self._send_sets(session, projection, sql, sets, deadline)
                 self._follow_transaction(sql)
             except exceptions.Error as error:
@@ -389,10 +389,9 @@ class Executor(Attempts):
         fate = self.fate
         if self.in_transaction:
             fate.state = "open"
-            if succeeded is not None and fate.lock != "held":
-                fate.lock = state_after(fate.lock, succeeded)
-                if self.belongs_to_thread and fate.lock == "held":
-                    self._note_thread_has_lock()
+            if self.belongs_to_thread and not fate.encloses_thread and self.holds_write_lock:
+                fate.encloses_thread = True
+                self._note_thread_has_lock()
         elif fate.state == "open":
             verb = None if succeeded is None else _native.statement_verb(succeeded)
             self.fate = Fate()

@@ -30,7 +30,7 @@ _OUTSIDE: Final = frozenset(
 _STORED_SETTINGS: Final = frozenset({"application_id", "schema_version", "user_version"})
 
 
-TAKE_WRITE_LOCK: Final = "PRAGMA dqlite_write_lock"
+TAKE_WRITE_LOCK: Final = _native.TAKE_WRITE_LOCK
 """Makes a concurrent transaction take the write lock, as any PRAGMA does, and does nothing else."""
 
 
@@ -38,6 +38,11 @@ def begin_statement(mode: str) -> str:
     """Return the BEGIN of a mode, which is in any case."""
     word = mode.upper()
     return _native.BEGIN_CONCURRENT if word == "CONCURRENT" else f"BEGIN {word}"
+
+
+def locks_at_begin(mode: str) -> bool:
+    """Return whether a transaction of this mode takes the write lock at its start."""
+    return mode in {"immediate", "exclusive"}
 
 
 def is_transactional_write(sql: str) -> bool:

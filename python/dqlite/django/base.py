@@ -399,7 +399,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if sql == TAKE_WRITE_LOCK:
             wrapped: Any = self.wrap_database_errors
             with wrapped:
-                self._driver.execute(sql)
+                self._driver.execute(TAKE_WRITE_LOCK)
         elif sql is not None:
             with self.cursor() as cursor:
                 cursor.execute(sql)

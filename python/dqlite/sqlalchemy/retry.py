@@ -33,9 +33,8 @@ from sqlalchemy.orm import Session, SessionTransaction
 from dqlite import exceptions
 from dqlite._blocking.executor import finish
 from dqlite._core import enclosing
-from dqlite._core.transaction_control import SessionMode, begin_statement
+from dqlite._core.transaction_control import SessionMode, begin_statement, locks_at_begin
 from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts, is_commit_of_work
-from dqlite._core.write_lock import locks_at_begin
 from dqlite.sqlalchemy._connection import session_state
 from dqlite.sqlalchemy._errors import commit_error
 from dqlite.sqlalchemy._foreign_keys import fetch
@@ -413,7 +412,7 @@ def _level_of(session: Session) -> str:
 
 def _check_pool(session: Session, mode: SessionMode) -> None:
     """Raise before the wait for a connection: all others may be waiting for the caller's lock."""
-    holders = [one for one in enclosing.transactions() if one.has_taken_lock]
+    holders = [one for one in enclosing.transactions() if one.core.holds_write_lock]
     if not holders or not locks_at_begin(mode):
         return
 

@@ -20,9 +20,8 @@ def test_transaction_does_not_run_after_its_begin_has_failed(script, relay, conn
 
 
 def test_loss_after_an_inner_release_does_not_end_the_transaction(script, relay, conn):
-    # Only the shell's own question after RELEASE has capital letters.
-    relay.lose(b"BEGIN", arrives=False)
-    done = script("begin; savepoint s; release s; insert into t values (1); commit;")
+    relay.lose(b"SELECT 'lost'", arrives=False)
+    done = script("BEGIN; SAVEPOINT s; RELEASE s; SELECT 'lost'; INSERT INTO t VALUES (1); COMMIT;")
     assert (done.returncode, "nothing was committed" in done.stderr) == (1, True), done.stderr
     assert conn.fetch("SELECT * FROM t") == []
 

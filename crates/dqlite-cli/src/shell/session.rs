@@ -63,15 +63,6 @@ pub(crate) enum Transaction {
     Aborted,
 }
 
-/// What the server says about the transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Probe {
-    Open,
-    Ended,
-    /// The session is lost. If it had a transaction, that one is rolled back.
-    Unanswered,
-}
-
 /// The result of a statement.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Done {
@@ -237,7 +228,7 @@ impl Session {
             match self.attempt(&call, &mut rows, on_row) {
                 Ok(changed) => {
                     let elapsed = started.elapsed();
-                    self.follow(statement.kind);
+                    self.follow();
                     return Ok(Done {
                         rows: statement.returns_rows().then_some(rows),
                         changed: changed.filter(|_| statement.kind.counts_rows()),
@@ -440,30 +431,24 @@ impl Session {
     }
 
     /// Updates the transaction after a successful statement.
-    fn follow(&mut self, kind: StatementKind) {
-        match kind {
-            StatementKind::Begin | StatementKind::Savepoint => self.transaction = Transaction::Open,
-            StatementKind::Commit | StatementKind::Rollback => self.transaction = Transaction::None,
-            // The outermost savepoint may have begun the transaction.
-            StatementKind::Release => match self.probe() {
-                Probe::Open => {}
-                Probe::Ended => self.transaction = Transaction::None,
-                // The rest of an outer transaction must not run on its own.
-                Probe::Unanswered => self.transaction = Transaction::Aborted,
-            },
-            _ => {}
-        }
+    fn follow(&mut self) {
+        let connection = self.connection.as_ref();
+        self.transaction = if connection.is_some_and(Connection::has_sql_transaction) {
+            Transaction::Open
+        } else {
+            Transaction::None
+        };
     }
 
     /// Updates the transaction after a failure, and describes it.
     fn fail(&mut self, stop: Stop, kind: Option<StatementKind>) -> Failure {
-        if let (Stop::Completed, Some(kind)) = (&stop, kind) {
-            self.follow(kind);
+        if matches!(stop, Stop::Completed) {
+            self.follow();
         }
         let was_open = self.transaction == Transaction::Open;
         let may_commit =
             !was_open || matches!(kind, Some(StatementKind::Commit | StatementKind::Release));
-        let is_gone = was_open && self.probe() != Probe::Open;
+        let is_gone = was_open && !self.has_transaction_survived();
         // After a failed BEGIN, the DELETE of `BEGIN; DELETE …; ROLLBACK` would commit.
         let has_not_begun = match (kind, &stop) {
             _ if was_open => false,
@@ -516,27 +501,24 @@ impl Session {
         }
     }
 
-    /// Asks the server: only outside of a transaction another one can begin.
-    fn probe(&mut self) -> Probe {
+    /// Asks the server, because an upstream server reports no status, and an interrupted statement
+    /// may have no reply yet. Only outside of a transaction another one can begin.
+    fn has_transaction_survived(&mut self) -> bool {
         let Some(connection) = &mut self.connection else {
-            return Probe::Unanswered;
+            return false;
         };
         self.runtime.block_on(async {
-            let mut found = Probe::Unanswered;
-            if !connection.is_lost() {
-                match connection.execute(PROBE, ()).await {
-                    Ok(_) => found = Probe::Ended,
-                    Err(error) if error.failure().is_some_and(|it| proves_open(&it.message)) => {
-                        return Probe::Open;
-                    }
-                    Err(_) => {}
-                }
+            if !connection.is_lost()
+                && let Err(error) = connection.execute(PROBE, ()).await
+                && error.failure().is_some_and(|it| proves_open(&it.message))
+            {
+                return true;
             }
 
             // This ends the transaction of the probe. A lost connection needs it, too, or it would
             // refuse all later statements.
             let _ = connection.execute("ROLLBACK", ()).await;
-            found
+            false
         })
     }
 }

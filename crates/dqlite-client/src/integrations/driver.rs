@@ -43,6 +43,10 @@ impl Session {
         &mut self.0
     }
 
+    pub fn has_sql_transaction(&self) -> bool {
+        self.0.has_sql_transaction()
+    }
+
     pub async fn start(&mut self, sql: &str, params: impl Params) -> Result<Answer> {
         let core = &mut self.0.core;
         let plan = core.plan(sql, params)?;

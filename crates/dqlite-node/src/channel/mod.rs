@@ -24,7 +24,8 @@ use std::time::{Duration, Instant};
 
 use dqlite_http::MAX_PIPELINE_BYTES;
 use dqlite_proto::session_state::SessionState;
-use dqlite_proto::{Code, Failure, RequestKind, Response, TransactionStatus, outcome};
+use dqlite_proto::transaction_status::TransactionReport;
+use dqlite_proto::{Code, Failure, RequestKind, Response, outcome};
 use dqlite_store::LockProbe;
 use parking_lot::Mutex;
 
@@ -331,14 +332,14 @@ impl Channel {
         session.encode(&mut self.state.lock().output);
     }
 
-    /// Replies, and reports the status of the transaction if the client is one of ours.
-    pub(crate) fn reply_with_status(&self, response: &Response, status: TransactionStatus) {
+    /// Replies, and reports the transaction if the client is one of ours.
+    pub(crate) fn reply_with_report(&self, response: &Response, report: TransactionReport) {
         let mut state = self.state.lock();
         add(&state.settings.counters.replies, 1);
         let start = state.output.len();
         response.encode(&mut state.output);
         if state.has_sized_text {
-            status.add_to(&mut state.output[start..]);
+            report.add_to(&mut state.output[start..]);
         }
     }
 

@@ -10,9 +10,10 @@ use std::time::Instant;
 use dqlite_proto::activity::{SessionInfo, application_in};
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::framing::{HANDSHAKE, HANDSHAKE_LEGACY};
+use dqlite_proto::transaction_status::TransactionReport;
 use dqlite_proto::{
     Code, FRESH_SESSION, Failure, LOCAL_SESSION, NAME_LOCK_HOLDER, RequestKind, Response,
-    SIZED_TEXT_CLIENT, TransactionStatus, outcome,
+    SIZED_TEXT_CLIENT, outcome,
 };
 use dqlite_store::Access;
 use dqlite_tls::stream::is_handshake;
@@ -200,7 +201,7 @@ impl Client<'_> {
             return Ok(());
         };
         self.channel
-            .reply_with_status(&Response::Db { id: 0 }, TransactionStatus::Idle);
+            .reply_with_report(&Response::Db { id: 0 }, TransactionReport::IDLE);
         let mut info = SessionInfo::default();
         (info.database, info.application) = (name, application);
         let mut session = Session::new(

@@ -235,8 +235,7 @@ impl<'a> Session<'a> {
         if !is_over {
             self.executor.report_state();
         }
-        let channel = self.executor.channel;
-        channel.reply_with_status(&Response::Failure(failure), status);
+        self.executor.reply(&Response::Failure(failure));
         !is_over
     }
 
@@ -548,7 +547,7 @@ impl<'a> Session<'a> {
     #[expect(clippy::unnecessary_wraps, reason = "it ends functions that can fail")]
     fn reply(&self, response: &Response) -> Result<(), Failure> {
         self.executor.report_state();
-        self.executor.channel.reply(response);
+        self.executor.reply(response);
         Ok(())
     }
 

@@ -20,6 +20,7 @@
 use std::mem;
 
 use dqlite_proto::sql::{self, StatementKind};
+use dqlite_proto::transaction_status::WriteLock;
 use dqlite_proto::{Code, Failure, TransactionStatus};
 use dqlite_store::{ConcurrentRegistration, Counts};
 
@@ -89,6 +90,17 @@ impl Transaction {
             Self::Deferred(_) | Self::Concurrent(_) | Self::Unrepeatable { .. } | Self::Locked => {
                 TransactionStatus::Open
             }
+        }
+    }
+
+    /// When an open transaction that lacks the write lock will take it.
+    pub(super) const fn next_lock(&self) -> WriteLock {
+        match self {
+            Self::Concurrent(concurrent) => match concurrent.phase {
+                Phase::Reading => WriteLock::NotNeeded,
+                Phase::Private | Phase::NeedsLock => WriteLock::AtCommit,
+            },
+            _ => WriteLock::AtFirstWrite,
         }
     }
 

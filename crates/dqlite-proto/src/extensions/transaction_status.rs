@@ -1,13 +1,16 @@
-//! How a client learns whether a failure has rolled its transaction back.
+//! How a client learns the state of its transaction.
 //!
-//! Our nodes report the status in the seventh byte of a header, which other servers leave 0. They
-//! do so in each FAILURE of a session. They also do so in the reply to OPEN, which announces the
-//! feature without a capability bit. Only a [`SIZED_TEXT_CLIENT`](crate::SIZED_TEXT_CLIENT) gets
-//! the byte, because other clients may require 0.
+//! Our nodes report the status in the seventh byte of a header, and the write lock in the eighth.
+//! Other servers leave both 0. A node does so in the last message of each reply to a statement. It
+//! also does so in the reply to OPEN, which announces the feature without a capability bit. Only a
+//! [`SIZED_TEXT_CLIENT`](crate::SIZED_TEXT_CLIENT) gets the bytes, because other clients may
+//! require 0.
 //!
-//! A client asks other servers with [`PROBE`].
+//! Nodes before version 0.4.0 report only the status, and only in a FAILURE. A client asks other
+//! servers with [`PROBE`].
 
 use crate::encoding::WORD;
+use crate::framing::Header;
 
 /// The statement that tells whether a transaction is open. If one is, the statement fails without
 /// effect; see [`proves_open`]. Otherwise it begins a transaction, which keeps later statements
@@ -15,6 +18,7 @@ use crate::encoding::WORD;
 pub const PROBE: &str = "BEGIN";
 
 const OFFSET: usize = 6;
+const LOCK_OFFSET: usize = 7;
 
 /// The transaction of a session on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -26,6 +30,67 @@ pub enum TransactionStatus {
     /// A failure has rolled the transaction back. The node refuses statements until the client
     /// sends ROLLBACK, COMMIT or BEGIN.
     Aborted = 3,
+}
+
+/// What a transaction has of the write lock.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum WriteLock {
+    /// The next write takes the lock.
+    #[default]
+    AtFirstWrite = 1,
+    /// The transaction is concurrent, and has not written. Its writes need no lock.
+    NotNeeded = 2,
+    /// The transaction is concurrent, and has written. Its commit takes the lock.
+    AtCommit = 3,
+    /// The transaction holds the lock.
+    Held = 4,
+}
+
+/// What a node reports at the end of a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TransactionReport {
+    /// The status after the request.
+    pub status: TransactionStatus,
+    /// The write lock after the request.
+    pub lock: WriteLock,
+}
+
+impl TransactionReport {
+    /// The report of a session without a transaction.
+    pub const IDLE: Self = Self {
+        status: TransactionStatus::Idle,
+        lock: WriteLock::AtFirstWrite,
+    };
+
+    /// Writes the report into the header of the last of these whole messages.
+    pub fn add_to(self, mut messages: &mut [u8]) {
+        while let Some(&header) = messages.first_chunk::<WORD>() {
+            let body = usize::try_from(Header::decode(header).body_bytes()).unwrap_or(usize::MAX);
+            let size = body.saturating_add(WORD);
+            if size >= messages.len() {
+                break;
+            }
+            messages = messages.split_at_mut(size).1;
+        }
+
+        self.status.add_to(messages);
+        if let Some(byte) = messages.get_mut(LOCK_OFFSET) {
+            *byte = self.lock as u8;
+        }
+    }
+}
+
+impl WriteLock {
+    /// Reads the lock from the header of a reply; `None` if the server reports none.
+    pub const fn of_header(header: [u8; WORD]) -> Option<Self> {
+        match header[LOCK_OFFSET] {
+            1 => Some(Self::AtFirstWrite),
+            2 => Some(Self::NotNeeded),
+            3 => Some(Self::AtCommit),
+            4 => Some(Self::Held),
+            _ => None,
+        }
+    }
 }
 
 impl TransactionStatus {

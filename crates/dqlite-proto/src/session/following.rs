@@ -6,7 +6,6 @@ use std::time::Instant;
 use super::statement_class::Class;
 use super::succession::Succession;
 use super::successor::{Doubt, Successor};
-use super::transaction::Transaction;
 use super::{Pending, Progress, Purpose, Session, Ticket};
 use crate::error::{DecodeError, Failure, ProtocolError, Violation};
 use crate::extensions::session_state::{Counters, SessionState};
@@ -23,28 +22,43 @@ impl Session {
     pub fn follow_leader(&mut self, successor: &Successor, clock: fn() -> Instant) {
         let succession = Succession::new(successor, self.has_receipts(), clock);
         self.succession = Some(Box::new(succession));
+
+        // The node numbers only the statements that follow.
+        for abandoned in &mut self.queue {
+            abandoned.class = Class::Untracked;
+        }
     }
 
     /// Ends the session like [`lose`](Self::lose), and returns what the next one inherits.
     pub fn successor(&mut self) -> Successor {
         self.lose();
+        self.successor_so_far()
+    }
+
+    /// What the next session would inherit if this one ended now.
+    pub fn successor_so_far(&self) -> Successor {
+        let mut transaction = self.transaction.clone();
         let Some(succession) = &self.succession else {
-            let transaction = self.near_transaction();
-            return transaction.map(Successor::of_near).unwrap_or_default();
+            if let Some(transaction) = self.near_transaction() {
+                return Successor::of_near(transaction);
+            }
+            transaction.bind_to_session();
+            return Successor::default().with_transaction(transaction);
         };
 
         // A driver repeats one statement after the BEGIN. Of several, some may have been sent for
         // a later transaction.
         let has_lost_several = succession.lost_statements > 1;
-        let was_closed = closing_reason(&self.inbox).is_some_and(|it| is_on_purpose(&it));
+        let is_running = self.queue.iter().any(|it| it.class.is_statement());
 
         // The leader may have closed an idle session while the transaction ran on the near node.
-        let mut successor = succession.successor.clone();
-        let is_ended = was_closed && successor.near_transaction.is_none();
-        if (has_lost_several || is_ended) && successor.transaction.is_open() {
-            successor.transaction = Transaction::Open;
+        let was_closed = closing_reason(&self.inbox).is_some_and(|it| is_on_purpose(&it));
+        let is_ended = was_closed && succession.successor.near_transaction.is_none();
+
+        if has_lost_several || is_running || is_ended {
+            transaction.bind_to_session();
         }
-        successor
+        succession.successor.clone().with_transaction(transaction)
     }
 
     /// Returns true if the server writes receipts, and answers [questions](Self::queue_question).
@@ -128,7 +142,6 @@ impl Session {
 
     pub(super) fn class_of(&self, request: &AnyRequest<'_>) -> Class {
         match *request {
-            _ if self.succession.is_none() => Class::Untracked,
             AnyRequest::ExecSql { sql, .. } | AnyRequest::QuerySql { sql, .. } => Class::of(sql),
             // Drivers prepare only queries, and statements that change rows.
             AnyRequest::Query { statement, .. }
@@ -157,8 +170,8 @@ impl Session {
             return Ok(());
         };
 
-        let needs_position = class.may_commit(succession.successor.transaction.is_open())
-            && succession.lacks_position();
+        let needs_position =
+            class.may_commit(self.transaction.is_open()) && succession.lacks_position();
         let needs_state = needs_position || succession.state.is_none();
         let counters = succession.successor.counters;
         let counters = counters.filter(|_| succession.must_send_counters);
@@ -219,18 +232,17 @@ impl Session {
 
     /// Follows a complete reply. `response` is `None` for the last message of a result.
     pub(super) fn follow_reply(&mut self, head: &Pending, response: Option<&Response>) {
-        let was_seen = self.was_seen(head);
-        let (has_states, status) = (self.has_receipts(), self.status_after_failure);
-        let Some(succession) = &mut self.succession else {
+        if self.succession.is_none() {
+            return;
+        }
+        let (was_seen, has_states) = (self.was_seen(head), self.has_receipts());
+        let (Some(succession), transaction) = (&mut self.succession, &mut self.transaction) else {
             return;
         };
 
         // The reply can still be lost: it may be a failure, or wait for its position.
-        if head
-            .class
-            .may_commit(succession.successor.transaction.is_open())
-        {
-            let doubt = succession.doubt(1, was_seen, true);
+        if head.class.may_commit(transaction.is_open()) {
+            let doubt = succession.doubt(1, was_seen, true, transaction);
             succession.doubts.clear();
             succession.doubts.extend(doubt.map(|it| (head.ticket, it)));
         }
@@ -245,23 +257,32 @@ impl Session {
             Some(Response::Failure(failure)) if ends_leadership(failure) => {
                 let may_have_run = failure.kind() == FailureKind::LeadershipLost;
                 succession.announced = None;
-                succession.lost(&head.class, may_have_run, was_seen);
+                succession.lost(&head.class, may_have_run, was_seen, transaction);
 
                 let is_from_near_node = succession.successor.near_transaction.is_some();
-                let transaction = &mut succession.successor.transaction;
-                if transaction.is_open() && is_on_purpose(&failure.message) && !is_from_near_node {
-                    *transaction = Transaction::Open;
+                if is_on_purpose(&failure.message) && !is_from_near_node {
+                    transaction.bind_to_session();
                 }
                 return;
             }
-            Some(Response::Failure(failure)) => succession.failed(&head.class, failure, status),
-            _ => succession.succeeded(&head.class),
+            Some(Response::Failure(failure)) => succession.failed(&head.class, failure),
+            _ => succession.succeeded(&head.class, transaction),
         }
 
         if !has_states && head.class == Class::Write {
             succession.count_without_state(response);
         }
         succession.accept_state();
+    }
+
+    /// Follows a complete reply after which no transaction is open.
+    pub(super) fn note_no_transaction(&mut self) {
+        if let Some(near) = &mut self.near {
+            near.recorder.end_transaction();
+        }
+        if let Some(succession) = &mut self.succession {
+            succession.count_temporary_objects();
+        }
     }
 
     /// Follows the loss of the connection. Call this before the queue is emptied.
@@ -275,7 +296,7 @@ impl Session {
         if let Some(succession) = &mut self.succession {
             succession.doubts.extend(doubts);
             for (class, is_sent, was_seen) in lost {
-                succession.lost(&class, is_sent, was_seen);
+                succession.lost(&class, is_sent, was_seen, &mut self.transaction);
             }
         }
     }
@@ -292,7 +313,8 @@ impl Session {
             }
             let is_first = mem::take(&mut is_first_write);
             let succession = self.succession.as_ref()?;
-            let doubt = succession.doubt(nth, self.was_seen(pending), is_first)?;
+            let was_seen = self.was_seen(pending);
+            let doubt = succession.doubt(nth, was_seen, is_first, &self.transaction)?;
             Some((pending.ticket, doubt))
         })
     }
@@ -316,7 +338,7 @@ fn is_on_purpose(message: &str) -> bool {
     reason.is_some_and(|reason| !reason.starts_with(STOPPED))
 }
 
-fn ends_leadership(failure: &Failure) -> bool {
+pub(super) fn ends_leadership(failure: &Failure) -> bool {
     matches!(
         failure.kind(),
         FailureKind::NotLeader | FailureKind::LeadershipLost

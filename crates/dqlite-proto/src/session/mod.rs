@@ -42,18 +42,20 @@ use bytes::BytesMut;
 
 use self::near::{Attachment, NearReads};
 use self::send_buffer::SendBuffer;
-use self::statement_class::Class;
+use self::statement_class::{Class, takes_lock};
 use self::succession::Succession;
+use crate::encoding::WORD;
 use crate::error::{Failure, ProtocolError, Violation};
 use crate::extensions::capability::Capabilities;
 use crate::extensions::log_position::LogPosition;
-use crate::extensions::transaction_status::{PROBE, TransactionStatus};
+use crate::extensions::transaction_status::{PROBE, TransactionStatus, WriteLock};
 use crate::framing::{HANDSHAKE, Limits};
 use crate::message::{AnyRequest, Request, RequestKind, Response};
 use crate::params::ParamsRef;
 use crate::result_code::Code;
 use crate::rows::{Columns, RowsFrame};
 use crate::server_class::ServerClass;
+use crate::sql::{self, StatementKind};
 
 pub use crate::outcome::Progress;
 use calls::Calls;
@@ -63,6 +65,7 @@ pub use near::{Place, Route};
 pub use near_transaction::NearTransaction;
 pub use positions::{LONGEST_AGE_MS, LocalNeeds, Positions};
 pub use successor::{Answer, Doubt, Successor};
+pub use transaction::Transaction;
 
 /// Identifies one request of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -158,6 +161,9 @@ pub struct Session {
     /// True if the server refuses the statements of a transaction that it has rolled back.
     aborts_transactions: bool,
     status_after_failure: Option<TransactionStatus>,
+    /// The header of the last message, which may report the transaction.
+    last_header: [u8; WORD],
+    transaction: Transaction,
     /// `None` unless the session follows the leader.
     succession: Option<Box<Succession>>,
 }
@@ -243,6 +249,8 @@ impl Session {
             calls: Calls::default(),
             aborts_transactions: false,
             status_after_failure: None,
+            last_header: [0; WORD],
+            transaction: Transaction::default(),
             succession: None,
         }
     }
@@ -326,6 +334,23 @@ impl Session {
     /// The status that the server has reported with its last failure, if it has reported one.
     pub const fn status_after_failure(&self) -> Option<TransactionStatus> {
         self.status_after_failure
+    }
+
+    /// The transaction after the last complete reply. The loss of the session does not change it.
+    pub const fn transaction(&self) -> &Transaction {
+        &self.transaction
+    }
+
+    /// Returns true if this statement is known to need the write lock, which the session lacks.
+    pub fn needs_write_lock(&self, kind: StatementKind, sql: &str) -> bool {
+        match self.transaction.write_lock() {
+            WriteLock::Held => false,
+            WriteLock::AtFirstWrite if kind == StatementKind::Begin => takes_lock(sql),
+            // A write to a temporary table needs no lock.
+            WriteLock::AtFirstWrite => kind.counts_rows() && !self.attachment.has_other_schemas,
+            WriteLock::AtCommit if kind == StatementKind::Commit => true,
+            WriteLock::NotNeeded | WriteLock::AtCommit => sql == sql::TAKE_WRITE_LOCK,
+        }
     }
 
     /// Queues two probes for the class of the server. Their replies are handled internally; before
@@ -423,6 +448,7 @@ impl Session {
         }
         let taken_back = self.send_buffer.take_back(end, size);
         if !taken_back && self.send_buffer.position() >= end {
+            self.transaction.abandoned(&pending.class);
             return Abandoned::Draining;
         }
         self.queue.remove(at);

@@ -78,8 +78,9 @@ pub(super) struct NearReads {
 /// Why a session with the leader keeps statements that the near node could run.
 #[derive(Debug, Default)]
 pub(super) struct Attachment {
-    /// The session has had a temporary object, an attached database, or a setting for queries.
-    is_customized: bool,
+    /// The session has had a temporary object, or an attached database.
+    pub(super) has_other_schemas: bool,
+    has_query_setting: bool,
     /// The last transaction has had a conflict. Its retry begins on the leader, because a move
     /// without evidence can fail each time, as after `SELECT random()`.
     has_conflict: bool,
@@ -158,7 +159,7 @@ impl Session {
 
     /// Returns true if a transaction is open on the near node, or was when the session was lost.
     pub fn has_near_transaction(&self) -> bool {
-        (self.near.as_ref()).is_some_and(|near| near.recorder.has_transaction())
+        self.is_near() && self.transaction.is_open()
     }
 
     /// That transaction.
@@ -238,8 +239,8 @@ impl Session {
             self.attachment.moved = transaction.group.map(|group| (group, Fate::OnlyRead));
         }
 
+        self.transaction = Transaction::begun(transaction.begin.clone());
         if let Some(succession) = &mut self.succession {
-            succession.successor.transaction = Transaction::Begun(transaction.begin.clone());
             succession.successor.near_transaction = Some(transaction);
         }
         Ok(())
@@ -261,17 +262,14 @@ impl Session {
         // Only a statement on this session reports what has ended with it.
         self.is_idle()
             && !self.is_lost()
-            && !self.is_in_transaction()
-            && !self.attachment.is_customized
+            && !self.transaction.is_open()
+            && !self.attachment.has_other_schemas
+            && !self.attachment.has_query_setting
     }
 
     fn leaves_transactions(&self) -> bool {
         // An authorizer is called for each statement, so no transaction could be repeated.
         self.leaves_reads() && !self.attachment.has_conflict && !self.has_authorizer()
-    }
-
-    fn is_in_transaction(&self) -> bool {
-        (self.succession.as_ref()).is_some_and(|it| it.successor.transaction.is_open())
     }
 }
 
@@ -288,22 +286,10 @@ impl Session {
             return near.recorder.queued(ticket, request);
         }
 
-        // A session has no classes while `on_connect` runs.
-        let own_class;
-        let class = match *request {
-            AnyRequest::ExecSql { sql, .. } | AnyRequest::QuerySql { sql, .. }
-                if *class == Class::Untracked =>
-            {
-                own_class = Class::of(sql);
-                &own_class
-            }
-            _ => class,
-        };
-
         match class {
-            Class::Temporary(_) => self.attachment.is_customized = true,
+            Class::Temporary(_) => self.attachment.has_other_schemas = true,
             Class::Setting(setting) if QUERY_SETTINGS.contains(&setting.key.as_str()) => {
-                self.attachment.is_customized = true;
+                self.attachment.has_query_setting = true;
             }
             Class::Begin(_) | Class::Lock => self.attachment.has_conflict = false,
             _ => {}
@@ -331,7 +317,7 @@ impl Session {
         let may_have_committed = match &head.class {
             Class::Untracked => head.kind.effect() == Some(RequestEffect::Statement),
             Class::Question(_) => true,
-            class => class.may_commit(self.is_in_transaction()),
+            class => class.may_commit(self.transaction.is_open()),
         };
         if may_have_committed && !self.is_local() {
             COMMITS.fetch_add(1, Ordering::AcqRel);

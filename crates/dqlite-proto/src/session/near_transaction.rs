@@ -159,8 +159,8 @@ impl Recorder {
         }
     }
 
-    pub(super) const fn has_transaction(&self) -> bool {
-        self.open.is_some()
+    pub(super) fn end_transaction(&mut self) {
+        self.open = None;
     }
 
     /// The open transaction. A result that has begun and not ended cannot be compared.
@@ -264,7 +264,6 @@ impl Recorder {
 
     fn succeeded(&mut self, running: &Running) {
         match running.kind {
-            StatementKind::Commit | StatementKind::Rollback => self.open = None,
             StatementKind::Begin => {
                 (self.statements, self.result_bytes) = (0, 0);
                 self.open = Some(NearTransaction {
@@ -290,9 +289,7 @@ impl Recorder {
     }
 
     fn failed(&mut self, running: &Running, failure: &Failure, status: Option<TransactionStatus>) {
-        if status == Some(TransactionStatus::Idle) {
-            self.open = None;
-        } else if running.digest.is_some() {
+        if running.digest.is_some() {
             self.give_up();
         } else if Refusal::of(failure).is_some() {
             // The program does not see this failure. The leader runs the statement.

@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
+use super::following::ends_leadership;
+use super::statement_class::Class;
 use super::{Database, Event, Pending, Purpose, Session, SessionState};
 use crate::encoding::WORD;
 use crate::error::{DecodeError, Failure, ProtocolError};
 use crate::extensions::capability::Capabilities;
 use crate::extensions::log_position::LogPosition;
 use crate::extensions::session_state;
-use crate::extensions::transaction_status::TransactionStatus;
+use crate::extensions::transaction_status::{TransactionStatus, WriteLock};
 use crate::extensions::wait::Waited;
 use crate::framing::{FrameError, Header};
 use crate::message::{AnyRequest, DecodeContext, RequestKind, Response, ResponseKind};
@@ -72,6 +74,8 @@ impl Session {
     }
 
     fn record_status(&mut self, kind: ResponseKind, header: [u8; WORD]) {
+        self.last_header = header;
+
         // The byte has no meaning in the replies of other servers.
         let status = || TransactionStatus::of_header(header).filter(|_| self.has_sized_text());
         match kind {
@@ -160,8 +164,7 @@ impl Session {
                 near.recorder.rows(ticket, header.encode(), body);
             }
             if done && let Some(head) = self.settle() {
-                self.note_reply_for_near(&head, None);
-                self.follow_reply(&head, None);
+                self.follow_end(&head, None);
             }
             return Ok(wanted.then_some(Event::Rows {
                 ticket,
@@ -205,8 +208,7 @@ impl Session {
             | Purpose::PositionOfStatement
             | Purpose::Precondition => {
                 self.follow(&head, &response);
-                self.note_reply_for_near(&head, Some(&response));
-                self.follow_reply(&head, Some(&response));
+                self.follow_end(&head, Some(&response));
             }
         }
         if head.purpose != Purpose::Wanted {
@@ -216,6 +218,45 @@ impl Session {
             Response::Failure(failure) => Event::Failed { ticket, failure },
             response => Event::Reply { ticket, response },
         })
+    }
+
+    /// Follows a complete reply. `response` is `None` for the last message of a result.
+    fn follow_end(&mut self, head: &Pending, response: Option<&Response>) {
+        // These two need the transaction in which the request has run.
+        self.note_reply_for_near(head, response);
+        self.follow_reply(head, response);
+
+        self.follow_transaction(head, response);
+        if !self.transaction.is_open() {
+            self.note_no_transaction();
+        }
+    }
+
+    fn follow_transaction(&mut self, head: &Pending, response: Option<&Response>) {
+        let status = TransactionStatus::of_header(self.last_header);
+        let status = status.filter(|_| self.has_sized_text());
+
+        match response {
+            // The transaction has ended with its leader, and the program must still learn of that.
+            Some(Response::Failure(failure)) if ends_leadership(failure) => return,
+            // A failed PREPARE can roll the transaction back.
+            Some(Response::Failure(_))
+                if head.kind == RequestKind::PREPARE
+                    && status == Some(TransactionStatus::Aborted) => {}
+            _ if !head.class.is_statement() => return,
+            Some(Response::Failure(failure)) => {
+                (self.transaction).failed(&head.class, failure, status.is_some());
+            }
+            // Most statements run alone, and change nothing here.
+            _ if !self.transaction.is_open()
+                && matches!(head.class, Class::Read | Class::Write) => {}
+            _ => (self.transaction).succeeded(&head.class, self.attachment.has_other_schemas),
+        }
+
+        if let Some(status) = status {
+            let lock = WriteLock::of_header(self.last_header);
+            self.transaction.take_report(status, lock);
+        }
     }
 
     fn first_probe(&mut self, response: &Response) {

@@ -8,7 +8,6 @@ use super::successor::{Answer, Doubt, Successor};
 use super::transaction::Transaction;
 use crate::error::Failure;
 use crate::extensions::session_state::{Question, SessionState};
-use crate::extensions::transaction_status::TransactionStatus;
 use crate::message::Response;
 
 /// A write first asks for the position if the last one is older. Otherwise an idle connection of a
@@ -22,7 +21,7 @@ const MAX_TEMPORARY_OBJECTS: usize = 8;
 #[derive(Debug)]
 pub(super) struct Succession {
     clock: fn() -> Instant,
-    /// What the next session would inherit after the last complete reply.
+    /// What the next session would inherit after the last complete reply, but the transaction.
     pub(super) successor: Successor,
     /// True if the node lacks these counters.
     pub(super) must_send_counters: bool,
@@ -75,7 +74,13 @@ impl Succession {
     }
 
     /// The doubt of the `nth` statement without a reply, counted from 1.
-    pub(super) fn doubt(&self, nth: u64, was_seen: bool, is_first_write: bool) -> Option<Doubt> {
+    pub(super) fn doubt(
+        &self,
+        nth: u64,
+        was_seen: bool,
+        is_first_write: bool,
+        transaction: &Transaction,
+    ) -> Option<Doubt> {
         let (state, _) = self.state?;
         let question = Question {
             leadership: state.leadership,
@@ -88,65 +93,60 @@ impl Succession {
         Some(Doubt {
             question,
             counters_before: is_first.then(|| self.successor.counters()),
-            in_transaction: self.successor.transaction.is_open(),
+            in_transaction: transaction.is_open(),
             was_seen,
             has_objects: state.temporary_objects > 0,
         })
     }
 
-    pub(super) fn succeeded(&mut self, class: &Class) {
+    /// Follows a statement that has succeeded in `transaction`.
+    pub(super) fn succeeded(&mut self, class: &Class, transaction: &Transaction) {
         let successor = &mut self.successor;
         match class {
             Class::Untracked | Class::Question(_) => return,
+            // SQLite ignores this PRAGMA in a transaction.
+            Class::Setting(setting) if setting.key == "foreign_keys" && transaction.is_open() => {}
             Class::Setting(setting) => successor.set(setting),
             Class::Temporary(sql) if successor.temporary_objects.len() < MAX_TEMPORARY_OBJECTS => {
                 successor.temporary_objects.push(sql.clone());
             }
             _ => {}
         }
-        successor.transaction.succeeded(class);
         successor.near_transaction = None;
     }
 
-    pub(super) fn failed(
-        &mut self,
-        class: &Class,
-        failure: &Failure,
-        status: Option<TransactionStatus>,
-    ) {
-        match class {
-            // A later write has set the counters, if they are known again.
-            Class::Question(Some(counters))
-                if Answer::of(failure) == Answer::Absent
-                    && self.successor.counters().changes.is_none() =>
-            {
-                self.successor.counters = Some(*counters);
-                self.must_send_counters = true;
-            }
-            Class::Untracked | Class::Question(_) => {}
-            _ => self.successor.transaction.failed(class, status),
+    pub(super) fn failed(&mut self, class: &Class, failure: &Failure) {
+        // A later write has set the counters, if they are known again.
+        if let Class::Question(Some(counters)) = class
+            && Answer::of(failure) == Answer::Absent
+            && self.successor.counters().changes.is_none()
+        {
+            self.successor.counters = Some(*counters);
+            self.must_send_counters = true;
         }
     }
 
     /// Follows a request that the end of the session has hit.
-    pub(super) fn lost(&mut self, class: &Class, may_have_run: bool, was_seen: bool) {
+    pub(super) fn lost(
+        &mut self,
+        class: &Class,
+        may_have_run: bool,
+        was_seen: bool,
+        transaction: &mut Transaction,
+    ) {
         if !class.is_statement() {
             return;
         }
         self.lost_statements = self.lost_statements.saturating_add(1);
 
         let successor = &mut self.successor;
-        match successor.transaction {
-            Transaction::None if may_have_run && *class == Class::Write => {
-                successor.counters = Some(successor.counters().after_unknown_write());
-            }
-            // After a cancelled ROLLBACK, nobody would end the transaction of the next write.
-            Transaction::Begun(_)
-                if was_seen || matches!(class, Class::Commit | Class::Rollback) =>
-            {
-                successor.transaction = Transaction::Open;
-            }
-            _ => {}
+        if !transaction.is_open() && may_have_run && *class == Class::Write {
+            successor.counters = Some(successor.counters().after_unknown_write());
+        }
+
+        // After a cancelled ROLLBACK, nobody would end the transaction of the next write.
+        if was_seen || matches!(class, Class::Commit | Class::Rollback) {
+            transaction.bind_to_session();
         }
     }
 
@@ -179,14 +179,18 @@ impl Succession {
                 self.successor.counters = Some(state.counters);
             }
         }
-
-        // Only the node knows what a DROP or a rollback has left. An open transaction may still
-        // undo its DROP.
         if let Some((state, _)) = &self.state {
-            let own = *(self.own_temporary_objects).get_or_insert(state.temporary_objects);
-            if state.temporary_objects <= own && !self.successor.transaction.is_open() {
-                self.successor.temporary_objects.clear();
-            }
+            (self.own_temporary_objects).get_or_insert(state.temporary_objects);
+        }
+    }
+
+    /// Only the node knows what a DROP or a rollback has left. Call this outside a transaction,
+    /// which may still undo its DROP.
+    pub(super) fn count_temporary_objects(&mut self) {
+        if let (Some((state, _)), Some(own)) = (&self.state, self.own_temporary_objects)
+            && state.temporary_objects <= own
+        {
+            self.successor.temporary_objects.clear();
         }
     }
 }

@@ -88,6 +88,11 @@ impl Successor {
         mem::take(&mut self.temporary_objects)
     }
 
+    /// The same statements, which stay.
+    pub fn temporary_objects(&self) -> &[Box<str>] {
+        &self.temporary_objects
+    }
+
     /// Returns true if a transaction was open, or may have been. Its later statements must not run
     /// on the next session, except after its [`begin`](Self::begin).
     pub const fn had_transaction(&self) -> bool {
@@ -96,10 +101,8 @@ impl Successor {
 
     /// The BEGIN of a transaction that has run nothing else and has no lock. It can begin again.
     pub fn begin(&self) -> Option<&str> {
-        match &self.transaction {
-            Transaction::Begun(sql) if self.temporary_objects.is_empty() => Some(sql),
-            _ => None,
-        }
+        let begin = self.transaction.only_begin();
+        begin.filter(|_| self.temporary_objects.is_empty())
     }
 
     /// The transaction of the near node that the next session must [carry](Session::carry), in
@@ -111,17 +114,20 @@ impl Successor {
     /// What remains of a session with the near node.
     pub(super) fn of_near(transaction: Arc<NearTransaction>) -> Self {
         Self {
-            transaction: Transaction::Begun(transaction.begin.clone()),
+            transaction: Transaction::begun(transaction.begin.clone()),
             near_transaction: Some(transaction),
             ..Self::default()
         }
     }
 
-    pub(super) fn set(&mut self, setting: &Setting) {
-        // SQLite ignores this PRAGMA in a transaction.
-        if setting.key == "foreign_keys" && self.transaction.is_open() {
-            return;
+    pub(super) fn with_transaction(self, transaction: Transaction) -> Self {
+        Self {
+            transaction,
+            ..self
         }
+    }
+
+    pub(super) fn set(&mut self, setting: &Setting) {
         self.settings.retain(|earlier| earlier.key != setting.key);
         self.settings.push(setting.clone());
     }

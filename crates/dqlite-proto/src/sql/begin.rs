@@ -6,6 +6,9 @@ use super::{TokenKind, Tokens};
 /// begin an immediate transaction.
 pub const BEGIN_CONCURRENT: &str = "BEGIN IMMEDIATE TRANSACTION dqlite_concurrent";
 
+/// Makes a concurrent transaction take the write lock, as any PRAGMA does, and does nothing else.
+pub const TAKE_WRITE_LOCK: &str = "PRAGMA dqlite_write_lock";
+
 const SPELLINGS: [&str; 3] = [
     "BEGIN CONCURRENT",
     "BEGIN CONCURRENT TRANSACTION",

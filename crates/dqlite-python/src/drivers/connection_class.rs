@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use dqlite_proto::Violation;
+use dqlite_proto::transaction_status::WriteLock;
 use pyo3::PyTraverseError;
 use pyo3::gc::PyVisit;
 use pyo3::prelude::*;
@@ -49,7 +50,19 @@ impl Connection {
 
     #[getter]
     fn in_transaction(&self) -> bool {
-        self.state().transaction.is_open()
+        self.state().transaction().is_open()
+    }
+
+    #[getter]
+    fn holds_write_lock(&self) -> bool {
+        self.state().transaction().write_lock() == WriteLock::Held
+    }
+
+    fn needs_write_lock(&self, sql: &Bound<'_, PyString>) -> PyResult<bool> {
+        let statement = Statement::parse(sql.py(), statement::text(sql)?)?;
+        let mut state = self.state();
+        let session = state.link().map(|link| link.session());
+        Ok(session.is_some_and(|it| it.needs_write_lock(statement.kind, &statement.sql)))
     }
 
     #[getter]
@@ -134,12 +147,12 @@ impl Connection {
 
     #[getter]
     fn doubtful(&self) -> bool {
-        self.state().transaction.is_doubtful()
+        self.state().transaction().is_doubtful()
     }
 
     #[getter]
     fn aborted(&self) -> Option<bool> {
-        let reported = self.state().transaction.reported();
+        let reported = self.state().status_after_failure;
         reported.map(|status| status == dqlite_proto::TransactionStatus::Aborted)
     }
 
@@ -359,7 +372,9 @@ impl Connection {
 fn close(slf: &Bound<'_, Connection>) {
     let connection = slf.get();
     if connection.affinity.is_foreign() {
-        connection.state().link = SocketState::Closed;
+        let mut state = connection.state();
+        drop(state.take_link());
+        state.link = SocketState::Closed;
         return;
     }
     blocking::cut(connection);

@@ -5,7 +5,6 @@
 //! | `config` | connection options |
 //! | `connect` | the search for the leader |
 //! | `connection` | the state of a session over one socket |
-//! | `transaction_state` | the open transaction |
 //! | `pending_statement` | one statement that awaits its reply |
 //! | `executemany` | one statement with many sets of parameters |
 //! | `statement_batch` | a transaction that is sent as one request |
@@ -30,4 +29,3 @@ pub(crate) mod pending_statement;
 pub(crate) mod row_stream;
 pub(crate) mod statement_batch;
 pub(crate) mod statement_queue;
-pub(crate) mod transaction_state;

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
@@ -28,12 +28,12 @@ class Attempts(NearReads):
     def __init__(self, options: Options, callee: Callee | None = None) -> None:
         """Start without a session; nothing is sent."""
         super().__init__(options, callee)
-        self.statement_checks: list[Callable[[str, float | None], Awaitable[None]]] = []
-        """They get each statement and its deadline once it has a session, and may refuse it."""
+        self.statement_checks: list[Callable[[str], None]] = []
+        """They get each statement once it has a session, and may refuse it."""
         self._may_lack_objects = False
         """Whether a temporary object may be gone that the session still counts."""
 
-    async def inspect(self, sql: str, deadline: float | None) -> list[_native.Record] | None:
+    async def _inspect(self, sql: str, deadline: float | None) -> list[_native.Record] | None:
         """Query the current session once; return None after an error. The caller has the lock."""
         if self.session is None:
             return None
@@ -54,7 +54,7 @@ class Attempts(NearReads):
         if not self._may_lack_objects or verb not in _DEFINING | _ENDING or self.in_transaction:
             return
 
-        rows = await self.inspect(_TEMPORARY_OBJECTS, deadline)
+        rows = await self._inspect(_TEMPORARY_OBJECTS, deadline)
         self._may_lack_objects = rows is None
         if rows == [] and self.session is not None:
             self.session.forget_temporary_objects()
@@ -110,7 +110,7 @@ class Attempts(NearReads):
             if await self._rolls_back_ended(sql, deadline):
                 return None
             session = await self.ready(deadline)
-        await self._run_statement_checks(sql, deadline)
+        self._run_statement_checks(sql)
 
         # A transaction is confirmed once, before its BEGIN.
         if self.options.consistency == "linearizable" and not session.in_transaction:
@@ -128,10 +128,10 @@ class Attempts(NearReads):
             return True
         return False
 
-    async def _run_statement_checks(self, sql: str, deadline: float | None) -> None:
+    def _run_statement_checks(self, sql: str) -> None:
         # Another caller of a shared connection may add or remove its check meanwhile.
         for check in tuple(self.statement_checks):
-            await check(sql, deadline)
+            check(sql)
 
     async def _resume(
         self,

@@ -186,6 +186,12 @@ class SessionState:
         return session.in_transaction
 
     @property
+    def holds_write_lock(self) -> bool:
+        """Whether the open transaction holds the write lock."""
+        session = self.session
+        return session is not None and not session.closed and session.holds_write_lock
+
+    @property
     def has_temporary_objects(self) -> bool:
         """Whether a new session would lack temporary objects or attached databases."""
         return self.session is not None and self.session.has_temporary_objects

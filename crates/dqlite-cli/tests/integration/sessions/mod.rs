@@ -10,4 +10,5 @@ mod functions;
 mod interrupt;
 mod queries;
 mod server;
+mod transaction_reports;
 mod values;

@@ -73,8 +73,6 @@ pub(crate) struct ConnectionCore<D> {
     /// The error that has ended the transaction, or may have ended it. The caller can ignore an
     /// error, so the commit returns this one again. A dropped call leaves none.
     first_error: Option<Error>,
-    /// True if the caller ever sent BEGIN or SAVEPOINT as SQL.
-    has_begun: bool,
     /// True while a single call owns the transaction: if the call is dropped, the transaction is
     /// rolled back.
     rolls_back_if_dropped: bool,
@@ -163,7 +161,6 @@ impl<D: Driver> ConnectionCore<D> {
             migration: Weak::new(),
             last_error: None,
             first_error: None,
-            has_begun: false,
             rolls_back_if_dropped: false,
             sent_rollback: None,
             last_row_id: Some(0),
@@ -177,6 +174,19 @@ impl<D: Driver> ConnectionCore<D> {
     /// Returns true if the session with the leader is lost.
     pub(crate) fn is_lost(&self) -> bool {
         self.leader().session().is_lost()
+    }
+
+    /// Returns true if a transaction is open that the caller has begun with SQL. A lost one counts
+    /// until the caller has ended it.
+    pub(crate) fn has_sql_transaction(&self) -> bool {
+        self.state == TransactionState::None
+            && self.driver.session().transaction().is_open()
+            && self.lost_transaction != LostTransaction::Ended
+    }
+
+    /// Returns true if a transaction is open, whoever has begun it.
+    fn has_transaction(&self) -> bool {
+        self.state != TransactionState::None || self.has_sql_transaction()
     }
 
     /// Defines a function, or removes it if there is no handler.
@@ -218,7 +228,6 @@ impl<D: Driver> ConnectionCore<D> {
     /// Runs a statement of the caller.
     pub(crate) async fn run(&mut self, plan: Plan<'_>) -> Result<StatementResult> {
         let deadline = self.deadline();
-        self.has_begun |= plan.begins();
         self.roll_back_dropped(deadline).await?;
 
         let span = tracing::debug_span!(
@@ -467,19 +476,19 @@ impl<D: Driver> ConnectionCore<D> {
     /// Returns true if the connection is open, idle and without a transaction. Sends nothing.
     pub(crate) fn is_fresh(&self) -> bool {
         let is_settled = self.driver.session().is_idle() && self.leader().is_idle();
-        !self.may_be_in_transaction() && self.lost_objects.is_empty() && is_settled
-    }
-
-    fn may_be_in_transaction(&self) -> bool {
-        self.has_begun || self.state != TransactionState::None
+        !self.has_transaction() && self.lost_objects.is_empty() && is_settled
     }
 
     /// Rolls back what an earlier user left open. After an error the connection must be closed.
     pub(crate) async fn reset(&mut self, deadline: Instant) -> Result<()> {
-        if self.may_be_in_transaction() {
-            self.roll_back(deadline).await?;
-            self.has_begun = false;
+        // A dropped call may have sent a BEGIN.
+        if self.state == TransactionState::None {
+            self.read_abandoned_replies(deadline).await?;
         }
+        if self.has_transaction() {
+            self.roll_back(deadline).await?;
+        }
+
         (self.within, self.limit) = (None, None);
         self.lost_objects.clear();
         self.settle_near(deadline).await?;

@@ -11,7 +11,6 @@ use dqlite_proto::{ProtocolError, ResponseKind};
 use super::ConnectionCore;
 use crate::connection::shared::driver::Driver;
 use crate::error::{Error, ErrorKind, Loss, Result};
-use crate::statement::transaction_state::TransactionState;
 use crate::transaction::batch::{Batch, BatchStatement, QueryResult};
 
 impl<D: Driver> ConnectionCore<D> {
@@ -23,7 +22,7 @@ impl<D: Driver> ConnectionCore<D> {
         if batch.is_empty() {
             return Ok(Vec::new());
         }
-        if self.state == TransactionState::None
+        if !self.has_transaction()
             && let Some(results) = self.request_batch(batch, deadline).await?
         {
             return Ok(results);

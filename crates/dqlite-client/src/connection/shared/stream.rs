@@ -32,7 +32,6 @@ impl<D: Driver> ConnectionCore<D> {
     /// Starts a statement whose rows are read one by one.
     pub(crate) async fn stream(&mut self, plan: Plan<'_>) -> Result<Stream> {
         let deadline = self.deadline();
-        self.has_begun |= plan.begins();
         self.roll_back_dropped(deadline).await?;
 
         let mut attempts = Attempts::until(deadline);

@@ -127,7 +127,7 @@ impl<D: Driver> ConnectionCore<D> {
         deadline: Instant,
     ) -> Result<u32> {
         self.limit_next_call(deadline);
-        if self.state != TransactionState::None {
+        if self.has_transaction() {
             return self.save().await;
         }
         self.begin(behavior).await?;
@@ -208,6 +208,9 @@ impl<D: Driver> ConnectionCore<D> {
         if self.state == TransactionState::MaybeRolledBack {
             self.check_transaction(deadline).await?;
         }
+        if self.savepoints > self.wanted_savepoints && !self.has_savepoints() {
+            (self.savepoints, self.wanted_savepoints) = (0, 0);
+        }
         if self.savepoints > self.wanted_savepoints && self.state.check().is_ok() {
             let number = self.wanted_savepoints + 1;
             for sql in state::undo(number) {
@@ -217,6 +220,13 @@ impl<D: Driver> ConnectionCore<D> {
             self.savepoints = self.wanted_savepoints;
         }
         Ok(())
+    }
+
+    /// Returns false if the savepoints have ended with a transaction that was begun with SQL.
+    fn has_savepoints(&self) -> bool {
+        let session = self.driver.session();
+        let is_sound = !session.is_lost() && !session.transaction().is_aborted();
+        self.state != TransactionState::None || (self.has_sql_transaction() && is_sound)
     }
 
     /// Returns true if the session is not lost, and no dropped call has left anything to do.
@@ -231,6 +241,11 @@ impl<D: Driver> ConnectionCore<D> {
     #[cfg(feature = "tokio")]
     pub(crate) async fn finish_dropped(&mut self, deadline: Instant) -> Result<()> {
         self.roll_back_dropped(deadline).await?;
+        self.read_abandoned_replies(deadline).await
+    }
+
+    /// Fails if the session with the leader is the current one, and has ended.
+    pub(super) async fn read_abandoned_replies(&mut self, deadline: Instant) -> Result<()> {
         self.settle_near(deadline).await?;
         if self.is_near() {
             return Ok(());

@@ -95,6 +95,12 @@ impl Connection {
         self.core.driver.close_stream();
     }
 
+    /// Returns true if a transaction is open that was begun with SQL.
+    #[doc(hidden)]
+    pub fn has_sql_transaction(&self) -> bool {
+        self.core.has_sql_transaction()
+    }
+
     /// How long a call has waited for this session after the loss of the one before.
     #[doc(hidden)]
     pub const fn last_gap(&self) -> Duration {

@@ -185,14 +185,6 @@ impl<'s> Plan<'s> {
         self.statement.needs_fence()
     }
 
-    /// Returns true if the SQL of the caller begins a transaction or savepoint.
-    pub(crate) const fn begins(&self) -> bool {
-        matches!(
-            self.statement.kind,
-            StatementKind::Begin | StatementKind::Savepoint
-        )
-    }
-
     /// Rejects SQL that would begin or end a transaction behind an open
     /// [`Transaction`](crate::Transaction).
     pub(crate) fn check_control(&self, state: TransactionState) -> Result<()> {

@@ -32,6 +32,7 @@ use std::time::SystemTime;
 
 use dqlite_proto::fresh::DigestKey;
 use dqlite_proto::sql::{self, StatementKind};
+use dqlite_proto::transaction_status::{TransactionReport, WriteLock};
 use dqlite_proto::{Code, Failure, ParamsRef, Response, TransactionStatus};
 use dqlite_store::rusqlite::{self, Statement, TransactionState};
 use dqlite_store::{Access, Connection, Error, Inputs, Trial, Violation};
@@ -163,6 +164,23 @@ impl<'a> Executor<'a> {
 
     pub(super) fn transaction_status(&self) -> TransactionStatus {
         self.transaction.borrow().status()
+    }
+
+    /// Ends a reply that has no rows.
+    pub(super) fn reply(&self, response: &Response) {
+        let transaction = self.transaction.borrow();
+        let report = self.report_of(&transaction, transaction.status());
+        self.channel.reply_with_report(response, report);
+    }
+
+    fn report_of(&self, transaction: &Transaction, status: TransactionStatus) -> TransactionReport {
+        // Only the connection knows of the lock: a write to a temporary table takes none.
+        let lock = match status {
+            TransactionStatus::Open if self.connection.is_writing() => WriteLock::Held,
+            TransactionStatus::Open => transaction.next_lock(),
+            TransactionStatus::Idle | TransactionStatus::Aborted => WriteLock::AtFirstWrite,
+        };
+        TransactionReport { status, lock }
     }
 
     /// Returns true if the session may differ from a new one: by a setting, a temporary object or
@@ -306,13 +324,27 @@ impl<'a> Executor<'a> {
         // The last rows are sent only now. `INSERT ... RETURNING id` must not show its id before
         // the commit, which can still fail.
         if finished.is_ok() && !buffer.is_empty() {
-            self.report_state();
-            // A broken connection shows at the next request.
-            let _ = self.channel.send(&buffer);
+            self.send_last_rows(transaction, &mut buffer);
         }
         buffer.clear();
         buffer.shrink_to(KEPT_BYTES);
         finished
+    }
+
+    /// `transaction` has not followed the end of the statement yet.
+    fn send_last_rows(&self, transaction: &Transaction, messages: &mut [u8]) {
+        self.report_state();
+        if self.format.has_sized_text {
+            let status = if self.in_transaction() {
+                TransactionStatus::Open
+            } else {
+                TransactionStatus::Idle
+            };
+            self.report_of(transaction, status).add_to(messages);
+        }
+
+        // A broken connection shows at the next request.
+        let _ = self.channel.send(messages);
     }
 
     /// Runs a statement as the state of the transaction demands.

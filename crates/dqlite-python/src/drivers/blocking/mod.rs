@@ -19,7 +19,7 @@ use crate::interpreter::interrupt::Waker;
 use crate::interpreter::wait::duration;
 use crate::session::connection::{
     Connection, DRAIN_TIMEOUT, SocketState, Step, StreamEvent, cancel_request, end_statement,
-    stream_event,
+    note_status, stream_event,
 };
 use crate::session::functions;
 use crate::session::pending_statement::{PendingStatement, SendOptions};
@@ -64,11 +64,12 @@ pub(crate) fn run(
     borrowed.drain(py, until, seconds)?;
     borrowed.notice_end(py)?;
 
-    let context = connection.state().transaction.context(&statement);
-    let mut call = PendingStatement::new(statement, projection, context);
-    let ticket = borrowed.queue(py, |link| {
+    let (call, ticket) = borrowed.queue(py, |link| {
+        let context = statement.context(link.session().transaction());
+        let mut call = PendingStatement::new(statement, projection, context);
         let prepared = &mut connection.state().prepared;
-        call.queue(link.session_mut(), prepared, &payload, barrier)
+        let ticket = call.queue(link.session_mut(), prepared, &payload, barrier)?;
+        Ok((call, ticket))
     })?;
     borrowed.answer(py, call, ticket, started, until, seconds)
 }
@@ -122,32 +123,25 @@ impl Drop for BorrowedSocket<'_> {
 impl<'a> BorrowedSocket<'a> {
     fn new(home: &'a Connection, py: Python<'_>) -> PyResult<Self> {
         let mut state = home.state();
-        match std::mem::replace(&mut state.link, SocketState::Closed) {
-            SocketState::Available(link) => {
-                let waker = home.interrupt_flag.begin();
-                state.link = SocketState::Borrowed(link.closer());
-                let drain_until = state.drain_until;
-                Ok(Self {
-                    home,
-                    link: Some(link),
-                    drain_until,
-                    reads: 0,
-                    waker,
-                })
+        let Some(link) = state.take_link() else {
+            let is_closed = matches!(state.link, SocketState::Closed);
+            drop(state);
+            if is_closed {
+                return Err(home.closed_error(py));
             }
-            SocketState::Borrowed(socket) => {
-                state.link = SocketState::Borrowed(socket);
-                drop(state);
-                Err(errors::interface(
-                    py,
-                    "another operation is in progress on this connection",
-                ))
-            }
-            SocketState::Closed => {
-                drop(state);
-                Err(home.closed_error(py))
-            }
-        }
+            let text = "another operation is in progress on this connection";
+            return Err(errors::interface(py, text));
+        };
+
+        let waker = home.interrupt_flag.begin();
+        state.link = SocketState::Borrowed(link.closer());
+        Ok(Self {
+            home,
+            link: Some(link),
+            drain_until: state.drain_until,
+            reads: 0,
+            waker,
+        })
     }
 
     /// Queues a request. If the session is lost, the socket is closed.
@@ -334,10 +328,8 @@ impl<'a> BorrowedSocket<'a> {
                 let _ = link.flush();
                 self.drain_until = Some(Instant::now() + DRAIN_TIMEOUT);
 
-                let mut state = self.home.state();
-                state.transaction.doubt();
                 if let Some(statement) = statement {
-                    state.cancelled.add(statement);
+                    self.home.state().cancelled.add(statement);
                 }
             }
             // The server waits for the rest of this request, which is never sent.
@@ -363,7 +355,7 @@ impl<'a> BorrowedSocket<'a> {
             match link.session_mut().event() {
                 Ok(Some(event)) => {
                     let mut home = self.home.state();
-                    home.transaction.observe(&event, link.session());
+                    note_status(&mut home.status_after_failure, &event, link.session());
                     let event = home.prepared.event(event, link.session_mut());
                     drop(home);
                     let Some(event) = event else { continue };

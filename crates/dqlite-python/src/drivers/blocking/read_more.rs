@@ -58,7 +58,6 @@ fn end(connection: &Connection, py: Python<'_>, stream: &Stream, why: &Loss) -> 
     };
 
     state.abandon_read(left.ticket);
-    state.transaction.doubt();
     if let Some(link) = state.link() {
         // Send the INTERRUPT request now. If that fails, the next call notices.
         let _ = link.flush();

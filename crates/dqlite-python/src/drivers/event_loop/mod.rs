@@ -20,7 +20,7 @@ use pyo3::types::PyTuple;
 use crate::errors::{self, Loss};
 use crate::interpreter::future::{StatementFuture, in_callback, resolve};
 use crate::interpreter::wait::duration;
-use crate::session::connection::{PendingReply, PyConnection, SocketState, Step};
+use crate::session::connection::{PendingReply, PyConnection, SocketState, Step, note_status};
 use crate::session::functions;
 use crate::session::pending_statement::{PendingStatement, SendOptions};
 use crate::session::statement_batch::{must_send, statement_and_payload};
@@ -97,7 +97,7 @@ pub(crate) fn submit<'py>(
             return Ok(None);
         }
 
-        let context = state.transaction.context(&statement);
+        let context = statement.context(link.session().transaction());
         let mut call = PendingStatement::new(statement, projection, context);
         let queued = call.queue(link.session_mut(), &mut state.prepared, &payload, barrier);
         let queued = queued.map(|ticket| {
@@ -239,7 +239,7 @@ fn act(slf: PyConnection<'_, '_>, event: Event) {
         let SocketState::Available(link) = &mut state.link else {
             return;
         };
-        state.transaction.observe(&event, link.session());
+        note_status(&mut state.status_after_failure, &event, link.session());
         state.prepared.event(event, link.session_mut())
     };
 

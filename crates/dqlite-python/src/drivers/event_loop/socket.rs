@@ -7,7 +7,7 @@ use pyo3::prelude::*;
 
 use crate::errors::Loss;
 use crate::interpreter::future::resolve;
-use crate::session::connection::{PyConnection, SocketState, fail_streams};
+use crate::session::connection::{PyConnection, fail_streams};
 
 /// Registers the connection with the running event loop and its selector, once.
 pub(crate) fn attach(
@@ -102,9 +102,7 @@ pub(crate) fn close_with(slf: PyConnection<'_, '_>, why: &Loss) {
     let (py, connection) = (slf.py(), slf.get());
     let (link, waiting, drained, timer, pending, streams) = {
         let mut state = connection.state();
-        let SocketState::Available(mut link) =
-            std::mem::replace(&mut state.link, SocketState::Closed)
-        else {
+        let Some(mut link) = state.take_link() else {
             return;
         };
 

@@ -17,7 +17,8 @@ use std::time::{Duration, Instant};
 
 use dqlite_client::fd::{Closer, Link, interrupt};
 use dqlite_proto::reply_matching::closing_reason;
-use dqlite_proto::{Abandoned, Progress, Session, Successor, Ticket};
+use dqlite_proto::session::Transaction;
+use dqlite_proto::{Abandoned, Event, Progress, Session, Successor, Ticket, TransactionStatus};
 use pyo3::prelude::*;
 
 use crate::errors::{self, Loss};
@@ -28,7 +29,6 @@ use crate::session::config::{Config, ConnectionLimits};
 use crate::session::lost_request::LostRequest;
 use crate::session::pending_statement::PendingStatement;
 use crate::session::row_stream::OpenStream;
-use crate::session::transaction_state::TransactionState;
 use crate::statement::Statement;
 use crate::values::record::CachedHeader;
 
@@ -70,7 +70,10 @@ pub(crate) struct ConnectionState {
     pub(crate) streams: VecDeque<OpenStream>,
     /// True while the socket is not read, because enough rows wait.
     pub(crate) paused: bool,
-    pub(crate) transaction: TransactionState,
+    /// The transaction of the session when its socket was last available.
+    last_transaction: Transaction,
+    /// What the server has reported with its last failure.
+    pub(crate) status_after_failure: Option<TransactionStatus>,
     pub(crate) prepared: Prepared,
     /// The column names of the last result.
     pub(crate) header: Option<CachedHeader>,
@@ -118,6 +121,28 @@ impl ConnectionState {
         }
     }
 
+    /// The transaction of the session, also after its end.
+    pub(crate) fn transaction(&self) -> &Transaction {
+        match &self.link {
+            SocketState::Available(link) => link.session().transaction(),
+            SocketState::Borrowed(_) | SocketState::Closed => &self.last_transaction,
+        }
+    }
+
+    /// Takes the socket out, if it is available. The transaction stays readable.
+    pub(crate) fn take_link(&mut self) -> Option<Box<Link>> {
+        match std::mem::replace(&mut self.link, SocketState::Closed) {
+            SocketState::Available(link) => {
+                self.last_transaction = link.session().transaction().clone();
+                Some(link)
+            }
+            unavailable => {
+                self.link = unavailable;
+                None
+            }
+        }
+    }
+
     /// Stores the reason that the server sent before it closed the connection, if there is one.
     pub(crate) fn store_close_reason(&mut self) {
         let link = self.link();
@@ -147,11 +172,21 @@ impl ConnectionState {
         let first = self.drain_until.is_none();
         let Some(link) = self.link() else { return };
         if cancel_request(link.session_mut(), ticket, first) == Abandoned::Draining {
-            self.transaction.doubt();
             self.cancelled.add(statement);
             self.drain_until
                 .get_or_insert_with(|| Instant::now() + DRAIN_TIMEOUT);
         }
+    }
+}
+
+/// Keeps the status that has arrived with a failure. The next failure replaces that of the session.
+pub(crate) const fn note_status(
+    kept: &mut Option<TransactionStatus>,
+    event: &Event,
+    session: &Session,
+) {
+    if matches!(event, Event::Failed { .. }) {
+        *kept = session.status_after_failure();
     }
 }
 
@@ -189,7 +224,8 @@ impl Connection {
             many: None,
             streams: VecDeque::new(),
             paused: false,
-            transaction: TransactionState::default(),
+            last_transaction: Transaction::default(),
+            status_after_failure: None,
             prepared: Prepared::new(config.limits.statements),
             header: None,
             close_reason: None,
@@ -231,10 +267,8 @@ impl Connection {
     /// Records that a statement succeeded.
     pub(crate) fn succeeded(&self, call: &PendingStatement) {
         self.circuit_breaker.record_success(&call.statement);
-        let mut state = self.state();
-        state.transaction.succeeded(&call.statement);
         if !call.by_id {
-            state.prepared.succeeded(&call.statement);
+            self.state().prepared.succeeded(&call.statement);
         }
     }
 
@@ -255,8 +289,10 @@ impl Connection {
 
     /// The error for a closed connection on which nothing was sent.
     pub(crate) fn closed_error(&self, py: Python<'_>) -> PyErr {
-        let reason = self.state().close_reason.clone();
-        errors::not_sent(py, &self.address, reason.as_deref())
+        let state = self.state();
+        let (reason, in_transaction) = (state.close_reason.clone(), state.transaction().is_open());
+        drop(state);
+        errors::not_sent(py, &self.address, reason.as_deref(), in_transaction)
     }
 
     /// Returns true if the session is open and idle: no transaction, no statement, no cancelled
@@ -267,7 +303,7 @@ impl Connection {
             && state.many.is_none()
             && state.streams.is_empty()
             && state.drain_until.is_none()
-            && !state.transaction.is_open();
+            && !state.transaction().is_open();
         idle && state.link().is_some_and(|link| !link.session().is_lost())
     }
 }

@@ -12,7 +12,6 @@ use pyo3::types::PyString;
 
 use super::{Connection, ConnectionState};
 use crate::errors;
-use crate::session::transaction_state::TransactionState;
 use crate::statement::{self, Statement};
 
 /// What a transaction has done on the near node.
@@ -122,7 +121,6 @@ impl Connection {
                 errors::ExceptionBuilder::new(py, "OperationalError", violation.to_string());
             return Err(error.outcome(Outcome::NotSent, Retry::Transaction).error());
         }
-        state.transaction = TransactionState::begun();
         Ok(true)
     }
 }

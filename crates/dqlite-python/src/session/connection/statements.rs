@@ -83,13 +83,11 @@ impl Connection {
                     self.circuit_breaker.record_success(statement);
                 }
                 if let Some(why) = ending.filter(|_| verdict.kind == FailureKind::Interrupted) {
-                    self.state().transaction.doubt();
                     return Step::Failed(
                         call.ended(py, verdict, why, &self.address),
                         SessionAfter::Ok,
                     );
                 }
-                self.state().transaction.failed(statement, verdict.after);
                 return Step::Failed(call.failure(py, &failure, &self.address), verdict.after);
             }
         };
@@ -124,7 +122,7 @@ impl Connection {
         sets: &Bound<'_, PyAny>,
     ) -> PyResult<ExecuteMany> {
         self.circuit_breaker.check(sets.py(), &statement)?;
-        let context = self.state().transaction.context(&statement);
+        let context = statement.context(self.state().transaction());
         ExecuteMany::new(PendingStatement::new(statement, projection, context), sets)
     }
 
@@ -141,9 +139,7 @@ impl Connection {
             Event::Rows { frame, .. } => self.decode(py, &mut many.call, frame)?,
             Event::Failed { failure, .. } => {
                 after = many.call.verdict(failure).after;
-                let transaction = &mut self.state().transaction;
-                transaction.failed(&many.call.statement, after);
-                status = transaction.reported();
+                status = self.state().status_after_failure;
             }
         }
 

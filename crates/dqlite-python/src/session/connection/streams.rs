@@ -87,11 +87,10 @@ pub(crate) fn stream_event(
             };
 
             let verdict = call.verdict(&failure);
-            state.transaction.failed(&call.statement, verdict.after);
             // No call is under way that could mark the transaction as broken, and a server that
             // reports no status would run the next statement outside of the transaction.
             let is_unprotected = verdict.after == SessionAfter::TransactionUnknown
-                && state.transaction.reported().is_none();
+                && state.status_after_failure.is_none();
             let callee = state.callee.as_ref().map(|it| it.clone_ref(py));
             drop(state);
 
@@ -154,7 +153,7 @@ impl ConnectionState {
     /// closing the session would roll back.
     pub(crate) fn abandon_read(&mut self, ticket: Ticket) {
         let first = self.drain_until.is_none();
-        let patience = if self.transaction.is_open() { 60 } else { 1 };
+        let patience = if self.transaction().is_open() { 60 } else { 1 };
         if let Some(link) = self.link() {
             cancel_request(link.session_mut(), ticket, first);
             self.drain_until

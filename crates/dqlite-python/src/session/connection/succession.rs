@@ -14,6 +14,7 @@ impl ConnectionState {
     /// Keeps what the next session inherits. Call this before the socket is dropped.
     pub(crate) fn retire(&mut self, session: &mut Session) {
         self.successor = session.successor();
+        self.last_transaction = session.transaction().clone();
     }
 
     /// Keeps the doubt of a statement that has ended with its session.

@@ -434,7 +434,6 @@ impl<D: Driver> ConnectionCore<D> {
     fn continue_on(&mut self, new: Self, objects: Vec<Box<str>>, lost_at: Instant) {
         let old = self.replace_session(new);
         self.last_gap = clock::now().saturating_duration_since(lost_at);
-        self.has_begun |= old.has_begun;
         self.lost_objects = old.lost_objects;
         self.lost_objects.extend(objects);
     }
