@@ -21,9 +21,10 @@ test-compat: ## the deprecated crate in compat/, which nothing else builds
 	$(STAGE) libdqlite-sys cargo test --locked -p libdqlite-sys
 
 .PHONY: test-sqlx
-test-sqlx: $(EMBEDDED) ## the sqlx driver beside sqlx's own SQLite driver, and a service that embeds its node
-	$(STAGE) "build of the sqlx tests" tests/sqlx/cargo build --bins --test integration
+test-sqlx: $(EMBEDDED) test-tools build ## the sqlx driver beside sqlx's own SQLite driver, and a service that embeds its node
+	$(STAGE) "build of the sqlx tests" tests/sqlx/cargo build --bins --examples --test integration
 	$(STAGE) "sqlx tests" tests/sqlx/cargo test --test integration
+	$(STAGE) "scenarios of sqlx" tests/sqlx/scenarios
 
 .PHONY: verify-sqlx
 verify-sqlx: $(EMBEDDED) lint-tools

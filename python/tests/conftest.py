@@ -38,6 +38,7 @@ INSTALL_COMMANDS = {
 }
 """For the programs whose package has another name."""
 
+_EMPTY = re.compile(rb"\x01\0\0\0\x08.{11}", re.DOTALL)
 _WELCOME = re.compile(rb"(\x98\x3a\0\0)..qd", re.DOTALL)
 """The body of our nodes' WELCOME: the heartbeat time, the capabilities and their mark."""
 
@@ -239,6 +240,8 @@ class Relay:
         """The next answer is dropped and its client disconnected."""
         self.swallows_after: bytes | None = None
         """The first request with these bytes is forwarded, and sets `swallows`."""
+        self.passes_barriers = False
+        """`swallows` spares an EMPTY, which answers the BARRIER in front of a statement."""
         self.before_loss: Callable[[], object] = lambda: None
         """Is called before the client is disconnected by `swallows` or `poison_once`."""
         self.hides_capabilities = False
@@ -329,7 +332,8 @@ class Relay:
         return (b"", False) if self.poison is not None and self.poison in data else (data, True)
 
     def _answered(self, data: bytes) -> tuple[bytes, bool]:
-        if self.swallows:
+        is_spared = self.passes_barriers and _EMPTY.fullmatch(data)
+        if self.swallows and not is_spared:
             self.swallows = False
             self.before_loss()
             return b"", False
