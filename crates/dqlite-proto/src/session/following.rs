@@ -32,11 +32,7 @@ impl Session {
     /// Ends the session like [`lose`](Self::lose), and returns what the next one inherits.
     pub fn successor(&mut self) -> Successor {
         self.lose();
-        self.successor_so_far()
-    }
 
-    /// What the next session would inherit if this one ended now.
-    pub fn successor_so_far(&self) -> Successor {
         let mut transaction = self.transaction.clone();
         let Some(succession) = &self.succession else {
             if let Some(transaction) = self.near_transaction() {
@@ -49,13 +45,12 @@ impl Session {
         // A driver repeats one statement after the BEGIN. Of several, some may have been sent for
         // a later transaction.
         let has_lost_several = succession.lost_statements > 1;
-        let is_running = self.queue.iter().any(|it| it.class.is_statement());
 
         // The leader may have closed an idle session while the transaction ran on the near node.
         let was_closed = closing_reason(&self.inbox).is_some_and(|it| is_on_purpose(&it));
         let is_ended = was_closed && succession.successor.near_transaction.is_none();
 
-        if has_lost_several || is_running || is_ended {
+        if has_lost_several || is_ended {
             transaction.bind_to_session();
         }
         succession.successor.clone().with_transaction(transaction)
