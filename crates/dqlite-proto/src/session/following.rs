@@ -128,7 +128,7 @@ impl Session {
         };
 
         let reads_rowid = Tokens::new(sql.as_bytes()).any(|it| it.is("last_insert_rowid"));
-        let follows_write = self.queue.iter().any(|it| it.class == Class::Write);
+        let follows_write = self.queue.iter().any(|it| it.class.is_write());
         if reads_rowid && !follows_write {
             return Err(Violation::LostRowid);
         }
@@ -145,7 +145,7 @@ impl Session {
                 Class::Read
             }
             AnyRequest::Exec { .. } | AnyRequest::Query { .. } | AnyRequest::Batch { .. } => {
-                Class::Write
+                Class::Write { changes_rows: true }
             }
             _ => Class::Untracked,
         }
@@ -264,7 +264,7 @@ impl Session {
             _ => succession.succeeded(&head.class, transaction),
         }
 
-        if !has_states && head.class == Class::Write {
+        if !has_states && head.class.is_write() {
             succession.count_without_state(response);
         }
         succession.accept_state();

@@ -100,7 +100,7 @@ impl Attachment {
         let fate = match class {
             _ if is_conflict => Fate::Conflict,
             Class::Commit | Class::Rollback | Class::Begin(_) | Class::Lock => *so_far,
-            Class::Write => return *so_far = Fate::Wrote,
+            Class::Write { .. } => return *so_far = Fate::Wrote,
             _ => return,
         };
         group.learn(fate);

@@ -249,7 +249,7 @@ impl Session {
             }
             // Most statements run alone, and change nothing here.
             _ if !self.transaction.is_open()
-                && matches!(head.class, Class::Read | Class::Write) => {}
+                && matches!(head.class, Class::Read | Class::Write { .. }) => {}
             _ => (self.transaction).succeeded(&head.class, self.attachment.has_other_schemas),
         }
 

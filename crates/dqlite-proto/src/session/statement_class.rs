@@ -18,7 +18,10 @@ pub(super) enum Class {
     /// An OUTCOME, with the counters that hold if its request is absent.
     Question(Option<Counters>),
     Read,
-    Write,
+    Write {
+        /// False for other writes, such as a change of the schema.
+        changes_rows: bool,
+    },
     /// The statement makes a temporary object, or attaches a database. The text is its beginning.
     Temporary(Box<str>),
     Setting(Box<Setting>),
@@ -51,7 +54,7 @@ impl Class {
             return Self::Read;
         }
         if is("insert") || is("update") || is("delete") {
-            return Self::Write;
+            return Self::Write { changes_rows: true };
         }
 
         match sql::statements(text).next() {
@@ -75,9 +78,15 @@ impl Class {
             StatementKind::Pragma if let Some(setting) = Setting::of(statement, text) => {
                 Self::Setting(Box::new(setting))
             }
-            _ if statement.may_write() => Self::Write,
+            _ if statement.may_write() => Self::Write {
+                changes_rows: statement.kind.counts_rows(),
+            },
             _ => Self::Read,
         }
+    }
+
+    pub(super) const fn is_write(&self) -> bool {
+        matches!(self, Self::Write { .. })
     }
 
     /// Returns true if the node gives the request a number.

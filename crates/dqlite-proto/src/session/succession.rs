@@ -140,7 +140,7 @@ impl Succession {
         self.lost_statements = self.lost_statements.saturating_add(1);
 
         let successor = &mut self.successor;
-        if !transaction.is_open() && may_have_run && *class == Class::Write {
+        if !transaction.is_open() && may_have_run && class.is_write() {
             successor.counters = Some(successor.counters().after_unknown_write());
         }
 

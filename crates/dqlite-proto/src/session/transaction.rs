@@ -142,13 +142,15 @@ impl Transaction {
             _ => self.bind_to_session(),
         }
 
-        self.lock = match (class, self.lock) {
-            (Class::Lock, _) => WriteLock::Held,
-            (Class::Write, WriteLock::NotNeeded) => WriteLock::AtCommit,
-            (Class::Write, WriteLock::AtFirstWrite) if self.is_open() && !has_other_schemas => {
+        // Other writes prove nothing: `CREATE TABLE IF NOT EXISTS` may take no lock.
+        let changes_rows = *class == Class::Write { changes_rows: true };
+        self.lock = match self.lock {
+            _ if *class == Class::Lock => WriteLock::Held,
+            WriteLock::NotNeeded if changes_rows => WriteLock::AtCommit,
+            WriteLock::AtFirstWrite if changes_rows && self.is_open() && !has_other_schemas => {
                 WriteLock::Held
             }
-            (_, lock) => lock,
+            lock => lock,
         };
     }
 
@@ -230,6 +232,20 @@ mod tests {
         assert_eq!(inferred("BEGIN").only_begin(), Some("BEGIN"));
         assert_eq!(inferred("BEGIN IMMEDIATE").only_begin(), None);
         assert_eq!(inferred("BEGIN; SELECT 1").only_begin(), None);
+    }
+
+    #[test]
+    fn only_a_change_of_rows_proves_the_lock() {
+        for (script, lock) in [
+            ("BEGIN; REPLACE INTO t VALUES (1)", WriteLock::Held),
+            (
+                "BEGIN; CREATE TABLE IF NOT EXISTS t (a)",
+                WriteLock::AtFirstWrite,
+            ),
+            ("BEGIN; DROP TABLE IF EXISTS t", WriteLock::AtFirstWrite),
+        ] {
+            assert_eq!(inferred(script).write_lock(), lock, "{script}");
+        }
     }
 
     #[test]
