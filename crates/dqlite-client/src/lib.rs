@@ -74,6 +74,8 @@ mod connection;
 mod consistency;
 #[doc(hidden)]
 pub mod coordination;
+#[doc(hidden)]
+pub mod decider;
 mod discovery;
 pub mod error;
 pub mod function;

@@ -11,6 +11,7 @@ use dqlite_proto::{Code, Failure, FailureKind, Outcome, ProtocolError, Retry, Vi
 
 pub(crate) use dqlite_proto::internal::io_error::reason;
 
+use crate::decider::{COMMITTED_WITHOUT_REPLY, Cause, Setback};
 pub use kind::{Attempt, AttemptKind, ErrorKind};
 
 /// The error of a failed call: its kind, whether the statement may have taken effect, and what can
@@ -238,9 +239,33 @@ impl Error {
         self.with_outcome(Outcome::NotSent, Retry::Elsewhere)
     }
 
-    /// What the next leader needs to tell the outcome of the request.
-    pub(crate) fn doubt(&self) -> Option<Doubt> {
-        self.0.doubt
+    /// What the decider needs to know of this error.
+    pub(crate) fn setback(&self) -> Setback<'_> {
+        let cause = match (self.kind(), self.failure()) {
+            (ErrorKind::Rejected | ErrorKind::CommitUnknown, Some(it)) => Cause::Failure(it),
+            (ErrorKind::Lost | ErrorKind::CommitUnknown, _) => Cause::Loss,
+            _ => Cause::Other,
+        };
+
+        Setback {
+            cause,
+            outcome: self.outcome(),
+            retry: self.retry(),
+            doubt: self.0.doubt,
+        }
+    }
+
+    pub(crate) fn with_advice(self, retry: Retry) -> Self {
+        let outcome = self.outcome();
+        self.with_outcome(outcome, retry)
+    }
+
+    /// Corrects the message, after a leader has answered that the request has committed. The
+    /// outcome stays the one after which no program repeats a write.
+    pub(crate) fn after_commit(mut self) -> Self {
+        let text = self.0.text.replace(COMMIT_IN_DOUBT, "");
+        self.0.text = text.replace(WRITE_IN_DOUBT, "");
+        self.with_suffix(&format!("; {COMMITTED_WITHOUT_REPLY}"))
     }
 
     pub(crate) fn with_doubt(mut self, doubt: Option<Doubt>) -> Self {
@@ -313,7 +338,7 @@ impl Error {
 
         self.duplicate()
             .with_suffix(" (this earlier error has rolled back the transaction)")
-            .with_outcome(Outcome::Refused, retry)
+            .with_outcome(Outcome::NotSent, retry)
     }
 
     /// A copy of what describes a failed statement. The source cannot be copied.

@@ -76,11 +76,11 @@ impl Session {
     }
 
     pub const fn begin_scope(&mut self) {
-        self.0.core.begin_scope();
+        self.0.core.decider.begin_scope();
     }
 
     pub const fn end_scope(&mut self) {
-        self.0.core.end_scope();
+        self.0.core.decider.end_scope();
     }
 
     pub async fn begin(&mut self, behavior: Behavior) -> Result<()> {

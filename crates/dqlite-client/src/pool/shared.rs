@@ -34,7 +34,7 @@ pub(crate) trait PooledConnection: Send + 'static {
     fn server(&self) -> &Address;
 
     /// Returns true if the connection is open, idle and without a transaction.
-    fn is_fresh(&self) -> bool;
+    fn is_reusable(&self) -> bool;
 }
 
 /// A pool without I/O.
@@ -134,7 +134,7 @@ impl<C: PooledConnection> PoolCore<C> {
 
     /// Closes idle connections that their server has closed.
     pub(super) fn close_dead(&self) {
-        let actions = self.state().retire(|slot| !slot.connection.is_fresh());
+        let actions = self.state().retire(|slot| !slot.connection.is_reusable());
         drop(actions.run());
     }
 

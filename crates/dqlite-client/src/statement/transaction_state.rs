@@ -4,13 +4,9 @@
 //! as SQL, losses are reported as for single statements. The session knows of both kinds, so no
 //! statement of a lost transaction runs on the next session.
 
-use std::time::{Duration, Instant};
-
 use dqlite_proto::outcome::{self, Effect, RequestContext, SessionAfter};
 use dqlite_proto::{FailureKind, Outcome, Retry, TransactionStatus};
 
-use crate::backoff::Backoff;
-use crate::clock;
 use crate::error::{Error, ErrorKind, Result};
 
 /// The locking behavior of a transaction.
@@ -57,17 +53,17 @@ pub(crate) enum TransactionState {
 impl TransactionState {
     /// Returns an error if the transaction cannot continue.
     pub(crate) fn check(self) -> Result<()> {
-        match self {
-            Self::MustRollBack => Err(Error::usage(
-                "the transaction cannot continue after an earlier error; roll it back",
-            )),
-            Self::Aborted => {
-                let text = "an earlier error has rolled back the transaction; nothing of it was \
-                            committed";
-                Err(Error::new(ErrorKind::Rejected, text).with_outcome(Outcome::Refused, Retry::No))
+        let error = match self {
+            Self::MustRollBack => {
+                Error::usage("the transaction cannot continue after an earlier error; roll it back")
             }
-            _ => Ok(()),
-        }
+            Self::Aborted => Error::new(
+                ErrorKind::Rejected,
+                "an earlier error has rolled back the transaction; nothing of it was committed",
+            ),
+            _ => return Ok(()),
+        };
+        Err(error.with_outcome(Outcome::NotSent, Retry::Transaction))
     }
 
     /// Returns true if the next statement belongs to a transaction.
@@ -146,27 +142,9 @@ pub(crate) fn undo(number: u32) -> [String; 2] {
     [format!("ROLLBACK TO dqlite_{number}"), release(number)]
 }
 
-/// The pauses between attempts to COMMIT while the database is locked.
-pub(crate) fn commit_backoff() -> Backoff {
-    Backoff::new(
-        Duration::from_millis(5),
-        Duration::from_millis(100),
-        fastrand::u64(..),
-    )
-}
-
 /// Returns true if a failed ROLLBACK means that no transaction is open.
 pub(crate) fn is_rolled_back(error: &Error) -> bool {
     error.failure_kind() == Some(FailureKind::Sql)
-}
-
-/// Returns true if the COMMIT can be sent again, because the transaction is still open.
-pub(crate) fn must_retry_commit(error: &Error, deadline: Instant) -> bool {
-    let busy = matches!(
-        error.failure_kind(),
-        Some(FailureKind::Busy | FailureKind::InProgress)
-    );
-    busy && error.kind() == ErrorKind::Rejected && clock::now() < deadline
 }
 
 #[cfg(test)]

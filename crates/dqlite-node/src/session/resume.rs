@@ -1,6 +1,6 @@
 //! Answers the requests by which a connection follows the leader: RESUME and OUTCOME.
 
-use dqlite_proto::session_state::{ABSENT, Counters, Question, UNKNOWN};
+use dqlite_proto::session_state::{ABSENT, COMMITTED, Counters, Question, UNKNOWN};
 use dqlite_proto::{AnyRequest, Code, Failure};
 
 use super::Session;
@@ -44,7 +44,11 @@ impl Session<'_> {
                 add(&counters.absent_answers, 1);
                 Err(failure(Code::NOTFOUND, ABSENT))
             }
-            Fate::Committed(_) | Fate::Unknown => {
+            Fate::Committed(_) => {
+                add(&counters.committed_answers, 1);
+                Err(failure(Code::NOTFOUND, COMMITTED))
+            }
+            Fate::Unknown => {
                 add(&counters.unknown_answers, 1);
                 Err(failure(Code::NOTFOUND, UNKNOWN))
             }

@@ -4,7 +4,7 @@
 //! RESUME(counters) ─► SESSION_STATE
 //! write            ─► SESSION_STATE, reply
 //! write            ─► (lost)
-//!                     new leader: RESUME, OUTCOME(question) ─► reply │ ABSENT │ UNKNOWN
+//!                     new leader: RESUME, OUTCOME(question) ─► reply │ ABSENT │ COMMITTED │ UNKNOWN
 //! ```
 //!
 //! After a RESUME, the node numbers the statement requests of the session from 1, and puts a
@@ -13,14 +13,22 @@
 //! no RESUME gets neither. [`Successor`](crate::Successor) has the rules of the client.
 
 use crate::encoding::{self, Reader};
-use crate::error::ProtocolError;
+use crate::error::{Failure, ProtocolError};
 use crate::framing::{FrameError, Header};
 use crate::message::{AnyRequest, ResponseKind};
+use crate::result_code::Code;
 
 /// Code 12, to an OUTCOME: the request has committed nothing, and never will.
 pub const ABSENT: &str = "the request has not committed";
 /// Code 12, to an OUTCOME: the node cannot tell.
 pub const UNKNOWN: &str = "the outcome of the request is unknown";
+/// Code 12, to an OUTCOME: the request has committed, but its reply was too large for a receipt.
+pub const COMMITTED: &str = "the request has committed, but its reply was not kept";
+
+/// Returns true if the failure of an OUTCOME is [`COMMITTED`].
+pub fn is_committed(failure: &Failure) -> bool {
+    failure.code == Code::NOTFOUND && failure.message == COMMITTED
+}
 
 /// The bits of a word that says which counters follow.
 const HAS_COUNTERS: u64 = 1;

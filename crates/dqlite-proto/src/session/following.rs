@@ -53,7 +53,20 @@ impl Session {
         if has_lost_several || is_ended {
             transaction.bind_to_session();
         }
-        succession.successor.clone().with_transaction(transaction)
+
+        let mut successor = succession.successor.clone().with_transaction(transaction);
+        if succession.is_unused {
+            successor.forget_borrower();
+        }
+        successor
+    }
+
+    /// Takes note that a pool lends the connection. If the session ends before a statement of this
+    /// loan has succeeded, the next session starts as that of a new connection.
+    pub fn begin_loan(&mut self) {
+        if let Some(succession) = &mut self.succession {
+            succession.is_unused = true;
+        }
     }
 
     /// Returns true if the server writes receipts, and answers [questions](Self::queue_question).

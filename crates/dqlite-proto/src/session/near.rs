@@ -1,15 +1,10 @@
 //! The client's rules for the level `fresh`: which session runs a statement. No I/O.
 //!
-//! [`fresh`](crate::fresh) explains the level. A driver does the I/O, in these steps:
+//! [`fresh`](crate::fresh) explains the level. The decider of `dqlite-client` applies these rules.
 //!
-//! 1. It asks [`Route::of`] for each statement, and in a transaction [`Session::moves_before`].
-//! 2. For the near node, it opens a session, and calls [`Session::read_near`] before the OPEN. It
-//!    calls [`Session::set_scope`] if the scope has changed, and whenever the last statement has
-//!    run on the leader.
-//! 3. If the near node [refuses](crate::fresh::Refusal) a statement, or its session is lost, the
-//!    statement goes to the leader.
-//! 4. Before a statement goes to the leader, the driver ends the results and the transaction of the
-//!    near session. It passes the [transaction](Session::begin_move) to [`Session::carry`].
+//! A driver calls [`Session::read_near`] before the OPEN of a near session. Before a statement goes
+//! to the leader, the driver ends the results and the transaction of that session. It passes the
+//! [transaction](Session::begin_move) to [`Session::carry`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -40,6 +40,8 @@ pub(super) struct Succession {
     pub(super) doubts: Vec<(Ticket, Doubt)>,
     /// True while a write waits in the output for the reply to a RESUME.
     pub(super) is_holding: bool,
+    /// True from the start of a loan until its first statement has succeeded.
+    pub(super) is_unused: bool,
 }
 
 impl Succession {
@@ -63,6 +65,7 @@ impl Succession {
             lost_statements: 0,
             doubts: Vec::new(),
             is_holding: false,
+            is_unused: false,
         }
     }
 
@@ -95,7 +98,7 @@ impl Succession {
             counters_before: is_first.then(|| self.successor.counters()),
             in_transaction: transaction.is_open(),
             was_seen,
-            has_objects: state.temporary_objects > 0,
+            has_objects: state.temporary_objects > 0 && !self.is_unused,
         })
     }
 
@@ -113,6 +116,7 @@ impl Succession {
             _ => {}
         }
         successor.near_transaction = None;
+        self.is_unused = false;
     }
 
     pub(super) fn failed(&mut self, class: &Class, failure: &Failure) {

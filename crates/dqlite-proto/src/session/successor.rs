@@ -1,16 +1,10 @@
-//! How a connection goes on after it has lost its session: the rules for all drivers. PURE.
+//! What passes from a lost session to the next one. PURE.
 //!
-//! A driver does the I/O, in these steps:
+//! A new session [follows](Session::follow_leader) the [`Successor`] of the lost one, and is
+//! [asked](Session::queue_question) about the [`Doubt`] of a request without a reply. The decider of
+//! `dqlite-client` says when.
 //!
-//! 1. It takes the [`Doubt`] of a request that has failed with an unknown outcome, and the
-//!    [`Successor`] of the session.
-//! 2. It opens a session with the leader, and runs the program's `on_connect`.
-//! 3. It calls [`Session::follow_leader`], and runs the [settings](Successor::settings).
-//! 4. It sends the doubt with [`Session::queue_question`]. The events of that ticket are those of
-//!    the lost request. If they end with a failure, [`Answer::of`] says what to do.
-//!
-//! This module has what passes from one session to the next. `succession` collects that from the
-//! replies, and `following` has the methods of [`Session`].
+//! `succession` collects all that from the replies, and `following` has the methods of [`Session`].
 //!
 //! # Invariants
 //!
@@ -109,6 +103,12 @@ impl Successor {
     /// place of its [`begin`](Self::begin).
     pub fn near_transaction(&self) -> Option<Arc<NearTransaction>> {
         self.begin().and(self.near_transaction.clone())
+    }
+
+    /// Drops the settings and the temporary objects, because a pool's former borrower has made them.
+    pub fn forget_borrower(&mut self) {
+        self.settings.clear();
+        self.temporary_objects.clear();
     }
 
     /// What remains of a session with the near node.

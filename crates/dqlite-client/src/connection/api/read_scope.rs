@@ -15,7 +15,7 @@ impl Connection {
     /// was acknowledged before this call. They can miss a later write of another process for
     /// 100 ms, and only one read in that time can wait. At other levels, a scope has no effect.
     pub const fn read_scope(&mut self) -> ReadScope<'_> {
-        self.core.begin_scope();
+        self.core.decider.begin_scope();
         ReadScope(self)
     }
 }
@@ -36,6 +36,6 @@ impl DerefMut for ReadScope<'_> {
 
 impl Drop for ReadScope<'_> {
     fn drop(&mut self) {
-        self.0.core.end_scope();
+        self.0.core.decider.end_scope();
     }
 }

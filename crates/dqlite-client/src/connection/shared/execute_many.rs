@@ -26,10 +26,10 @@ impl<D: Driver> ConnectionCore<D> {
     {
         let deadline = self.deadline();
         self.roll_back_dropped(deadline).await?;
-        self.state.check()?;
+        self.transaction.state.check()?;
 
         // The savepoint takes a transaction of the near node to the leader.
-        self.require_leader();
+        self.decider.require_leader();
         let savepoint = self.begin_atomic(Behavior::Immediate, deadline).await?;
         let result = self.run_sets(sql, sets, grouping, deadline).await;
         self.end_atomic(savepoint, result, deadline).await
@@ -69,13 +69,13 @@ impl<D: Driver> ConnectionCore<D> {
             error: None,
         };
         let call = PendingStatement {
-            before: self.state,
+            before: self.transaction.state,
             effect: Effect::Write,
             statement: fingerprint,
         };
 
         // The future may be dropped while it waits. Otherwise `settle` replaces this state.
-        self.state = self.state_if_dropped(Effect::Write);
+        self.transaction.state = self.state_if_dropped(Effect::Write);
         self.last_row_id = None;
         let result = match many.advance(self.driver.session_mut()) {
             Ok(Some(total)) => Ok(total),

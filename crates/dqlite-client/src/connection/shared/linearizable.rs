@@ -13,6 +13,7 @@ use super::{ConnectionCore, log_result};
 use crate::clock;
 use crate::connection::shared::driver::Driver;
 use crate::consistency::Consistency;
+use crate::decider::Call;
 use crate::error::{Error, ErrorKind, Result};
 use crate::statement::execution::Plan;
 use crate::statement::params::Params;
@@ -25,7 +26,7 @@ impl<D: Driver> ConnectionCore<D> {
     pub(crate) fn plan_read(&self, sql: &str, params: impl Params) -> Result<Plan<'static>> {
         // A dropped transaction is rolled back before the next statement.
         if !matches!(
-            self.state,
+            self.transaction.state,
             TransactionState::None | TransactionState::Dropped
         ) {
             let text = "a linearizable read needs its own transaction, but one is open";
@@ -92,8 +93,17 @@ impl<D: Driver> ConnectionCore<D> {
 
         let started = clock::now();
         let mut result = self.send(read.clone(), deadline).await;
-        if (result.as_ref()).is_err_and(|error| self.falls_back(error, TransactionState::None)) {
-            result = self.send(read, deadline).await;
+        if self.is_near()
+            && let Err(error) = result
+        {
+            let (before, mut call) = (TransactionState::None, Call::until(Some(deadline)));
+            result = match self
+                .recover_statement(error, &read, before, &mut call)
+                .await
+            {
+                Ok(_) => self.send(read, deadline).await,
+                Err(error) => Err(error),
+            };
         }
         log_result(&result, started);
         Ok(result?.rows)
@@ -107,7 +117,7 @@ impl<D: Driver> ConnectionCore<D> {
         deadline: Instant,
     ) -> Result<()> {
         let is_linearizable = self.config.consistency() == Consistency::Linearizable;
-        if !is_linearizable || self.state != TransactionState::None {
+        if !is_linearizable || self.transaction.state != TransactionState::None {
             return Ok(());
         }
         if self.driver.session().has_barriers() || plan.needs_fence() {

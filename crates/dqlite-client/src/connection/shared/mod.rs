@@ -16,19 +16,20 @@ mod stream;
 mod transaction;
 mod wait;
 
+use std::mem;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use dqlite_proto::function::FunctionKind;
 use dqlite_proto::outcome::Effect;
 use dqlite_proto::session::Successor;
-use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Outcome, Retry, Violation};
 use tracing::Instrument as _;
 
 use crate::circuit_breaker::Fingerprint;
 use crate::clock;
 use crate::config::Config;
+use crate::decider::{Call, Decider, LostTransaction, Policy};
 use crate::error::{Error, ErrorKind, Result};
 use crate::function::{Functions, Handler};
 use crate::statement::execution::{Plan, RunningStatement, StatementResult};
@@ -38,8 +39,8 @@ use crate::statement::transaction_state::TransactionState;
 use crate::transport::exchange::Exchange as _;
 use connect_hook::SessionSetup;
 use driver::Driver;
-use failover::{Attempts, LostTransaction};
-use near::NearReads;
+use near::Parked;
+use transaction::TransactionRecord;
 
 pub(crate) use connect_hook::{ConnectHook, PreparedConnection};
 pub(crate) use handle::{ConnectionHandle, OwnedConnection};
@@ -49,46 +50,37 @@ pub(crate) use stream::Stream;
 /// A session with one database, its transaction and its prepared statements.
 #[derive(Debug)]
 pub(crate) struct ConnectionCore<D> {
+    // These belong to the connection.
     pub(crate) config: Config,
+    pub(crate) decider: Decider,
+    setup: SessionSetup<D>,
+    functions: Arc<Functions>,
+    /// The other session of the level `fresh`.
+    parked: Option<Box<Parked<D>>>,
+    /// Alive while a migration runs. Calls have no default timeout meanwhile.
+    pub(crate) migration: Weak<()>,
+    /// How long a call has waited for this session after the loss of the one before.
+    pub(crate) last_gap: Duration,
+
+    // These belong to the session, and are replaced with it.
     /// The session with the leader, or the one with the near node if that has run the last
     /// statement.
     pub(crate) driver: D,
-    near: NearReads<D>,
-    state: TransactionState,
-    /// The number of savepoints on the server.
-    savepoints: u32,
-    /// The number of savepoints that are still in use. The others are rolled back before the next
-    /// statement.
-    wanted_savepoints: u32,
     cache: Cache,
     opened: Instant,
+    transaction: TransactionRecord,
+    /// The last row id that the server reported; `None` if a statement without a report may have
+    /// changed it.
+    last_row_id: Option<i64>,
+
+    // These belong to the call.
     /// The timeout of the next call.
     within: Option<Duration>,
     /// A deadline for all calls.
     limit: Option<Instant>,
-    /// Alive while a migration runs. Calls have no default timeout meanwhile.
-    pub(crate) migration: Weak<()>,
-    /// The last failed statement in this transaction.
-    last_error: Option<(Outcome, Retry)>,
-    /// The error that has ended the transaction, or may have ended it. The caller can ignore an
-    /// error, so the commit returns this one again. A dropped call leaves none.
-    first_error: Option<Error>,
     /// True while a single call owns the transaction: if the call is dropped, the transaction is
     /// rolled back.
     rolls_back_if_dropped: bool,
-    /// A ROLLBACK that was sent when its transaction was dropped. Its reply is still to be read.
-    sent_rollback: Option<RunningStatement<'static>>,
-    /// The last row id that the server reported; `None` if a statement without a report may have
-    /// changed it.
-    last_row_id: Option<i64>,
-    lost_transaction: LostTransaction,
-    /// The statements whose temporary objects have ended with an earlier session, until the caller
-    /// is told.
-    lost_objects: Vec<Box<str>>,
-    /// How long a call has waited for this session after the loss of the one before.
-    pub(crate) last_gap: Duration,
-    setup: SessionSetup<D>,
-    functions: Arc<Functions>,
 }
 
 impl<D: Driver> ConnectionCore<D> {
@@ -126,8 +118,11 @@ impl<D: Driver> ConnectionCore<D> {
     ) -> Result<Self> {
         let mut core = Self::dial(config, functions, deadline).await?;
         if let Some(hook) = hook {
+            // The hook must prepare this session, so its calls open no other one.
+            let max_sessions = mem::take(&mut core.decider.policy.max_sessions);
             (core.setup, core.limit) = (SessionSetup::Running, Some(deadline));
             core = hook.prepare(core).await?;
+            core.decider.policy.max_sessions = max_sessions;
             (core.setup, core.limit) = (SessionSetup::Hook(hook), None);
         }
 
@@ -147,27 +142,21 @@ impl<D: Driver> ConnectionCore<D> {
         driver.use_functions(Arc::clone(&functions));
 
         Ok(Self {
-            driver,
-            near: NearReads::default(),
-            functions,
             config: config.clone(),
-            state: TransactionState::None,
-            savepoints: 0,
-            wanted_savepoints: 0,
+            decider: Decider::new(Policy::of_rust(config.connect_timeout), fastrand::u64(..)),
+            setup: SessionSetup::None,
+            functions,
+            parked: None,
+            migration: Weak::new(),
+            last_gap: Duration::ZERO,
+            driver,
             cache: Cache::new(MAX_PREPARED),
             opened: clock::now(),
+            transaction: TransactionRecord::default(),
+            last_row_id: Some(0),
             within: None,
             limit: None,
-            migration: Weak::new(),
-            last_error: None,
-            first_error: None,
             rolls_back_if_dropped: false,
-            sent_rollback: None,
-            last_row_id: Some(0),
-            lost_transaction: LostTransaction::Unreported,
-            lost_objects: Vec::new(),
-            last_gap: Duration::ZERO,
-            setup: SessionSetup::None,
         })
     }
 
@@ -179,14 +168,14 @@ impl<D: Driver> ConnectionCore<D> {
     /// Returns true if a transaction is open that the caller has begun with SQL. A lost one counts
     /// until the caller has ended it.
     pub(crate) fn has_sql_transaction(&self) -> bool {
-        self.state == TransactionState::None
+        self.transaction.state == TransactionState::None
             && self.driver.session().transaction().is_open()
-            && self.lost_transaction != LostTransaction::Ended
+            && self.decider.lost_transaction() != LostTransaction::Ended
     }
 
     /// Returns true if a transaction is open, whoever has begun it.
     fn has_transaction(&self) -> bool {
-        self.state != TransactionState::None || self.has_sql_transaction()
+        self.transaction.state != TransactionState::None || self.has_sql_transaction()
     }
 
     /// Defines a function, or removes it if there is no handler.
@@ -220,8 +209,13 @@ impl<D: Driver> ConnectionCore<D> {
 
     /// Plans a statement of the caller.
     pub(crate) fn plan<'s>(&self, sql: &'s str, params: impl Params) -> Result<Plan<'s>> {
-        let plan = Plan::new(sql, params, self.state, self.driver.session().class())?;
-        plan.check_control(self.state)?;
+        let plan = Plan::new(
+            sql,
+            params,
+            self.transaction.state,
+            self.driver.session().class(),
+        )?;
+        plan.check_control(self.transaction.state)?;
         Ok(plan.cached())
     }
 
@@ -236,34 +230,35 @@ impl<D: Driver> ConnectionCore<D> {
             sql = plan.sql(),
             server = self.driver.address().as_str()
         );
-        let (is_rollback, started) = (plan.kind() == StatementKind::Rollback, clock::now());
-        let sent = self.send_to_leader(plan, deadline);
+        let started = clock::now();
+        let sent = self.send_until_done(plan, Call::until(Some(deadline)), deadline);
         let result = sent.instrument(span.clone()).await;
         span.in_scope(|| log_result(&result, started));
-
-        // The loss of the session has rolled the transaction back.
-        if is_rollback && self.lost_transaction == LostTransaction::Ended {
-            return Ok(StatementResult::default());
-        }
         result
     }
 
-    /// Sends a statement, and goes on with a new session if this one ends.
-    async fn send_to_leader(
+    /// Sends a statement of this crate, and goes on with a new session if this one ends.
+    async fn run_internal(&mut self, sql: &str, deadline: Instant) -> Result<()> {
+        let (plan, call) = (self.internal_plan(sql, ())?, Call::until(Some(deadline)));
+        self.send_until_done(plan, call, deadline).await.map(drop)
+    }
+
+    /// Sends a statement, as often and on as many sessions as the decider says.
+    async fn send_until_done(
         &mut self,
         plan: Plan<'_>,
+        mut call: Call,
         deadline: Instant,
     ) -> Result<StatementResult> {
-        let mut attempts = Attempts::until(deadline);
         loop {
             self.report_lost_objects()?;
-            let before = self.state;
+            let before = self.transaction.state;
             let error = match self.confirm_and_send(plan.clone(), deadline).await {
                 Err(error) => error,
                 reply => return reply,
             };
 
-            let recovered = self.recover_statement(error, &plan, before, &mut attempts);
+            let recovered = self.recover_statement(error, &plan, before, &mut call);
             if let Some(reply) = recovered.await? {
                 return Ok(reply);
             }
@@ -346,7 +341,7 @@ impl<D: Driver> ConnectionCore<D> {
             Ok(is_needed) => is_needed,
             Err(error) => return Err(plan.not_sent(error)),
         };
-        self.sent_rollback = None;
+        self.transaction.sent_rollback = None;
         if !is_needed {
             return Ok(None);
         }
@@ -369,7 +364,7 @@ impl<D: Driver> ConnectionCore<D> {
     /// Updates the transaction state and the circuit breaker after a statement.
     fn settle(&mut self, call: PendingStatement, error: Option<&Error>) {
         let Some(error) = error else {
-            self.state = call.before;
+            self.transaction.state = call.before;
             self.record_survival(call.statement);
             return;
         };
@@ -377,7 +372,8 @@ impl<D: Driver> ConnectionCore<D> {
         // Errors without an address occur before anything is sent.
         let was_cancelled = matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Usage)
             && error.address().is_some();
-        self.state = if call.effect == Effect::Read && was_cancelled && !self.is_lost() {
+        self.transaction.state = if call.effect == Effect::Read && was_cancelled && !self.is_lost()
+        {
             // SQLite rolls a transaction back only if the interrupted statement writes.
             call.before.after_part_of_read()
         } else {
@@ -386,7 +382,7 @@ impl<D: Driver> ConnectionCore<D> {
         };
 
         if call.before != TransactionState::None {
-            self.last_error = Some(self.describe_error(error, call));
+            self.transaction.last_error = Some(self.describe_error(error, call));
         }
         if call.before.is_open() && call.effect != Effect::Commit {
             self.keep_for_commit(error);
@@ -449,12 +445,12 @@ impl<D: Driver> ConnectionCore<D> {
 
     /// The transaction state if the call is dropped before its reply.
     fn state_if_dropped(&self, effect: Effect) -> TransactionState {
-        if self.rolls_back_if_dropped && self.state != TransactionState::None {
+        if self.rolls_back_if_dropped && self.transaction.state != TransactionState::None {
             TransactionState::Dropped
         } else if effect == Effect::Read {
-            self.state.after_part_of_read()
+            self.transaction.state.after_part_of_read()
         } else {
-            self.state.while_running()
+            self.transaction.state.while_running()
         }
     }
 
@@ -474,15 +470,15 @@ impl<D: Driver> ConnectionCore<D> {
 /// Functions for connection pools.
 impl<D: Driver> ConnectionCore<D> {
     /// Returns true if the connection is open, idle and without a transaction. Sends nothing.
-    pub(crate) fn is_fresh(&self) -> bool {
+    pub(crate) fn is_reusable(&self) -> bool {
         let is_settled = self.driver.session().is_idle() && self.leader().is_idle();
-        !self.has_transaction() && self.lost_objects.is_empty() && is_settled
+        !self.has_transaction() && !self.decider.has_lost_objects() && is_settled
     }
 
     /// Rolls back what an earlier user left open. After an error the connection must be closed.
     pub(crate) async fn reset(&mut self, deadline: Instant) -> Result<()> {
         // A dropped call may have sent a BEGIN.
-        if self.state == TransactionState::None {
+        if self.transaction.state == TransactionState::None {
             self.read_abandoned_replies(deadline).await?;
         }
         if self.has_transaction() {
@@ -490,14 +486,20 @@ impl<D: Driver> ConnectionCore<D> {
         }
 
         (self.within, self.limit) = (None, None);
-        self.lost_objects.clear();
+        self.decider.take_lost_objects();
         self.settle_near(deadline).await?;
         self.go_to_leader(deadline).await
     }
 
+    /// Prepares the connection for a borrower, who owes nothing to the last one.
+    pub(crate) fn begin_loan(&mut self) {
+        self.decider.begin_loan();
+        self.leader_mut().session_mut().begin_loan();
+    }
+
     /// Checks that the server answers. After an error the connection must be closed.
     pub(crate) async fn check(&mut self, deadline: Instant) -> Result<()> {
-        self.require_leader();
+        self.decider.require_leader();
         self.send_internal("SELECT 1", deadline).await
     }
 }
@@ -513,8 +515,8 @@ struct PendingStatement {
 impl PendingStatement {
     /// Sets the transaction state to the one that applies if the call is dropped.
     fn of<D: Driver>(core: &mut ConnectionCore<D>, plan: &Plan<'_>) -> Self {
-        let before = core.state;
-        core.state = core.state_if_dropped(plan.effect());
+        let before = core.transaction.state;
+        core.transaction.state = core.state_if_dropped(plan.effect());
         Self {
             before,
             effect: plan.effect(),

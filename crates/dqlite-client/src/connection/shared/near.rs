@@ -1,4 +1,4 @@
-//! The second session of a connection at the level `fresh`. [`Route`] has the rules.
+//! The second session of a connection at the level `fresh`. The decider has the rules.
 //!
 //! The session that has run the last statement is the connection's `driver`, so transactions,
 //! streams and errors need not know which one that is. The other session is parked, and idle.
@@ -7,73 +7,35 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Instant;
 
-use dqlite_proto::fresh::Refusal;
-use dqlite_proto::session::{Place, Route};
+use dqlite_proto::session::Route;
 use dqlite_proto::{Outcome, ParamsRef, Request, Retry};
 
 use super::driver::Driver;
 use super::{ConnectionCore, SessionSetup};
 use crate::clock;
 use crate::consistency::Consistency;
-use crate::error::{Error, ErrorKind, Result};
+use crate::decider::Sessions;
+use crate::error::{Error, Result};
 use crate::statement::execution::Plan;
 use crate::statement::prepared_cache::{Cache, MAX_PREPARED};
-use crate::statement::transaction_state::TransactionState;
 
 const ROLLBACK: Request<'_> = Request::ExecSql {
     sql: "ROLLBACK",
     params: ParamsRef::NONE,
 };
 
-/// What a connection keeps for the level `fresh`. It outlives the session with the leader.
+/// The session that is not the current one.
 #[derive(Debug)]
-pub(super) struct NearReads<D> {
-    parked: Option<Box<Parked<D>>>,
-    /// The number of open scopes.
-    scopes: u32,
-    /// True if the next read on the near node must be confirmed again.
-    has_new_scope: bool,
-    /// True if the leader must run the next statement.
-    needs_leader: bool,
-}
-
-#[derive(Debug)]
-struct Parked<D> {
+pub(super) struct Parked<D> {
     driver: D,
     cache: Cache,
     opened: Instant,
 }
 
-impl<D> Default for NearReads<D> {
-    fn default() -> Self {
-        Self {
-            parked: None,
-            scopes: 0,
-            has_new_scope: false,
-            needs_leader: false,
-        }
-    }
-}
-
-/// Scopes.
-impl<D> ConnectionCore<D> {
-    pub(crate) const fn begin_scope(&mut self) {
-        self.set_scopes(self.near.scopes.saturating_add(1));
-    }
-
-    pub(crate) const fn end_scope(&mut self) {
-        self.set_scopes(self.near.scopes.saturating_sub(1));
-    }
-
-    const fn set_scopes(&mut self, scopes: u32) {
-        (self.near.scopes, self.near.has_new_scope) = (scopes, true);
-    }
-}
-
 impl<D: Driver> ConnectionCore<D> {
     /// The session with the leader, parked or not.
     pub(crate) fn leader(&self) -> &D {
-        match &self.near.parked {
+        match &self.parked {
             Some(parked) if self.is_near() => &parked.driver,
             _ => &self.driver,
         }
@@ -83,9 +45,11 @@ impl<D: Driver> ConnectionCore<D> {
         self.driver.session().is_near()
     }
 
-    /// Sends the next statement to the leader, whatever it is.
-    pub(super) const fn require_leader(&mut self) {
-        self.near.needs_leader = true;
+    pub(super) fn leader_mut(&mut self) -> &mut D {
+        match &mut self.parked {
+            Some(parked) if self.driver.session().is_near() => &mut parked.driver,
+            _ => &mut self.driver,
+        }
     }
 
     /// Makes the session for a statement the current one, and ready for a request. Returns false if
@@ -95,7 +59,6 @@ impl<D: Driver> ConnectionCore<D> {
         plan: &Plan<'_>,
         deadline: Instant,
     ) -> Result<bool> {
-        let needs_leader = mem::take(&mut self.near.needs_leader) || plan.has_barrier();
         // The function for new sessions must prepare the one with the leader.
         let is_fresh = self.config.consistency() == Consistency::Fresh
             && !matches!(self.setup, SessionSetup::Running);
@@ -104,49 +67,30 @@ impl<D: Driver> ConnectionCore<D> {
         }
 
         // Boxed: the search for the near node would make the future of each statement large.
-        Box::pin(self.route(plan, needs_leader, deadline)).await
+        Box::pin(self.route(plan, deadline)).await
     }
 
-    async fn route(
-        &mut self,
-        plan: &Plan<'_>,
-        needs_leader: bool,
-        deadline: Instant,
-    ) -> Result<bool> {
-        // A dropped call may have left a BEGIN or a ROLLBACK, which changes the place.
+    async fn route(&mut self, plan: &Plan<'_>, deadline: Instant) -> Result<bool> {
+        // A dropped call may have left a BEGIN or a ROLLBACK, which changes the route.
         self.settle_near(deadline).await?;
 
-        match Route::of(plan.kind(), plan.sql(), self.place()) {
+        if plan.has_barrier() {
+            self.decider.require_leader();
+        }
+        let parked = self.parked.as_ref().map(|it| it.driver.session());
+        let sessions = Sessions::of(self.driver.session_mut(), parked);
+
+        match self.decider.route(plan.kind(), plan.sql(), sessions) {
             Route::Nowhere => {
                 self.close_near();
                 return Ok(false);
             }
-            Route::Near
-                if !needs_leader && !self.moves_before(plan) && self.go_near(deadline).await =>
-            {
-                if mem::take(&mut self.near.has_new_scope) {
-                    self.driver.session_mut().set_scope(self.near.scopes > 0);
-                }
+            Route::Near if self.go_near(deadline).await => {
+                self.decider.prepare_near(self.driver.session_mut(), false);
             }
             Route::Near | Route::Leader => self.go_to_leader(deadline).await?,
         }
         Ok(true)
-    }
-
-    fn moves_before(&mut self, plan: &Plan<'_>) -> bool {
-        let leader = self.near.parked.as_ref().map(|it| it.driver.session());
-        self.driver
-            .session_mut()
-            .moves_before(plan.kind(), plan.sql(), leader)
-    }
-
-    fn place(&self) -> Place<'_> {
-        let session = self.driver.session();
-        match (session.has_near_transaction(), session.is_lost()) {
-            (true, false) => Place::NearTransaction,
-            (true, true) => Place::LostTransaction,
-            (false, _) => Place::Outside(Some(self.leader().session())),
-        }
     }
 
     /// Reads the rest of abandoned replies of the near node. The loss of that session is no error.
@@ -178,17 +122,17 @@ impl<D: Driver> ConnectionCore<D> {
             return true;
         }
 
-        let is_ready = match &mut self.near.parked {
+        let is_ready = match &mut self.parked {
             Some(near) => near.driver.ready(deadline).await.is_ok(),
             None => false,
         };
         if !is_ready {
-            self.near.parked = None;
+            self.parked = None;
             let Ok(mut driver) = D::dial(&self.config.for_near_node(), deadline).await else {
                 return false;
             };
             driver.use_functions(Arc::clone(&self.functions));
-            self.near.parked = Some(Box::new(Parked {
+            self.parked = Some(Box::new(Parked {
                 driver,
                 cache: Cache::new(MAX_PREPARED),
                 opened: clock::now(),
@@ -200,9 +144,7 @@ impl<D: Driver> ConnectionCore<D> {
             }
         }
 
-        // The leader may have shown a later state than the scope has confirmed.
         self.swap_sessions();
-        self.near.has_new_scope = true;
         true
     }
 
@@ -216,7 +158,7 @@ impl<D: Driver> ConnectionCore<D> {
 
         // The transaction stays where it is if the call is dropped here, or fails.
         self.settle_near(deadline).await?;
-        let leader = self.near.parked.as_mut().expect("the leader is parked");
+        let leader = self.parked.as_mut().expect("the leader is parked");
         let ready = leader.driver.ready(deadline).await;
         if !leader.driver.session().is_lost() {
             ready?;
@@ -252,27 +194,6 @@ impl<D: Driver> ConnectionCore<D> {
         }
     }
 
-    /// Returns true if the leader must run a statement that has failed. The transaction is in the
-    /// state `before` again then.
-    pub(super) fn falls_back(&mut self, error: &Error, before: TransactionState) -> bool {
-        let refusal = match (error.failure(), error.kind()) {
-            _ if !self.is_near() => None,
-            (Some(failure), _) => Refusal::of(failure),
-            (None, ErrorKind::Lost | ErrorKind::CommitUnknown) => Some(Refusal::Node),
-            (None, _) => None,
-        };
-        match refusal {
-            None => return false,
-            Some(Refusal::Node) => self.config.avoid_near_node(),
-            Some(Refusal::Statement) => {}
-        }
-
-        // The caller never gets this error.
-        (self.state, self.last_error, self.first_error) = (before, None, None);
-        self.require_leader();
-        true
-    }
-
     /// Parks the current session if it is the near one. It must have no transaction.
     pub(super) fn park_near(&mut self) {
         if self.is_near() {
@@ -284,15 +205,16 @@ impl<D: Driver> ConnectionCore<D> {
     pub(super) fn close_near(&mut self) {
         if self.is_near() {
             self.swap_sessions();
-            self.near.parked = None;
+            self.parked = None;
         }
     }
 
     fn swap_sessions(&mut self) {
-        let parked = self.near.parked.as_mut().expect("there are two sessions");
+        let parked = self.parked.as_mut().expect("there are two sessions");
         mem::swap(&mut self.driver, &mut parked.driver);
         mem::swap(&mut self.cache, &mut parked.cache);
         mem::swap(&mut self.opened, &mut parked.opened);
         self.driver.take_early_deadline(&mut parked.driver);
+        self.decider.switch_sessions();
     }
 }

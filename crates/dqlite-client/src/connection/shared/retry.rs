@@ -148,7 +148,7 @@ impl<D: Driver> ConnectionCore<D> {
         self.rolls_back_if_dropped = true;
         match self.insert_token(token).await {
             Ok(applied) => Ok(applied),
-            Err(error) => Err((self.undo(self.last_error).await, error)),
+            Err(error) => Err((self.undo(self.transaction.last_error).await, error)),
         }
     }
 
@@ -161,7 +161,7 @@ impl<D: Driver> ConnectionCore<D> {
     ) -> Option<Result<T, E>> {
         self.rolls_back_if_dropped = true;
         let (failure, error) = match result {
-            Err(error) => (self.undo(self.last_error).await, error),
+            Err(error) => (self.undo(self.transaction.last_error).await, error),
             Ok(value) => match self.commit().await {
                 Ok(()) => return Some(Ok(value)),
                 Err(error) => {

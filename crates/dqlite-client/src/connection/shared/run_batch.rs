@@ -18,7 +18,7 @@ impl<D: Driver> ConnectionCore<D> {
     pub(crate) async fn run_batch(&mut self, batch: &Batch) -> Result<Vec<QueryResult>> {
         let deadline = self.deadline();
         self.roll_back_dropped(deadline).await?;
-        self.state.check()?;
+        self.transaction.state.check()?;
         if batch.is_empty() {
             return Ok(Vec::new());
         }

@@ -7,8 +7,8 @@ use dqlite_proto::session::LONGEST_AGE_MS;
 use dqlite_proto::{Event, FailureKind, Session, Ticket};
 
 use super::ConnectionCore;
-use super::failover::Attempts;
 use crate::connection::shared::driver::Driver;
+use crate::decider::Call;
 use crate::error::{Error, Result};
 use crate::transport::exchange::{Exchange, unexpected};
 
@@ -22,7 +22,7 @@ impl<D: Driver> ConnectionCore<D> {
     /// Returns how old the next answer may be; `None` if the node does not know it.
     pub(crate) async fn staleness(&mut self) -> Result<Option<Duration>> {
         let deadline = self.deadline();
-        let mut attempts = Attempts::until(deadline);
+        let mut attempts = Call::until(Some(deadline));
         loop {
             match self.request_staleness(deadline).await {
                 Err(error) => self.recover_request(error, CALL, &mut attempts).await?,

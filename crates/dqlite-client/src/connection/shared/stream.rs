@@ -5,8 +5,8 @@ use std::time::Instant;
 use dqlite_proto::outcome::Effect;
 
 use super::driver::Driver;
-use super::failover::Attempts;
 use super::{ConnectionCore, PendingStatement};
+use crate::decider::Call;
 use crate::error::{Error, ErrorKind, Result};
 use crate::statement::execution::{Chunk, Plan, StatementResult, StreamingStatement};
 use crate::transport::exchange::SLOW_READER_HINT;
@@ -34,8 +34,8 @@ impl<D: Driver> ConnectionCore<D> {
         let deadline = self.deadline();
         self.roll_back_dropped(deadline).await?;
 
-        let mut attempts = Attempts::until(deadline);
-        self.stream_from_leader(plan.into_owned(), &mut attempts, deadline)
+        let mut attempts = Call::until(Some(deadline));
+        self.queue_stream(plan.into_owned(), &mut attempts, deadline)
             .await
     }
 
@@ -50,7 +50,7 @@ impl<D: Driver> ConnectionCore<D> {
         // After a dropped wait, `ended` must be false. The caller would take the rows as complete.
         let deadline = self.deadline();
         stream.is_waiting = true;
-        let result = self.read_from_leader(stream, deadline).await;
+        let result = self.read_or_restart(stream, deadline).await;
         stream.is_waiting = false;
 
         stream.ended = is_last(&result);
@@ -62,29 +62,30 @@ impl<D: Driver> ConnectionCore<D> {
         if !stream.ended {
             self.driver.abandon();
             if stream.call.effect == Effect::Read {
-                self.state = stream.call.before.after_part_of_read();
+                self.transaction.state = stream.call.before.after_part_of_read();
             }
         }
     }
 
     /// Queues the statement, on a new session if this one has ended.
-    async fn stream_from_leader(
+    async fn queue_stream(
         &mut self,
         plan: Plan<'static>,
-        attempts: &mut Attempts,
+        attempts: &mut Call,
         deadline: Instant,
     ) -> Result<Stream> {
         loop {
             self.report_lost_objects()?;
-            let before = self.state;
+            let before = self.transaction.state;
             let error = match self.start_stream(plan.clone(), deadline).await {
                 Err(error) => error,
                 stream => return stream,
             };
 
             let recovered = self.recover_statement(error, &plan, before, attempts);
-            let reply = recovered.await?;
-            assert!(reply.is_none(), "a statement that was not sent has a reply");
+            if recovered.await?.is_some() {
+                return Err(ended_by_query());
+            }
         }
     }
 
@@ -95,11 +96,8 @@ impl<D: Driver> ConnectionCore<D> {
         }
 
         let call = PendingStatement::of(self, &plan);
-        let started = self.start(plan, deadline).await.and_then(|running| {
-            let text = "the transaction had only read, and has ended with its session; end a \
-                        transaction with execute(), not with a query";
-            running.ok_or_else(|| Error::usage(text))
-        });
+        let started = self.start(plan, deadline).await;
+        let started = started.and_then(|running| running.ok_or_else(ended_by_query));
         match started {
             Ok(running) => Ok(Stream {
                 statement: running.stream(),
@@ -115,8 +113,8 @@ impl<D: Driver> ConnectionCore<D> {
     }
 
     /// Reads rows. Until the first one, the stream goes on with a new session if this one ends.
-    async fn read_from_leader(&mut self, stream: &mut Stream, deadline: Instant) -> Result<Chunk> {
-        let mut attempts = Attempts::until(deadline);
+    async fn read_or_restart(&mut self, stream: &mut Stream, deadline: Instant) -> Result<Chunk> {
+        let mut attempts = Call::until(Some(deadline));
         loop {
             let error = match self.read_chunk(stream, deadline).await {
                 Err(error) if !stream.statement.has_rows() => error,
@@ -136,7 +134,7 @@ impl<D: Driver> ConnectionCore<D> {
                 return Ok(Chunk { rows, end });
             }
 
-            let again = Box::pin(self.stream_from_leader(plan, &mut attempts, deadline)).await?;
+            let again = Box::pin(self.queue_stream(plan, &mut attempts, deadline)).await?;
             (stream.statement, stream.call) = (again.statement, again.call);
         }
     }
@@ -160,4 +158,12 @@ impl<D: Driver> ConnectionCore<D> {
 
 fn is_last(result: &Result<Chunk>) -> bool {
     result.as_ref().map_or(true, |chunk| chunk.end.is_some())
+}
+
+/// The error of a query that ends a transaction, if that needs no session any more.
+fn ended_by_query() -> Error {
+    Error::usage(
+        "the transaction has ended with its session, and has stored nothing; end a transaction \
+         with execute(), not with a query",
+    )
 }

@@ -1,20 +1,37 @@
 //! BEGIN, COMMIT, ROLLBACK and savepoints.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dqlite_proto::outcome::Effect;
 use dqlite_proto::transaction_status::{PROBE, proves_open};
+use dqlite_proto::{Outcome, Retry};
 
 use super::ConnectionCore;
-use super::failover::{Attempts, LostTransaction};
 use crate::clock;
 use crate::connection::shared::driver::Driver;
+use crate::decider::Call;
 use crate::error::{Error, Result};
-use crate::statement::execution::{Plan, StatementResult};
+use crate::statement::execution::{Plan, RunningStatement, StatementResult};
 use crate::statement::params::Params;
-use crate::statement::transaction_state::{
-    self as state, Behavior, TransactionState, commit_backoff, must_retry_commit,
-};
+use crate::statement::transaction_state::{self as state, Behavior, TransactionState};
+
+/// What a connection knows of the transaction that this crate has begun on its session.
+#[derive(Debug, Default)]
+pub(super) struct TransactionRecord {
+    pub(super) state: TransactionState,
+    /// The number of savepoints on the server.
+    savepoints: u32,
+    /// The number of savepoints that are still in use. The others are rolled back before the next
+    /// statement.
+    wanted_savepoints: u32,
+    /// The last failed statement in this transaction.
+    pub(super) last_error: Option<(Outcome, Retry)>,
+    /// The error that has ended the transaction, or may have ended it. The caller can ignore an
+    /// error, so the commit returns this one again. A dropped call leaves none.
+    pub(super) first_error: Option<Error>,
+    /// A ROLLBACK that was sent when its transaction was dropped. Its reply is still to be read.
+    pub(super) sent_rollback: Option<RunningStatement<'static>>,
+}
 
 impl<D: Driver> ConnectionCore<D> {
     /// Begins a transaction.
@@ -28,10 +45,10 @@ impl<D: Driver> ConnectionCore<D> {
         self.roll_back_dropped(deadline).await?;
         let plan = self.internal_plan(begin, ())?;
 
-        let mut attempts = Attempts::until(deadline);
+        let mut attempts = Call::until(Some(deadline));
         loop {
             self.report_lost_objects()?;
-            let before = self.state;
+            let before = self.transaction.state;
             let Err(error) = self.send_begin(plan.clone(), deadline).await else {
                 return Ok(());
             };
@@ -42,13 +59,16 @@ impl<D: Driver> ConnectionCore<D> {
 
     async fn send_begin(&mut self, mut plan: Plan<'_>, deadline: Instant) -> Result<()> {
         self.confirm_before(&mut plan, deadline).await?;
-        (self.last_error, self.rolls_back_if_dropped) = (None, false);
-        self.first_error = None;
+        (self.transaction.last_error, self.rolls_back_if_dropped) = (None, false);
+        self.transaction.first_error = None;
         let begun = self
             .send_as(plan, TransactionState::Dropped, deadline)
             .await;
-        self.state = TransactionState::after_begin(begun.as_ref().err());
-        (self.savepoints, self.wanted_savepoints) = (0, 0);
+        self.transaction.state = TransactionState::after_begin(begun.as_ref().err());
+        (
+            self.transaction.savepoints,
+            self.transaction.wanted_savepoints,
+        ) = (0, 0);
         begun.map(drop)
     }
 
@@ -56,36 +76,30 @@ impl<D: Driver> ConnectionCore<D> {
     pub(crate) async fn commit(&mut self) -> Result<()> {
         let deadline = self.deadline();
         self.prepare_commit(deadline).await?;
-        let mut pauses = commit_backoff();
-        loop {
-            let plan = self.internal_plan("COMMIT", ())?;
-            match self.send_to_leader(plan, deadline).await {
-                Err(error) if must_retry_commit(&error, deadline) => {
-                    D::sleep(pauses.next(Duration::MAX)).await;
-                }
-                Err(error) => return Err(error),
-                Ok(_) => {
-                    self.clear_transaction();
-                    return Ok(());
-                }
-            }
-        }
+
+        let plan = self.internal_plan("COMMIT", ())?;
+        let call = Call::until(Some(deadline)).waiting_for_lock(deadline);
+        self.send_until_done(plan, call, deadline).await?;
+        self.clear_transaction();
+        Ok(())
     }
 
     /// Finishes what dropped calls have left. Returns the error that has ended the transaction, if
     /// there is one.
     async fn prepare_commit(&mut self, deadline: Instant) -> Result<()> {
         let finished = self.roll_back_dropped(deadline).await;
-        match &self.first_error {
-            Some(error) if self.state.check().is_err() => Err(error.for_commit(self.is_lost())),
+        match &self.transaction.first_error {
+            Some(error) if self.transaction.state.check().is_err() => {
+                Err(error.for_commit(self.is_lost()))
+            }
             _ => finished,
         }
     }
 
     /// Keeps the error of a statement for the commit, unless the transaction has survived it.
     pub(super) fn keep_for_commit(&mut self, error: &Error) {
-        if self.state != TransactionState::Open {
-            self.first_error = Some(error.duplicate());
+        if self.transaction.state != TransactionState::Open {
+            self.transaction.first_error = Some(error.duplicate());
         }
     }
 
@@ -99,11 +113,13 @@ impl<D: Driver> ConnectionCore<D> {
     pub(crate) async fn save(&mut self) -> Result<u32> {
         let deadline = self.deadline();
         self.roll_back_dropped(deadline).await?;
-        let number = self.savepoints + 1;
-        let sql = state::savepoint(number);
-        let plan = self.internal_plan(&sql, ())?;
-        self.send_to_leader(plan, deadline).await?;
-        (self.savepoints, self.wanted_savepoints) = (number, number);
+        let number = self.transaction.savepoints + 1;
+        self.run_internal(&state::savepoint(number), deadline)
+            .await?;
+        (
+            self.transaction.savepoints,
+            self.transaction.wanted_savepoints,
+        ) = (number, number);
         Ok(number)
     }
 
@@ -111,10 +127,11 @@ impl<D: Driver> ConnectionCore<D> {
     pub(crate) async fn release(&mut self, number: u32) -> Result<()> {
         let deadline = self.deadline();
         self.prepare_commit(deadline).await?;
-        let sql = state::release(number);
-        let plan = self.internal_plan(&sql, ())?;
-        self.send_to_leader(plan, deadline).await?;
-        (self.savepoints, self.wanted_savepoints) = (number - 1, number - 1);
+        self.run_internal(&state::release(number), deadline).await?;
+        (
+            self.transaction.savepoints,
+            self.transaction.wanted_savepoints,
+        ) = (number - 1, number - 1);
         Ok(())
     }
 
@@ -169,12 +186,12 @@ impl<D: Driver> ConnectionCore<D> {
     /// 0) at once.
     pub(crate) fn schedule_rollback(&mut self, number: u32) {
         if number == 0 {
-            if self.state != TransactionState::None {
-                self.state = TransactionState::Dropped;
+            if self.transaction.state != TransactionState::None {
+                self.transaction.state = TransactionState::Dropped;
                 self.send_rollback();
             }
         } else {
-            self.wanted_savepoints = self.wanted_savepoints.min(number - 1);
+            self.transaction.wanted_savepoints = self.transaction.wanted_savepoints.min(number - 1);
         }
     }
 
@@ -184,7 +201,8 @@ impl<D: Driver> ConnectionCore<D> {
         let session = self.driver.session();
         // Only our nodes accept a request after a running statement.
         let is_possible = session.is_idle() || session.capabilities().interrupts();
-        let is_needed = self.state == TransactionState::Dropped && self.sent_rollback.is_none();
+        let is_needed = self.transaction.state == TransactionState::Dropped
+            && self.transaction.sent_rollback.is_none();
         if !is_needed || !is_possible || session.is_lost() {
             return;
         }
@@ -194,30 +212,36 @@ impl<D: Driver> ConnectionCore<D> {
         let address = self.driver.address().to_string();
         // After an error the next statement sends it.
         let sent = plan.into_owned().start(self.driver.session_mut(), &address);
-        self.sent_rollback = sent.ok();
+        self.transaction.sent_rollback = sent.ok();
         self.driver.flush();
     }
 
     /// Rolls back transactions and savepoints that were dropped, and checks a transaction that the
     /// server may have rolled back.
     pub(super) async fn roll_back_dropped(&mut self, deadline: Instant) -> Result<()> {
-        if self.state == TransactionState::Dropped {
+        if self.transaction.state == TransactionState::Dropped {
             tracing::debug!(target: "dqlite", "rolling back a transaction that was dropped");
             self.roll_back(deadline).await?;
         }
-        if self.state == TransactionState::MaybeRolledBack {
+        if self.transaction.state == TransactionState::MaybeRolledBack {
             self.check_transaction(deadline).await?;
         }
-        if self.savepoints > self.wanted_savepoints && !self.has_savepoints() {
-            (self.savepoints, self.wanted_savepoints) = (0, 0);
+        if self.transaction.savepoints > self.transaction.wanted_savepoints
+            && !self.has_savepoints()
+        {
+            (
+                self.transaction.savepoints,
+                self.transaction.wanted_savepoints,
+            ) = (0, 0);
         }
-        if self.savepoints > self.wanted_savepoints && self.state.check().is_ok() {
-            let number = self.wanted_savepoints + 1;
+        if self.transaction.savepoints > self.transaction.wanted_savepoints
+            && self.transaction.state.check().is_ok()
+        {
+            let number = self.transaction.wanted_savepoints + 1;
             for sql in state::undo(number) {
-                let plan = self.internal_plan(&sql, ())?;
-                self.send_to_leader(plan, deadline).await?;
+                self.run_internal(&sql, deadline).await?;
             }
-            self.savepoints = self.wanted_savepoints;
+            self.transaction.savepoints = self.transaction.wanted_savepoints;
         }
         Ok(())
     }
@@ -226,13 +250,13 @@ impl<D: Driver> ConnectionCore<D> {
     fn has_savepoints(&self) -> bool {
         let session = self.driver.session();
         let is_sound = !session.is_lost() && !session.transaction().is_aborted();
-        self.state != TransactionState::None || (self.has_sql_transaction() && is_sound)
+        self.transaction.state != TransactionState::None || (self.has_sql_transaction() && is_sound)
     }
 
     /// Returns true if the session is not lost, and no dropped call has left anything to do.
     #[cfg(feature = "tokio")]
     pub(crate) fn is_settled(&self) -> bool {
-        self.state != TransactionState::Dropped
+        self.transaction.state != TransactionState::Dropped
             && self.driver.session().is_idle()
             && !self.is_lost()
     }
@@ -256,30 +280,30 @@ impl<D: Driver> ConnectionCore<D> {
     /// Returns an error if the next statement could run outside of the transaction.
     async fn check_transaction(&mut self, deadline: Instant) -> Result<()> {
         if self.driver.session().aborts_transactions() {
-            self.state = TransactionState::Open;
-            self.first_error = None;
+            self.transaction.state = TransactionState::Open;
+            self.transaction.first_error = None;
             return Ok(());
         }
 
         let plan = self.internal_plan(PROBE, ())?;
         let meanwhile = self.state_if_dropped(Effect::Write);
-        self.state = match self.send_as(plan, meanwhile, deadline).await {
+        self.transaction.state = match self.send_as(plan, meanwhile, deadline).await {
             Ok(_) => TransactionState::Aborted,
             Err(error) if error.failure().is_some_and(|it| proves_open(&it.message)) => {
-                self.first_error = None;
+                self.transaction.first_error = None;
                 TransactionState::Open
             }
             Err(error) => {
-                self.last_error = Some((error.outcome(), error.retry()));
+                self.transaction.last_error = Some((error.outcome(), error.retry()));
                 return Err(error);
             }
         };
-        self.state.check()
+        self.transaction.state.check()
     }
 
     /// Rolls the transaction back.
     pub(super) async fn roll_back(&mut self, deadline: Instant) -> Result<()> {
-        let sent = if let Some(mut running) = self.sent_rollback.take() {
+        let sent = if let Some(mut running) = self.transaction.sent_rollback.take() {
             self.driver.run(&mut running, deadline).await
         } else {
             let plan = self.internal_plan("ROLLBACK", ())?;
@@ -291,7 +315,7 @@ impl<D: Driver> ConnectionCore<D> {
             && !state::is_rolled_back(&error)
             && !self.driver.session().is_lost()
         {
-            self.state = TransactionState::Dropped;
+            self.transaction.state = TransactionState::Dropped;
             return Err(error);
         }
 
@@ -299,7 +323,7 @@ impl<D: Driver> ConnectionCore<D> {
             self.close_near();
         }
         if self.is_lost() {
-            self.lost_transaction = LostTransaction::Ended;
+            self.decider.end_transaction();
         }
         self.clear_transaction();
         Ok(())
@@ -313,7 +337,7 @@ impl<D: Driver> ConnectionCore<D> {
         state_if_dropped: TransactionState,
         deadline: Instant,
     ) -> Result<StatementResult> {
-        self.state = state_if_dropped;
+        self.transaction.state = state_if_dropped;
         let result = match self.start(plan, deadline).await {
             Ok(Some(mut running)) => self.driver.run(&mut running, deadline).await,
             Ok(None) => Ok(StatementResult::default()),
@@ -330,13 +354,16 @@ impl<D: Driver> ConnectionCore<D> {
         let state = if sql == "ROLLBACK" {
             TransactionState::None
         } else {
-            self.state
+            self.transaction.state
         };
         Plan::new(sql, params, state, self.driver.session().class())
     }
 
     pub(super) const fn clear_transaction(&mut self) {
-        self.state = TransactionState::None;
-        (self.savepoints, self.wanted_savepoints) = (0, 0);
+        self.transaction.state = TransactionState::None;
+        (
+            self.transaction.savepoints,
+            self.transaction.wanted_savepoints,
+        ) = (0, 0);
     }
 }

@@ -8,11 +8,11 @@ use dqlite_proto::session::Successor;
 use dqlite_proto::wait::{IN_TRANSACTION, NO_POSITIONS, Position, Wait, Waited};
 use dqlite_proto::{Event, Outcome, RequestKind, Retry, Session, Ticket};
 
-use super::failover::Attempts;
 use super::{ConnectionCore, SessionSetup};
 use crate::clock;
 use crate::config::Config;
 use crate::connection::shared::driver::Driver;
+use crate::decider::Call;
 use crate::error::{Error, ErrorKind, Result};
 use crate::statement::transaction_state::TransactionState;
 use crate::transport::exchange::{Exchange, unexpected};
@@ -82,7 +82,7 @@ impl<D: Driver> ConnectionCore<D> {
             self.park_near();
         }
 
-        let mut attempts = Attempts::until(deadline);
+        let mut attempts = Call::until(Some(deadline));
         loop {
             match self.wait(wait).await {
                 Err(error) => self.recover_request(error, CALL, &mut attempts).await?,
@@ -95,7 +95,7 @@ impl<D: Driver> ConnectionCore<D> {
     async fn wait(&mut self, wait: Wait) -> Result<Option<Waited>> {
         let deadline = clock::after(wait.reply_timeout());
         self.roll_back_dropped(deadline).await?;
-        if self.state != TransactionState::None {
+        if self.transaction.state != TransactionState::None {
             return Err(Error::usage(IN_TRANSACTION));
         }
         self.driver.ready(deadline).await?;

@@ -21,7 +21,8 @@ pub struct Guard(pub(super) Option<Checkout<Connection>>);
 const HELD: &str = "a guard holds its connection until it is dropped";
 
 impl Guard {
-    pub(super) const fn lend(checkout: Checkout<Connection>) -> Self {
+    pub(super) fn lend(mut checkout: Checkout<Connection>) -> Self {
+        checkout.connection_mut().core.begin_loan();
         Self(Some(checkout))
     }
 }
@@ -51,7 +52,7 @@ impl Drop for Guard {
         let Some(mut checkout) = self.0.take() else {
             return;
         };
-        if checkout.connection().is_fresh() {
+        if checkout.connection().is_reusable() {
             checkout.give_back();
         } else if !checkout.connection().is_lost() {
             clean_up(async move {
@@ -85,7 +86,7 @@ impl PooledConnection for Connection {
         self.core.leader().address()
     }
 
-    fn is_fresh(&self) -> bool {
-        self.core.is_fresh()
+    fn is_reusable(&self) -> bool {
+        self.core.is_reusable()
     }
 }

@@ -185,7 +185,7 @@ impl Pool {
     fn try_acquire(&self) -> Result<Option<Guard>> {
         self.start_maintenance()?;
         let checkout = match self.0.core.acquire(Waker::noop())? {
-            AcquireResult::Granted(Turn::Ready(checkout)) => fresh(checkout).ok(),
+            AcquireResult::Granted(Turn::Ready(checkout)) => reusable(checkout).ok(),
             // Other results are passed to the next caller.
             _ => None,
         };
@@ -210,7 +210,7 @@ impl Pool {
         };
 
         let checkout = match turn {
-            Turn::Ready(checkout) => fresh(checkout),
+            Turn::Ready(checkout) => reusable(checkout),
             Turn::Check(checkout) => checked(checkout, deadline).await,
             Turn::Open(permit) => Err(permit),
         };
@@ -250,8 +250,10 @@ impl fmt::Debug for Pool {
 }
 
 /// Returns the connection unless the server has closed it.
-fn fresh(checkout: Checkout<Connection>) -> Result<Checkout<Connection>, OpenPermit<Connection>> {
-    if checkout.connection().core.is_fresh() {
+fn reusable(
+    checkout: Checkout<Connection>,
+) -> Result<Checkout<Connection>, OpenPermit<Connection>> {
+    if checkout.connection().core.is_reusable() {
         return Ok(checkout);
     }
     checkout.core().close_dead();
@@ -263,7 +265,7 @@ async fn checked(
     checkout: Checkout<Connection>,
     deadline: Instant,
 ) -> Result<Checkout<Connection>, OpenPermit<Connection>> {
-    let mut checkout = fresh(checkout)?;
+    let mut checkout = reusable(checkout)?;
     let until = deadline.min(clock::now() + CHECK_TIMEOUT);
     if checkout.connection_mut().core.check(until).await.is_ok() {
         checkout.confirm_leader();

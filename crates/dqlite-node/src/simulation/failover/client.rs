@@ -1,42 +1,49 @@
-//! A driver without sockets, and the program that calls it. The rules are those of [`Session`].
+//! A driver of the real [`Decider`], without sockets. Half of the clients have the level `fresh`.
 //!
 //! The outcome of a write may stay unknown only for these reasons:
 //!
-//! - The call has used up its time.
+//! - The call has used up its time, or its sessions.
 //! - The lost leader, or the one that is asked, has an older version.
 //! - The leader that is asked is not a later one, or belongs to another cluster.
 //! - That leader may lack the receipts of an entry after the client's position.
 
 use std::cell::Cell;
 use std::mem;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dqlite_proto::outcome::{self, Effect, RequestContext};
+use dqlite_client::decider::{
+    Block, Call, Cause, Decider, LostTransaction, Policy, Request, Sessions, Setback, Socket, Step,
+    Verdict,
+};
+use dqlite_proto::fresh::Refusal;
+use dqlite_proto::outcome::{self, RequestContext};
+use dqlite_proto::session::{NearTransaction, Route};
+use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{
-    Answer, AnyRequest, Capabilities, Doubt, Limits, Outcome, ParamsRef, Request, Response, Retry,
-    Session, Successor, Ticket,
+    AnyRequest, Failure, Outcome, ParamsRef, Progress, Response, Retry, Session, Successor, Ticket,
 };
 
-use super::wire::{Input, Leader, Link, Reply};
+use super::connection::Connection;
+use super::program::{ROLLBACK, Task};
+use super::wire::{Leader, Reply};
 use crate::simulation::scenario::{SERVERS, pick};
-use crate::simulation::{Event, Step, World};
+use crate::simulation::{Event, World};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 /// A client gives up a connection that is silent for this time.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 const SEARCH_INTERVAL: Duration = Duration::from_millis(150);
-/// A pause within a call takes at most one of these times. The longest one outlasts a drain and an
-/// election.
-const PAUSES_MS: [u64; 8] = [1, 1, 20, 20, 200, 200, 400, 2500];
-const MAX_PAUSE_BETWEEN_CALLS: Duration = Duration::from_millis(60);
-/// With the longest delay, a question on a new connection overtakes the write.
-const DELAYS_US: [u64; 4] = [200, 200, 5000, 80_000];
+/// A process stalls for at most one of these times, between statements and before a new session.
+/// The longest one outlasts a drain and an election.
+const STALLS_MS: [u64; 8] = [1, 1, 20, 20, 200, 200, 400, 2500];
+const MAX_PAUSE_BETWEEN_TASKS: Duration = Duration::from_millis(60);
 /// The clock of a client sometimes jumps by this time, as if the connection had been idle.
 const IDLE_TIME: Duration = Duration::from_secs(6);
-/// The connection breaks at the end of one in 16 calls.
+/// The connection breaks during one in 16 statements that end a task or read in a transaction.
 const BREAK_ODDS: u8 = 16;
-
-const LAST_ROW: &str = "SELECT coalesce(max(number), 0) FROM log";
+/// The decider makes no pause longer than this.
+const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
 thread_local! {
     /// The time of the client that runs.
@@ -52,457 +59,692 @@ pub(in crate::simulation) enum ClientEvent {
     Loss(u64),
 }
 
-#[derive(Default)]
 pub(super) struct Client {
     number: usize,
-    calls_left: u32,
-    call: Option<Call>,
-    connection: Option<Connection>,
-    successor: Successor,
+    decider: Decider,
+    /// The server on its machine, at the level `fresh`.
+    near_server: Option<usize>,
+    /// It stays after its loss, until another one is adopted.
+    leader: Option<Connection>,
+    near: Option<Connection>,
+    /// True if `near` has run the last statement.
+    is_near: bool,
+    /// The connection of [`Step::Open`].
+    new: Option<Connection>,
+    tasks_left: u32,
+    task: Option<Task>,
+    attempts: Attempts,
+    waits: Wait,
     /// Only the last timer counts.
     timer: u64,
     clock_jumps: Duration,
 }
 
-struct Connection {
-    session: Session,
-    link: Link,
-    /// The server, and the number of its process.
-    process: (usize, u64),
-    /// `None` until the database is open.
-    leader: Option<Leader>,
-    awaited: Option<Ticket>,
-    /// The last position that has arrived, and the one that had at the last sending.
-    position: u64,
-    position_before_request: u64,
+/// What a client knows of its running statement.
+struct Attempts {
+    call: Call,
+    sessions: u32,
+    /// The outcome of its last error.
+    outcome: Outcome,
+    /// The leadership that has lost it, and the position before it was sent.
+    lost: Option<(Leader, u64)>,
+    questions: u32,
+    /// Why its outcome would stay unknown, if the call ended now.
+    excuse: Option<&'static str>,
+    /// The result of the last question. A failure has no row.
+    answer: Option<Option<i64>>,
 }
 
-/// A write, a read, or a transaction of either kind.
-struct Call {
-    statements: Vec<String>,
-    next: usize,
-    /// The value that it inserts.
-    value: Option<i64>,
-    deadline: Duration,
-    /// The last write that was lost.
-    last_doubt: Option<LostWrite>,
-    is_in_doubt: bool,
+/// What a client waits for.
+enum Wait {
+    /// The timer, to begin the next statement.
+    Statement,
+    /// The timer, to route the running statement again.
+    Repeat,
+    /// The timer, to look for the leader.
+    Search,
+    /// The evidence of a transaction that moves to the leader.
+    Evidence(Arc<NearTransaction>),
+    /// The reply to this request.
+    Reply(Purpose, Ticket),
 }
 
-#[derive(Clone, Copy)]
-struct LostWrite {
-    doubt: Doubt,
-    leader: Leader,
-    position: u64,
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Statement,
+    OpenNear,
+    OpenLeader,
+    Begin,
+    Question,
+}
+
+/// How a request has ended.
+enum Ending {
+    Reply(Response),
+    Failure(Failure),
+    Loss(Progress),
 }
 
 impl Client {
     pub(super) const fn is_done(&self) -> bool {
-        self.calls_left == 0 && self.call.is_none() && self.connection.is_none()
+        self.tasks_left == 0 && self.task.is_none() && self.leader.is_none()
     }
 
-    fn call(&mut self) -> &mut Call {
-        self.call.as_mut().expect("a call runs")
+    const fn task(&self) -> &Task {
+        self.task.as_ref().expect("a task runs")
     }
 
-    fn connection(&mut self) -> &mut Connection {
-        self.connection.as_mut().expect("it is connected")
+    fn kind(&self) -> StatementKind {
+        let first = dqlite_proto::sql::statements(self.task().sql()).next();
+        first.expect("a statement").kind
     }
-}
 
-impl Call {
-    /// The context of the next statement.
     fn context(&self) -> RequestContext {
-        let sql = &self.statements[self.next];
-        let effect = match self.value {
-            Some(_) if sql == "COMMIT" => Effect::Commit,
-            Some(_) if sql.starts_with("INSERT") => Effect::Write,
-            _ => Effect::Read,
-        };
         RequestContext {
-            effect,
-            in_transaction: self.next > 0,
+            effect: self.task().effect(),
+            in_transaction: self.task().in_transaction,
             one_query: false,
         }
     }
 
-    fn lost_write(&self) -> Option<LostWrite> {
-        self.last_doubt.filter(|_| self.is_in_doubt)
+    /// The connection of the request that the client waits for, or of its last statement.
+    const fn current(&mut self) -> Option<&mut Connection> {
+        match self.waits {
+            Wait::Reply(Purpose::OpenLeader | Purpose::Begin | Purpose::Question, _) => {
+                self.new.as_mut()
+            }
+            Wait::Reply(Purpose::OpenNear, _) => self.near.as_mut(),
+            _ if self.is_near => self.near.as_mut(),
+            _ => self.leader.as_mut(),
+        }
+    }
+
+    fn connections(&mut self) -> impl Iterator<Item = &mut Connection> {
+        [&mut self.near, &mut self.leader, &mut self.new]
+            .into_iter()
+            .flatten()
+    }
+
+    const fn new_session(&mut self) -> &mut Session {
+        &mut self.new.as_mut().expect("a session was opened").session
+    }
+
+    fn successor(&mut self) -> Successor {
+        (self.leader.as_mut()).map_or_else(Successor::default, |it| it.session.successor())
+    }
+
+    const fn switch(&mut self, is_near: bool) {
+        if self.is_near != is_near {
+            self.is_near = is_near;
+            self.decider.switch_sessions();
+        }
+    }
+
+    fn has_transaction(&mut self) -> bool {
+        let is_ended = self.decider.lost_transaction() == LostTransaction::Ended;
+        !is_ended && (self.current()).is_some_and(|it| it.session.transaction().is_open())
     }
 }
 
+impl Attempts {
+    const fn until(deadline: Instant) -> Self {
+        Self {
+            call: Call::until(Some(deadline)),
+            sessions: 0,
+            outcome: Outcome::NotSent,
+            lost: None,
+            questions: 0,
+            excuse: None,
+            answer: None,
+        }
+    }
+
+    fn is_over_in(&self, time: Duration) -> bool {
+        (self.call.deadline()).is_some_and(|it| CLOCK.get() + time >= it)
+    }
+}
+
+impl Ending {
+    fn setback(&self, context: RequestContext) -> Setback<'_> {
+        let (cause, (outcome, retry)) = match self {
+            Self::Reply(_) => unreachable!("a reply is no error"),
+            Self::Failure(failure) => {
+                let verdict = outcome::of_failure(failure, context);
+                (Cause::Failure(failure), (verdict.outcome, verdict.retry))
+            }
+            Self::Loss(progress) => (Cause::Loss, outcome::of_loss(*progress, context)),
+        };
+        Setback {
+            cause,
+            outcome,
+            retry,
+            doubt: None,
+        }
+    }
+}
+
+// Events.
 impl World {
-    pub(super) fn start_clients(&mut self, clients: usize, calls: u32) {
+    pub(super) fn start_clients(&mut self, clients: usize, tasks: u32) {
         for number in 0..clients {
+            let policies = [Policy::of_rust, Policy::of_python];
+            let policy = pick(&mut self.random, &policies)(CALL_TIMEOUT);
             let mut client = Client {
                 number,
-                calls_left: calls,
-                ..Client::default()
+                decider: Decider::new(policy, self.random.u64(..)),
+                near_server: self.random.bool().then_some(number % self.scenario.members),
+                leader: None,
+                near: None,
+                is_near: false,
+                new: None,
+                tasks_left: tasks,
+                task: None,
+                attempts: Attempts::until(self.servers[0].origin()),
+                waits: Wait::Statement,
+                timer: 0,
+                clock_jumps: Duration::ZERO,
             };
-            self.end_call(&mut client);
-            self.failovers.clients.push(client);
+            self.end_task(&mut client);
+            self.failovers.clients.push(Some(client));
         }
     }
 
     pub(in crate::simulation) fn run_client(&mut self, number: usize, event: ClientEvent) {
-        let mut client = mem::take(&mut self.failovers.clients[number]);
+        let mut client = (self.failovers.clients[number].take()).expect("one client runs");
         CLOCK.set(self.servers[0].origin() + self.now + client.clock_jumps);
 
-        let link = client.connection.as_ref().map(|it| it.link.number);
-        let waits = (client.connection.as_ref()).is_some_and(|it| it.awaited.is_some());
         match event {
             ClientEvent::Timer(timer) if timer != client.timer => {}
-            ClientEvent::Timer(_) if waits => self.lose_connection(&mut client),
-            ClientEvent::Timer(_) => self.go_on(&mut client),
-            ClientEvent::Reply(reply) if Some(reply.link) == link => {
-                self.take_reply(&mut client, &reply);
-            }
-            ClientEvent::Loss(lost) if Some(lost) == link => self.lose_connection(&mut client),
-            ClientEvent::Reply(_) | ClientEvent::Loss(_) => {}
-        }
-
-        self.send_output(&mut client);
-        self.failovers.clients[number] = client;
-    }
-
-    /// Takes the next step of the call, or begins the next call.
-    fn go_on(&mut self, client: &mut Client) {
-        if client.call.is_none() {
-            if client.calls_left == 0 {
-                return self.disconnect(client);
-            }
-            self.begin_call(client);
-        }
-
-        let call = client.call();
-        if self.now > call.deadline && call.is_in_doubt {
-            return self.end_as_unknown(client, "unknown: timeout");
-        }
-        if self.now > call.deadline {
-            return self.end_as_refused(client);
-        }
-        if client.connection.is_none() {
-            return self.connect_client(client);
-        }
-
-        let ticket = if let Some(lost) = client.call().lost_write() {
-            let session = &mut client.connection().session;
-            let Ok(ticket) = session.queue_question(&lost.doubt) else {
-                assert!(!session.has_receipts(), "a question is not sent");
-                return self.end_as_unknown(client, "unknown: older leader");
-            };
-            ticket
-        } else {
-            self.queue_statement(client)
-        };
-        client.connection().awaited = Some(ticket);
-        self.set_timer(client, SILENCE_TIMEOUT);
-    }
-
-    fn begin_call(&mut self, client: &mut Client) {
-        let value = self.next_number().cast_signed();
-        let insert = format!("INSERT INTO log (value) VALUES ({value})");
-        let (statements, value): (&[&str], _) = match self.random.u8(..10) {
-            0..6 => (&[&insert], Some(value)),
-            6..8 => (&["BEGIN IMMEDIATE", &insert, "COMMIT"], Some(value)),
-            8 => (&["BEGIN", LAST_ROW, LAST_ROW, "COMMIT"], None),
-            _ => (&[LAST_ROW], None),
-        };
-
-        client.calls_left -= 1;
-        client.call = Some(Call {
-            statements: statements.iter().map(ToString::to_string).collect(),
-            next: 0,
-            value,
-            deadline: self.now + CALL_TIMEOUT,
-            last_doubt: None,
-            is_in_doubt: false,
-        });
-    }
-
-    fn queue_statement(&mut self, client: &mut Client) -> Ticket {
-        let call = client.call.as_ref().expect("a call runs");
-        let connection = client.connection.as_mut().expect("it is connected");
-
-        let is_last = call.next + 1 == call.statements.len();
-        if is_last && self.random.u8(..BREAK_ODDS) == 0 {
-            let delay = self.draw_time(connection.link.delay * 2 + self.scenario.write_time);
-            let loss = ClientEvent::Loss(connection.link.number);
-            self.plan(delay, Event::Client(client.number, loss));
-        }
-
-        let sql = &call.statements[call.next];
-        self.trace(format_args!("client {}: {sql}", client.number));
-        let params = ParamsRef::NONE;
-        let queued = (connection.session).queue_any(&AnyRequest::ExecSql { sql, params });
-        queued.expect("a live session takes a statement")
-    }
-
-    /// A client may also find a leader that was replaced and does not know it.
-    fn connect_client(&mut self, client: &mut Client) {
-        let leads = |server: &usize| self.servers[*server].status().is_elected();
-        let leaders: Vec<usize> = (0..SERVERS).filter(leads).collect();
-        if leaders.is_empty() || self.failovers.backup.is_some() {
-            return self.set_timer(client, SEARCH_INTERVAL);
-        }
-
-        let server = pick(&mut self.random, &leaders);
-        let mut session = Session::new(Limits::default());
-        if !self.servers[server].running().receipts().is_older {
-            session.assume_capabilities(Capabilities::NODE);
-        }
-
-        let opening = session.queue(&Request::open(super::DATABASE));
-        client.connection = Some(Connection {
-            session,
-            link: Link {
-                number: self.next_number(),
-                client: client.number,
-                delay: Duration::from_micros(pick(&mut self.random, &DELAYS_US)),
+            ClientEvent::Timer(_) => match client.waits {
+                Wait::Statement => self.begin_statement(&mut client),
+                Wait::Repeat => self.route(&mut client),
+                Wait::Search => self.search_leader(&mut client),
+                Wait::Evidence(_) | Wait::Reply(..) => {
+                    let silent = client.current().expect("it waits").link.number;
+                    self.take_event(&mut client, silent, None);
+                }
             },
-            process: (server, self.servers[server].starts),
-            leader: None,
-            awaited: Some(opening.expect("a new session opens")),
-            position: 0,
-            position_before_request: 0,
-        });
-        self.set_timer(client, SILENCE_TIMEOUT);
-    }
-
-    fn take_reply(&mut self, client: &mut Client, reply: &Reply) {
-        let connection = client.connection();
-        connection.position = reply.position.unwrap_or(connection.position);
-        connection.session.input().extend_from_slice(&reply.bytes);
-
-        // The reply to a RESUME gives no event.
-        let result = match connection.session.event().expect("a valid reply") {
-            Some(dqlite_proto::Event::Reply { response, .. }) => Ok(response),
-            Some(dqlite_proto::Event::Failed { failure, .. }) => Err(failure),
-            Some(dqlite_proto::Event::Rows { .. }) => unreachable!("no reply has rows"),
-            None => return,
-        };
-        let ticket = connection.awaited.take().expect("one request is awaited");
-        let is_opening = connection.leader.is_none();
-
-        match (result, client.call().lost_write()) {
-            (Ok(Response::Db { .. }), _) => {
-                let connection = client.connection.as_mut().expect("it is connected");
-                connection.leader = Some(reply.leader);
-                (connection.session).follow_leader(&client.successor, || CLOCK.get());
-                self.go_on(client);
-            }
-            (Ok(Response::Result { last_insert_id, .. }), lost) => {
-                if lost.is_some() {
-                    self.count("answer: committed");
-                }
-                self.complete_statement(client, last_insert_id);
-            }
-            (Ok(other), _) => unreachable!("a session has sent {other:?}"),
-            (Err(_), _) if is_opening => {
-                self.disconnect(client);
-                self.set_timer(client, SEARCH_INTERVAL);
-            }
-            (Err(failure), Some(lost)) => {
-                self.take_answer(client, Answer::of(&failure), lost, reply);
-            }
-            (Err(failure), None) => {
-                let verdict = outcome::of_failure(&failure, client.call().context());
-                self.fail_statement(client, ticket, (verdict.outcome, verdict.retry));
-            }
-        }
-    }
-
-    fn complete_statement(&mut self, client: &mut Client, row: i64) {
-        let call = client.call();
-        call.next += 1;
-        if call.next < call.statements.len() {
-            return self.pause(client);
+            ClientEvent::Reply(reply) => self.take_event(&mut client, reply.link, Some(&reply)),
+            ClientEvent::Loss(link) => self.take_event(&mut client, link, None),
         }
 
-        if let Some(value) = call.value {
-            self.history.tables[0].record_write((row, value));
-            self.count("write");
-        }
-        self.end_call(client);
+        client.connections().for_each(|it| self.flush(it));
+        self.failovers.clients[number] = Some(client);
     }
 
-    /// Follows the failure that has ended a question.
-    fn take_answer(&mut self, client: &mut Client, answer: Answer, lost: LostWrite, from: &Reply) {
-        match answer {
-            Answer::Absent => {
-                let call = client.call();
-                call.is_in_doubt = false;
-                if lost.doubt.after_absence(call.context()).1 == Retry::Elsewhere {
-                    self.count("answer: absent, sent again");
-                    self.go_on(client);
-                } else {
-                    self.count("answer: absent, refused");
-                    self.end_as_refused(client);
-                }
-            }
-            Answer::AskAgain => {
-                self.count("question without an answer");
-                self.disconnect(client);
-                self.pause(client);
-            }
-            // The failure of a write says that its row was not inserted.
-            Answer::Reply => {
-                self.disconnect(client);
-                self.end_as_refused(client);
-            }
-            Answer::Unknown => {
-                let reason = reason_for_unknown(lost, from);
-                self.end_as_unknown(client, reason.expect("unknown without a reason"));
-            }
-        }
-    }
-
-    fn lose_connection(&mut self, client: &mut Client) {
-        let connection = client.connection();
-        let outstanding = connection.session.lose().pop();
-        let is_open = connection.leader.is_some();
-
-        match (&client.call, outstanding) {
-            (Some(call), Some((ticket, progress))) if is_open && !call.is_in_doubt => {
-                let verdict = outcome::of_loss(progress, call.context());
-                self.fail_statement(client, ticket, verdict);
-            }
-            (Some(call), None) if call.next > 0 && !call.is_in_doubt => {
-                self.disconnect(client);
-                self.begin_again(client);
-            }
-            _ => {
-                self.disconnect(client);
-                self.pause(client);
-            }
-        }
-    }
-
-    /// Follows a statement that the end of its session has hit.
-    fn fail_statement(&mut self, client: &mut Client, ticket: Ticket, verdict: (Outcome, Retry)) {
-        let connection = client.connection();
-        let has_receipts = connection.session.has_receipts();
-        let lost = connection.session.doubt(ticket).map(|doubt| LostWrite {
-            doubt,
-            leader: connection.leader.expect("the database is open"),
-            position: connection.position_before_request,
-        });
-        self.disconnect(client);
-
-        match (verdict, lost) {
-            ((Outcome::Unknown, _), Some(lost)) => {
-                let call = client.call();
-                if call.last_doubt.is_some() {
-                    self.count("second loss");
-                }
-                call.last_doubt = Some(lost);
-                call.is_in_doubt = true;
-                self.pause(client);
-            }
-            ((Outcome::Unknown, _), None) => {
-                assert!(!has_receipts, "a lost write has no doubt");
-                self.end_as_unknown(client, "unknown: older leader");
-            }
-            ((_, Retry::Elsewhere), _) => self.pause(client),
-            ((_, Retry::Transaction), _) => self.begin_again(client),
-            _ => self.end_as_refused(client),
-        }
-    }
-
-    /// A lost transaction begins again if only its BEGIN has run.
-    fn begin_again(&mut self, client: &mut Client) {
-        if client.successor.begin().is_none() {
-            return self.end_as_refused(client);
-        }
-
-        assert_eq!(client.call().next, 1, "a transaction is replayed");
-        client.call().next = 0;
-        self.count("transaction begins again");
-        self.pause(client);
-    }
-
-    fn end_as_refused(&mut self, client: &mut Client) {
-        let call = client.call();
-        if let Some(value) = call.value {
-            self.history.tables[0].record_refusal(value);
-        }
-
-        // That rolls an open transaction back.
-        if call.next > 0 {
-            self.disconnect(client);
-        }
-        self.count("refused");
-        self.end_call(client);
-    }
-
-    fn end_as_unknown(&mut self, client: &mut Client, reason: &'static str) {
-        self.count(reason);
-        self.end_call(client);
-    }
-
-    fn end_call(&mut self, client: &mut Client) {
-        client.call = None;
-        if self.random.u8(..3) == 0 {
-            client.clock_jumps += IDLE_TIME;
-        }
-
-        let time = self.draw_time(MAX_PAUSE_BETWEEN_CALLS);
-        self.set_timer(client, time);
-    }
-
-    fn disconnect(&mut self, client: &mut Client) {
-        let Some(mut connection) = client.connection.take() else {
+    /// Follows a reply on a link, or else its end.
+    fn take_event(&mut self, client: &mut Client, link: u64, reply: Option<&Reply>) {
+        let is_current = client.current().is_some_and(|it| it.link.number == link);
+        let is_live = |it: &&mut Connection| it.link.number == link && !it.session.is_lost();
+        let Some(connection) = client.connections().find(is_live) else {
             return;
         };
 
-        // A session that has never followed the leader has nothing to pass on.
-        if connection.leader.is_some() {
-            client.successor = connection.session.successor();
-        }
-        self.send_to_server(&connection, None);
-    }
-
-    fn send_output(&mut self, client: &mut Client) {
-        let Some(connection) = &mut client.connection else {
-            return;
+        let ending = match reply.and_then(|it| connection.receive(it)) {
+            Some(Ok(response)) => Some(Ending::Reply(response)),
+            Some(Err(failure)) => Some(Ending::Failure(failure)),
+            None if reply.is_none() || connection.session.is_lost() => {
+                let last = connection.session.lose().pop();
+                Some(Ending::Loss(last.map_or(Progress::Unsent, |it| it.1)))
+            }
+            None => None,
         };
-        let bytes = connection.session.output().to_vec();
-        if !bytes.is_empty() {
-            connection.session.sent(bytes.len());
-            connection.position_before_request = connection.position;
-            self.send_to_server(connection, Some(bytes));
+        let is_settled = connection.session.is_lost() || connection.session.is_idle();
+
+        match (&client.waits, ending) {
+            _ if !is_current => {}
+            (&Wait::Reply(purpose, ticket), Some(ending)) => {
+                self.follow_ending(client, purpose, ticket, &ending);
+            }
+            (Wait::Evidence(_), _) if is_settled => self.carry(client),
+            _ => {}
         }
     }
 
-    fn send_to_server(&mut self, connection: &Connection, bytes: Option<Vec<u8>>) {
-        let (link, (server, start)) = (connection.link, connection.process);
-        let step = Step::Input(Input { link, bytes });
-        self.plan(link.delay, Event::Step(server, start, step));
+    fn follow_ending(
+        &mut self,
+        client: &mut Client,
+        purpose: Purpose,
+        ticket: Ticket,
+        ending: &Ending,
+    ) {
+        match (purpose, ending) {
+            (Purpose::Statement, Ending::Reply(response)) => {
+                self.complete(client, row_of(response))
+            }
+            (Purpose::Statement, _) => self.fail_request(client, Some(ticket), ending),
+
+            (Purpose::OpenNear, Ending::Reply(_)) => self.send_near(client),
+            (Purpose::OpenNear, _) => {
+                self.disconnect(&mut client.near);
+                self.send_to_leader(client);
+            }
+
+            (Purpose::OpenLeader, Ending::Reply(_)) => {
+                let successor = client.successor();
+                (client.new_session()).follow_leader(&successor, || CLOCK.get());
+                self.report(client, None);
+            }
+            (Purpose::OpenLeader, _) => {
+                self.disconnect(&mut client.new);
+                self.wait(client, Wait::Search, SEARCH_INTERVAL);
+            }
+
+            (Purpose::Begin, Ending::Reply(_)) => self.report(client, None),
+            (Purpose::Begin, _) => {
+                let context = RequestContext {
+                    effect: outcome::Effect::Read,
+                    in_transaction: false,
+                    one_query: false,
+                };
+                self.report(client, Some(ending.setback(context)));
+            }
+
+            (Purpose::Question, _) => self.take_answer(client, ending),
+        }
     }
 
-    fn pause(&mut self, client: &mut Client) {
-        let limit = Duration::from_millis(pick(&mut self.random, &PAUSES_MS));
-        let time = self.draw_time(limit);
-        self.set_timer(client, time);
-    }
-
-    fn set_timer(&mut self, client: &mut Client, time: Duration) {
+    fn wait(&mut self, client: &mut Client, waits: Wait, time: Duration) {
+        client.waits = waits;
         client.timer += 1;
         let timer = ClientEvent::Timer(client.timer);
         self.plan(time, Event::Client(client.number, timer));
     }
+
+    fn draw_stall(&mut self) -> Duration {
+        let limit = Duration::from_millis(pick(&mut self.random, &STALLS_MS));
+        self.draw_time(limit)
+    }
 }
 
-/// Returns `None` if the leader of `answer` must know the outcome.
-fn reason_for_unknown(lost: LostWrite, answer: &Reply) -> Option<&'static str> {
-    let (former, asked) = (lost.leader, answer.leader);
-    if asked.cluster != former.cluster {
+// Statements.
+impl World {
+    fn begin_statement(&mut self, client: &mut Client) {
+        if client.task.is_none() && client.tasks_left == 0 {
+            self.disconnect(&mut client.near);
+            return self.disconnect(&mut client.leader);
+        }
+        if client.task.is_none() {
+            let value = self.next_number().cast_signed();
+            client.tasks_left -= 1;
+            client.task = Some(Task::draw(&mut self.random, value));
+        }
+
+        client.attempts = Attempts::until(CLOCK.get() + CALL_TIMEOUT);
+        self.route(client);
+    }
+
+    fn route(&mut self, client: &mut Client) {
+        let kind = client.kind();
+        let (Some(_), Some(leader)) = (client.near_server, &mut client.leader) else {
+            return self.send_to_leader(client);
+        };
+        let sessions = match &mut client.near {
+            Some(near) if client.is_near => Sessions::of(&mut near.session, Some(&leader.session)),
+            _ => Sessions::of(&mut leader.session, None),
+        };
+
+        let sql = client.task.as_ref().expect("a task runs").sql();
+        match client.decider.route(kind, sql, sessions) {
+            Route::Near => self.send_near(client),
+            Route::Leader => self.send_to_leader(client),
+            Route::Nowhere => {
+                self.count("reader ends without its near session");
+                self.disconnect(&mut client.near);
+                client.switch(false);
+                self.complete(client, 0);
+            }
+        }
+    }
+
+    fn send_near(&mut self, client: &mut Client) {
+        let is_usable = |it: &&mut Connection| it.session.is_idle() && !it.session.is_lost();
+        if let Some(near) = client.near.as_mut().filter(is_usable) {
+            client.decider.prepare_near(&mut near.session, false);
+            client.switch(true);
+            self.count("statement on the near node");
+            return self.send_statement(client);
+        }
+
+        self.disconnect(&mut client.near);
+        client.switch(false);
+        let server = client.near_server.expect("the level is fresh");
+        let process = self.servers[server].process.as_ref();
+        if process.is_none_or(|it| it.receipts().is_older) || self.failovers.backup.is_some() {
+            return self.send_to_leader(client);
+        }
+
+        let (near, ticket) = self.dial(client.number, server, true);
+        client.near = Some(near);
+        self.wait(
+            client,
+            Wait::Reply(Purpose::OpenNear, ticket),
+            SILENCE_TIMEOUT,
+        );
+    }
+
+    /// Moves a transaction of the near node first.
+    fn send_to_leader(&mut self, client: &mut Client) {
+        let near = client.near.as_mut().filter(|_| client.is_near);
+        let Some((transaction, near)) = near.and_then(|it| Some((it.session.begin_move()?, it)))
+        else {
+            client.switch(false);
+            return self.send_statement(client);
+        };
+
+        let is_settled = near.session.is_lost() || near.session.is_idle();
+        self.wait(client, Wait::Evidence(transaction), SILENCE_TIMEOUT);
+        if is_settled {
+            self.carry(client);
+        }
+    }
+
+    fn carry(&mut self, client: &mut Client) {
+        let Wait::Evidence(transaction) = mem::replace(&mut client.waits, Wait::Repeat) else {
+            unreachable!("a transaction moves");
+        };
+        let leader = client.leader.as_mut().expect("the leader is parked");
+        if leader.session.carry(transaction).is_err() {
+            self.count("older leader takes no transaction");
+            return self.end_with_error(client, Outcome::NotSent);
+        }
+
+        self.count("transaction moves");
+        self.disconnect(&mut client.near);
+        client.switch(false);
+        self.send_statement(client);
+    }
+
+    fn send_statement(&mut self, client: &mut Client) {
+        let sql = client.task().sql().to_owned();
+        let may_break = client.task().is_last() || client.task().seen_row.is_some();
+        self.trace(format_args!("client {}: {sql}", client.number));
+
+        client.waits = Wait::Repeat;
+        let Some(connection) = client.current().filter(|it| !it.session.is_lost()) else {
+            return self.fail_request(client, None, &Ending::Loss(Progress::Unsent));
+        };
+        let (ticket, link) = (queue(&mut connection.session, &sql), connection.link);
+
+        if may_break && self.random.u8(..BREAK_ODDS) == 0 {
+            let delay = self.draw_time(link.delay * 2 + self.scenario.write_time);
+            let loss = ClientEvent::Loss(link.number);
+            self.plan(delay, Event::Client(client.number, loss));
+        }
+        self.wait(
+            client,
+            Wait::Reply(Purpose::Statement, ticket),
+            SILENCE_TIMEOUT,
+        );
+    }
+
+    fn complete(&mut self, client: &mut Client, row: i64) {
+        let task = client.task.as_mut().expect("a task runs");
+        task.succeed(row);
+
+        if let Some(value) = task.value.filter(|_| task.is_done() && !task.has_failed) {
+            self.history.tables[0].record_write((row, value));
+            self.count("write");
+        }
+        self.go_on(client);
+    }
+
+    fn end_with_error(&mut self, client: &mut Client, outcome: Outcome) {
+        self.disconnect(&mut client.new);
+        client.waits = Wait::Repeat;
+        let is_open = client.has_transaction();
+        let is_lost = client.current().is_none_or(|it| it.session.is_lost());
+        let task = client.task.as_mut().expect("a task runs");
+
+        // A later error says nothing about the write.
+        if !task.has_failed && outcome == Outcome::Unknown {
+            let excuse = client.attempts.excuse;
+            self.count(excuse.expect("unknown without a reason"));
+        } else if !task.has_failed {
+            if let Some(value) = task.value {
+                self.history.tables[0].record_refusal(value);
+            }
+            self.count("refused");
+        }
+
+        assert!(task.sql() != ROLLBACK || !is_open, "a ROLLBACK has failed");
+        let ignores = is_lost && !client.is_near && self.random.bool();
+        task.fail(is_open, ignores);
+        self.go_on(client);
+    }
+
+    fn go_on(&mut self, client: &mut Client) {
+        if client.task().is_done() {
+            return self.end_task(client);
+        }
+        let stall = self.draw_stall();
+        self.wait(client, Wait::Statement, stall);
+    }
+
+    fn end_task(&mut self, client: &mut Client) {
+        client.task = None;
+        if self.random.u8(..3) == 0 {
+            client.clock_jumps += IDLE_TIME;
+        }
+
+        let time = self.draw_time(MAX_PAUSE_BETWEEN_TASKS);
+        self.wait(client, Wait::Statement, time);
+    }
+}
+
+// The steps of the decider.
+impl World {
+    fn fail_request(&mut self, client: &mut Client, ticket: Option<Ticket>, ending: &Ending) {
+        let request = Request {
+            kind: Some(client.kind()),
+            context: client.context(),
+            block: Block::None,
+        };
+        let mut setback = ending.setback(request.context);
+        client.attempts.outcome = setback.outcome;
+        client.attempts.excuse = None;
+
+        if let Some(leader) = client.leader.as_ref().filter(|_| !client.is_near) {
+            setback.doubt = ticket.and_then(|it| leader.session.doubt(it));
+            client.attempts.lost = Some((leader.leader, leader.position_before_request));
+            if !leader.session.has_receipts() {
+                client.attempts.excuse = Some("unknown: older leader");
+            }
+        }
+        if setback.outcome == Outcome::Unknown && client.attempts.questions > 0 {
+            self.count("second loss");
+        }
+
+        let socket = match &client.leader {
+            _ if client.is_near => Socket::Near,
+            Some(leader) if !leader.session.is_lost() => Socket::Live,
+            _ => Socket::Lost(client.successor()),
+        };
+        let call = &mut client.attempts.call;
+        let step = (client.decider).request_failed(call, request, setback, socket, CLOCK.get());
+        self.follow_step(client, step);
+    }
+
+    /// Reports the result of a step, and takes the next one.
+    fn report(&mut self, client: &mut Client, setback: Option<Setback<'_>>) {
+        let call = &mut client.attempts.call;
+        let step = match setback {
+            None => client.decider.step_succeeded(call),
+            Some(setback) => client.decider.step_failed(call, setback, CLOCK.get()),
+        };
+        self.follow_step(client, step);
+    }
+
+    fn follow_step(&mut self, client: &mut Client, step: Step) {
+        self.trace(format_args!("client {}: {}", client.number, name_of(&step)));
+
+        match step {
+            Step::Send => {
+                if client.attempts.answer.take().is_some() {
+                    self.count("answer: absent, sent again");
+                }
+                self.route(client);
+            }
+            Step::Wait(pause) => self.wait(client, Wait::Repeat, pause),
+            Step::LeaveNear(refusal) => {
+                assert_eq!(refusal, Refusal::Node);
+                self.count("near node refuses");
+                self.route(client);
+            }
+
+            Step::Open(pause) => {
+                if client.attempts.answer.take().is_some() {
+                    self.count("question without an answer");
+                }
+                self.disconnect(&mut client.new);
+                client.attempts.sessions += 1;
+
+                let is_first = client.leader.is_none();
+                let stall = if is_first { pause } else { self.draw_stall() };
+                self.wait(client, Wait::Search, pause.max(stall));
+            }
+            Step::BeginAgain(sql) => {
+                self.count("transaction begins again");
+                let ticket = queue(client.new_session(), &sql);
+                self.wait(client, Wait::Reply(Purpose::Begin, ticket), SILENCE_TIMEOUT);
+            }
+            Step::Carry(transaction) => {
+                self.count("transaction moves to a new session");
+                let carried = client.new_session().carry(transaction);
+                self.report(client, carried.err().map(|_| GIVEN_UP));
+            }
+            Step::Ask(doubt) => {
+                client.attempts.questions += 1;
+                let Ok(ticket) = client.new_session().queue_question(&doubt) else {
+                    assert!(!client.new_session().has_receipts(), "no question is sent");
+                    client.attempts.excuse = Some("unknown: older leader");
+                    return self.report(client, Some(GIVEN_UP));
+                };
+                self.wait(
+                    client,
+                    Wait::Reply(Purpose::Question, ticket),
+                    SILENCE_TIMEOUT,
+                );
+            }
+            Step::Adopt => {
+                self.disconnect(&mut client.leader);
+                client.leader = client.new.take();
+                self.report(client, None);
+            }
+
+            Step::Return => match client.attempts.answer.expect("a question was asked") {
+                Some(row) => {
+                    self.count("answer: committed");
+                    self.complete(client, row);
+                }
+                // The failure of a write says that its row was not inserted.
+                None => self.end_with_error(client, Outcome::Refused),
+            },
+            Step::RolledBack => self.complete(client, 0),
+            Step::Fail(verdict) => self.fail_call(client, verdict),
+        }
+    }
+
+    /// A client may also find a leader that was replaced and does not know it.
+    fn search_leader(&mut self, client: &mut Client) {
+        if client.attempts.is_over_in(Duration::ZERO) {
+            return self.report(client, Some(GIVEN_UP));
+        }
+
+        let leads = |server: &usize| self.servers[*server].status().is_elected();
+        let leaders: Vec<usize> = (0..SERVERS).filter(leads).collect();
+        if leaders.is_empty() || self.failovers.backup.is_some() {
+            return self.wait(client, Wait::Search, SEARCH_INTERVAL);
+        }
+
+        let server = pick(&mut self.random, &leaders);
+        let (new, ticket) = self.dial(client.number, server, false);
+        client.new = Some(new);
+        self.wait(
+            client,
+            Wait::Reply(Purpose::OpenLeader, ticket),
+            SILENCE_TIMEOUT,
+        );
+    }
+
+    fn take_answer(&mut self, client: &mut Client, ending: &Ending) {
+        if let Ending::Reply(response) = ending {
+            client.attempts.answer = Some(Some(row_of(response)));
+            return self.report(client, None);
+        }
+
+        let asked = client.new.as_ref().expect("a session was asked");
+        let lost = client.attempts.lost.expect("a write was lost");
+        client.attempts.answer = Some(None);
+        client.attempts.excuse = match ending {
+            Ending::Failure(_) if !asked.session.is_lost() => reason_for_unknown(lost, asked),
+            _ => None,
+        };
+        self.report(client, Some(ending.setback(client.context())));
+    }
+
+    fn fail_call(&mut self, client: &mut Client, verdict: Verdict) {
+        let attempts = &mut client.attempts;
+        let is_spent = attempts.sessions == client.decider.policy.max_sessions;
+        if attempts.excuse.is_none() && (is_spent || attempts.is_over_in(LONGEST_PAUSE)) {
+            attempts.excuse = Some("unknown: timeout");
+        }
+
+        let outcome = match verdict {
+            Verdict::Stands(_) | Verdict::NoSession(_) => attempts.outcome,
+            Verdict::Absent(_) => {
+                self.count("answer: absent, refused");
+                Outcome::Refused
+            }
+            Verdict::Committed => unreachable!("each reply fits into its receipt"),
+        };
+        self.end_with_error(client, outcome);
+    }
+}
+
+/// A step that cannot be taken, or has no time left.
+const GIVEN_UP: Setback<'static> = Setback {
+    cause: Cause::Other,
+    outcome: Outcome::NotSent,
+    retry: Retry::No,
+    doubt: None,
+};
+
+fn queue(session: &mut Session, sql: &str) -> Ticket {
+    let params = ParamsRef::NONE;
+    let queued = session.queue_any(&AnyRequest::ExecSql { sql, params });
+    queued.expect("a live session takes a statement")
+}
+
+/// The row that a statement has inserted, or the result of a query.
+fn row_of(response: &Response) -> i64 {
+    match response {
+        Response::Result { last_insert_id, .. } => *last_insert_id,
+        other => unreachable!("a session has sent {other:?}"),
+    }
+}
+
+/// A transaction has random keys, which a trace must not show.
+fn name_of(step: &Step) -> String {
+    match step {
+        Step::Carry(_) => "Carry".to_owned(),
+        step => format!("{step:?}"),
+    }
+}
+
+/// Returns `None` if the leader that was `asked` must know the outcome.
+fn reason_for_unknown(
+    (former, position): (Leader, u64),
+    asked: &Connection,
+) -> Option<&'static str> {
+    let leader = asked.leader;
+    if leader.cluster != former.cluster {
         Some("unknown: other cluster")
-    } else if asked.term < former.term {
+    } else if leader.term < former.term {
         Some("unknown: earlier leader")
-    } else if asked.term == former.term && asked.start == former.start {
+    } else if leader.term == former.term && leader.start == former.start {
         Some("unknown: same leader")
-    } else if answer.last_gap > lost.position {
+    } else if asked.last_gap > position {
         Some("unknown: gap")
     } else {
         None

@@ -7,7 +7,7 @@
 //!
 //! | real | simulated |
 //! |---|---|
-//! | the protocol, and the rules of `Successor`, `Doubt` and `Answer` | the driver |
+//! | the protocol, `Session`, and the `Decider` with both policies | the sockets and the clock |
 //! | trailers, the table of receipts, and who may answer | the session, and its reply |
 //! | the state of the gate, and the read state of a connection | the threads that wait there |
 //!
@@ -17,10 +17,15 @@
 //! - An outcome is unknown only for a reason that [`client`] lists.
 //! - No transaction writes when a drain has ended in time, and each gate opens again.
 //! - A reader keeps its state on a former leader, and gets no new one there.
+//! - A transaction that moves from the near node writes only on the state that it has read.
+//! - No statement of a lost transaction runs, even if the program ignores the error.
 
 mod client;
+mod connection;
 mod handover;
 mod mishaps;
+mod near;
+mod program;
 mod session;
 mod wire;
 
@@ -60,7 +65,8 @@ type Rows = BTreeMap<i64, i64>;
 /// The clients and sessions of a short run. Other runs have none.
 #[derive(Default)]
 pub(super) struct Failovers {
-    clients: Vec<Client>,
+    /// A client is absent while it runs.
+    clients: Vec<Option<Client>>,
     /// These belong to the process of the server with the same number.
     hosts: [Host; SERVERS],
     /// The id of the cluster. A restored cluster has a new one.
@@ -100,7 +106,7 @@ pub(super) fn run(seed: u64, is_traced: bool) -> Cases {
 impl World {
     /// Runs until all clients are done. Each call has a timeout.
     fn finish_calls(&mut self) {
-        while !self.failovers.clients.iter().all(Client::is_done) {
+        while !self.failovers.clients.iter().flatten().all(Client::is_done) {
             self.run_for(POLL_INTERVAL);
             self.restore_if_due();
         }

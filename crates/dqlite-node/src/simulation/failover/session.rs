@@ -2,17 +2,21 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use dqlite_proto::encoding::WORD;
+use dqlite_proto::fresh::evidence_reply;
 use dqlite_proto::session_state::{ABSENT, Counters, Leadership, Question, SessionState, UNKNOWN};
-use dqlite_proto::{AnyRequest, Code, Failure, Header, Response, TransactionStatus};
+use dqlite_proto::{AnyRequest, Code, FRESH_SESSION, Failure, Header, Response, TransactionStatus};
 use dqlite_store::rusqlite::{self, ErrorCode};
 use dqlite_store::{Access, Connection, Error, PendingCommit, Receipt};
 
 use super::DATABASE;
 use super::client::ClientEvent;
 use super::handover::Handover;
+use super::near::{Reads, evidence};
+use super::program::{BEGIN_UPDATE, LAST_ROW, ROLLBACK};
 use super::wire::{Input, Leader, Link, Reply};
 use crate::replica::gate::state::{Admission, GateState};
 use crate::replica::outcomes::Fate;
@@ -50,12 +54,17 @@ struct Session {
     seen_row: Option<i64>,
     /// True if no reply reaches the client any more.
     is_cut_off: bool,
+    is_near: bool,
+    /// True if a transaction has moved here from another state. Only a ROLLBACK succeeds.
+    has_conflict: bool,
 }
 
 #[derive(Clone)]
 enum Request {
-    Open,
+    Open { is_near: bool },
     Resume,
+    Evidence,
+    Move(Reads),
     Question(Question),
     Statement(String),
     Close,
@@ -67,6 +76,11 @@ enum Stage {
     /// It waits for the lease. A read must see this row.
     Confirming {
         arrived: Duration,
+        least_row: i64,
+    },
+    /// It waits for raft's word that the near node has this row.
+    Asking {
+        answer: mpsc::Receiver<bool>,
         least_row: i64,
     },
     /// It waits at the gate, or for the write lock.
@@ -99,6 +113,12 @@ impl Session {
         (self.connection.as_ref()).is_some_and(|it| !it.sqlite().is_autocommit())
     }
 
+    fn last_row(&self) -> rusqlite::Result<i64> {
+        let connection = self.connection();
+        let query = || (connection.sqlite()).query_row(LAST_ROW, [], |row| row.get(0));
+        connection.limit(false, query, |why, _| panic!("{why:?}"))
+    }
+
     fn leave(&mut self, gate: &mut GateState) {
         if let Some(pass) = self.pass.take() {
             gate.leave(pass);
@@ -116,7 +136,7 @@ impl World {
         let requests = input.bytes.map_or(vec![Request::Close], |it| decode(&it));
 
         let sessions = &mut self.failovers.hosts[server].sessions;
-        if matches!(requests[0], Request::Open) {
+        if let Request::Open { is_near } = requests[0] {
             sessions.push(Session {
                 link: input.link,
                 server,
@@ -129,6 +149,8 @@ impl World {
                 pass: None,
                 seen_row: None,
                 is_cut_off: false,
+                is_near,
+                has_conflict: false,
             });
         }
         if let Some(session) = (sessions.iter_mut()).find(|it| it.link.number == input.link.number)
@@ -192,9 +214,14 @@ impl World {
         };
 
         match (request, &mut session.stage) {
-            (Request::Open, _) => {
+            (Request::Open { is_near }, _) => {
+                let access = if is_near {
+                    Access::Fresh
+                } else {
+                    Access::ReadWrite
+                };
                 let store = &self.servers[session.server].running().machine.store;
-                session.connection = open(store, (DATABASE, Access::ReadWrite));
+                session.connection = open(store, (DATABASE, access));
                 match session.connection {
                     Some(_) => self.reply(session, gate, None, Some(Response::Db { id: 0 })),
                     None => self.fail(session, gate, &Error::NotLeader),
@@ -211,6 +238,22 @@ impl World {
                 session.leadership.get_or_insert(own);
                 self.reply(session, gate, Some(0), None);
             }
+            (Request::Evidence, _) => {
+                let response = evidence_reply(evidence(session.seen_row));
+                self.reply(session, gate, None, Some(response));
+            }
+            (Request::Statement(sql), Stage::New) if session.is_near => {
+                self.begin_near(session, gate, &sql);
+            }
+            (_, Stage::Asking { answer, least_row }) => match answer.try_recv() {
+                Ok(true) => {
+                    session.stage = Stage::Confirmed {
+                        least_row: *least_row,
+                    }
+                }
+                Err(mpsc::TryRecvError::Empty) => return false,
+                Ok(false) | Err(_) => self.refuse_near(session, gate),
+            },
             (request, Stage::New) => {
                 session.statements += u64::from(matches!(request, Request::Statement(_)));
                 session.stage = Stage::Confirming {
@@ -231,13 +274,22 @@ impl World {
                 }
             }
             (Request::Question(question), _) => self.answer_question(session, gate, &question),
-            (Request::Statement(sql), &mut Stage::Confirmed { least_row }) => {
-                if !sql.starts_with("SELECT") {
-                    return self.run_statement(session, gate, &sql, is_locked);
-                }
-                self.select(session, &sql, least_row);
+            (Request::Move(_), Stage::Confirmed { .. }) => {
+                return self.run_statement(session, gate, BEGIN_UPDATE, is_locked);
             }
-            (Request::Statement(_), Stage::Ending(commit, _)) => {
+            (Request::Statement(sql), &mut Stage::Confirmed { least_row }) => {
+                if session.has_conflict && sql != ROLLBACK {
+                    let conflict = failure(Code::BUSY_SNAPSHOT, "database is locked");
+                    self.reply(session, gate, None, Some(conflict));
+                } else if sql != LAST_ROW {
+                    return self.run_statement(session, gate, &sql, is_locked);
+                } else if session.connection().is_writing() {
+                    self.select_with_lock(session, gate);
+                } else {
+                    self.select(session, gate, least_row);
+                }
+            }
+            (Request::Statement(_) | Request::Move(_), Stage::Ending(commit, _)) => {
                 if !commit.poll() {
                     return false;
                 }
@@ -276,19 +328,60 @@ impl World {
         self.reply(session, gate, None, Some(failure(Code::NOTFOUND, message)));
     }
 
-    /// Reads the number of the last row.
-    fn select(&mut self, session: &mut Session, sql: &str, least_row: i64) {
+    /// Begins a statement on the near node. Only a query without a state needs a confirmation.
+    fn begin_near(&mut self, session: &mut Session, gate: &mut GateState, sql: &str) {
+        let least_row = self.history.tables[0].acknowledged;
         let connection = session.connection();
-        let query = || connection.sqlite().query_row(sql, [], |row| row.get(0));
-        let row: rusqlite::Result<i64> = connection.limit(false, query, |why, _| panic!("{why:?}"));
-        let row = row.expect("a confirmed query has its result");
+
+        if sql != LAST_ROW {
+            let executed = connection.sqlite().execute(sql, []);
+            executed.expect("a reader begins and ends");
+            let ended = connection.finish_statement(true);
+            ended.expect("a reader commits nothing");
+            self.reply(session, gate, None, Some(result(0)));
+        } else if connection.has_read_state() {
+            session.stage = Stage::Confirmed { least_row };
+        } else {
+            let arrived = self.servers[session.server].clock(self.now);
+            let answer = self.confirm_near(session.server, arrived);
+            session.stage = Stage::Asking { answer, least_row };
+        }
+    }
+
+    fn refuse_near(&mut self, session: &mut Session, gate: &mut GateState) {
+        let refusal = failure(Code::BUSY_STALE, "ask the leader");
+        self.reply(session, gate, None, Some(refusal));
+    }
+
+    /// A writer may read an older state on a former leader, because its commit then fails.
+    fn select_with_lock(&mut self, session: &mut Session, gate: &mut GateState) {
+        match session.last_row() {
+            Ok(row) => self.reply(session, gate, None, Some(result(row))),
+            Err(error) => {
+                assert!(session.connection().has_lost_leadership(), "{error}");
+                self.fail(session, gate, &Error::NotLeader);
+            }
+        }
+    }
+
+    /// Reads the number of the last row.
+    fn select(&mut self, session: &mut Session, gate: &mut GateState, least_row: i64) {
+        let connection = session.connection();
+        let row = match session.last_row() {
+            // With wrong clocks, the near node may not even have the table yet.
+            Err(_) if session.is_near && !self.scenario.has_good_clocks() => {
+                let _failed = connection.finish_statement(false);
+                return self.refuse_near(session, gate);
+            }
+            row => row.expect("a confirmed query has its result"),
+        };
 
         if let Some(seen_row) = session.seen_row {
             assert_eq!(row, seen_row, "a reader has lost its state");
         } else if self.scenario.has_good_clocks() {
             assert!(row >= least_row, "a reader gets the older row {row}");
         }
-        if connection.has_lost_leadership() {
+        if connection.has_lost_leadership() && !session.is_near {
             assert!(
                 session.seen_row.is_some(),
                 "a former leader gives a reader a new state"
@@ -309,6 +402,12 @@ impl World {
         sql: &str,
         is_locked: bool,
     ) -> bool {
+        // A reader that becomes a writer would need the rules of conflicts, and more of the gate.
+        let sql = if sql == BEGIN_UPDATE {
+            "BEGIN IMMEDIATE"
+        } else {
+            sql
+        };
         let needs_lock = sql.starts_with("INSERT") || sql == "BEGIN IMMEDIATE";
         if !session.is_in_transaction() {
             match gate.enter(self.servers[session.server].instant(self.now)) {
@@ -375,7 +474,13 @@ impl World {
             return self.fail(session, gate, &error);
         }
 
-        let row = session.connection().sqlite().last_insert_rowid();
+        if let Some(&Request::Move(reads)) = session.requests.front() {
+            session.has_conflict = !session.last_row().is_ok_and(|row| reads.fit(row));
+            return self.reply(session, gate, None, Some(Response::Empty));
+        }
+
+        let inserted = session.connection().sqlite().last_insert_rowid();
+        let row = session.seen_row.unwrap_or(inserted);
         self.reply(session, gate, has_written.then_some(row), Some(result(row)));
     }
 
@@ -408,7 +513,7 @@ impl World {
         session.requests.pop_front();
         session.stage = Stage::New;
         if !session.is_in_transaction() {
-            session.seen_row = None;
+            (session.seen_row, session.has_conflict) = (None, false);
             session.leave(gate);
         } else if let Some(pass) = session.pass {
             gate.set_may_write(pass, session.connection().is_writing());
@@ -444,7 +549,12 @@ impl World {
             let start = reply.bytes.len();
             response.encode(&mut reply.bytes);
             if matches!(response, Response::Failure(_)) {
-                TransactionStatus::Idle.add_to(&mut reply.bytes[start..]);
+                let status = if session.is_in_transaction() {
+                    TransactionStatus::Open
+                } else {
+                    TransactionStatus::Idle
+                };
+                status.add_to(&mut reply.bytes[start..]);
             }
         }
 
@@ -468,7 +578,11 @@ fn decode(mut bytes: &[u8]) -> Vec<Request> {
 
         let request = AnyRequest::decode(header, body).expect("a valid request");
         requests.push(match request {
-            AnyRequest::Open { .. } => Request::Open,
+            AnyRequest::Open { flags, .. } => Request::Open {
+                is_near: flags == FRESH_SESSION,
+            },
+            AnyRequest::Evidence => Request::Evidence,
+            _ if let Some(reads) = Reads::of(&request) => Request::Move(reads),
             AnyRequest::Resume { .. } => Request::Resume,
             AnyRequest::ExecSql { sql, .. } => Request::Statement(sql.to_owned()),
             _ => Request::Question(Question::of(&request).expect("no other request is sent")),

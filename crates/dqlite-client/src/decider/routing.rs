@@ -1,0 +1,123 @@
+//! Chooses between the near node and the leader, at the level `fresh`. PURE.
+//!
+//! A connection has two sessions at this level. The one that has run the last statement is the
+//! current one. The other one is parked, and idle.
+
+use std::mem;
+
+use dqlite_proto::Session;
+use dqlite_proto::session::{Place, Route};
+use dqlite_proto::sql::StatementKind;
+
+use super::{Decider, LostTransaction};
+
+/// The sessions of a connection, as far as they decide about a route.
+#[derive(Debug)]
+pub enum Sessions<'a> {
+    /// The near node has no transaction. This is the session with the leader, if there is one yet.
+    Outside(Option<&'a Session>),
+    /// The same, and the session with the leader is lost.
+    LostLeader,
+    /// The near node has a transaction.
+    NearTransaction {
+        /// The session with the near node.
+        near: &'a mut Session,
+        /// The session with the leader, if there is one.
+        leader: Option<&'a Session>,
+    },
+    /// The same, after the loss of that session.
+    LostNearTransaction,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Routing {
+    /// True if the leader must run the next statement.
+    needs_leader: bool,
+    /// The number of open scopes.
+    scopes: u32,
+    /// Whether the near session is in a scope. `None` if its next read must be confirmed again.
+    told_scope: Option<bool>,
+}
+
+impl<'a> Sessions<'a> {
+    /// The sessions of a driver that keeps a [`Session`] after its loss.
+    pub fn of(current: &'a mut Session, parked: Option<&'a Session>) -> Self {
+        match (current.has_near_transaction(), current.is_lost()) {
+            (true, false) => Self::NearTransaction {
+                near: current,
+                leader: parked,
+            },
+            (true, true) => Self::LostNearTransaction,
+            (false, _) if current.is_near() => Self::Outside(parked),
+            (false, _) => Self::Outside(Some(current)),
+        }
+    }
+}
+
+impl Decider {
+    /// Decides where a statement runs. A driver that finds no near node uses the leader.
+    pub fn route(&mut self, kind: StatementKind, sql: &str, sessions: Sessions<'_>) -> Route {
+        let needs_leader = mem::take(&mut self.routing.needs_leader);
+
+        match sessions {
+            Sessions::LostNearTransaction => Route::of(kind, sql, Place::LostTransaction),
+            _ if needs_leader || self.has_lost_objects() => Route::Leader,
+            Sessions::LostLeader => Route::Leader,
+            Sessions::Outside(leader) => Route::of(kind, sql, Place::Outside(leader)),
+            Sessions::NearTransaction { near, leader } => {
+                match Route::of(kind, sql, Place::NearTransaction) {
+                    Route::Near if near.moves_before(kind, sql, leader) => Route::Leader,
+                    route => route,
+                }
+            }
+        }
+    }
+
+    /// Sends the next statement to the leader, whatever it is.
+    pub const fn require_leader(&mut self) {
+        self.routing.needs_leader = true;
+    }
+
+    /// Returns true if [`require_leader`](Self::require_leader) applies to the next statement.
+    pub const fn needs_leader(&self) -> bool {
+        self.routing.needs_leader
+    }
+
+    /// Takes note that the parked session has become the current one.
+    pub const fn switch_sessions(&mut self) {
+        // The leader may have shown a later state than the scope has confirmed.
+        self.routing.told_scope = None;
+        self.lost_transaction = LostTransaction::Unreported;
+    }
+
+    /// Prepares the near session for a statement. Its read shares the confirmation of the open
+    /// scope, unless it `is_strict`.
+    pub fn prepare_near(&mut self, near: &mut Session, is_strict: bool) {
+        let is_in_scope = self.routing.scopes > 0 && !is_strict;
+        if self.routing.told_scope != Some(is_in_scope) {
+            self.routing.told_scope = Some(is_in_scope);
+            near.set_scope(is_in_scope);
+        }
+    }
+
+    /// Lets later reads share one confirmation.
+    pub const fn begin_scope(&mut self) {
+        self.set_scopes(self.routing.scopes.saturating_add(1));
+    }
+
+    /// Ends the innermost scope.
+    pub const fn end_scope(&mut self) {
+        self.set_scopes(self.routing.scopes.saturating_sub(1));
+    }
+
+    pub(super) const fn end_scopes(&mut self) {
+        if self.routing.scopes > 0 {
+            self.set_scopes(0);
+        }
+    }
+
+    const fn set_scopes(&mut self, scopes: u32) {
+        self.routing.scopes = scopes;
+        self.routing.told_scope = None;
+    }
+}
