@@ -37,9 +37,11 @@ __all__ = [
     "ArrowTable",
     "Backoff",
     "Batch",
+    "Call",
     "ChangeLog",
     "Config",
     "Connection",
+    "Decider",
     "Definitions",
     "Dial",
     "Doubt",
@@ -84,8 +86,6 @@ __all__ = [
     "proves_open",
     "put_statement",
     "quote_identifier",
-    "refusal",
-    "route",
     "schema_trouble",
     "setting_scope",
     "single_address",
@@ -203,17 +203,56 @@ class Batch:
 
 @final
 class Doubt:
-    """A write whose reply was lost; the only argument of a call on a later session.
+    """A write whose reply was lost; the only argument of a call on a later session."""
 
-    That call has the result of the write, or a failure that `answer_of` explains.
-    """
+Setback: TypeAlias = tuple[str, int, str, str, str]
+"""An error: ``"failure"``, ``"loss"`` or ``"other"``; its code, message, outcome and advice."""
+Step: TypeAlias = tuple[str, Any]
+"""The name of a step, and its argument. ``dqlite_client::decider::Step`` explains each."""
 
+@final
+class Call:
+    """The attempts of one request."""
+
+    def __new__(cls, seconds: float | None, busy_seconds: float) -> Call:
+        """Start with this time left: in all, and for waits for the write lock."""
+
+@final
+class Decider:
+    """The decisions of one connection; ``dqlite_client::decider`` has the documentation."""
+
+    def __new__(cls, config: Config) -> Decider: ...
+    def route(
+        self, sql: str, near: Connection | None, leader: Connection | None
+    ) -> Literal["near", "leader", "nowhere"]:
+        """Where a statement runs at the level ``fresh``. `near` is None unless it is current."""
+    def stays_near(self, sql: str, near: Connection, leader: Connection | None) -> bool:
+        """Whether `near` can run the statement at once. The session is prepared for it then."""
+    def require_leader(self) -> None: ...
+    def switch_sessions(self) -> None: ...
+    def prepare_near(self, near: Connection, is_strict: bool) -> None: ...
+    def begin_scope(self) -> None: ...
+    def end_scope(self) -> None: ...
+    def end_scopes(self) -> None: ...
+    def begin_loan(self, leader: Connection | None) -> None: ...
     @property
-    def retry_if_absent(self) -> Literal["no", "here", "elsewhere", "transaction"]: ...
-    @staticmethod
-    def answer_of(
-        code: int, message: str
-    ) -> Literal["reply", "absent", "ask_again", "unknown"]: ...
+    def lost_transaction(self) -> Literal["unreported", "reported", "ended"]: ...
+    def end_transaction(self) -> None: ...
+    @property
+    def has_lost_objects(self) -> bool: ...
+    def take_lost_objects(self) -> list[str]: ...
+    def request_failed(
+        self,
+        call: Call,
+        session: Connection | None,
+        sql: str | None,
+        error: Setback,
+        *,
+        is_broken: bool,
+        reconnect: bool,
+    ) -> Step: ...
+    def step_succeeded(self, call: Call) -> Step: ...
+    def step_failed(self, call: Call, error: Setback) -> Step: ...
 
 @final
 class Wait:
@@ -274,18 +313,6 @@ def statement_verb(sql: str) -> str:
 @final
 class NearTransaction:
     """What a transaction has done on the near node."""
-
-def route(
-    sql: str, leader: Connection | None, in_transaction: Connection | None
-) -> Literal["near", "leader", "nowhere"]:
-    """Where a statement runs at the level ``fresh``.
-
-    `in_transaction` is the near session if it has a transaction. ``"nowhere"``: the statement ends
-    that transaction, whose session is gone.
-    """
-
-def refusal(code: int, message: str) -> Literal["statement", "node"] | None:
-    """Why the leader must run a statement with this failure; None if the program gets it."""
 
 def proves_open(message: str) -> bool:
     """Return whether this text of a failed BEGIN proves that a transaction is open."""
@@ -558,11 +585,11 @@ class Answer:
 class Lane:
     """Whose turn it is on a connection, and the short way of a statement through it."""
 
-    def __new__(cls, blocks: ContextVar[tuple[object, ...]], timeout: float | None) -> Lane: ...
-    def use(self, session: Connection | None) -> None:
-        """Go on with this session."""
-    def shut(self, shut: bool) -> None:
-        """Let statements take the long way only, or either."""
+    def __new__(
+        cls, blocks: ContextVar[tuple[object, ...]], decider: Decider, timeout: float | None
+    ) -> Lane: ...
+    def use(self, session: Connection | None, parked: Connection | None, is_open: bool) -> None:
+        """Go on with these sessions, and open or close the short way."""
     def set_block(self, block: object | None) -> None:
         """Enter or leave a transaction block."""
     def is_inside(self) -> bool:
@@ -742,8 +769,6 @@ class Connection:
     @property
     def lost_begin(self) -> str | None:
         """The BEGIN of a lost transaction in which nothing else has run."""
-    def set_scope(self, is_open: bool) -> None:
-        """Let the near node confirm the next read. With `is_open`, later reads share that."""
     @property
     def has_replies(self) -> bool:
         """Whether a result is unfinished, or the reply to a cancelled statement is missing."""
@@ -756,14 +781,10 @@ class Connection:
         """Continue a transaction with the next statement. Return False if the session has ended."""
     def settings(self) -> list[str]:
         """Return the PRAGMAs that the program has set since `follow_leader`, and the inherited."""
-    def take_doubt(self) -> Doubt | None:
-        """Return the write that the end of the session has hit, once."""
     @property
     def has_temporary_objects(self) -> bool: ...
     def forget_temporary_objects(self) -> None:
         """Take note that a query has found none. For servers without receipts."""
-    def take_lost_objects(self) -> list[str]:
-        """Return the statements that have made the temporary objects of a closed session, once."""
     def check_functions(self) -> None:
         """Raise NotSupportedError if the server cannot call functions of the client."""
     def use_functions(self, definitions: Definitions, callee: object) -> None:

@@ -61,11 +61,12 @@ class ConnectionPool(SharedPool[Lender]):
     .. rubric:: Waiting for the caller's own connections
 
     A borrowed connection may be passed to another thread. It belongs to the thread that has
-    borrowed or used it last.
+    used it last. Between its calls, it also belongs to the thread that has borrowed it, or has
+    entered its ``with`` block.
 
     - ``close()`` does not wait for the connections of the calling thread. They stay usable, and
-      are closed at their return. It waits for all others without a limit. So give it a timeout
-      if the caller must return a connection that another thread has used last.
+      are closed at their return. It waits for all others without a limit, and logs them every
+      10 seconds.
     - ``close(timeout)`` and ``acquire()`` wait until their timeout, except for a connection on
       which the caller is inside a call or a ``transaction()`` block. If that is true of all
       connections, ``acquire()`` raises ``PoolTimeoutError`` at once.

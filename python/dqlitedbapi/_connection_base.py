@@ -12,7 +12,6 @@ from typing import Any, Final, NoReturn
 from dqlite import _native
 from dqlite._connect_options import Options, Target, options
 from dqlite._core.executor import Executor
-from dqlite._core.session.statement_retry import BUSY_PAUSES_S
 from dqlite._discovery.dial_bridge import reject_all
 from dqlite._sql.text import CHANGING
 from dqlite.exceptions import (
@@ -48,6 +47,9 @@ TYPED: Final = _native.Projection("result", "tuple", "client", tags=True)
 """All rows as tuples, with the wire type of each value."""
 
 LEVELS: Final = frozenset({"", "DEFERRED", "IMMEDIATE", "EXCLUSIVE"})
+
+_BUSY_PAUSES_S: Final = (0.002, 0.1)
+"""The first and the longest pause while the database is locked."""
 
 
 class ConnectionBase(ErrorAttributes):
@@ -299,7 +301,7 @@ class ConnectionBase(ErrorAttributes):
                 until = until or monotonic() + self._busy_timeout
                 if not is_busy(error) or core.broken or (left := until - monotonic()) <= 0:
                     raise
-                pauses = pauses or _native.Backoff(*BUSY_PAUSES_S)
+                pauses = pauses or _native.Backoff(*_BUSY_PAUSES_S)
                 await core.sleep(min(pauses.pause(), left))
                 self.check_usable()
         if result is not None and verb in CHANGING:

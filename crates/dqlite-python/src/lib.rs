@@ -61,6 +61,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<commit_wait::CommitWait>()?;
     module.add_class::<connect::Dial>()?;
     module.add_class::<functions::Definitions>()?;
+    module.add_class::<session::decider::Call>()?;
+    module.add_class::<session::decider::Decider>()?;
     module.add_class::<lost_request::LostRequest>()?;
     module.add_class::<statement_batch::StatementBatch>()?;
     module.add_class::<statement_lock::StatementLock>()?;
@@ -74,8 +76,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<row_stream::Stream>()?;
 
     module.add_function(wrap_pyfunction!(connect::dial_blocking, module)?)?;
-    module.add_function(wrap_pyfunction!(connection::refusal, module)?)?;
-    module.add_function(wrap_pyfunction!(connection::route, module)?)?;
     module.add_function(wrap_pyfunction!(cluster_yaml::parse_cluster_yaml, module)?)?;
     module.add_function(wrap_pyfunction!(config::parse_duration, module)?)?;
     module.add_function(wrap_pyfunction!(errors::code_name, module)?)?;

@@ -28,6 +28,13 @@ pub struct DqliteQueryResult {
 #[derive(Clone, Debug)]
 pub struct DqliteStatement(SqlStr);
 
+/// The rows that a call needs of each query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wanted {
+    AllRows,
+    FirstRow,
+}
+
 impl DqliteQueryResult {
     /// The number of inserted, changed or deleted rows.
     pub const fn rows_affected(&self) -> u64 {
@@ -50,7 +57,11 @@ impl Extend<Self> for DqliteQueryResult {
 }
 
 impl DqliteConnection {
-    fn run<'e, 'q: 'e>(&'e mut self, mut query: impl Execute<'q, Dqlite> + 'q) -> Results<'e> {
+    fn run<'e, 'q: 'e>(
+        &'e mut self,
+        mut query: impl Execute<'q, Dqlite> + 'q,
+        wanted: Wanted,
+    ) -> Results<'e> {
         let arguments = query.take_arguments().map_err(Error::Encode);
         let script = query.sql();
         Box::pin(sqlx_core::try_stream! {
@@ -71,6 +82,11 @@ impl DqliteConnection {
                     log.increment_rows_returned();
                     let columns = columns.get_or_insert_with(|| DqliteColumn::all_of(&row));
                     r#yield!(Either::Right(DqliteRow::new(row, Arc::clone(columns))));
+
+                    // The server would undo a write whose rows are abandoned.
+                    if wanted == Wanted::FirstRow && !statement.returning {
+                        break;
+                    }
                 }
                 drop(reading);
                 if statement.returning && statement.kind.sets_last_insert_id() {
@@ -102,7 +118,7 @@ impl<'c> Executor<'c> for &'c mut DqliteConnection {
         'c: 'e,
         E: 'q + Execute<'q, Dqlite>,
     {
-        self.run(query)
+        self.run(query, Wanted::AllRows)
     }
 
     fn fetch_optional<'e, 'q: 'e, E>(self, query: E) -> BoxFuture<'e, Result<Option<DqliteRow>>>
@@ -110,14 +126,14 @@ impl<'c> Executor<'c> for &'c mut DqliteConnection {
         'c: 'e,
         E: 'q + Execute<'q, Dqlite>,
     {
-        let mut results = self.run(query);
+        let mut results = self.run(query, Wanted::FirstRow);
         Box::pin(async move {
+            // A later statement of a script may be the COMMIT of that row.
+            let mut first = None;
             while let Some(result) = results.try_next().await? {
-                if let Either::Right(row) = result {
-                    return Ok(Some(row));
-                }
+                first = first.or(result.right());
             }
-            Ok(None)
+            Ok(first)
         })
     }
 

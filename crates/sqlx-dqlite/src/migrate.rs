@@ -56,6 +56,13 @@ fn may_pass(error: &MigrateError) -> bool {
     client_error(error).is_some_and(dqlite_client::driver::may_pass)
 }
 
+/// What the history says of a migration that no program runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Row {
+    Applied,
+    Absent,
+}
+
 /// The table of the applied migrations.
 struct History<'a>(&'a str);
 
@@ -95,6 +102,18 @@ impl History<'_> {
         Ok(delete.execute(connection).await?.rows_affected() > 0)
     }
 
+    /// Returns false if the row is absent, or has that value already.
+    async fn set_success(
+        &self,
+        connection: &mut DqliteConnection,
+        version: i64,
+        success: bool,
+    ) -> Result<bool> {
+        let update = "UPDATE {history} SET success = ?1 WHERE version = ?2 AND success != ?1";
+        let update = query(self.sql(update)).bind(success).bind(version);
+        Ok(update.execute(connection).await?.rows_affected() > 0)
+    }
+
     async fn finish(
         &self,
         connection: &mut DqliteConnection,
@@ -128,20 +147,12 @@ impl History<'_> {
     ) -> Result<(), MigrateError> {
         let (version, begun) = (migration.version, Instant::now());
         while !persist!(self.insert(connection, migration, false))? {
-            if let Some(version) = connection.dirty_version(self.0).await? {
-                return Err(MigrateError::Dirty(version));
-            }
-            // The other program removes the row if the migration fails.
-            let applied = connection.list_applied_migrations(self.0).await?;
-            if applied.iter().any(|it| it.version == version) {
+            if self.wait_for_other_program(connection, version).await? == Row::Applied {
                 return Ok(());
             }
         }
-        if let Err(error) = run(connection, migration).await {
-            if connection.session.has_sql_transaction() {
-                // The error of the migration says more than this one.
-                let _ = connection.execute("ROLLBACK").await;
-            }
+
+        if let Err(error) = run_alone(connection, migration).await {
             return persist!(self.delete(connection, version)).and(Err(error));
         }
         persist!(self.finish(connection, version, begun))
@@ -164,8 +175,36 @@ impl History<'_> {
         connection: &mut DqliteConnection,
         migration: &Migration,
     ) -> Result<(), MigrateError> {
-        run(connection, migration).await?;
-        persist!(self.delete(connection, migration.version)).map(drop)
+        let version = migration.version;
+        while !persist!(self.set_success(connection, version, false))? {
+            if self.wait_for_other_program(connection, version).await? == Row::Absent {
+                return Ok(());
+            }
+        }
+
+        if let Err(error) = run_alone(connection, migration).await {
+            return persist!(self.set_success(connection, version, true)).and(Err(error));
+        }
+        persist!(self.delete(connection, version)).map(drop)
+    }
+
+    /// Waits until no migration is unfinished. A program undoes its change of the row if it fails.
+    async fn wait_for_other_program(
+        &self,
+        connection: &mut DqliteConnection,
+        version: i64,
+    ) -> Result<Row, MigrateError> {
+        if let Some(version) = connection.dirty_version(self.0).await? {
+            return Err(MigrateError::Dirty(version));
+        }
+
+        let applied = connection.list_applied_migrations(self.0).await?;
+        let is_applied = applied.iter().any(|it| it.version == version);
+        Ok(if is_applied {
+            Row::Applied
+        } else {
+            Row::Absent
+        })
     }
 }
 
@@ -188,6 +227,19 @@ async fn run(connection: &mut DqliteConnection, migration: &Migration) -> Result
     let done = connection.execute(migration.sql.clone()).await;
     let failed = |error| MigrateError::ExecuteMigration(error, migration.version);
     done.map(drop).map_err(failed)
+}
+
+/// Runs a migration without a transaction. One that it has begun itself ends with its error.
+async fn run_alone(
+    connection: &mut DqliteConnection,
+    migration: &Migration,
+) -> Result<(), MigrateError> {
+    let result = run(connection, migration).await;
+    if result.is_err() && connection.session.has_sql_transaction() {
+        // The error of the migration says more than this one.
+        let _ = connection.execute("ROLLBACK").await;
+    }
+    result
 }
 
 impl Migrate for DqliteConnection {

@@ -86,13 +86,26 @@ class ConnectionLock:
         self.thread = threading.get_ident()
         """The thread that holds the lock, or was the last to hold it."""
         self.last_user = self.thread
-        """The thread that has borrowed or used the connection last. A pool sets it, too."""
+        """The thread that has borrowed or used the connection last."""
+        self.borrower = self.thread
+        """The thread that has taken the connection from its pool, or is in its ``with`` block."""
+        self.is_with_pool = True
+        """Whether the pool prepares or cleans the connection in that thread."""
         self._callers: dict[int, list[bool]] = {}
         """The threads that hold the lock or wait for it, with the results of their `acquire`."""
         self._depth = 0
         """The number of blocks and calls of several statements that hold the lock."""
         self.has_call = False
         """Whether a call of several statements holds the lock."""
+
+    def lend_to(self, thread: int) -> None:
+        """Record that a pool begins to prepare or clean the connection in this thread."""
+        self.borrower = self.last_user = thread
+        self.is_with_pool = True
+
+    def is_used(self) -> bool:
+        """Return whether any thread holds the lock, or waits for it."""
+        return bool(self._callers)
 
     def is_inside(self) -> bool:
         """Return whether the current thread is inside a transaction block."""

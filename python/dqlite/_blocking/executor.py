@@ -111,12 +111,9 @@ class BlockingExecutor(Executor):
             if self._savepoints() is not None:
                 return finish(self.perform(projection, sql, args, timeout, control))
 
-        is_watched = self.readonly or self.loggers or self.trace is not None or self.on_success
-        is_checked = self.statement_checks or self.options.consistency == "linearizable"
-        needs_steps = DELAYED_COMMITS or (control and control.manual) or self.must_list_objects
-        follows_keys = self.switched_keys is not None or self.fate.is_implied
-        if is_watched or is_checked or needs_steps or follows_keys or self.belongs_to_thread:
+        if DELAYED_COMMITS or (control and control.manual):
             return finish(self.perform(projection, sql, args, timeout, control))
+
         seconds, lock, begun = self.seconds(timeout), self.lock, monotonic()
         deadline = None if seconds is None else begun + seconds
         before = lock.share()
@@ -124,8 +121,11 @@ class BlockingExecutor(Executor):
             taken = lock.take(seconds)
             self.start_statement()
             self._follow_transaction()
-            answer = self._run_directly(projection, sql, args, deadline, begun)
-            self._follow_transaction(sql)
+            if self.can_send_at_once():
+                answer = self._run_directly(projection, sql, args, deadline, begun)
+                self._follow_transaction(sql)
+            else:
+                answer = finish(self._run_steps(projection, sql, args, deadline, None, begun=begun))
             if taken:
                 lock.give()
         except BaseException:
@@ -152,9 +152,11 @@ class BlockingExecutor(Executor):
         begun: float,
     ) -> Any:
         session = self.session
-        is_interrupted = self._interrupts != self._interrupts_before
-        must_route = self.is_routed and not self._stays_near(sql)
-        if session is None or must_route or is_interrupted or not self.usable():
+        if (
+            session is None
+            or self._interrupts != self._interrupts_before
+            or (self.is_near and not self.decider.stays_near(sql, session, self._parked))
+        ):
             return finish(self._attempt(projection, sql, args, deadline))
         if self.writes is not None:
             self._count_write(sql)
@@ -162,7 +164,7 @@ class BlockingExecutor(Executor):
             return session.run(projection, sql, args, seconds_left(deadline))
         except exceptions.Error as error:
             own = _interrupted_by(error, sql) if _is_from_python(error) else error
-            return finish(self._resume(own, projection, sql, args, deadline, begun=begun))
+            return finish(self._attempt(projection, sql, args, deadline, (own, begun)))
         except BaseException:
             self._after_signal(session, sql)
             raise
@@ -337,6 +339,12 @@ class BlockingExecutor(Executor):
         with self.guard(), self.lock.turn(seconds):
             self._start_request()
             yield finish(self.ready(deadline))
+
+    async def open_by(self, deadline: float | None) -> None:
+        """Find the leader and open the database, unless there is a session."""
+        if not self.usable():
+            with self.connected(None, deadline):
+                pass
 
     def read_on(self, session: _native.Connection, stream: _native.Stream) -> None:
         """Wait until a stream has more rows or ends. The caller has the lock."""

@@ -15,6 +15,7 @@ from dqlite import _native, exceptions
 from dqlite._blocking.executor import BlockingExecutor, finish
 from dqlite._blocking.session_pool import SessionMember, SessionPool
 from dqlite._connect_options import Options, Timeout, deadline_after
+from dqlite._core import lending
 from dqlite._core.cursor import ALL_ROWS
 from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.pool_state import PoolLimits
@@ -63,7 +64,7 @@ class Lender(SessionPool):
                 session = dial.result()
                 finish(member.connection.set_up(session, monotonic() + seconds))
                 member.connection.adopt(session)
-                self._initialise(member)
+                finish(lending.connect(self, member, self._callbacks(member, None), None))
         except BaseException:
             for dial in dials:
                 dial.cancel()
@@ -86,12 +87,14 @@ class Lender(SessionPool):
             self.forget(member)
             raise
 
+        # From here on, the caller can pass the connection to another thread.
+        member.connection.lock.is_with_pool = False
         return connection
 
     def reclaim(self, lent: PooledConnection, member: SessionMember) -> None:
         """Clean a connection and return it to the pool."""
         # A signal handler that closes the pool during this call must not wait for the connection.
-        member.connection.lock.last_user = threading.get_ident()
+        member.connection.lock.lend_to(threading.get_ident())
         if member.connection.is_in_call():
             member.connection.close()  # the interrupted call would go on beside the next borrower
 
@@ -107,46 +110,55 @@ class Lender(SessionPool):
         lent.detach()
         self.take_back(member)
 
-    def _initialise(self, member: SessionMember) -> None:
-        """Call `init` if the session is new. A reconnection has called it already."""
-        init, core = self.settings.init, member.connection
-        is_new = self.note_session(member)
-        if init is None or not is_new or core.has_reconnected:
+    def _prepare(
+        self, connection: PooledConnection, member: SessionMember, deadline: float | None
+    ) -> None:
+        """Make sure that the borrower gets a working session."""
+        if member.is_expired():
+            member.connection.terminate()
+
+        finish(lending.prepare(self, member, self._callbacks(member, connection), deadline))
+
+    def _callbacks(
+        self, member: SessionMember, connection: PooledConnection | None
+    ) -> _Callbacks | None:
+        settings = self.settings
+        if settings.init is None and settings.check is None and settings.setup is None:
+            return None
+        return _Callbacks(self, member, connection)
+
+
+class _Callbacks(NamedTuple):
+    """Calls the functions of the program for one loan, or for a connection that stays idle."""
+
+    lender: Lender
+    member: SessionMember
+    connection: PooledConnection | None
+
+    async def call_init(self, core: BlockingExecutor) -> None:
+        init = self.lender.settings.init
+        if init is None:
             return
 
-        connection = PooledConnection(self, member, None)
+        connection = PooledConnection(self.lender, self.member, None)
         try:
             with core.running_init(connection.as_hook(init)):
                 init(connection)
         finally:
             connection.detach()
 
-    def _prepare(
-        self, connection: PooledConnection, member: SessionMember, deadline: float | None
-    ) -> None:
-        """Make sure that the borrower gets a working session."""
-        check, setup = self.settings.check, self.settings.setup
-        if member.is_expired():
-            member.connection.terminate()
-        self._connect(connection, member, deadline)
+    async def call_check(self, _core: BlockingExecutor, /) -> None:
+        self._call(self.lender.settings.check)
 
-        if check is not None:
-            try:
-                check(connection)
-            except exceptions.Error:
-                member.connection.terminate()
-                self._connect(connection, member, deadline)
-                check(connection)
+    async def call_setup(self, _core: BlockingExecutor, /) -> None:
+        self._call(self.lender.settings.setup)
 
-        if setup is not None:
-            setup(connection)
+    def check_failed(self, error: exceptions.Error) -> exceptions.Error:
+        return error
 
-    def _connect(
-        self, connection: PooledConnection, member: SessionMember, deadline: float | None
-    ) -> None:
-        member.connection.forget_lost_session()
-        connection.open_by(deadline)
-        self._initialise(member)
+    def _call(self, hook: Hook | None) -> None:
+        if hook is not None and self.connection is not None:
+            hook(self.connection)
 
 
 class PooledConnection(Connection):
@@ -204,22 +216,10 @@ class PooledConnection(Connection):
         self._core.forget_borrower()
         self._lent = None
 
-    def open_by(self, deadline: float | None) -> None:
-        """Find the leader and open the database, unless there is a session."""
-        if not self._core.usable():
-            with self._core.connected(None, deadline):
-                pass
-
     def clean(self) -> None:
         """Roll back an open transaction and drop unread results."""
-        state = self._core
-        session = state.session
-        if session is None or session.closed or session.foreign:
-            state.mark(broken=False)
-            return
-        session.leave_all()
-        if state.in_transaction:
-            finish(state.reset())
+        if lending.drop_results(self._core):
+            finish(self._core.reset())
 
     def execute_whole(self, sql: str, params: tuple[Any, ...], timeout: Timeout) -> Cursor:
         """Run one statement and return a cursor that holds all its rows."""
@@ -227,6 +227,8 @@ class PooledConnection(Connection):
 
     def __enter__(self) -> PooledConnection:
         """Return the connection itself."""
+        if self._lender is not None:
+            self._member.connection.lock.borrower = threading.get_ident()
         return self
 
     def __exit__(

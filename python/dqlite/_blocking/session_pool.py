@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from time import monotonic
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from dqlite import exceptions
 from dqlite._blocking.executor import BlockingExecutor
 from dqlite._connect_options import Options
-from dqlite._core import after_fork
+from dqlite._core import after_fork, lending
 from dqlite._core.pool_state import Member, PoolCounters, PoolLimits, PoolState
 
 SessionMember: TypeAlias = Member[BlockingExecutor]
+
+_POLL_S: Final = 0.05
 
 
 class _Waiter:
@@ -31,7 +34,7 @@ class _Waiter:
 
     def serve(self, member: SessionMember | None) -> None:
         if member is not None:
-            member.connection.lock.last_user = self._thread
+            member.connection.lock.lend_to(self._thread)
         self.served, self.member = True, member
         self.done.release()
 
@@ -49,13 +52,30 @@ def _is_in_use_by_caller(member: SessionMember) -> bool:
 
 
 def _belongs_to_caller(member: SessionMember) -> bool:
-    """Return whether the current thread uses a connection, or has borrowed or used it last.
+    """Return whether the current thread has used a connection last, or has borrowed an idle one.
 
     The thread may have passed the connection on since. So this must never make a call fail, or
     close a connection.
     """
-    is_last_user = member.connection.lock.last_user == threading.get_ident()
-    return is_last_user or _is_in_use_by_caller(member)
+    lock, me = member.connection.lock, threading.get_ident()
+    is_borrower = lock.borrower == me and not lock.is_used()
+    return lock.last_user == me or is_borrower or _is_in_use_by_caller(member)
+
+
+def _is_held_by_caller(member: SessionMember) -> bool:
+    """Return whether the current thread uses a connection, or is in the pool's work on it.
+
+    A ``with`` block proves nothing, because an ``ExitStack`` can pass it to another thread.
+    """
+    lock = member.connection.lock
+    is_in_pool_call = lock.is_with_pool and lock.borrower == threading.get_ident()
+    return is_in_pool_call or _is_in_use_by_caller(member)
+
+
+def _name_of_borrower(member: SessionMember) -> str:
+    borrower = member.connection.lock.borrower
+    names = [thread.name for thread in threading.enumerate() if thread.ident == borrower]
+    return f"the thread {names[0]!r}" if names else "a thread that has ended"
 
 
 class SessionPool(PoolState[BlockingExecutor, _Waiter]):
@@ -102,7 +122,7 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
 
     def borrow(self, member: SessionMember) -> SessionMember:
         """Record that the current thread has borrowed a connection."""
-        member.connection.lock.last_user = threading.get_ident()
+        member.connection.lock.lend_to(threading.get_ident())
         return super().borrow(member)
 
     def take_back(self, member: SessionMember) -> None:
@@ -149,14 +169,14 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
         """
         # Without a timeout, a wait for the caller's own connection could last for ever. With one,
         # the connection is closed next, so a thread to which it was passed must get its time.
-        is_skipped = _belongs_to_caller if timeout is None else _is_in_use_by_caller
+        is_skipped = _belongs_to_caller if timeout is None else _is_held_by_caller
 
         if self._is_locked_by_caller():
             self.closed = True  # see `_continue_close`
         else:
             with self.lock:
                 self.refuse()
-                self._returned.wait_for(lambda: all(map(is_skipped, self._lent())), timeout)
+                self._wait_for_returns(is_skipped, timeout)
                 self.remove_idle(list(self.idle))
 
         if timeout is not None:
@@ -174,6 +194,25 @@ class SessionPool(PoolState[BlockingExecutor, _Waiter]):
 
         for member in members:
             member.connection.close()
+
+    def _wait_for_returns(
+        self, is_skipped: Callable[[SessionMember], bool], timeout: float | None
+    ) -> None:
+        """Wait until each borrowed connection has returned, or is skipped. Take `lock` first."""
+        begun = reported = monotonic()
+        while awaited := [member for member in self._lent() if not is_skipped(member)]:
+            now = monotonic()
+            if timeout is not None and now - begun >= timeout:
+                return
+            if now - reported >= lending.LONG_CLOSE_S:
+                reported = now
+                for member in awaited:
+                    borrower = _name_of_borrower(member)
+                    lending.report_long_close(now - begun, member.connection, borrower)
+
+            # The end of a call does not notify the pool.
+            left = _POLL_S if timeout is None else begun + timeout - now
+            self._returned.wait(min(left, _POLL_S))
 
     def _continue_close(self) -> None:
         """Do what a `close` has left, because it had interrupted a change of the state.

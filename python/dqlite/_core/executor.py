@@ -1,14 +1,15 @@
 """Runs the statements of a connection in order, and begins and ends its transactions.
 
-An executor is built in layers. Each class derives from the one before it:
+The `decider` of an executor says where a statement runs, and what follows its failure. The executor
+takes those steps. It is built in layers, and each class derives from the one before it:
 
 | class | job |
 |---|---|
 | `SessionState` | the state of the session and its transaction |
 | `Waiting` | what the subclasses for threads and for tasks must supply |
-| `SessionSetup` | new sessions |
+| `SessionSetup` | the settings and callbacks of a new session |
+| `Failover` | the steps that lead to a new session |
 | `Recovery` | broken transactions |
-| `LostReplies` | writes whose reply was lost with their session |
 | `NearReads` | the second session of the level ``fresh`` |
 | `Attempts` | retries of one statement |
 | `Executor` | the order of statements, implicit transactions, commits |
@@ -115,37 +116,67 @@ class Executor(Attempts):
         seconds = self.seconds(timeout)
         deadline = None if seconds is None else monotonic() + seconds
         begun = monotonic() if self.loggers else 0.0
-        begin = None
         with self.guard():
             turn = await self.take_turn(seconds)
             try:
                 self._follow_transaction()
                 if only_if is not None and not only_if():
                     return None
-
                 self.check_keeps_transaction(sql)
                 self.start_statement()
-                if self.readonly:
-                    check_readonly(sql)
-                if self.switched_keys is not None or self.fate.is_implied:
-                    await self._follow_foreign_keys(sql, deadline)
-                if control is not None and control.manual:
-                    begin = await self._begin_for(sql, control, deadline)
-                if self.trace is not None:
-                    with self.observing():
-                        self.trace(shown_text(sql, args))
-                timer = QueryTimer(sql, args, begun) if begun else None
-                running = self._attempt(projection, sql, args, deadline)
-                answer = await (running if timer is None else self._logged(timer, running))
-                self._follow_success(sql)
-                if self.must_list_objects:
-                    await self._follow_temporary_objects(sql, deadline)
-            except exceptions.OperationalError as error:
-                if begin and self.withdraws_begin(control, error) and self.in_transaction:
-                    await self._run_implied("ROLLBACK", deadline)
-                raise
+                return await self._run_steps(projection, sql, args, deadline, control, begun=begun)
             finally:
                 self.give_turn(turn)
+
+    def can_send_at_once(self) -> bool:
+        """Return whether a statement needs none of the steps of `perform`, but its route.
+
+        This is the condition of the fast path, for threads and for tasks.
+        """
+        is_watched = self.readonly or self.loggers or self.trace is not None or self.on_success
+        is_checked = self.statement_checks or self.belongs_to_thread
+        follows_keys = self.switched_keys is not None or self.fate.is_implied
+        if is_watched or is_checked or follows_keys or self.must_list_objects:
+            return False
+
+        level = self.options.consistency
+        has_route = level == "fresh" and self.is_near if self.is_routed else level != "linearizable"
+        return has_route and not self.closed and self.usable()
+
+    async def _run_steps(
+        self,
+        projection: _native.Projection,
+        sql: str,
+        args: tuple[Any, ...],
+        deadline: float | None,
+        control: TransactionControl | None,
+        *,
+        begun: float,
+    ) -> Any:
+        """Run a statement with all that may precede and follow it. The caller has the lock."""
+        begin = None
+        try:
+            if self.readonly:
+                check_readonly(sql)
+            if self.switched_keys is not None or self.fate.is_implied:
+                await self._follow_foreign_keys(sql, deadline)
+            if control is not None and control.manual:
+                begin = await self._begin_for(sql, control, deadline)
+            if self.trace is not None:
+                with self.observing():
+                    self.trace(shown_text(sql, args))
+
+            timer = QueryTimer(sql, args, begun) if begun and self.loggers else None
+            running = self._attempt(projection, sql, args, deadline)
+            answer = await (running if timer is None else self._logged(timer, running))
+
+            self._follow_success(sql)
+            if self.must_list_objects:
+                await self._follow_temporary_objects(sql, deadline)
+        except exceptions.OperationalError as error:
+            if begin and self.withdraws_begin(control, error) and self.in_transaction:
+                await self._run_implied("ROLLBACK", deadline)
+            raise
         return answer
 
     async def perform_for_block(self, sql: str, timeout: Timeout) -> None:
@@ -330,7 +361,6 @@ class Executor(Attempts):
         if self.switched_keys is not None and not self.in_transaction:
             await self._run_implied(foreign_keys.switch(on=self.switched_keys), deadline)
             self.switched_keys = None
-            self.settings_changed()
 
         fate = self.fate
         wanted = foreign_keys.requested_enforcement(sql) if fate.is_implied else None
@@ -349,7 +379,6 @@ class Executor(Attempts):
                 fate.stage = "switched_off"
 
         self.switched_keys = wanted
-        self.settings_changed()
 
     async def _enforces_keys(self, deadline: float | None) -> bool:
         cell = self.projections.cell(0)

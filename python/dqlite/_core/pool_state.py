@@ -139,7 +139,7 @@ class PoolState(Generic[C, W]):
     def borrow(self, member: Member[C]) -> Member[C]:
         """Record that a connection is borrowed."""
         self.borrowed[member.connection] = member
-        member.connection.end_scopes()
+        member.connection.begin_loan()
         self.counters.acquired += 1
         return member
 

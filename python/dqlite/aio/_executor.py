@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, Timeout, deadline_after, seconds_left
 from dqlite._core import executor
-from dqlite._core.consistency import Consistency
 from dqlite._core.functions import Callee
 from dqlite.aio import _event_loop
 
@@ -44,27 +43,17 @@ class Executor(executor.Executor):
 
     def __init__(self, options: Options, callee: Callee | None = None) -> None:
         """Start without a session; nothing is sent."""
-        self.lane = _native.Lane(_BLOCKS, options.timeout)
         super().__init__(options, callee)
+        self.lane = _native.Lane(_BLOCKS, self.decider, options.timeout)
         self._block: _Block | None = None
         self._loop: _event_loop.Loop | None = None
         self._deadline: float | None = None
         """The latest end of statements inside a block; see `limited`."""
         self.settings_changed()
 
-    def adopt(self, session: _native.Connection) -> None:
-        """Use a new session."""
-        super().adopt(session)
-        self.lane.use(session)
-
     def mark(self, *, broken: bool) -> None:
         """Set whether the open transaction can only be rolled back."""
         super().mark(broken=broken)
-        self.settings_changed()
-
-    def set_consistency(self, level: Consistency) -> None:
-        """Change the level of later statements."""
-        super().set_consistency(level)
         self.settings_changed()
 
     def set_busy_timeout(self, seconds: float) -> None:
@@ -78,16 +67,10 @@ class Executor(executor.Executor):
         self.settings_changed()
 
     def settings_changed(self) -> None:
-        """Allow the fast path if no state, logger or consistency level needs `perform`."""
-        looks = self.trace is not None or bool(self.loggers or self.statement_checks)
-        is_limited = self.readonly > 0 or self._deadline is not None
-        confirms = self.options.consistency == "linearizable"
-        must_fail = self.broken or self._lost_objects is not None
-        is_unready = must_fail or self._has_failed_commit or self._has_new_busy_timeout
+        """Open or close the fast path. The end of each turn does that, too."""
         # The fast path has the timeout of the options.
-        is_special = is_limited or looks or confirms or self.is_routed or self._is_migrating
-        owes_pragma = self.switched_keys is not None
-        self.lane.shut(is_unready or self.closed or is_special or owes_pragma)
+        has_usual_timeout = self._deadline is None and not self._is_migrating
+        self.lane.use(self.session, self._parked, has_usual_timeout and self.can_send_at_once())
 
     @contextmanager
     def limited(self, deadline: float) -> Generator[None]:
@@ -133,15 +116,15 @@ class Executor(executor.Executor):
         inside = self.lane.is_inside()
         if not isinstance(error, exceptions.Error):
             if self._abandon(future, sql):
-                self.lane.give(inside)
+                self.give_turn(inside)
             raise error
         seconds = self.timeout if timeout is ... else timeout
         begun = monotonic() - self.lane.age()
         deadline = None if seconds is None else begun + seconds
         try:
-            return await self._resume(error, projection, sql, args, deadline, begun=begun)
+            return await self._attempt(projection, sql, args, deadline, (error, begun))
         finally:
-            self.lane.give(inside)
+            self.give_turn(inside)
 
     def _abandon(self, future: Pending, sql: str) -> bool:
         """Abandon a statement; return whether the lock is still held."""
@@ -160,6 +143,7 @@ class Executor(executor.Executor):
 
     def give_turn(self, turn: bool) -> None:
         """Unlock the connection after one statement."""
+        self.settings_changed()
         self.lane.give(turn)
 
     async def _send(
@@ -206,14 +190,19 @@ class Executor(executor.Executor):
         return self._loop
 
     async def open(self, timeout: float | None = None) -> None:
+        """Find the leader and open the database within `timeout` seconds."""
+        await self.open_by(deadline_after(timeout))
+
+    async def open_by(self, deadline: float | None) -> None:
         """Find the leader and open the database, unless there is a session."""
         if not (self.is_near and self.in_transaction):
-            await self.ready(deadline_after(timeout))
+            await self.ready(deadline)
+            self.settings_changed()
 
     def close(self) -> None:
         """Close the session and refuse further use; idempotent."""
         self.closed = True
-        self.lane.shut(True)
+        self.settings_changed()
         self.terminate()
 
     def break_transaction(self) -> None:
@@ -224,16 +213,9 @@ class Executor(executor.Executor):
         if self.in_transaction:
             self.mark(broken=True)
 
-    def needs_reset(self) -> bool:
-        """Return whether a transaction or an unread result is left."""
-        if self.lane.is_clean():
-            return False
-        session = self.session
-        if session is not None and not session.closed:
-            session.leave_all()
-        if self.in_transaction or session is None or session.closed:
-            return self.in_transaction
-        return session.draining
+    def waits_for_abandoned_replies(self) -> bool:
+        """Return whether the reply to a cancelled statement is outstanding."""
+        return self.session is not None and self.session.draining
 
     def discard(self, on_lost: Callable[[Executor], None] | None = None) -> None:
         """Close from any thread, as the garbage collector does; the event loop does the work."""

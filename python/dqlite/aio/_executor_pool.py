@@ -10,7 +10,7 @@ from typing import Any, NoReturn, TypeAlias
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, deadline_after, seconds_left
-from dqlite._core import after_fork
+from dqlite._core import after_fork, lending
 from dqlite._core.executor import DELAYED_COMMITS
 from dqlite._core.pool_state import Member, PoolLimits, PoolState
 from dqlite.aio import _event_loop
@@ -83,10 +83,10 @@ class ExecutorPool(PoolState[Executor, Waiter]):
             turn = await self._wait(self._enqueue(turn, loop, timeout, None), timeout)
         member = turn or self.borrow(await self._open(deadline))
 
-        if self.closed or not self._is_ready(member):
+        if self.closed or not lending.is_ready(member, self.hooks):
             try:
                 self.check_open()
-                await self._prepare(member, deadline)
+                await lending.prepare(self, member, self.hooks, deadline)
             except BaseException:
                 self._remove(member)
                 raise
@@ -135,7 +135,8 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         executor.options = self.options  # the borrower may have changed some
 
         has_reset = self.hooks is not None and self.hooks.reset is not None
-        if (executor.needs_reset() or has_reset) and not executor.closed:
+        needs_reset = not executor.lane.is_clean() and lending.drop_results(executor)
+        if (needs_reset or has_reset) and not executor.closed:
             self._resetting.add(member)
             self._start_task(self._reset(member))
         else:
@@ -162,12 +163,17 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         """
         self.refuse()
 
-        deadline = deadline_after(timeout)
+        begun, deadline = monotonic(), deadline_after(timeout)
         while self.borrowed:
             returned: _event_loop.Pending = _event_loop.running().create_future()
             self._closing.append(returned)
-            if not await _event_loop.is_over(returned, seconds_left(deadline)):
-                break
+            left = seconds_left(deadline)
+            if left is not None and left <= lending.LONG_CLOSE_S:
+                if not await _event_loop.is_over(returned, left):
+                    break
+            elif not await _event_loop.is_over(returned, lending.LONG_CLOSE_S):
+                for executor in self.borrowed:
+                    lending.report_long_close(monotonic() - begun, executor, "a task")
 
         tasks = list(self._tasks)
         self.terminate()
@@ -248,37 +254,13 @@ class ExecutorPool(PoolState[Executor, Waiter]):
         member = Member(Executor(self.options), self.leader_lost)
         member.connection.on_connect = self.on_connect
         try:
-            await self._connect(member, deadline)
+            await lending.connect(self, member, self.hooks, deadline)
             self.check_open()
         except BaseException:
             member.connection.close()
             self.release_place()
             raise
         return member
-
-    async def _connect(self, member: _Member, deadline: float | None) -> None:
-        """Open a session unless there is one, and call `init` with a new one."""
-        member.connection.forget_lost_session()
-        await member.connection.open(seconds_left(deadline))
-        if self.note_session(member) and self.hooks is not None:
-            await self.hooks.started(member.connection)
-
-    def _is_ready(self, member: _Member) -> bool:
-        """Return whether the connection can be used without further preparation."""
-        executor = member.connection
-        is_initialised = self.hooks is None and member.initialised == executor.session_number
-        return is_initialised and executor.usable()
-
-    async def _prepare(self, member: _Member, deadline: float | None) -> None:
-        """Make sure that the borrower gets a working session."""
-        await self._connect(member, deadline)
-        if self.hooks is None or await self.hooks.borrowed(member.connection):
-            return
-        member.connection.terminate()
-        await self._connect(member, deadline)
-        if not await self.hooks.borrowed(member.connection):
-            text = "a new session did not pass the check of the pool"
-            raise exceptions.ConnectionFailedError(text, stage="open")
 
     def _enqueue(
         self, ticket: int, loop: _event_loop.Loop, timeout: float | None, request: Request | None
@@ -335,10 +317,10 @@ class ExecutorPool(PoolState[Executor, Waiter]):
 
     async def _reset(self, member: _Member) -> None:
         try:
-            if member.connection.needs_reset():
+            if lending.drop_results(member.connection):
                 await member.connection.reset()
             if self.hooks is not None:
-                await self.hooks.returned(member.connection)
+                await self.hooks.call_reset(member.connection)
         except Exception:  # noqa: BLE001 - no caller is left; the connection is closed instead
             member.connection.close()
         finally:

@@ -24,22 +24,27 @@ class PoolHooks(NamedTuple):
     reset: Hook | None
     row_factory: RowFactory | None
 
-    async def started(self, core: Executor) -> None:
-        """Call `init` with a connection that has a new session, unless its reconnection has."""
-        if not core.has_reconnected:
-            with core.running_init(partial(self._call, self.init)):
-                await self._call(self.init, core)
+    async def call_init(self, core: Executor) -> None:
+        """Call `init`, and arrange that later sessions of the connection get it, too."""
+        with core.running_init(partial(self._call, self.init)):
+            await self._call(self.init, core)
 
-    async def borrowed(self, core: Executor) -> bool:
-        """Call `check` and `setup` with a connection; return False if `check` fails."""
-        try:
-            await self._call(self.check, core)
-        except exceptions.Error:
-            return False
+    async def call_check(self, core: Executor) -> None:
+        """Call `check`."""
+        await self._call(self.check, core)
+
+    async def call_setup(self, core: Executor) -> None:
+        """Call `setup`."""
         await self._call(self.setup, core)
-        return True
 
-    async def returned(self, core: Executor) -> None:
+    def check_failed(self, error: exceptions.Error) -> exceptions.Error:
+        """Return the error of a borrower whose new session has failed `check` with `error`."""
+        text = "a new session did not pass the check of the pool"
+        failure = exceptions.ConnectionFailedError(text, stage="open")
+        failure.__cause__ = error
+        return failure
+
+    async def call_reset(self, core: Executor) -> None:
         """Call `reset` with a returned connection."""
         await self._call(self.reset, core)
 

@@ -205,6 +205,18 @@ async def test_terminate_while_connection_is_used(url, eventually):
         assert conn.is_closed()
 
 
+async def test_long_close_names_the_connection(url, eventually, caplog, monkeypatch):
+    monkeypatch.setattr("dqlite._core.lending.LONG_CLOSE_S", 0.01)
+    pool = await dqlite.create_pool(url, min_size=1, max_size=1)
+    held = await pool.acquire()
+    await held.execute("begin")
+
+    closing = asyncio.ensure_future(pool.close())
+    await eventually(lambda: "a task has borrowed and which is in a transaction" in caplog.text)
+    await pool.release(held)
+    await closing
+
+
 async def test_closed_pool_serves_no_waiter(url):
     pool = await dqlite.create_pool(url, min_size=1, max_size=1)
     held = await pool.acquire()

@@ -436,6 +436,37 @@ def test_handler_waits_for_the_connection_of_another_thread(url, until, idle_thr
     assert pool.get_size() == 0
 
 
+@pytest.mark.parametrize("has_block", [True, False])
+def test_handler_does_not_wait_for_its_loan_that_a_thread_has_used(url, idle_thread, has_block):
+    pool = dqlite.ConnectionPool(url)
+    own = pool.acquire().__enter__() if has_block else pool.acquire()
+    assert idle_thread.submit(own.fetchval, "select 1").result() == 1
+
+    in_signal_handler(pool.close)
+    assert own.fetchval("select 2") == 2
+    pool.release(own)
+    assert pool.get_size() == 0
+
+
+def test_close_with_a_timeout_does_not_wait_for_the_loan_that_it_interrupts(url):
+    pool = dqlite.ConnectionPool(url)
+    with at_call_of("_prepare", lambda: pool.close(HOUR)), pytest.raises(dqlite.InterfaceError):
+        pool.fetchval("select 1")
+    assert pool.get_size() == 0
+
+
+def test_long_close_names_the_borrower(url, until, idle_thread, caplog, monkeypatch):
+    monkeypatch.setattr("dqlite._core.lending.LONG_CLOSE_S", 0.01)
+    pool = dqlite.ConnectionPool(url)
+    other = idle_thread.submit(pool.acquire).result()
+    name = idle_thread.submit(lambda: threading.current_thread().name).result()
+
+    idle_thread.submit(until, lambda: "close() of a pool has waited" in caplog.text)
+    idle_thread.submit(pool.release, other)
+    pool.close()
+    assert f"which the thread {name!r} has borrowed" in caplog.text
+
+
 def test_close_waits_for_other_threads_only(url, until):
     pool = dqlite.ConnectionPool(url)
     own, passed_on = pool.acquire().__enter__(), pool.acquire()

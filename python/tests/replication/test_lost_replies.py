@@ -147,11 +147,13 @@ def test_run_transaction_needs_no_token(relay, conn, stored, arrives):
     assert stored() == ["marked"]
 
 
-def test_reply_above_one_kibibyte_stays_unknown(relay, conn, stored):
+def test_reply_above_one_kibibyte_is_reported_as_committed(relay, conn, stored):
     relay.lose(b"marked", arrives=True)
     with pytest.raises(dqlite.ConnectionLostError) as caught:
         conn.execute(f"{INSERT} RETURNING zeroblob(2000)")
 
+    assert "the write has committed" in str(caught.value)
+    assert "may have run" not in str(caught.value)
     assert (caught.value.outcome, caught.value.retry) == ("unknown", "no")
     assert stored() == ["marked"]
     with pytest.raises(dqlite.OperationalError, match="last_insert_rowid"):

@@ -11,8 +11,7 @@
 A line is a call, and what follows `->` is its result: `ok` with the first value of each row, or
 `error` with the outcome and the advice. Without `->`, the call must succeed. `a|b` allows both
 words. An indented line has the result of the clients to which all its words apply. Its comment
-says why the difference is intended, or begins with `unintended`. A comment after the name of a
-scenario describes a known fault, and that scenario must fail.
+says why the difference is intended.
 
 | call | meaning |
 |---|---|
@@ -87,16 +86,16 @@ class Step:
 
 
 def parse(file):
-    """Yield the name, the known fault and the steps of each scenario."""
-    name, fault, steps = None, "", []
+    """Yield the name and the steps of each scenario."""
+    name, steps = None, []
     for number, whole in enumerate(file.read_text().splitlines(), 1):
         line, _, reason = whole.partition("#")
         place = f"{file.name}:{number}"
 
         if line.startswith("=="):
             if name is not None:
-                yield name, fault, steps
-            name, fault, steps = line.strip("= "), reason.strip(), []
+                yield name, steps
+            name, steps = line.strip("= "), []
         elif line.startswith(" ") and line.strip():
             assert reason.strip(), f"{place}: a difference needs its reason"
             selector, _, result = line.partition(":")
@@ -104,7 +103,7 @@ def parse(file):
         elif line.strip():
             call, _, result = line.partition("->")
             steps.append(Step(place, call.strip(), [([], result.strip() or "ok")]))
-    yield name, fault, steps
+    yield name, steps
 
 
 def matches(expected, result):
@@ -237,13 +236,9 @@ class Run:
 
 
 SCENARIOS = [
-    pytest.param(
-        steps,
-        id=f"{file.stem}: {name}",
-        marks=pytest.mark.xfail(bool(fault), reason=fault, raises=pytest.fail.Exception),
-    )
+    pytest.param(steps, id=f"{file.stem}: {name}")
     for file in sorted(HERE.glob("*.txt"))
-    for name, fault, steps in parse(file)
+    for name, steps in parse(file)
 ]
 
 

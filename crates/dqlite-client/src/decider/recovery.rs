@@ -127,7 +127,10 @@ impl Decider {
 
     fn after_near_failure(&mut self, setback: Setback<'_>) -> Step {
         let refusal = match setback.cause {
-            Cause::Failure(failure) => Refusal::of(failure),
+            Cause::Failure(failure) => match Refusal::of(failure) {
+                None if setback.retry != Retry::No => Some(Refusal::Statement),
+                refusal => refusal,
+            },
             Cause::Loss => Some(Refusal::Node),
             Cause::Other => None,
         };
@@ -295,7 +298,10 @@ impl Decider {
     fn open_next(&mut self, call: &mut Call, now: Instant) -> Step {
         let pause = self.search_pause(call);
         let recovery = call.recovery.as_mut().expect("the call has no session");
-        if call.sessions >= self.policy.max_sessions || now + pause >= recovery.until {
+
+        // The first search is made even without time, so that its error says what has failed.
+        let is_late = call.sessions > 0 && now + pause >= recovery.until;
+        if is_late || call.sessions >= self.policy.max_sessions {
             return Step::Fail(Verdict::Stands(recovery.retry));
         }
 

@@ -110,7 +110,8 @@ impl Decider {
         self.set_scopes(self.routing.scopes.saturating_sub(1));
     }
 
-    pub(super) const fn end_scopes(&mut self) {
+    /// Ends all scopes.
+    pub const fn end_scopes(&mut self) {
         if self.routing.scopes > 0 {
             self.set_scopes(0);
         }

@@ -22,7 +22,8 @@ use crate::result_code::Code;
 pub const ABSENT: &str = "the request has not committed";
 /// Code 12, to an OUTCOME: the node cannot tell.
 pub const UNKNOWN: &str = "the outcome of the request is unknown";
-/// Code 12, to an OUTCOME: the request has committed, but its reply was too large for a receipt.
+/// Code 12, to an OUTCOME: the request has committed, but its receipt lacks the reply. The reply
+/// was too large, or the request had several statements, of which the later ones may have failed.
 pub const COMMITTED: &str = "the request has committed, but its reply was not kept";
 
 /// Returns true if the failure of an OUTCOME is [`COMMITTED`].

@@ -15,7 +15,6 @@ use crate::drivers::event_loop::{self, backpressure, cancellation, executemany};
 use crate::errors;
 use crate::session::connection::{Connection, NearTransaction, SocketState};
 use crate::session::functions::Definitions;
-use crate::session::lost_request::LostRequest;
 use crate::session::pending_statement::SendOptions;
 use crate::session::row_stream::Stream;
 use crate::statement::{self, Statement};
@@ -84,12 +83,6 @@ impl Connection {
         self.state().lost_begin().map(str::to_owned)
     }
 
-    fn set_scope(&self, is_open: bool) {
-        if let Some(link) = self.state().link() {
-            link.session_mut().set_scope(is_open);
-        }
-    }
-
     #[getter]
     fn has_replies(&self) -> bool {
         let state = self.state();
@@ -108,10 +101,6 @@ impl Connection {
         self.state().settings()
     }
 
-    fn take_doubt(&self) -> Option<LostRequest> {
-        self.state().lost_request.take()
-    }
-
     #[getter(has_temporary_objects)]
     fn get_has_temporary_objects(&self) -> bool {
         self.has_temporary_objects()
@@ -121,11 +110,6 @@ impl Connection {
         if let Some(link) = self.state().link() {
             link.session_mut().forget_temporary_objects();
         }
-    }
-
-    fn take_lost_objects(&self) -> Vec<String> {
-        let objects = self.state().successor.take_temporary_objects();
-        objects.into_iter().map(String::from).collect()
     }
 
     fn check_functions(&self, py: Python<'_>) -> PyResult<()> {

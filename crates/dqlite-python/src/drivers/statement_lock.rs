@@ -17,6 +17,7 @@ use pyo3::types::{PyEllipsis, PyString, PyTuple};
 use crate::drivers::event_loop;
 use crate::interpreter::future::StatementFuture;
 use crate::session::connection::Connection;
+use crate::session::decider::Decider;
 use crate::session::pending_statement::SendOptions;
 use crate::session::statement_queue::{StatementLockGuard, StatementQueue};
 use crate::statement::{self, Statement};
@@ -30,6 +31,7 @@ const CACHED_STATEMENTS: usize = 16;
 pub(crate) struct StatementLock {
     /// The context variable with the transaction blocks around the running task.
     blocks: Py<PyAny>,
+    decider: Py<Decider>,
     queue: Arc<StatementQueue>,
     state: Mutex<LockState>,
 }
@@ -37,6 +39,8 @@ pub(crate) struct StatementLock {
 #[derive(Default)]
 struct LockState {
     session: Option<Py<Connection>>,
+    /// The other session of the level `fresh`.
+    parked: Option<Py<Connection>>,
     timeout: Option<f64>,
     /// The time of the last statement on the fast path.
     since: Option<Instant>,
@@ -78,29 +82,35 @@ impl StatementLock {
 #[pymethods]
 impl StatementLock {
     #[new]
-    fn new(blocks: Py<PyAny>, timeout: Option<f64>) -> Self {
+    fn new(blocks: Py<PyAny>, decider: Py<Decider>, timeout: Option<f64>) -> Self {
         let state = LockState {
             timeout,
             ..LockState::default()
         };
         Self {
             blocks,
+            decider,
             queue: Arc::default(),
             state: Mutex::new(state),
         }
     }
 
-    /// Sets the current session.
+    /// Sets the sessions, and opens or closes the fast path.
     #[pyo3(name = "use")]
-    fn adopt(&self, session: Option<Py<Connection>>) {
-        let old = std::mem::replace(&mut self.state().session, session);
+    fn adopt(
+        &self,
+        session: Option<Py<Connection>>,
+        parked: Option<Py<Connection>>,
+        is_open: bool,
+    ) {
+        let mut state = self.state();
+        let old = (
+            std::mem::replace(&mut state.session, session),
+            std::mem::replace(&mut state.parked, parked),
+        );
+        state.shut = !is_open;
+        drop(state);
         drop(old);
-    }
-
-    /// Closes or opens the fast path. It is closed while the connection is closed or its
-    /// transaction is broken.
-    fn shut(&self, shut: bool) {
-        self.state().shut = shut;
     }
 
     /// Sets the current transaction block.
@@ -185,6 +195,15 @@ impl StatementLock {
         if !lock.take(inside) {
             return Ok(None);
         }
+        if session.get().is_near {
+            let leader = lock.state().parked.as_ref().map(|it| it.clone_ref(py));
+            let leader = leader.as_ref().map(Py::get);
+            if !(lock.decider.get()).keeps_near(&statement, session.get(), leader) {
+                lock.give(py, inside);
+                return Ok(None);
+            }
+        }
+
         let held = StatementLockGuard::new(Arc::clone(&lock.queue), inside);
         lock.state().since = Some(Instant::now());
 

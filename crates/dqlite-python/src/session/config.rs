@@ -177,7 +177,7 @@ impl Config {
     }
 
     #[getter]
-    fn wants_near_node(&self) -> bool {
+    pub(crate) fn wants_near_node(&self) -> bool {
         self.client.wants_near_node()
     }
 
@@ -211,7 +211,7 @@ impl Config {
     }
 
     #[getter]
-    fn connect_timeout(&self) -> f64 {
+    pub(crate) fn connect_timeout(&self) -> f64 {
         self.client.connect_timeout.as_secs_f64()
     }
 }

@@ -5,6 +5,7 @@
 //! | `config` | connection options |
 //! | `connect` | the search for the leader |
 //! | `connection` | the state of a session over one socket |
+//! | `decider` | where a statement runs, and what follows its failure |
 //! | `pending_statement` | one statement that awaits its reply |
 //! | `executemany` | one statement with many sets of parameters |
 //! | `statement_batch` | a transaction that is sent as one request |
@@ -22,6 +23,7 @@ pub(crate) mod commit_wait;
 pub(crate) mod config;
 pub(crate) mod connect;
 pub(crate) mod connection;
+pub(crate) mod decider;
 pub(crate) mod executemany;
 pub(crate) mod functions;
 pub(crate) mod lost_request;

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final
 
 from dqlite import _native, exceptions
-from dqlite._connect_options import Options
+from dqlite._connect_options import Options, seconds_left
 from dqlite._core import consistency
+from dqlite._core.session.failover import Search, refusal
 from dqlite._core.session.near_reads import NearReads
 from dqlite._core.session.waiting import RUN, UNSENT
 
 if TYPE_CHECKING:
     from dqlite._core.functions import Callee
-    from dqlite._core.session.statement_retry import StatementAttempts
 
 _DEFINING: Final = frozenset({"attach", "create", "detach", "drop"})
 _ENDING: Final = frozenset({"commit", "release", "rollback"})
@@ -28,8 +27,6 @@ class Attempts(NearReads):
     def __init__(self, options: Options, callee: Callee | None = None) -> None:
         """Start without a session; nothing is sent."""
         super().__init__(options, callee)
-        self.statement_checks: list[Callable[[str], None]] = []
-        """They get each statement once it has a session, and may refuse it."""
         self._may_lack_objects = False
         """Whether a temporary object may be gone that the session still counts."""
 
@@ -65,57 +62,129 @@ class Attempts(NearReads):
         sql: str,
         args: tuple[Any, ...],
         deadline: float | None,
-        attempts: StatementAttempts | None = None,
-        *,
-        may_be_near: bool = True,
+        failed: tuple[exceptions.Error, float] | None = None,
     ) -> Any:
-        """Send a statement until it succeeds or must not be retried."""
-        if self.broken and not self.closed and _native.statement_verb(sql) in {"commit", "release"}:
-            refusal = self.commit_error()
-            await self._end_if_commit(refusal, sql, deadline)
-            raise refusal
+        """Send a statement until it succeeds or must not be retried.
 
-        begun = monotonic()
-        while True:
-            try:
-                answer = UNSENT
-                if self.is_routed and may_be_near and not self.statement_checks:
-                    answer = await self._try_near(projection, sql, args, deadline)
-                if answer is UNSENT:
-                    answer = await self._try_leader(projection, sql, args, deadline)
+        `failed` has the error of a first attempt that a fast path has made, and its start.
+        """
+        is_refused = failed is None and self.broken and not self.closed
+        if is_refused and _native.statement_verb(sql) in {"commit", "release"}:
+            repeated = self.commit_error()
+            await self._end_if_commit(repeated, sql, deadline)
+            raise repeated
+
+        error, begun = failed or (None, monotonic())
+        call = None
+        try:
+            while True:
+                if error is None:
+                    answer, error = await self._try(projection, sql, args, deadline)
+                elif (replaced := self.replace_pragma(error, sql)) is not None:
+                    answer, error, sql, args = UNSENT, None, replaced, ()
+                else:
+                    call = call or self._new_call(begun, deadline)
+                    search = Search(call, deadline, error, (projection, sql))
+                    answer, error = await self._recover(error, search), None
                 if answer is not UNSENT:
                     return answer
-                await self.ready(deadline)
-            except exceptions.Error as error:
-                replaced = self.replace_pragma(error, sql)
-                if replaced is not None:
-                    sql, args = replaced, ()
-                    continue
+        except exceptions.Error as last:
+            await self._end_if_commit(last, sql, deadline)
+            raise
 
-                found = await self._find_outcome(error, projection, sql, deadline)
-                if not isinstance(found, exceptions.Error):
-                    return found
-                attempts = await self._wait_for_retry(found, sql, attempts, begun, deadline)
+    def _new_call(self, begun: float, deadline: float | None) -> _native.Call:
+        busy_seconds = begun + self.options.busy_timeout - monotonic()
+        return _native.Call(seconds_left(deadline), busy_seconds)
 
-    async def _try_leader(
+    async def _try(
         self,
         projection: _native.Projection,
         sql: str,
         args: tuple[Any, ...],
         deadline: float | None,
-    ) -> Any:
-        """Return the result of the leader, or `UNSENT` if the statement needs a new session."""
-        session = self.session
-        if session is None or self.is_near or not self.usable():
-            if await self._rolls_back_ended(sql, deadline):
-                return None
-            session = await self.ready(deadline)
-        self._run_statement_checks(sql)
+    ) -> tuple[Any, exceptions.Error | None]:
+        """Send a statement once, and return its result or its error. Raise if it has no session."""
+        route = self._route(sql) if self.is_routed else "leader"
+        if route == "nowhere":
+            self.mark(broken=False)
+            return None, None
+
+        try:
+            session = await self._near_session(deadline) if route == "near" else None
+            if session is not None:
+                await self._drain(session, deadline)
+            else:
+                session = self.session
+                if session is None or self.is_near or not self.usable():
+                    if await self._rolls_back_ended(sql, deadline):
+                        return None, None
+                    session = await self.ready(deadline)
+        except exceptions.Error as error:
+            self.note(error, sql)
+            raise
 
         # A transaction is confirmed once, before its BEGIN.
-        if self.options.consistency == "linearizable" and not session.in_transaction:
-            return await self._send_confirmed(session, projection, sql, args, deadline)
-        return await self._send(session, projection, sql, args, deadline)
+        confirms = self.options.consistency == "linearizable" and not session.in_transaction
+        send = self._send_confirmed if confirms else self._send
+        try:
+            if not self.is_near:
+                self._run_statement_checks(sql)
+            answer = await send(session, projection, sql, args, deadline)
+        except exceptions.Error as error:
+            return UNSENT, error
+
+        if answer is UNSENT and self.is_near:
+            self.decider.require_leader()
+        elif answer is UNSENT:
+            await self.ready(deadline)
+        return answer, None
+
+    async def _recover(self, error: exceptions.Error, search: Search) -> Any:
+        """Return the result of a failed statement, or `UNSENT` to send it again; or raise."""
+        if _is_wrong_use(error):
+            raise error
+        if not self.is_near:
+            await self._raise_if_aborted(error, search)
+        self._report_lost_leader()
+
+        step = await self._search(search, self._decide(search.call, error, search.sql))
+        name, argument = step
+
+        if name == "leave_near":
+            if argument:
+                self.options.config.avoid_near_node()
+        elif name == "wait":
+            self.note(error, search.sql)
+            await self.sleep(argument)
+            self._check_interrupt(error)
+        elif name == "send":
+            self.callee.add_cause(error)
+            if search.in_doubt is not None:
+                refusal(error, "elsewhere")
+        elif name == "rolled_back":
+            self.mark(broken=False)
+            return None
+        elif name == "return":
+            return search.answer()
+        else:
+            return await self._give_up(search.error(step), search)
+        return UNSENT
+
+    async def _give_up(self, error: exceptions.Error, search: Search) -> Any:
+        """Raise the error of a statement, unless that is a ROLLBACK which has another way."""
+        if self.is_near:
+            await self._raise_if_aborted(error, search)
+
+        self.note(error, search.sql)
+        if self.broken and _native.statement_kind(search.sql) == "rollback":
+            return UNSENT
+        raise error
+
+    async def _raise_if_aborted(self, error: exceptions.Error, search: Search) -> None:
+        if await self._is_aborted_by(error, search.deadline):
+            self.note(error, search.sql)
+            await self._end_aborted(error, search.deadline)
+            raise error
 
     async def _rolls_back_ended(self, sql: str, deadline: float | None) -> bool:
         """Handle the ROLLBACK of a transaction that cannot go on; return whether `sql` is one."""
@@ -133,62 +202,6 @@ class Attempts(NearReads):
         for check in tuple(self.statement_checks):
             check(sql)
 
-    async def _resume(
-        self,
-        error: exceptions.Error,
-        projection: _native.Projection,
-        sql: str,
-        args: tuple[Any, ...],
-        deadline: float | None,
-        *,
-        begun: float,
-    ) -> Any:
-        """Continue after the first attempt, which a fast path has made: retry, or raise."""
-        session = self.session
-        if self.is_near and session is not None and self._is_refusal(session, error):
-            return await self._attempt(projection, sql, args, deadline, may_be_near=False)
-
-        replaced = self.replace_pragma(error, sql)
-        if replaced is not None:
-            return await self._attempt(projection, replaced, (), deadline)
-
-        found = await self._find_outcome(error, projection, sql, deadline)
-        if not isinstance(found, exceptions.Error):
-            return found
-        attempts = await self._wait_for_retry(found, sql, None, begun, deadline)
-        return await self._attempt(projection, sql, args, deadline, attempts)
-
-    async def _wait_for_retry(
-        self,
-        error: exceptions.Error,
-        sql: str,
-        attempts: StatementAttempts | None,
-        begun: float,
-        deadline: float | None,
-    ) -> StatementAttempts:
-        """Wait before the next attempt of `sql`; raise `error` if there is none."""
-        if await self._is_aborted_by(error, deadline):
-            self.note(error, sql)
-            await self._end_aborted(error, deadline)
-            await self._end_if_commit(error, sql, deadline)
-            raise error
-        try:
-            attempts, pause = self.failed(error, sql, attempts, begun)
-        except exceptions.Error:
-            await self._end_if_commit(error, sql, deadline)
-            raise
-
-        if deadline is not None and monotonic() + pause >= deadline:
-            self.give_up_begin(error)
-            raise error
-        try:
-            await self.sleep(pause)
-            self._check_interrupt(error)
-        except BaseException:
-            self.give_up_begin(error)
-            raise
-        return attempts
-
     async def _send_confirmed(
         self,
         session: _native.Connection,
@@ -205,3 +218,8 @@ class Attempts(NearReads):
             if await fence is UNSENT:
                 return UNSENT
         return await self._send(session, projection, sql, args, deadline)
+
+
+def _is_wrong_use(error: exceptions.Error) -> bool:
+    """Return whether the arguments were wrong. The text may not be a statement at all then."""
+    return error.outcome is exceptions.Outcome.NOT_SENT and error.retry == "no"

@@ -1,6 +1,6 @@
 """Runs reads on the node of this machine, at the level ``fresh``.
 
-The native module has the rules. A connection has two sessions at this level. The one that has run
+The decider has the rules. A connection has two sessions at this level. The one that has run
 the last statement is its `session`, so transactions, results and errors need not know which one
 that is. The other session is parked, and idle.
 """
@@ -8,18 +8,14 @@ that is. The other session is parked, and idle.
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any, Final, Literal
+from typing import Literal
 
 from dqlite import _native, exceptions
-from dqlite._core.session.lost_replies import LostReplies
+from dqlite._core.session.recovery import Recovery
 from dqlite._core.session.waiting import RUN, UNSENT
 
-_LOSSES: Final = (exceptions.ConnectionFailedError, exceptions.OutcomeUnknownError)
-_QUERIES: Final = ("SELECT", "select")
-"""Only such a statement takes the fast path. A COMMIT may have to succeed without any session."""
 
-
-class NearReads(LostReplies):
+class NearReads(Recovery):
     """Chooses between the near node and the leader, and moves a transaction to the leader."""
 
     async def ready(self, deadline: float | None) -> _native.Connection:
@@ -43,56 +39,26 @@ class NearReads(LostReplies):
         finally:
             self._is_moving = False
 
-    async def _try_near(
-        self,
-        projection: _native.Projection,
-        sql: str,
-        args: tuple[Any, ...],
-        deadline: float | None,
-    ) -> Any:
-        """Return the result of the near node, or `UNSENT` if the leader must run the statement."""
-        route = self._route(sql)
-        if route == "near" and (session := await self._near_session(deadline)) is not None:
-            try:
-                await self._drain(session, deadline)
-                answer = await self._send(session, projection, sql, args, deadline)
-            except exceptions.Error as error:
-                if not self._is_refusal(session, error):
-                    raise
-                answer = UNSENT
-            if answer is not UNSENT:
-                return answer
-            route = self._route(sql)  # the session may be gone now
-
-        if route != "nowhere":
-            return UNSENT
-        self.mark(broken=False)
-        return None
-
-    def _stays_near(self, sql: str) -> bool:
-        """Return whether the current session is the near one, and can run a query as it is."""
-        if not self.is_near or self._told_scope is None or self.options.consistency != "fresh":
-            return False
-        if not sql.startswith(_QUERIES) or self._route(sql) != "near":
-            return False
-        return self.options.config.wants_near_node
-
     def _route(self, sql: str) -> Literal["near", "leader", "nowhere"]:
-        # Only the usual path reports these states.
-        if self.closed or self._has_failed_commit or self._lost_objects is not None:
+        if self._needs_leader(sql):
             return "leader"
+        near = self.session if self.is_near else None
+        return self.decider.route(sql, near, self.leader_session)
+
+    def _needs_leader(self, sql: str) -> bool:
+        """Return whether something that only Python has keeps a statement from the near node."""
+        # Only the way to the leader reports these states, and runs the checks.
+        if self.closed or self._has_failed_commit or self.statement_checks:
+            return True
         if self.in_transaction:
             moves = self._announced_writes > 0 and _native.statement_verb(sql) == "savepoint"
-            stays = self.is_near and not self.broken and not moves
-            return _native.route(sql, self._parked, self.session) if stays else "leader"
+            return moves or self.broken or not self.is_near
 
         # `on_connect` may define functions, or make temporary tables.
-        leader = self.leader_session
-        if self.options.consistency != "fresh" or (leader is None and self.on_connect is not None):
-            return "leader"
-        if not self.begins_near and _native.statement_kind(sql) == "begin":
-            return "leader"
-        return _native.route(sql, leader, None)
+        is_unprepared = self.leader_session is None and self.on_connect is not None
+        if self.options.consistency != "fresh" or is_unprepared:
+            return True
+        return not self.begins_near and _native.statement_kind(sql) == "begin"
 
     async def _near_session(self, deadline: float | None) -> _native.Connection | None:
         """Make the near session the current one. Return None if the near node is not available."""
@@ -110,10 +76,7 @@ class NearReads(LostReplies):
         assert session is not None  # noqa: S101 - an invariant
 
         # A stricter level confirms each read, also in a transaction without a state yet.
-        is_in_scope = self._scopes > 0 and self.options.consistency == "fresh"
-        if self._told_scope != is_in_scope:
-            self._told_scope = is_in_scope
-            session.set_scope(is_in_scope)
+        self.decider.prepare_near(session, self.options.consistency != "fresh")
         return session
 
     async def _open_near(self, deadline: float | None) -> bool:
@@ -137,19 +100,6 @@ class NearReads(LostReplies):
         session.use_functions(self.callee.table.definitions, self.callee)
         self._parked = session
         return not self.options.config.is_beside_leader
-
-    def _is_refusal(self, session: _native.Connection, error: exceptions.Error) -> bool:
-        """Return whether the leader runs the statement instead. A failing node is then avoided."""
-        if isinstance(error, exceptions.StatementTimeoutError):
-            return False
-        if error.code is not None:
-            refusal = _native.refusal(error.code, error.raw_message)
-        else:
-            refusal = "node" if session.closed and isinstance(error, _LOSSES) else None
-
-        if refusal == "node":
-            self.options.config.avoid_near_node()
-        return refusal is not None
 
     async def _move_to_leader(self, deadline: float | None) -> _native.Connection:
         near = self.session

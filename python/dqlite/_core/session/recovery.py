@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, Timeout, deadline_after
-from dqlite._core.session.session_setup import SessionSetup
+from dqlite._core.session.failover import Failover
 from dqlite._core.session.waiting import RUN, UNSENT
 
 if TYPE_CHECKING:
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _RESET_TIMEOUT_S: Final = 1.0
 
 
-class Recovery(SessionSetup):
+class Recovery(Failover):
     """Decides who rolls back a broken transaction: the executor at once, or the caller."""
 
     def __init__(self, options: Options, callee: Callee | None = None) -> None:
@@ -98,7 +98,6 @@ class Recovery(SessionSetup):
             error.message += "; the transaction has now ended"
         elif not self.in_transaction and _has_ended_transaction(error):
             self._has_failed_commit = True
-            self.settings_changed()
 
     def _may_recover(self) -> bool:
         """Return whether a broken transaction may end without the caller's rollback."""

@@ -1,11 +1,11 @@
-"""Gives an executor a session that can run a statement: the current one, or a new one."""
+"""Prepares a new session with the leader: options, callbacks, and the settings of the last one."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import contextmanager
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, seconds_left
@@ -15,13 +15,9 @@ from dqlite._core.session.waiting import RUN, UNSENT, Waiting
 if TYPE_CHECKING:
     from dqlite._core.functions import Callee, Functions
 
-_SET_UP_TRIES: Final = 3
-"""A session that is lost while it is set up is replaced, because the next leader can serve."""
-_LOST_IN_SET_UP: Final = (exceptions.ConnectionFailedError, exceptions.NotLeaderError)
-
 
 class SessionSetup(Waiting):
-    """Opens sessions with the leader, and applies the options of the connection to each."""
+    """Applies the options of the connection to each of its sessions with the leader."""
 
     def __init__(self, options: Options, callee: Callee | None = None) -> None:
         """Start without a session; nothing is sent."""
@@ -40,22 +36,6 @@ class SessionSetup(Waiting):
         self._max_reply_bytes = size
         for session in self.sessions():
             session.limit_replies(size)
-
-    async def ready(self, deadline: float | None) -> _native.Connection:
-        """Return a session that can run a statement, or raise."""
-        self.check()
-        if self._has_failed_commit:
-            self._has_failed_commit = False
-            self.settings_changed()
-        session = self.session
-        if session is not None:
-            await self._drain(session, deadline)
-        if session is None or session.closed:
-            session = await self._reconnect(deadline)
-        self.report_lost_objects()
-        if self._has_new_busy_timeout:
-            await self._send_busy_timeout(session, deadline)
-        return session
 
     async def set_up(
         self,
@@ -157,87 +137,7 @@ class SessionSetup(Waiting):
     ) -> None:
         """Run a statement without which a new session must not be used."""
         if await self._send(session, RUN, sql, (), deadline, barrier=barrier) is UNSENT:
-            raise _lost_in_set_up(session)
-
-    async def _reconnect(self, deadline: float | None) -> _native.Connection:
-        """Replace a closed session, and repeat its BEGIN if nothing else has run after it."""
-        self.check()  # the session may have ended during the wait for abandoned replies
-        begin, lost = self.lost_begin, self.session
-        if lost is not None:
-            lost.terminate()
-            # Nobody waits for that write. An error of `on_connect` must not get its reply.
-            lost.take_doubt()
-        self.note_lost_objects()
-        self.report_lost_objects()
-
-        session = await self._new_session(deadline)
-        if lost is not None and begin is not None:
-            try:
-                with applying_settings():
-                    await self._begin_again(session, lost, begin, deadline)
-            except BaseException:
-                session.terminate()
-                raise
-
-        self.adopt(session)
-        return session
-
-    async def _begin_again(
-        self,
-        session: _native.Connection,
-        lost: _native.Connection,
-        begin: str,
-        deadline: float | None,
-    ) -> None:
-        """Repeat a BEGIN, with all that its transaction has done on the near node."""
-        transaction = lost.near_transaction()
-        if transaction is None:
-            barrier = self.options.consistency == "linearizable"
-            await self._send_first(session, begin, deadline, barrier=barrier)
-            return
-
-        try:
-            is_carried = session.carry(transaction)
-        except exceptions.Error as error:
-            self.give_up_begin(error)  # the leader is too old, and would be so in each attempt
-            raise
-        if not is_carried:
-            raise _lost_in_set_up(session)
-
-    def _replace_session(self, session: _native.Connection) -> None:
-        """Use the session that has answered for a write of the lost one."""
-        self.note_lost_objects()
-        self.adopt(session)
-        self.settings_changed()
-
-    async def _send_busy_timeout(self, session: _native.Connection, deadline: float | None) -> None:
-        self._has_new_busy_timeout = False
-        self.settings_changed()
-        try:
-            with applying_settings():
-                await self._send(session, RUN, self.options.busy_timeout_setting(), (), deadline)
-        except exceptions.Error as error:
-            # A local session refuses all settings, and so may the client's authorizer.
-            if error.sqlite_errorname not in {"SQLITE_READONLY", "SQLITE_AUTH"}:
-                raise
-
-    async def _new_session(
-        self,
-        deadline: float | None,
-        in_doubt: exceptions.Error | None = None,
-        tries: int = _SET_UP_TRIES,
-    ) -> _native.Connection:
-        """Open a session with the leader, and set it up."""
-        session = await self._dial(self.options.config, self._connect_seconds(deadline))
-        try:
-            await self.set_up(session, deadline, in_doubt)
-        except BaseException as error:
-            session.terminate()
-            is_lost = isinstance(error, _LOST_IN_SET_UP) and error.retryable
-            if tries == 1 or not is_lost:
-                raise
-            return await self._new_session(deadline, in_doubt, tries - 1)
-        return session
+            raise lost_in_set_up(session)
 
     def _connect_seconds(self, deadline: float | None) -> float:
         seconds, left = self.options.config.connect_timeout, seconds_left(deadline)
@@ -248,6 +148,7 @@ class SessionSetup(Waiting):
         return type(self)(self.options.for_guest(), self.callee)
 
 
-def _lost_in_set_up(session: _native.Connection) -> exceptions.Error:
+def lost_in_set_up(session: _native.Connection) -> exceptions.Error:
+    """Return the error of a new session that has ended before its first statement."""
     text = f"the connection to {session.address} was lost before it was set up"
     return exceptions.ConnectionFailedError(text, address=session.address, stage="lost")

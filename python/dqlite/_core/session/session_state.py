@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Generator
 from copy import copy
-from time import monotonic
 from typing import Any, Final, NoReturn
 
 from dqlite import _native, exceptions
@@ -13,7 +12,6 @@ from dqlite._connect_options import Options, Types
 from dqlite._core.consistency import Consistency, ReadLevel, can_switch
 from dqlite._core.cursor import Shape
 from dqlite._core.functions import Callee, FunctionKind
-from dqlite._core.session.statement_retry import StatementAttempts
 from dqlite._exception_bridge import reclassify
 
 
@@ -74,7 +72,8 @@ class Projections:
 
 
 _SAME_LEVEL: Final = contextlib.nullcontext()
-_REPEATED: Final = " (this earlier error has rolled back the transaction)"
+_REPEATED: Final = "_is_repeated_by_commit"
+"""A private attribute of an error, which survives a copy."""
 
 
 class SessionState:
@@ -88,6 +87,7 @@ class SessionState:
         """Start without a session; nothing is sent."""
         self.options = options
         self.callee = callee or Callee()
+        self.decider = _native.Decider(options.config)
         self.projections = Projections(options.types)
         self.session: _native.Connection | None = None
         self.session_number = 0
@@ -103,10 +103,8 @@ class SessionState:
         self._is_migrating = False
         self._has_failed_commit = False
         """Whether the last statement was a COMMIT whose failure has ended the transaction."""
-        self._lost_objects: exceptions.Error | None = None
-        """The error of the next statement, because a lost session had temporary objects."""
-        self._ended: _native.Connection | None = None
-        """A closed session whose transaction was ended by the caller as well."""
+        self._former_address: str | None = None
+        """The node of the session before this one."""
         self.on_leader_lost: Callable[[str], None] | None = None
         self.is_near = False
         """Whether `session` is the one with the near node; see `near_reads`."""
@@ -116,13 +114,12 @@ class SessionState:
         """Whether a transaction may begin on the near node."""
         self._parked: _native.Connection | None = None
         """The other one of the two sessions."""
+        self.statement_checks: list[Callable[[str], None]] = []
+        """They get each statement once it has a session, and may refuse it."""
         self._is_moving = False
         """Whether a transaction is on its way from the near node to the leader."""
         self._announced_writes = 0
         """The number of open `announcing_write` blocks."""
-        self._scopes = 0
-        self._told_scope: bool | None = None
-        """Whether the near session is in a scope. None if the session must be told."""
 
     @property
     def address(self) -> str | None:
@@ -161,6 +158,8 @@ class SessionState:
         session = self.session
         if session is None or self._is_broken or self.closed or not self._has_lost_transaction():
             return None
+        if self.decider.lost_transaction == "reported":
+            return None
         # A server without barriers confirms its leadership by a write, before the BEGIN.
         if self.options.consistency == "linearizable" and not session.has_barriers:
             return None
@@ -172,7 +171,7 @@ class SessionState:
             session is not None
             and session.closed
             and session.in_transaction
-            and session is not self._ended
+            and self.decider.lost_transaction != "ended"
         )
 
     @property
@@ -205,6 +204,8 @@ class SessionState:
     def adopt(self, session: _native.Connection) -> None:
         """Use a new session."""
         self.has_reconnected = self.session is not None
+        self._former_address = None if self.session is None else self.session.address
+        self.decider.switch_sessions()
         self.session = session
         self.session_number += 1
         self.server_version = None
@@ -213,11 +214,9 @@ class SessionState:
 
     def swap_sessions(self) -> None:
         """Park the current session, and go on with the other one."""
+        self.decider.switch_sessions()
         self.session, self._parked = self._parked, self.session
         self.is_near = not self.is_near
-
-        # The leader may have shown a later state than the near node has confirmed.
-        self._told_scope = None
         self._update_routing()
 
     def park_near(self) -> None:
@@ -227,10 +226,8 @@ class SessionState:
 
     def _update_routing(self) -> None:
         is_fresh = self.options.consistency == "fresh"
-        was_routed = self.is_routed
         self.is_routed = self.is_near or (is_fresh and not self.options.config.is_beside_leader)
-        if self.is_routed != was_routed:
-            self.settings_changed()
+        self.settings_changed()
 
     @contextlib.contextmanager
     def announcing_write(self) -> Generator[None]:
@@ -244,22 +241,22 @@ class SessionState:
     @contextlib.contextmanager
     def read_scope(self) -> Generator[None]:
         """Let the reads of a block share one confirmation."""
-        self._set_scopes(self._scopes + 1)
+        self.decider.begin_scope()
         try:
             yield
         finally:
-            self._set_scopes(max(self._scopes - 1, 0))
+            self.decider.end_scope()
 
     def end_scopes(self) -> None:
         """End the scopes of a pool's last borrower, which may have returned it inside one."""
-        if self._scopes:
-            self._set_scopes(0)
+        self.decider.end_scopes()
 
-    def _set_scopes(self, count: int) -> None:
-        self._scopes, self._told_scope = count, None
+    def begin_loan(self) -> None:
+        """Spare a borrower what the last one has left, if the session ends before its first use."""
+        self.decider.begin_loan(self.leader_session)
 
     def settings_changed(self) -> None:
-        """Take note of a change that can close or open the fast path of tasks."""
+        """Take note of a change outside a statement that can close the fast path of tasks."""
 
     def use_text_factory(self, factory: Callable[[bytes], Any]) -> None:
         """Keep text that is not UTF-8 in later results, unless `factory` is ``str``."""
@@ -324,7 +321,8 @@ class SessionState:
         if isinstance(error, exceptions.AmbiguousCommitError):
             return error  # an earlier COMMIT was sent, and its outcome stays unknown
 
-        error.message += _REPEATED
+        error.message += " (this earlier error has rolled back the transaction)"
+        vars(error)[_REPEATED] = True
         error.args = (error.message,)
         error.outcome = exceptions.Outcome.NOT_SENT
         if error.retry != "no" or self._is_lost():
@@ -357,33 +355,26 @@ class SessionState:
             self._has_failed_commit = False
             self.mark(broken=False)
 
-    def note_lost_objects(self) -> None:
-        """Let the next statement fail if the session, which is closed, had temporary objects."""
-        session = self.session
-        lost = [] if session is None else session.take_lost_objects()
-        if session is None or not lost:
+    def report_lost_objects(self) -> None:
+        """Raise once if a lost session had any: their names could now mean other tables."""
+        if not self.decider.has_lost_objects:
             return
 
-        statements = "; ".join(sql.rstrip(";") for sql in lost)
+        statements = "; ".join(sql.rstrip(";") for sql in self.decider.take_lost_objects())
         text = (
-            f"the session with {session.address} was lost, with its temporary objects and "
+            f"the session with {self._former_address} was lost, with its temporary objects and "
             f"attached databases ({statements}); create them again. This statement had no "
             "effect, and the next one runs on a new session"
         )
-        self._lost_objects = exceptions.ConnectionFailedError(
-            text, address=session.address, stage="closed", retry="no"
+        raise exceptions.ConnectionFailedError(
+            text, address=self._former_address, stage="closed", retry="no"
         )
 
-    def report_lost_objects(self) -> None:
-        """Raise once if a lost session had any: their names could now mean other tables."""
-        error, self._lost_objects = self._lost_objects, None
-        if error is not None:
-            self.settings_changed()
-            raise error
-
     def forget_lost_session(self) -> None:
-        """Let the next session inherit nothing. For pools, whose next borrower has set nothing."""
-        self._lost_objects = None
+        """Let the next session inherit nothing, as that of a new connection."""
+        self.decider.take_lost_objects()
+        if self._is_lost():
+            self.park_near()
         if self.session is not None and self.session.closed:
             self.session.terminate()
             self.session = None
@@ -397,7 +388,7 @@ class SessionState:
             or self._is_broken
             or self._has_new_busy_timeout
             or self._has_failed_commit
-            or self._lost_objects is not None
+            or self.decider.has_lost_objects
         )
 
     def abandoned(self, sql: str) -> None:
@@ -415,7 +406,8 @@ class SessionState:
         """Close the sessions; an open transaction is rolled back by that."""
         for session in self.sessions():
             session.terminate()
-        self._ended = self.session
+        if self.session is not None:
+            self.decider.end_transaction()
 
     def close(self) -> None:
         """Close the session and refuse further use; idempotent."""
@@ -433,43 +425,7 @@ class SessionState:
             self._first_error = None
         session = self.session
         if not broken and session is not None and session.closed:
-            self._ended = session
-
-    def failed(
-        self, error: exceptions.Error, sql: str, attempts: StatementAttempts | None, begun: float
-    ) -> tuple[StatementAttempts, float]:
-        """Return the seconds to wait before `sql` is retried; raise `error` if it must not be."""
-        if error.outcome is exceptions.Outcome.NOT_SENT and error.retry == "no":
-            raise error  # wrong arguments: the text may not be a statement at all
-
-        kind = _native.statement_kind(sql)
-        inside = self.in_transaction
-        self.note(error, sql)
-        if attempts is None:
-            attempts = StatementAttempts(kind, busy_until=begun + self.options.busy_timeout)
-        if inside and kind == "rollback" and (self.broken or self.lost_begin is not None):
-            return attempts, 0.0  # the loss of the session has rolled back
-
-        pause = attempts.pause_after(
-            error, monotonic(), in_transaction=inside, begins_again=self.lost_begin is not None
-        )
-        can_retry = self.options.reconnect or isinstance(error, exceptions.BusyError)
-        if pause is None or not can_retry:
-            self.give_up_begin(error)
-            raise error
-        return attempts, pause
-
-    def give_up_begin(self, error: exceptions.Error) -> None:
-        """Break a transaction that could begin again, because the caller gets `error`.
-
-        A caller that catches the error would otherwise commit the rest without this statement.
-        """
-        if self.lost_begin is None:
-            return
-        self.mark(broken=True)
-        if error.retryable:
-            error.retry = "transaction"
-        self._keep_if_first(error)
+            self.decider.end_transaction()
 
     def note(self, error: exceptions.Error, sql: str) -> None:
         """Update the state after an error of a statement."""
@@ -496,11 +452,18 @@ class SessionState:
 
     def judge(self, session: _native.Connection, error: exceptions.Error) -> None:
         """Update the state after an error of a session."""
-        if session.closed and self.on_leader_lost is not None and not self.is_near:
-            self.on_leader_lost(session.address)
+        self._report_lost_leader()
         if session.in_transaction and session.doubtful and not session.closed:
             self.mark(broken=True)
         self._keep_if_first(error)
+
+    def _report_lost_leader(self) -> None:
+        """Tell the pool if the current session was with the leader, and has ended."""
+        session = self.session
+        if session is None or self.on_leader_lost is None or self.is_near:
+            return
+        if session.closed:
+            self.on_leader_lost(session.address)
 
     def _keep_if_first(self, error: exceptions.Error) -> None:
         """Keep the error that has broken the transaction, for `commit_error`."""
@@ -512,7 +475,7 @@ class SessionState:
 
 def is_repeated_by_commit(error: exceptions.Error) -> bool:
     """Return whether `SessionState.commit_error` has made this error from an earlier one."""
-    return _REPEATED in error.message
+    return _REPEATED in vars(error)
 
 
 def confirming(

@@ -58,6 +58,10 @@ class Waiting(SessionState, ABC):
         """Wait before a retry."""
 
     @abstractmethod
+    async def open_by(self, deadline: float | None) -> None:
+        """Find the leader and open the database, unless there is a session."""
+
+    @abstractmethod
     async def _dial(self, config: _native.Config, seconds: float) -> _native.Connection:
         """Find the node for this configuration, and open the database."""
 
@@ -94,6 +98,10 @@ class Waiting(SessionState, ABC):
     def shielded(self) -> AbstractContextManager[object]:
         """Return a block in which a cancelled caller can still roll back."""
         return nullcontext()
+
+    def waits_for_abandoned_replies(self) -> bool:
+        """Return whether the next statement would have to wait in `_drain`."""
+        return False
 
     async def _drain(self, session: _native.Connection, deadline: float | None) -> None:
         """Wait until the responses to abandoned statements have arrived, unless `_send` does."""

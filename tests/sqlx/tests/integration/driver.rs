@@ -299,3 +299,19 @@ async fn failover_ends_a_transaction_and_the_pool_goes_on() {
     cluster.kill_leader().unwrap();
     assert_eq!(names(&pool).await, ["pool", "plain"]);
 }
+
+#[tokio::test]
+async fn first_row_of_a_write_is_that_of_a_commit() {
+    let (_node, pool) = start().await;
+    let many = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 5000) \
+                INSERT INTO t (rowid) SELECT NULL FROM n RETURNING rowid, zeroblob(1000)";
+    let script = "BEGIN; INSERT INTO t DEFAULT VALUES RETURNING rowid; COMMIT";
+
+    for (sql, stored) in [(many, 5000), (script, 5001)] {
+        let id: i64 = sqlx::query_scalar(sql).fetch_one(&pool).await.unwrap();
+
+        let found = sqlx::query_as("SELECT count(*), sum(rowid = ?) FROM t").bind(id);
+        let found: (i64, i64) = found.fetch_one(&pool).await.unwrap();
+        assert_eq!(found, (stored, 1), "{sql}");
+    }
+}

@@ -141,6 +141,26 @@ async fn migration_is_reverted() {
 }
 
 #[tokio::test]
+async fn revert_without_a_transaction_runs_once_without_the_lease() {
+    let (node, pool) = start().await;
+    let down = "BEGIN IMMEDIATE; INSERT INTO t DEFAULT VALUES; COMMIT";
+    let mut migrator = Migrator::with_migrations(vec![
+        migration(1, MigrationType::ReversibleUp, "SELECT 1"),
+        migration(1, MigrationType::ReversibleDown, down),
+    ]);
+    migrator.set_locking(false).run(&pool).await.unwrap();
+
+    let address = url(&node);
+    let programs = (0..4).map(|_| DqliteConnection::connect(&address));
+    let mut programs = try_join_all(programs).await.unwrap();
+    let reverts = programs.iter_mut().map(|it| migrator.undo(it, 0));
+    try_join_all(reverts).await.unwrap();
+
+    assert_eq!(count(&pool, "t").await, 1);
+    assert_eq!(count(&pool, "_sqlx_migrations").await, 0);
+}
+
+#[tokio::test]
 async fn imported_database_keeps_its_history() {
     let ((node, _), folder) = (start().await, tempfile::tempdir().unwrap());
     let file = folder.path().join("shop.db");

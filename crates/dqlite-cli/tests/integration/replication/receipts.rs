@@ -5,7 +5,7 @@
     reason = "helpers of tests fail by panicking, too"
 )]
 
-use dqlite_proto::session_state::{ABSENT, Counters, Question, SessionState, UNKNOWN};
+use dqlite_proto::session_state::{ABSENT, COMMITTED, Counters, Question, SessionState, UNKNOWN};
 use dqlite_proto::{AnyRequest, Code, ResponseKind, Value};
 use dqlite_testkit::cluster::{Cluster, await_that};
 use dqlite_testkit::raw_client::{Answer, RawClient, exec, query};
@@ -133,16 +133,19 @@ fn successor_repeats_each_kind_of_reply_with_its_counters() {
 }
 
 #[test]
-fn request_without_a_commit_is_absent_and_one_without_a_reply_unknown() {
+fn request_without_a_commit_is_absent_and_one_without_a_reply_committed() {
     let (cluster, leader) = start(3);
     let mut expected = Vec::new();
     for (sql, answer) in [
         ("BEGIN; INSERT INTO t VALUES (1); ROLLBACK", ABSENT),
         ("INSERT INTO t VALUES (2), (2)", ABSENT),
-        ("INSERT INTO t VALUES (3) RETURNING zeroblob(1024)", UNKNOWN),
+        (
+            "INSERT INTO t VALUES (3) RETURNING zeroblob(1024)",
+            COMMITTED,
+        ),
         (
             "INSERT INTO t VALUES (4); INSERT INTO t VALUES (4)",
-            UNKNOWN,
+            COMMITTED,
         ),
     ] {
         let mut session = Resumed::open(&cluster.address(leader), None);

@@ -368,10 +368,15 @@ impl World {
     fn select(&mut self, session: &mut Session, gate: &mut GateState, least_row: i64) {
         let connection = session.connection();
         let row = match session.last_row() {
-            // With wrong clocks, the near node may not even have the table yet.
-            Err(_) if session.is_near && !self.scenario.has_good_clocks() => {
-                let _failed = connection.finish_statement(false);
-                return self.refuse_near(session, gate);
+            Err(error) if session.is_near => {
+                return match connection.finish_statement(false) {
+                    // As in a session, the first read after an installed snapshot is repeated.
+                    Err(Error::SchemaForgotten) => {}
+                    Err(error) if is_refusal(&error) => self.refuse_near(session, gate),
+                    // With wrong clocks, the near node may not even have the table yet.
+                    _ if !self.scenario.has_good_clocks() => self.refuse_near(session, gate),
+                    _ => panic!("a confirmed query has failed: {error}"),
+                };
             }
             row => row.expect("a confirmed query has its result"),
         };

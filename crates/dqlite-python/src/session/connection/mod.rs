@@ -34,7 +34,7 @@ use crate::values::record::CachedHeader;
 
 use prepared::Prepared;
 
-pub(crate) use near::{NearTransaction, refusal, route};
+pub(crate) use near::NearTransaction;
 pub(crate) use pending::{PendingMany, PendingReply};
 pub(crate) use statements::Step;
 pub(crate) use streams::{StreamEvent, fail_streams, stream_event};
@@ -50,6 +50,7 @@ pub(crate) struct Connection {
     pub(crate) has_barriers: bool,
     pub(crate) has_functions: bool,
     pub(crate) has_receipts: bool,
+    pub(crate) is_near: bool,
     pub(crate) circuit_breaker: Arc<CircuitBreaker>,
     pub(crate) limits: ConnectionLimits,
     pub(crate) interrupt_flag: InterruptFlag,
@@ -218,6 +219,7 @@ impl Connection {
         let has_barriers = link.session().has_barriers();
         let has_functions = link.session().has_functions();
         let has_receipts = link.session().has_receipts();
+        let is_near = link.session().is_near();
         let state = ConnectionState {
             link: SocketState::Available(Box::new(link)),
             waiting: VecDeque::new(),
@@ -246,6 +248,7 @@ impl Connection {
             has_barriers,
             has_functions,
             has_receipts,
+            is_near,
             circuit_breaker: Arc::clone(&config.circuit_breaker),
             limits: config.limits,
             interrupt_flag: InterruptFlag::default(),

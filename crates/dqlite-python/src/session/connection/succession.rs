@@ -34,19 +34,34 @@ impl ConnectionState {
         }
     }
 
-    /// The BEGIN of a lost transaction in which nothing else has run.
-    pub(crate) fn lost_begin(&mut self) -> Option<&str> {
+    /// What the next session inherits, if this one has ended.
+    pub(crate) fn successor_if_lost(&mut self) -> Option<&Successor> {
         match &mut self.link {
             SocketState::Closed => {}
-            // The refusal of a PREPARE ends a session, and no call is there to close its socket.
-            SocketState::Available(link)
-                if link.session().is_lost() && link.session().pending() == 0 =>
-            {
+            SocketState::Available(link) if link.session().is_lost() => {
                 self.successor = link.session_mut().successor();
             }
             SocketState::Available(_) | SocketState::Borrowed(_) => return None,
         }
-        self.successor.begin()
+        Some(&self.successor)
+    }
+
+    /// Takes note that a pool lends the connection.
+    pub(crate) fn begin_loan(&mut self) {
+        match self.link() {
+            Some(link) => link.session_mut().begin_loan(),
+            None => self.successor.forget_borrower(),
+        }
+    }
+
+    /// The BEGIN of a lost transaction in which nothing else has run.
+    pub(crate) fn lost_begin(&mut self) -> Option<&str> {
+        // The refusal of a PREPARE ends a session, and no call is there to close its socket. A call
+        // that is there must still find its request.
+        if self.link().is_some_and(|it| it.session().pending() > 0) {
+            return None;
+        }
+        self.successor_if_lost()?.begin()
     }
 }
 
