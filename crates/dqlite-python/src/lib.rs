@@ -19,6 +19,7 @@ mod cluster;
 mod drivers;
 mod errors;
 mod interpreter;
+mod random;
 mod rules;
 mod session;
 mod statement;

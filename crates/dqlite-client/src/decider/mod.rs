@@ -20,9 +20,9 @@
 //! - A new session replaces the lost one only at [`Step::Adopt`]. So a driver may drop a [`Call`]
 //!   at any step, and the next call finds the same lost session.
 
-mod call;
 mod recovery;
 mod routing;
+mod steps;
 #[cfg(test)]
 mod tests;
 
@@ -31,8 +31,9 @@ use std::time::Duration;
 
 use dqlite_proto::Successor;
 
-pub use self::call::{Block, Call, Cause, Request, Setback, Socket, Step, Verdict};
+pub use self::recovery::Call;
 pub use self::routing::Sessions;
+pub use self::steps::{Block, Cause, Request, Setback, Socket, Step, Verdict};
 
 /// What an error says after [`Verdict::Committed`].
 pub const COMMITTED_WITHOUT_REPLY: &str = "the next leader has confirmed that the write has \

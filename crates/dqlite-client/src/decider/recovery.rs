@@ -8,7 +8,7 @@ use dqlite_proto::session_state;
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Answer, Doubt, FailureKind, Outcome, Retry, Successor};
 
-use super::call::{Block, Call, Cause, Request, Setback, Socket, Step, Verdict};
+use super::steps::{Block, Cause, Request, Setback, Socket, Step, Verdict};
 use super::{Decider, LostTransaction};
 use crate::backoff::Backoff;
 
@@ -19,9 +19,25 @@ const BUSY_PAUSES: (Duration, Duration) = (Duration::from_millis(2), Duration::f
 /// The same between the sessions of a call. The first session has no pause.
 const SEARCH_PAUSES: (Duration, Duration) = (Duration::from_millis(40), Duration::from_millis(500));
 
+/// The attempts of one request.
+#[derive(Debug)]
+pub struct Call {
+    deadline: Option<Instant>,
+    /// The end of the attempts while the database is locked.
+    busy_until: Option<Instant>,
+    busy_pauses: Option<Backoff>,
+    search_pauses: Option<Backoff>,
+    /// The number of sessions that the call has asked for.
+    sessions: u32,
+    /// The number of sessions that have ended while a server had the request.
+    crashes: u32,
+    /// Present while the call has no session.
+    recovery: Option<Box<Recovery>>,
+}
+
 /// The search of a call for a new session.
 #[derive(Debug)]
-pub(super) struct Recovery {
+struct Recovery {
     successor: Successor,
     context: RequestContext,
     ended: Ended,
@@ -29,7 +45,7 @@ pub(super) struct Recovery {
     stage: Stage,
     until: Instant,
     /// The advice if the search fails.
-    pub(super) retry: Retry,
+    retry: Retry,
 }
 
 /// What has ended with a session.
@@ -62,6 +78,43 @@ enum Stage {
     Asking(Doubt),
     /// This step follows.
     Adopting(Step),
+}
+
+impl Call {
+    /// A call that ends at `deadline`, if it has one.
+    pub const fn until(deadline: Option<Instant>) -> Self {
+        Self {
+            deadline,
+            busy_until: None,
+            busy_pauses: None,
+            search_pauses: None,
+            sessions: 0,
+            crashes: 0,
+            recovery: None,
+        }
+    }
+
+    /// Lets the call send its request again until `time` while the database is locked.
+    #[must_use]
+    pub const fn waiting_for_lock(mut self, time: Instant) -> Self {
+        self.busy_until = Some(time);
+        self
+    }
+
+    /// The time at which the call ends.
+    pub const fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// Ends the search for a session, because the program has interrupted it.
+    ///
+    /// # Panics
+    ///
+    /// If the last step of the call did not ask for a report.
+    pub fn give_up(&mut self) -> Step {
+        let recovery = self.recovery.take().expect("a step has run");
+        Step::Fail(Verdict::Stands(recovery.retry))
+    }
 }
 
 impl Decider {

@@ -1,6 +1,5 @@
 //! The Rust client's rules for retries: back-off, attempts of a transaction, idempotency tokens.
 
-use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
 use dqlite_client::token::{self, Finding};
@@ -10,6 +9,7 @@ use pyo3::prelude::*;
 
 use crate::errors;
 use crate::interpreter::wait::duration;
+use crate::random::random;
 
 /// Adds the classes, functions and statements to the module.
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
@@ -20,11 +20,6 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("TOKEN_FORGET", token::FORGET)?;
     module.add_function(wrap_pyfunction!(token_finding, module)?)?;
     module.add_function(wrap_pyfunction!(token_pruning, module)?)
-}
-
-/// A random number. It depends on the clock, because forked workers inherit the same generator.
-pub(crate) fn random() -> u64 {
-    RandomState::new().hash_one(Instant::now())
 }
 
 /// A random number from 0 to 1.

@@ -17,7 +17,7 @@ use pyo3::types::PyString;
 use pyo3::{IntoPyObjectExt, intern};
 
 use crate::errors;
-use crate::rules::retry::random;
+use crate::random::random;
 use crate::session::config::Config;
 use crate::session::connection::{Connection, NearTransaction};
 use crate::session::lost_request::LostRequest;

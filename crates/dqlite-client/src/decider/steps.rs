@@ -1,32 +1,13 @@
 //! What a driver tells the [`Decider`](super::Decider) about a call, and what it is told. PURE.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dqlite_proto::fresh::Refusal;
 use dqlite_proto::outcome::RequestContext;
 use dqlite_proto::session::NearTransaction;
 use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Doubt, Failure, Outcome, Retry, Successor};
-
-use super::recovery::Recovery;
-use crate::backoff::Backoff;
-
-/// The attempts of one request.
-#[derive(Debug)]
-pub struct Call {
-    pub(super) deadline: Option<Instant>,
-    /// The end of the attempts while the database is locked.
-    pub(super) busy_until: Option<Instant>,
-    pub(super) busy_pauses: Option<Backoff>,
-    pub(super) search_pauses: Option<Backoff>,
-    /// The number of sessions that the call has asked for.
-    pub(super) sessions: u32,
-    /// The number of sessions that have ended while a server had the request.
-    pub(super) crashes: u32,
-    /// Present while the call has no session.
-    pub(super) recovery: Option<Box<Recovery>>,
-}
 
 /// A request that has failed.
 #[derive(Clone, Copy, Debug)]
@@ -127,43 +108,6 @@ pub enum Verdict {
     Absent(Retry),
     /// The request has committed, but the leader has not kept its reply.
     Committed,
-}
-
-impl Call {
-    /// A call that ends at `deadline`, if it has one.
-    pub const fn until(deadline: Option<Instant>) -> Self {
-        Self {
-            deadline,
-            busy_until: None,
-            busy_pauses: None,
-            search_pauses: None,
-            sessions: 0,
-            crashes: 0,
-            recovery: None,
-        }
-    }
-
-    /// Lets the call send its request again until `time` while the database is locked.
-    #[must_use]
-    pub const fn waiting_for_lock(mut self, time: Instant) -> Self {
-        self.busy_until = Some(time);
-        self
-    }
-
-    /// The time at which the call ends.
-    pub const fn deadline(&self) -> Option<Instant> {
-        self.deadline
-    }
-
-    /// Ends the search for a session, because the program has interrupted it.
-    ///
-    /// # Panics
-    ///
-    /// If the last step of the call did not ask for a report.
-    pub fn give_up(&mut self) -> Step {
-        let recovery = self.recovery.take().expect("a step has run");
-        Step::Fail(Verdict::Stands(recovery.retry))
-    }
 }
 
 impl Setback<'_> {
