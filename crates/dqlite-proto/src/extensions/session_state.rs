@@ -4,7 +4,7 @@
 //! RESUME(counters) ─► SESSION_STATE
 //! write            ─► SESSION_STATE, reply
 //! write            ─► (lost)
-//!                     new leader: RESUME, OUTCOME(question) ─► reply │ ABSENT │ COMMITTED │ UNKNOWN
+//!     new leader: RESUME, OUTCOME(question) ─► reply │ ABSENT │ COMMITTED │ UNKNOWN
 //! ```
 //!
 //! After a RESUME, the node numbers the statement requests of the session from 1, and puts a

@@ -4,7 +4,7 @@ use std::mem;
 use std::time::Instant;
 
 use super::statement_class::Class;
-use super::succession::Succession;
+use super::succession::{Owner, Succession};
 use super::successor::{Doubt, Successor};
 use super::{Pending, Progress, Purpose, Session, Ticket};
 use crate::error::{DecodeError, Failure, ProtocolError, Violation};
@@ -55,7 +55,7 @@ impl Session {
         }
 
         let mut successor = succession.successor.clone().with_transaction(transaction);
-        if succession.is_unused {
+        if succession.owner == Owner::FormerBorrower {
             successor.forget_borrower();
         }
         successor
@@ -65,7 +65,7 @@ impl Session {
     /// loan has succeeded, the next session starts as that of a new connection.
     pub fn begin_loan(&mut self) {
         if let Some(succession) = &mut self.succession {
-            succession.is_unused = true;
+            succession.owner = Owner::FormerBorrower;
         }
     }
 

@@ -40,8 +40,15 @@ pub(super) struct Succession {
     pub(super) doubts: Vec<(Ticket, Doubt)>,
     /// True while a write waits in the output for the reply to a RESUME.
     pub(super) is_holding: bool,
-    /// True from the start of a loan until its first statement has succeeded.
-    pub(super) is_unused: bool,
+    pub(super) owner: Owner,
+}
+
+/// Who has made the settings and the temporary objects of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Owner {
+    Caller,
+    /// A pool has lent the connection, and no statement of that loan has succeeded yet.
+    FormerBorrower,
 }
 
 impl Succession {
@@ -65,7 +72,7 @@ impl Succession {
             lost_statements: 0,
             doubts: Vec::new(),
             is_holding: false,
-            is_unused: false,
+            owner: Owner::Caller,
         }
     }
 
@@ -98,7 +105,7 @@ impl Succession {
             counters_before: is_first.then(|| self.successor.counters()),
             in_transaction: transaction.is_open(),
             was_seen,
-            has_objects: state.temporary_objects > 0 && !self.is_unused,
+            has_objects: state.temporary_objects > 0 && self.owner == Owner::Caller,
         })
     }
 
@@ -116,7 +123,7 @@ impl Succession {
             _ => {}
         }
         successor.near_transaction = None;
-        self.is_unused = false;
+        self.owner = Owner::Caller;
     }
 
     pub(super) fn failed(&mut self, class: &Class, failure: &Failure) {

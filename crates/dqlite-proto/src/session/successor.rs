@@ -1,8 +1,8 @@
 //! What passes from a lost session to the next one. PURE.
 //!
 //! A new session [follows](Session::follow_leader) the [`Successor`] of the lost one, and is
-//! [asked](Session::queue_question) about the [`Doubt`] of a request without a reply. The decider of
-//! `dqlite-client` says when.
+//! [asked](Session::queue_question) about the [`Doubt`] of a request without a reply. The decider
+//! of `dqlite-client` says when.
 //!
 //! `succession` collects all that from the replies, and `following` has the methods of [`Session`].
 //!
@@ -105,7 +105,7 @@ impl Successor {
         self.begin().and(self.near_transaction.clone())
     }
 
-    /// Drops the settings and the temporary objects, because a pool's former borrower has made them.
+    /// Drops the settings and the temporary objects, which a pool's former borrower has made.
     pub fn forget_borrower(&mut self) {
         self.settings.clear();
         self.temporary_objects.clear();

@@ -195,7 +195,7 @@ impl StatementLock {
         if !lock.take(inside) {
             return Ok(None);
         }
-        if session.get().is_near {
+        if session.get().is_near() {
             let leader = lock.state().parked.as_ref().map(|it| it.clone_ref(py));
             let leader = leader.as_ref().map(Py::get);
             if !(lock.decider.get()).keeps_near(&statement, session.get(), leader) {

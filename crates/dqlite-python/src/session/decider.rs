@@ -41,35 +41,43 @@ pub(crate) struct Call {
     lost: Option<Py<LostRequest>>,
 }
 
-/// An exception: its cause, its code and message if a server has sent it, its outcome and advice.
-#[derive(FromPyObject)]
-struct Facts(String, u64, String, String, String);
+/// What the decider needs to know of an exception.
+struct Facts {
+    cause: String,
+    /// It has a meaning only if a server has sent the exception.
+    failure: Failure,
+    outcome: String,
+    retry: String,
+}
 
 impl Facts {
-    fn failure(&self) -> Failure {
-        Failure {
-            code: Code(self.1),
-            message: self.2.clone(),
-        }
+    fn of(error: &Bound<'_, PyAny>) -> PyResult<Self> {
+        let (cause, code, message, outcome, retry) = error.extract()?;
+        let code = Code(code);
+        Ok(Self {
+            cause,
+            failure: Failure { code, message },
+            outcome,
+            retry,
+        })
     }
 
     /// A word that is not known permits the least.
-    fn setback<'a>(&self, failure: &'a Failure) -> Setback<'a> {
-        let Self(cause, _, _, outcome, retry) = self;
+    fn setback(&self) -> Setback<'_> {
         let outcomes = [Outcome::NotSent, Outcome::Refused];
         let retries = [Retry::Here, Retry::Elsewhere, Retry::Transaction];
 
         Setback {
-            cause: match cause.as_str() {
-                "failure" => Cause::Failure(failure),
+            cause: match self.cause.as_str() {
+                "failure" => Cause::Failure(&self.failure),
                 "loss" => Cause::Loss,
                 _ => Cause::Other,
             },
             outcome: (outcomes.into_iter())
-                .find(|it| errors::outcome_word(*it) == outcome)
+                .find(|it| errors::outcome_word(*it) == self.outcome)
                 .unwrap_or(Outcome::Unknown),
             retry: (retries.into_iter())
-                .find(|it| errors::retry_word(*it) == retry)
+                .find(|it| errors::retry_word(*it) == self.retry)
                 .unwrap_or(Retry::No),
             doubt: None,
         }
@@ -261,13 +269,13 @@ impl Decider {
         mut call: PyRefMut<'_, Call>,
         session: Option<&Connection>,
         sql: Option<&Bound<'_, PyString>>,
-        error: Facts,
+        error: &Bound<'_, PyAny>,
         is_broken: bool,
         reconnect: bool,
     ) -> PyResult<PyStep> {
         let py = call.py();
-        let failure = error.failure();
-        let mut setback = error.setback(&failure);
+        let facts = Facts::of(error)?;
+        let mut setback = facts.setback();
 
         let statement = sql.and_then(|it| Statement::parse(py, statement::text(it).ok()?).ok());
         let mut request = Request {
@@ -289,7 +297,7 @@ impl Decider {
             let mut state = session.state();
             request.context.in_transaction |= state.transaction().is_open();
             socket = match state.successor_if_lost() {
-                _ if session.is_near => Socket::Near,
+                _ if session.is_near() => Socket::Near,
                 Some(successor) => Socket::Lost(successor.clone()),
                 None => Socket::Live,
             };
@@ -318,9 +326,13 @@ impl Decider {
         call.to_python(call.py(), step)
     }
 
-    fn step_failed(&self, mut call: PyRefMut<'_, Call>, error: Facts) -> PyResult<PyStep> {
-        let failure = error.failure();
-        let setback = error.setback(&failure);
+    fn step_failed(
+        &self,
+        mut call: PyRefMut<'_, Call>,
+        error: &Bound<'_, PyAny>,
+    ) -> PyResult<PyStep> {
+        let facts = Facts::of(error)?;
+        let setback = facts.setback();
         let step = (self.core()).step_failed(&mut call.core, setback, Instant::now());
         call.to_python(call.py(), step)
     }

@@ -207,12 +207,12 @@ async def test_silent_server_times_out() -> None:
 
 async def test_cancelled_call_leaves_the_connection_usable(conn) -> None:
     endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT i FROM n"
-    bounded = f"{endless} LIMIT 2000"
     for delay in (0, 0.001, 0.01):
-        task = asyncio.ensure_future(conn.fetchall(bounded))
+        task = asyncio.ensure_future(conn.fetchall(f"SELECT count(*) FROM ({endless})"))
         await asyncio.sleep(delay)
         task.cancel()
         await asyncio.wait([task])
+        assert task.cancelled()
         assert await conn.fetchval("SELECT 1") == 1
 
 

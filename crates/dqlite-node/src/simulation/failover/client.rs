@@ -91,8 +91,14 @@ struct Attempts {
     questions: u32,
     /// Why its outcome would stay unknown, if the call ended now.
     excuse: Option<&'static str>,
-    /// The result of the last question. A failure has no row.
-    answer: Option<Option<i64>>,
+    /// How the last question has ended.
+    answer: Option<Answered>,
+}
+
+#[derive(Clone, Copy)]
+enum Answered {
+    Row(i64),
+    Failure,
 }
 
 /// What a client waits for.
@@ -310,7 +316,7 @@ impl World {
     ) {
         match (purpose, ending) {
             (Purpose::Statement, Ending::Reply(response)) => {
-                self.complete(client, row_of(response))
+                self.complete(client, row_of(response));
             }
             (Purpose::Statement, _) => self.fail_request(client, Some(ticket), ending),
 
@@ -633,12 +639,12 @@ impl World {
             }
 
             Step::Return => match client.attempts.answer.expect("a question was asked") {
-                Some(row) => {
+                Answered::Row(row) => {
                     self.count("answer: committed");
                     self.complete(client, row);
                 }
                 // The failure of a write says that its row was not inserted.
-                None => self.end_with_error(client, Outcome::Refused),
+                Answered::Failure => self.end_with_error(client, Outcome::Refused),
             },
             Step::RolledBack => self.complete(client, 0),
             Step::Fail(verdict) => self.fail_call(client, verdict),
@@ -669,13 +675,13 @@ impl World {
 
     fn take_answer(&mut self, client: &mut Client, ending: &Ending) {
         if let Ending::Reply(response) = ending {
-            client.attempts.answer = Some(Some(row_of(response)));
+            client.attempts.answer = Some(Answered::Row(row_of(response)));
             return self.report(client, None);
         }
 
         let asked = client.new.as_ref().expect("a session was asked");
         let lost = client.attempts.lost.expect("a write was lost");
-        client.attempts.answer = Some(None);
+        client.attempts.answer = Some(Answered::Failure);
         client.attempts.excuse = match ending {
             Ending::Failure(_) if !asked.session.is_lost() => reason_for_unknown(lost, asked),
             _ => None,

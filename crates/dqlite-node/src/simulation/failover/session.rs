@@ -214,19 +214,7 @@ impl World {
         };
 
         match (request, &mut session.stage) {
-            (Request::Open { is_near }, _) => {
-                let access = if is_near {
-                    Access::Fresh
-                } else {
-                    Access::ReadWrite
-                };
-                let store = &self.servers[session.server].running().machine.store;
-                session.connection = open(store, (DATABASE, access));
-                match session.connection {
-                    Some(_) => self.reply(session, gate, None, Some(Response::Db { id: 0 })),
-                    None => self.fail(session, gate, &Error::NotLeader),
-                }
-            }
+            (Request::Open { .. }, _) => self.open_session(session, gate),
             (Request::Close, _) => {
                 session.leave(gate);
                 session.requests.clear();
@@ -245,12 +233,14 @@ impl World {
             (Request::Statement(sql), Stage::New) if session.is_near => {
                 self.begin_near(session, gate, &sql);
             }
-            (_, Stage::Asking { answer, least_row }) => match answer.try_recv() {
-                Ok(true) => {
-                    session.stage = Stage::Confirmed {
-                        least_row: *least_row,
-                    }
-                }
+            (
+                _,
+                &mut Stage::Asking {
+                    ref answer,
+                    least_row,
+                },
+            ) => match answer.try_recv() {
+                Ok(true) => session.stage = Stage::Confirmed { least_row },
                 Err(mpsc::TryRecvError::Empty) => return false,
                 Ok(false) | Err(_) => self.refuse_near(session, gate),
             },
@@ -281,12 +271,10 @@ impl World {
                 if session.has_conflict && sql != ROLLBACK {
                     let conflict = failure(Code::BUSY_SNAPSHOT, "database is locked");
                     self.reply(session, gate, None, Some(conflict));
-                } else if sql != LAST_ROW {
-                    return self.run_statement(session, gate, &sql, is_locked);
-                } else if session.connection().is_writing() {
-                    self.select_with_lock(session, gate);
-                } else {
+                } else if sql == LAST_ROW {
                     self.select(session, gate, least_row);
+                } else {
+                    return self.run_statement(session, gate, &sql, is_locked);
                 }
             }
             (Request::Statement(_) | Request::Move(_), Stage::Ending(commit, _)) => {
@@ -297,6 +285,20 @@ impl World {
             }
         }
         true
+    }
+
+    fn open_session(&mut self, session: &mut Session, gate: &mut GateState) {
+        let access = if session.is_near {
+            Access::Fresh
+        } else {
+            Access::ReadWrite
+        };
+        let store = &self.servers[session.server].running().machine.store;
+        session.connection = open(store, (DATABASE, access));
+        match session.connection {
+            Some(_) => self.reply(session, gate, None, Some(Response::Db { id: 0 })),
+            None => self.fail(session, gate, &Error::NotLeader),
+        }
     }
 
     /// The rule of `confirm_leader`. Returns `None` while the request waits for the lease.
@@ -367,6 +369,10 @@ impl World {
     /// Reads the number of the last row.
     fn select(&mut self, session: &mut Session, gate: &mut GateState, least_row: i64) {
         let connection = session.connection();
+        if connection.is_writing() {
+            return self.select_with_lock(session, gate);
+        }
+
         let row = match session.last_row() {
             Err(error) if session.is_near => {
                 return match connection.finish_statement(false) {

@@ -50,12 +50,19 @@ pub(crate) struct Connection {
     pub(crate) has_barriers: bool,
     pub(crate) has_functions: bool,
     pub(crate) has_receipts: bool,
-    pub(crate) is_near: bool,
+    side: Side,
     pub(crate) circuit_breaker: Arc<CircuitBreaker>,
     pub(crate) limits: ConnectionLimits,
     pub(crate) interrupt_flag: InterruptFlag,
     opened: Instant,
     state: Mutex<ConnectionState>,
+}
+
+/// Which of the two sessions of the level `fresh` this is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Leader,
+    Near,
 }
 
 /// A connection as its Python object, which callbacks of the event loop need.
@@ -219,7 +226,11 @@ impl Connection {
         let has_barriers = link.session().has_barriers();
         let has_functions = link.session().has_functions();
         let has_receipts = link.session().has_receipts();
-        let is_near = link.session().is_near();
+        let side = if link.session().is_near() {
+            Side::Near
+        } else {
+            Side::Leader
+        };
         let state = ConnectionState {
             link: SocketState::Available(Box::new(link)),
             waiting: VecDeque::new(),
@@ -248,7 +259,7 @@ impl Connection {
             has_barriers,
             has_functions,
             has_receipts,
-            is_near,
+            side,
             circuit_breaker: Arc::clone(&config.circuit_breaker),
             limits: config.limits,
             interrupt_flag: InterruptFlag::default(),

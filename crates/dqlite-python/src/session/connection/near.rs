@@ -6,7 +6,7 @@ use dqlite_client::fd::Filled;
 use dqlite_proto::{Outcome, Retry, session};
 use pyo3::prelude::*;
 
-use super::{Connection, ConnectionState};
+use super::{Connection, ConnectionState, Side};
 use crate::errors;
 
 /// What a transaction has done on the near node.
@@ -26,6 +26,11 @@ impl ConnectionState {
 }
 
 impl Connection {
+    /// Returns true for a session with the near node, also after its end.
+    pub(crate) fn is_near(&self) -> bool {
+        self.side == Side::Near
+    }
+
     /// Continues a transaction of the near node. Returns false if this session has ended.
     pub(crate) fn continue_transaction(
         &self,
