@@ -62,7 +62,11 @@ class Lender(SessionPool):
             for member, dial in zip(members, dials, strict=True):
                 _wait_readable(dial)
                 session = dial.result()
-                finish(member.connection.set_up(session, monotonic() + seconds))
+                try:
+                    finish(member.connection.set_up(session, monotonic() + seconds))
+                except BaseException:
+                    session.terminate()
+                    raise
                 member.connection.adopt(session)
                 finish(lending.connect(self, member, self._callbacks(member, None), None))
         except BaseException:

@@ -314,3 +314,52 @@ def test_absent_write_does_not_run_on_the_emptied_table_of_on_connect(relay, url
         with pytest.raises(dqlite.OperationalError):
             conn.executemany(delete, [[0]]) if is_many else conn.execute(delete, [0])
         assert conn.fetchval("SELECT count(*) FROM t") == 1
+
+
+async def test_rollback_ends_a_transaction_whose_session_ends_while_it_waits(
+    trio, database, stored
+):
+    async with dqlite.aio.connect(trio.url(database), consistency="leader") as conn:
+        await conn.execute("BEGIN")
+        leader = trio.wait_for_leader()
+        trio.pause(leader)
+        try:
+            query = asyncio.ensure_future(conn.fetchval("SELECT count(*) FROM t"))
+            await asyncio.sleep(0)
+            query.cancel()
+            await asyncio.wait([query])
+            await conn.execute("ROLLBACK")
+        finally:
+            trio.resume(leader)
+
+        assert not conn.in_transaction
+        await conn.execute(INSERT)
+    assert stored() == ["marked"]
+
+
+def test_first_write_of_a_loan_is_not_repeated_without_its_temporary_rows(relay, url, stored):
+    def init(conn):
+        conn.execute("CREATE TEMP TABLE keep (id)")
+
+    with dqlite.ConnectionPool(url, max_size=1, init=init) as pool:
+        pool.execute(INSERT)
+        pool.execute("INSERT INTO keep SELECT id FROM t")
+        relay.lose(b"NOT IN", arrives=False)
+        with pytest.raises(dqlite.OperationalError) as caught:
+            pool.execute("DELETE FROM t WHERE id NOT IN (SELECT id FROM keep)")
+
+    assert (caught.value.outcome, caught.value.retry) == ("refused", "no")
+    assert stored() == ["marked"]
+
+
+def test_on_connect_is_not_repeated_for_the_loss_of_another_connection(trio, database):
+    calls = []
+
+    def on_connect(_conn):
+        calls.append(1)
+        text = "another connection was lost"
+        raise dqlite.ConnectionFailedError(text, stage="lost")
+
+    with pytest.raises(dqlite.ConnectionFailedError, match="another connection"):
+        dqlite.connect(trio.url(database), on_connect=on_connect)
+    assert calls == [1]

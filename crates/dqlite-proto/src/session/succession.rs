@@ -105,7 +105,7 @@ impl Succession {
             counters_before: is_first.then(|| self.successor.counters()),
             in_transaction: transaction.is_open(),
             was_seen,
-            has_objects: state.temporary_objects > 0 && self.owner == Owner::Caller,
+            has_objects: state.temporary_objects > 0,
         })
     }
 

@@ -231,7 +231,7 @@ impl StatementLock {
         let Ok(state) = self.state.try_lock() else {
             return Ok(());
         };
-        if let Some(session) = &state.session {
+        for session in [&state.session, &state.parked].into_iter().flatten() {
             visit.call(session)?;
         }
         if let Some(block) = &state.block {

@@ -314,7 +314,7 @@ impl Decider {
         let mut core = self.core();
         core.policy = Policy::of_python(core.policy.search_time);
         if !reconnect {
-            (core.policy.max_sessions, core.policy.repeats_when_stale) = (0, false);
+            core.policy.max_sessions = 0;
         }
         let step = core.request_failed(&mut call.core, request, setback, socket, Instant::now());
         drop(core);

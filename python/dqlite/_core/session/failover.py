@@ -50,6 +50,12 @@ class Search:
             self.new.terminate()
             self.new = None
 
+    def setback_of(self, step: Step, error: exceptions.Error) -> Setback:
+        """Return what the decider needs to know of the error of a step."""
+        # `on_connect` can raise any error, also the loss of another connection.
+        has_survived = step[0] == "open" and self.new is not None and not self.new.closed
+        return _FOREIGN if has_survived or error is self.first else _setback(error)
+
     def answer(self) -> Any:
         """Return the reply that the lost session has not delivered, or raise it."""
         if self.last is not None:
@@ -125,8 +131,7 @@ class Failover(SessionSetup):
                     await self._take_step(search, step)
                 except exceptions.Error as error:
                     search.last = error
-                    setback = _FOREIGN if error is search.first else _setback(error)
-                    step = self.decider.step_failed(search.call, setback)
+                    step = self.decider.step_failed(search.call, search.setback_of(step, error))
                 else:
                     step = self.decider.step_succeeded(search.call)
         except BaseException:

@@ -115,7 +115,8 @@ class Recovery(Failover):
             return
         try:
             await self._drain(session, deadline)
-            await self._send(session, RUN, "ROLLBACK", (), deadline)
+            if await self._send(session, RUN, "ROLLBACK", (), deadline) is UNSENT:
+                self.terminate()  # the session has ended during the wait, with its transaction
         except exceptions.OperationalError:
             if session.in_transaction:
                 self.terminate()  # this rolls back, too

@@ -45,7 +45,8 @@ class SessionSetup(Waiting):
     ) -> None:
         """Apply the options to a new session, call `on_connect`, and continue the last session.
 
-        `in_doubt` is the error of a write for whose outcome the session will ask.
+        `in_doubt` is the error of a write for whose outcome the session will ask. After an error,
+        the caller closes the session.
         """
         if self._max_reply_bytes is not None:
             session.limit_replies(self._max_reply_bytes)
@@ -105,12 +106,9 @@ class SessionSetup(Waiting):
         guest.adopt(session)
         try:
             await hook(guest)
-        except BaseException as error:
-            session.terminate()
-
+        except Exception as error:
             # An exception without an outcome would hide that the write may have committed.
-            is_foreign = isinstance(error, Exception) and not isinstance(error, exceptions.Error)
-            if in_doubt is not None and is_foreign:
+            if in_doubt is not None and not isinstance(error, exceptions.Error):
                 raise in_doubt from error
             raise
 

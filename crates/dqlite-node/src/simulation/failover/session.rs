@@ -220,12 +220,7 @@ impl World {
                 session.requests.clear();
                 session.connection = None;
             }
-            (Request::Resume, _) => {
-                let process = self.servers[session.server].running();
-                let own = process.outcomes().leadership(session.leader.cluster);
-                session.leadership.get_or_insert(own);
-                self.reply(session, gate, Some(0), None);
-            }
+            (Request::Resume, _) => self.resume_session(session, gate),
             (Request::Evidence, _) => {
                 let response = evidence_reply(evidence(session.seen_row));
                 self.reply(session, gate, None, Some(response));
@@ -299,6 +294,13 @@ impl World {
             Some(_) => self.reply(session, gate, None, Some(Response::Db { id: 0 })),
             None => self.fail(session, gate, &Error::NotLeader),
         }
+    }
+
+    fn resume_session(&mut self, session: &mut Session, gate: &mut GateState) {
+        let process = self.servers[session.server].running();
+        let own = process.outcomes().leadership(session.leader.cluster);
+        session.leadership.get_or_insert(own);
+        self.reply(session, gate, Some(0), None);
     }
 
     /// The rule of `confirm_leader`. Returns `None` while the request waits for the lease.
