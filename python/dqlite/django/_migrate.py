@@ -27,6 +27,7 @@ from django.db import DEFAULT_DB_ALIAS, OperationalError, connections
 
 from dqlite._core.coordination.migration_lease import Say, say_on_stderr
 from dqlite.django import _private
+from dqlite.django._migration_state import MigrationState
 from dqlite.django.schema import migration_transaction
 
 
@@ -90,11 +91,12 @@ def _run_migration(
     run = partial(original, executor, state, migration, fake, *args, **kwargs)
 
     with _lease(connection):
-        if getattr(connection, "_migration_lease", None) is None or connection.in_atomic_block:
+        migrations = _migrations_of(connection)
+        if migrations is None or migrations.lease is None or connection.in_atomic_block:
             return run()
 
         with _reporting_success_last(executor), migration_transaction(connection):
-            connection._guard_migration()  # noqa: SLF001 - of this package
+            migrations.guard()
             _refuse_if_done(executor, migration, is_backwards=is_backwards)
             if migration.atomic or fake:
                 return run()
@@ -105,8 +107,14 @@ def _run_migration(
 
 def _lease(connection: Any, say: Say = say_on_stderr) -> AbstractContextManager[bool]:
     """Return the connection's block with the lease, or an empty block for another backend."""
-    holding = getattr(connection, "_holding_migration_lease", None)
-    return nullcontext(enter_result=False) if holding is None else holding(say)
+    migrations = _migrations_of(connection)
+    return nullcontext(enter_result=False) if migrations is None else migrations.holding_lease(say)
+
+
+def _migrations_of(connection: Any) -> MigrationState | None:
+    """Return None for another backend."""
+    found = getattr(connection, "_migrations", None)
+    return found if isinstance(found, MigrationState) else None
 
 
 def _is_outdated(executor: Any) -> bool:

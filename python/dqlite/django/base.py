@@ -14,24 +14,15 @@ from itertools import tee
 from typing import Any, ClassVar, Final, cast
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import Error, connections
 from django.db.backends.sqlite3 import base as sqlite
-from django.db.backends.utils import debug_transaction
 from django.db.transaction import TransactionManagementError
 from django.utils.asyncio import async_unsafe
 
-from dqlite import codes, dbapi
-from dqlite._blocking.executor import finish
+from dqlite import dbapi
 from dqlite._connect_options import Options, options
 from dqlite._core.consistency import ReadLevel, connection_for
-from dqlite._core.coordination.migration_lease import ON_LEADER, MigrationLease, Say
 from dqlite._core.session.session_state import confirming
-from dqlite._core.transaction_control import (
-    LEGACY_TRANSACTION_CONTROL,
-    TAKE_WRITE_LOCK,
-    TransactionControl,
-    begin_statement,
-)
+from dqlite._core.transaction_control import TransactionControl
 from dqlite._embedding import Embedding
 from dqlite._query_log import LoggedQuery
 from dqlite._sql.parameters import converted, is_repeatable
@@ -45,8 +36,9 @@ from dqlite.django._attempt import (
     refuse_if_abandoned,
 )
 from dqlite.django._driver import DriverConnection
-from dqlite.django._settings import CONCURRENT, FIRST_WRITE
+from dqlite.django._migration_state import MigrationState
 from dqlite.django._shared_options import shared_options
+from dqlite.django._transaction_modes import TransactionModes
 from dqlite.django.client import DatabaseClient
 from dqlite.django.creation import DatabaseCreation
 from dqlite.django.features import DatabaseFeatures
@@ -83,8 +75,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     SchemaEditorClass = DatabaseSchemaEditor
     read_level: ReadLevel | None = None
     """The level of reads outside transactions; see `dqlite.django.reads`. None for the leader."""
-    _migration_lease: MigrationLease | None = None
-    """Guards each write while this connection runs migrations."""
     _process: int | None = None
     """The process that opened the connection."""
     _early_savepoints: Mapping[str, BaseException | None] = {}
@@ -92,7 +82,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     Each has the exception that the program was handling when it created the savepoint.
     """
-    _is_migrating = False
     _needs_rollback = False
     _requested_rollback: int | None = None
     """The depth of the block that the program has marked by ``set_rollback(True)``, from 0."""
@@ -102,6 +91,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if not settings_dict.get("NAME") and settings_dict.get("HOST"):
             settings_dict["NAME"] = _settings.database_in_host(settings_dict)
         super().__init__(settings_dict, *args, **kwargs)
+        self._modes = TransactionModes(self)
+        self._migrations = MigrationState(self)
 
     @property
     def needs_rollback(self) -> bool:
@@ -150,53 +141,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     @contextmanager
     def migrating(self) -> Generator[None]:
         """Run the statements of a block without a timeout, unless the user has set one."""
-        was_migrating = self._is_migrating
-        self._set_migrating(migrating=True)
-        try:
+        with self._migrations.migrating():
             yield
-        finally:
-            self._set_migrating(migrating=was_migrating)
-
-    def _set_migrating(self, *, migrating: bool) -> None:
-        self._is_migrating = migrating
-        if self.connection is not None:
-            self._driver._core.set_migrating(migrating=migrating)  # noqa: SLF001 - of this package
-
-    @contextmanager
-    def _holding_migration_lease(self, say: Say) -> Generator[bool]:
-        """Wait for other runs of migrations, and keep them out until the block ends.
-
-        Yield whether this block has taken the lease. It takes none inside a transaction, whose
-        write lock the holder would need, or if the client may not write.
-        """
-        # `get_autocommit` connects, unless a test has replaced `ensure_connection` by a mock.
-        is_usable = self.get_autocommit() and self.connection is not None
-        if self._migration_lease is not None or not is_usable:
-            yield False
-            return
-
-        lease = MigrationLease(self._driver._core, finish)  # noqa: SLF001 - of this package
-        wrapped: Any = self.wrap_database_errors
-        with wrapped:
-            is_held = not self.has_open_transaction() and lease.acquire(say)
-        if not is_held:
-            yield False
-            return
-
-        read_level = self.read_level
-        self._migration_lease, self.read_level = lease, ON_LEADER
-        try:
-            yield True
-        finally:
-            self._migration_lease, self.read_level = None, read_level
-            lease.release()
-
-    def _guard_migration(self) -> None:
-        """Take the write lock for a migration, or raise if another run has taken the lease."""
-        assert self._migration_lease is not None  # noqa: S101 - an invariant
-        wrapped: Any = self.wrap_database_errors
-        with wrapped:
-            self._migration_lease.guard(self._driver._core)  # noqa: SLF001 - of this package
 
     @cached_property
     def wrap_database_errors(  # pyright: ignore[reportIncompatibleVariableOverride]
@@ -273,7 +219,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         params.pop("node", None)
         params.pop("isolation_level", None)
 
-        self.transaction_mode = self._checked_mode(params.pop("transaction_mode", None))
+        self.transaction_mode = self._modes.checked(params.pop("transaction_mode", None))
         self.init_commands = str(params.pop("init_command", "")).split(";")
         self.enforces_foreign_keys = bool(params.pop("foreign_keys", True))
 
@@ -292,18 +238,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         params["database"] = str(settings["NAME"])
         params["target"] = cluster or _settings.target_in(settings)
         return params
-
-    def _checked_mode(self, given: object) -> str:
-        mode = str(given or "IMMEDIATE").upper()
-        if mode not in {*self.transaction_modes, CONCURRENT, FIRST_WRITE}:
-            known = ", ".join(repr(mode) for mode in sorted(self.transaction_modes))
-            text = (
-                f"settings.DATABASES[{self.alias!r}]['OPTIONS']['transaction_mode'] is improperly "
-                f"configured to '{given}'. Use one of {known}, or None. "
-                f"{CONCURRENT!r} is accepted, too, and {FIRST_WRITE!r}, which can lose updates."
-            )
-            raise ImproperlyConfigured(text)
-        return mode
 
     def connect(self) -> None:
         """Open a connection. With ``data_dir``, keep it unless CONN_MAX_AGE has a limit."""
@@ -342,7 +276,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
         connection = DriverConnection(checked)
         core = connection._core  # noqa: SLF001 - of this package
-        core.set_migrating(migrating=self._is_migrating)
+        core.set_migrating(migrating=self._migrations.is_migrating)
         core.unsent_begin = partial(_unsent_begin, weakref.ref(self))
         self._set_up_sessions(connection)
         _requests.follow_request(core)
@@ -384,9 +318,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def create_cursor(self, name: str | None = None) -> CursorWrapper:
         """Return a cursor that accepts Django's placeholders."""
-        # With AUTOCOMMIT off, the mode would otherwise stay that of the request that has connected.
-        if self._driver.isolation_level is not None and self._may_conflict():
-            self._driver.isolation_level = self._implicit_mode()
+        self._modes.follow_request()
 
         cursor = cast("CursorWrapper", self._driver.cursor(CursorWrapper))
         cursor.backend = self
@@ -395,22 +327,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def take_write_lock(self) -> None:
         """Take the write lock for a transaction that has not begun yet, or is concurrent."""
-        sql = self.lock_statement()
-        if sql == TAKE_WRITE_LOCK:
-            wrapped: Any = self.wrap_database_errors
-            with wrapped:
-                self._driver.execute(TAKE_WRITE_LOCK)
-        elif sql is not None:
-            with self.cursor() as cursor:
-                cursor.execute(sql)
-
-    def lock_statement(self) -> str | None:
-        """Return the statement that takes the write lock, or None if none must be sent."""
-        if self.get_autocommit():
-            return None
-        if not self._driver.in_transaction:
-            return "BEGIN IMMEDIATE"
-        return TAKE_WRITE_LOCK if self.is_concurrent() else None
+        self._modes.take_write_lock()
 
     def is_before_first_write_of_block(self) -> bool:
         """Return whether `atomic` has a transaction that the node does not know yet."""
@@ -418,7 +335,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def is_concurrent(self) -> bool:
         """Return whether transactions write without the write lock."""
-        return self.transaction_mode == CONCURRENT
+        return self._modes.is_concurrent()
 
     def disable_constraint_checking(self) -> bool:
         """Stop enforcing foreign keys; return False inside `atomic`, where this is impossible."""
@@ -454,80 +371,17 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         return False
 
     def _set_autocommit(self, autocommit: bool) -> None:
-        # By the rules of sqlite3, a first `atomic` could conflict, and would commit at its end.
-        if not autocommit and _settings.is_read_committed(self.settings_dict):
-            self._driver.begin_at_first_write()
-            return
-
-        wrapped: Any = self.wrap_database_errors
-        with wrapped:
-            self._driver.autocommit = LEGACY_TRANSACTION_CONTROL
-            self._driver.isolation_level = None if autocommit else self._implicit_mode()
-
-    def _implicit_mode(self) -> str:
-        """Return the mode of the transaction that a write begins when autocommit is off."""
-        if self.transaction_mode == FIRST_WRITE or self._request_needs_lock():
-            return "IMMEDIATE"
-        return self.transaction_mode or "IMMEDIATE"
+        self._modes.set_autocommit(autocommit=autocommit)
 
     def _start_transaction_under_autocommit(self) -> None:
         """Begin the transaction of `atomic`."""
         self._early_savepoints = {}
         self._requested_rollback = None
 
-        if self._must_not_conflict():
-            self._begin_with_lock()
-        elif self.transaction_mode == FIRST_WRITE:
-            self._driver.begin_at_first_write()
-            self._log_unsent("BEGIN")
-        elif self.is_concurrent():
-            self.cursor().execute(begin_statement(CONCURRENT))
-        else:
-            super()._start_transaction_under_autocommit()
+        self._modes.begin(super()._start_transaction_under_autocommit)
 
         if (attempt := current_attempt.get()) is not None:
             attempt.note_block(self)
-
-    def _begin_with_lock(self) -> None:
-        """Begin with the write lock, which the program has not asked for, unless it is refused."""
-        try:
-            self.cursor().execute("BEGIN IMMEDIATE")
-        except Error as error:
-            # A connection that cannot write has no conflicts either.
-            if getattr(error.__cause__, "code", None) != codes.SQLITE_READONLY:
-                raise
-            self.cursor().execute("BEGIN")
-
-    def _must_not_conflict(self) -> bool:
-        """Return whether the outermost block takes the write lock at once, despite the mode."""
-        if self._request_needs_lock():
-            return True
-
-        # No program can retry a block of Django's own, and `get_or_create()` expects an
-        # IntegrityError where a concurrent transaction has a conflict.
-        return self.is_concurrent() and _private.is_block_of_django()
-
-    def _request_needs_lock(self) -> bool:
-        """Return whether the request has had its conflict, or could not run again after one."""
-        attempt = current_attempt.get()
-        if attempt is None or not self._may_conflict():
-            return False
-        if not (attempt.is_retry or attempt.is_final):
-            return False
-
-        # The block of an alias for reading may enclose a write by another alias of its database.
-        # That write would wait for the block's lock.
-        return self in attempt.writers or not self._shares_database()
-
-    def _shares_database(self) -> bool:
-        """Return whether another alias may lead to the same database."""
-        name = self.settings_dict["NAME"]
-        aliases: Any = connections.settings
-        others = (aliases[alias] for alias in aliases if alias != self.alias)
-        return any(other["NAME"] == name for other in others)
-
-    def _may_conflict(self) -> bool:
-        return self.transaction_mode in {CONCURRENT, "DEFERRED"}
 
     def _is_before_first_write(self) -> bool:
         return self.connection is not None and self._driver.is_before_first_write
@@ -536,7 +390,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         """Create a savepoint. Before the first write, the beginning of the transaction is one."""
         if self._is_before_first_write():
             self._early_savepoints = {**self._early_savepoints, sid: sys.exc_info()[1]}
-            self._log_unsent(f'SAVEPOINT "{sid}"')
+            self._modes.log_unsent(f'SAVEPOINT "{sid}"')
         else:
             self._forget_early_savepoint(sid)  # names repeat after `clean_savepoints()`
             super()._savepoint(sid)
@@ -561,7 +415,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def _savepoint_commit(self, sid: str) -> None:
         if sid in self._early_savepoints:
             self._forget_early_savepoint(sid)
-            self._log_unsent(f'RELEASE SAVEPOINT "{sid}"')
+            self._modes.log_unsent(f'RELEASE SAVEPOINT "{sid}"')
         else:
             super()._savepoint_commit(sid)
 
@@ -569,12 +423,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         self._early_savepoints = {
             other: error for other, error in self._early_savepoints.items() if other != sid
         }
-
-    def _log_unsent(self, sql: str) -> None:
-        """At READ COMMITTED, let ``assertNumQueries`` count what it does on PostgreSQL."""
-        if _settings.is_read_committed(self.settings_dict):
-            with debug_transaction(self, sql):
-                pass
 
     def _reads_locally(self) -> bool:
         return self.read_level is not None and self.read_level.consistency in {"local", "fresh"}
@@ -609,7 +457,7 @@ class CursorWrapper(dbapi.Cursor):
 
     def _take_write_lock(self) -> None:
         # The backend's own method would convert an error that Django's cursor converts again.
-        sql = self.backend and self.backend.lock_statement()
+        sql = self.backend and self.backend._modes.lock_statement()  # noqa: SLF001 - ours
         if sql is not None:
             self.execute(sql)
 
@@ -625,7 +473,7 @@ class CursorWrapper(dbapi.Cursor):
     def _guarding(self, query: str) -> AbstractContextManager[None]:
         """Return the block in which a run of migrations proves that it still has the lease."""
         backend = self.backend
-        if backend is None or (lease := backend._migration_lease) is None:  # noqa: SLF001 - ours
+        if backend is None or (lease := backend._migrations.lease) is None:  # noqa: SLF001 - ours
             return _NO_GUARD
 
         core = self._connection._core  # noqa: SLF001 - of this package

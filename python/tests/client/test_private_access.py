@@ -14,7 +14,7 @@ PACKAGE = Path(__file__).parents[2] / "dqlite"
 
 OURS = {
     *("_core", "_check_open", "_implicit"),  # of our connections
-    *("_guard_migration", "_holding_migration_lease", "_migration_lease"),  # of our Django backend
+    *("_migrations", "_modes"),  # of our Django backend
     *("_fields", "_replace"),  # documented for named tuples
 }
 """The names with an underscore that a module may use although it does not define them."""
