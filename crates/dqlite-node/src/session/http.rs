@@ -119,7 +119,7 @@ impl Session<'_> {
         work: impl FnOnce(&mut Self) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         self.executor.channel.begin_statement(self.client_state());
-        self.executor.mode.set(mode);
+        self.executor.http.mode.set(mode);
         self.log.begin(kind, sql);
 
         let result = self.confirm().and_then(|()| work(self));
@@ -154,9 +154,9 @@ impl Session<'_> {
 
     fn read_schema(&mut self) -> Result<(), Failure> {
         // A switch of foreign keys would make SQLite prepare all statements again.
-        let mode = self.executor.mode.take();
+        let mode = self.executor.http.mode.take();
         let read = self.run_only(READ_SCHEMA, ParamsRef::NONE, Output::Digest);
-        self.executor.mode.set(mode);
+        self.executor.http.mode.set(mode);
         read.map(drop)
     }
 

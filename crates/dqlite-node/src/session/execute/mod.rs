@@ -15,11 +15,17 @@
 //!
 //! A statement on private pages, and a second run, skip `run_ordinary` and `run_with_feed`. They
 //! call [`Feed::run`] themselves.
+//!
+//! The layers share `limits`, `http` for the demands of an HTTP request, and `finish` for the end
+//! of a statement in the store.
 
 mod admission;
 mod concurrent;
 mod counters;
+mod finish;
+mod http;
 mod json_rows;
+mod limits;
 mod prepare;
 mod receipts;
 mod step;
@@ -35,13 +41,14 @@ use dqlite_proto::sql::{self, StatementKind};
 use dqlite_proto::transaction_status::{TransactionReport, WriteLock};
 use dqlite_proto::{Code, Failure, ParamsRef, Response, TransactionStatus};
 use dqlite_store::rusqlite::{self, Statement, TransactionState};
-use dqlite_store::{Access, Connection, Error, Inputs, Trial, Violation};
+use dqlite_store::{Access, Connection, Inputs, Trial};
 
 use self::concurrent::learning::ending_without_conflict;
 pub(super) use self::concurrent::learning::{LearnedLocks, Learning};
 use self::counters::Counters;
+use self::http::Http;
 pub(super) use self::receipts::ExpectedReply;
-use self::receipts::Resumed;
+use self::receipts::Receipts;
 use self::step::Call;
 use super::failures;
 use super::feed::Feed;
@@ -54,7 +61,6 @@ use super::transaction::Transaction;
 use super::vacuum;
 use super::verbs::{
     Write, changes_triggers, for_sqlite, foreign_keys_at_once, is_about_token, is_inspection, kind,
-    may_free_memory,
 };
 use crate::channel::Channel;
 use crate::replica::Replica;
@@ -102,9 +108,7 @@ pub(super) struct Executor<'a> {
     pub(super) channel: &'a Channel,
     pub(super) connection: &'a Connection,
     pub(super) functions: Functions<'a>,
-    /// What SQL over HTTP demands for the running statement.
-    pub(super) mode: Cell<dqlite_http::Mode>,
-    serves_http: bool,
+    pub(super) http: Http,
     /// True once the authorizer has seen a statement of the client that may change the session.
     is_marked: Cell<bool>,
     /// Borrowed for the whole of a statement, and passed down to what may change it.
@@ -121,9 +125,7 @@ pub(super) struct Executor<'a> {
     tokens: RefCell<SessionTokens<'a>>,
     /// Present from the start of a transaction or a write until the end of its last request.
     pass: RefCell<Option<Pass<'a>>>,
-    resumed: RefCell<Option<Resumed>>,
-    /// The number of temporary objects and attached databases.
-    temporary_objects: Cell<u64>,
+    receipts: Receipts,
 }
 
 impl<'a> Executor<'a> {
@@ -140,8 +142,7 @@ impl<'a> Executor<'a> {
             channel,
             connection,
             functions: Functions::new(channel, connection, max_reply_bytes),
-            mode: Cell::default(),
-            serves_http: channel.serves_http(),
+            http: Http::new(channel),
             is_marked: Cell::new(false),
             transaction: RefCell::default(),
             feed: Feed::new(connection, SystemTime::now).with_memory_limit(replica.memory.limit()),
@@ -157,8 +158,7 @@ impl<'a> Executor<'a> {
             learning,
             tokens: RefCell::new(tokens),
             pass: RefCell::default(),
-            resumed: RefCell::default(),
-            temporary_objects: Cell::new(0),
+            receipts: Receipts::default(),
         }
     }
 
@@ -464,52 +464,6 @@ impl<'a> Executor<'a> {
         stepped
     }
 
-    /// Prepares or steps the client's statement, without foreign keys if its request says so.
-    ///
-    /// This must not span the whole request. A `DROP TABLE` in a concurrent transaction first runs
-    /// the earlier statements again, and a DELETE among them must still cascade.
-    fn with_requested_foreign_keys<T>(&self, work: impl FnOnce() -> T) -> T {
-        if self.mode.get().skips_foreign_keys {
-            self.connection.without_foreign_keys(work)
-        } else {
-            work()
-        }
-    }
-
-    /// Runs the client's statement under `PRAGMA query_only`, if its request says so.
-    ///
-    /// Only SQLite knows whether a statement writes: `SELECT optimize(t) FROM t` does. The setting
-    /// lasts for one statement, so the client's own PRAGMA cannot switch it off.
-    fn with_requested_read_only(
-        &self,
-        run: impl FnOnce() -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        if !self.mode.get().is_read_only {
-            return run();
-        }
-
-        // The PRAGMA acts when it is prepared. Its step would make SQLite prepare all statements of
-        // the session again.
-        let sqlite = self.connection.sqlite();
-        let apply = |pragma| sqlite.prepare(pragma).map(drop);
-        let was_on = sqlite.query_row("PRAGMA query_only", [], |row| row.get::<_, bool>(0));
-        let was_on = was_on.map_err(failures::of_sqlite)?;
-        apply("PRAGMA query_only = ON").map_err(failures::of_sqlite)?;
-
-        let result = run();
-
-        // The session must not go on with a setting that its client has not made.
-        if !was_on && let Err(error) = apply("PRAGMA query_only = OFF") {
-            return Err(Failure::ending_session(error.to_string()));
-        }
-        match result {
-            Err(failure) if failure.code == Code::READONLY => {
-                Err(failures::read_only_transaction())
-            }
-            result => result,
-        }
-    }
-
     /// Runs a VACUUM of large data with its copy in a file, whatever `PRAGMA temp_store` says.
     fn with_temporary_files<T>(
         &self,
@@ -575,112 +529,6 @@ impl<'a> Executor<'a> {
         };
         transaction.record_read(kind, run, rows);
         result
-    }
-
-    /// Ends a statement in the store, which waits for its commit, and explains its failure.
-    fn finish<T>(&self, result: Result<T, Failure>, may_write: bool) -> Result<T, Failure> {
-        let keeps_changes = match &result {
-            Ok(_) => true,
-            // After a violated constraint, SQLite commits only what `OR FAIL` keeps.
-            Err(failure) => failure.code.primary() == Code::CONSTRAINT,
-        };
-
-        // The store's error comes first. SQLite knows only that a call on its file has failed,
-        // while the store knows why, and whether the commit may have happened.
-        if let Err(error) = self.connection.finish_statement(keeps_changes) {
-            return Err(self.explain_store_error(error, result.is_ok()));
-        }
-        let failure = match result {
-            Ok(value) => return Ok(value),
-            Err(failure) => failure,
-        };
-
-        // An interrupt during the wait for the write lock shows as `SQLITE_BUSY`.
-        match (failure.code, self.channel.cancellation()) {
-            (Code::INTERRUPT | Code::BUSY, Some(why)) => {
-                // A cancelled write always ends its transaction. SQLite itself rolls back only if
-                // the statement has begun to run, and the client cannot know whether it has.
-                if may_write {
-                    self.roll_back()?;
-                }
-                Err(failures::cancelled(why))
-            }
-            (Code::INTERRUPT | Code::BUSY, None) if self.connection.has_lost_leadership() => {
-                Err(failures::not_leader())
-            }
-            (Code::AUTH, _) if self.is_local() => Err(failures::read_only()),
-            (Code::READONLY, _) if self.connection.access() == Access::LeaderReadOnly => {
-                Err(failures::read_only_credential())
-            }
-            _ => Err(failure),
-        }
-    }
-
-    fn explain_store_error(&self, error: Error, has_succeeded_in_sqlite: bool) -> Failure {
-        let failure = match (&error, self.channel.cancellation()) {
-            (Error::Interrupted, Some(why)) => failures::cancelled(why),
-            _ => failures::of_store(error, self.replica),
-        };
-
-        // A large commit can fail after SQLite has committed the temporary tables. A client that
-        // went on with those would see a part of its transaction.
-        let is_refusal = [Code::FULL, Code::INTERRUPT, Code::IOERR].contains(&failure.code);
-        let has_written = || self.connection.may_have_written_outside_main();
-        if is_refusal && has_succeeded_in_sqlite && self.functions.without_calls(has_written) {
-            return Failure::ending_session(failure.message);
-        }
-        failure
-    }
-
-    /// Ends SQLite's transaction, if there is one, whatever the client has asked for meanwhile.
-    fn roll_back(&self) -> Result<(), Failure> {
-        if !self.in_transaction() {
-            return Ok(());
-        }
-
-        // ROLLBACK ends before the interrupt check runs.
-        let roll_back = || self.connection.sqlite().execute_batch("ROLLBACK");
-        let rolled_back = self.functions.without_calls(roll_back);
-
-        // Only the end of a statement passes the write lock on, so it also follows a failure.
-        let finished = self.connection.finish_statement(rolled_back.is_ok());
-        finished.map_err(|error| failures::of_store(error, self.replica))?;
-        rolled_back.map_err(failures::of_sqlite)
-    }
-
-    /// Prepares or steps a statement of the client, within its limits. Also returns true if the
-    /// statement has called a function of the client.
-    fn within_limits<T>(
-        &self,
-        may_write: bool,
-        work: impl FnOnce() -> Result<T, Failure>,
-    ) -> (Result<T, Failure>, bool) {
-        let explain = |violation, reported| match violation {
-            // The client of a fresh session then sends the statement to the leader.
-            Violation::Forbidden(_) if self.connection.access() == Access::Fresh => {
-                failures::read_only()
-            }
-            _ => failures::of_violation(violation, reported),
-        };
-        let limited = || self.connection.limit(may_write, work, explain);
-        self.functions.watch(may_write, limited)
-    }
-
-    /// Lets a statement that may free memory run although the session has none left.
-    fn with_reserve_for<T>(&self, sql: &str, work: impl FnOnce() -> T) -> T {
-        if may_free_memory(sql) {
-            self.connection.with_memory_reserve(work)
-        } else {
-            work()
-        }
-    }
-
-    /// Prepares or runs what the client has not asked for, within the limits of its statements.
-    fn on_own_behalf<T>(&self, work: impl FnOnce() -> rusqlite::Result<T>) -> Result<T, Failure> {
-        let work = || work().map_err(failures::of_sqlite);
-        self.functions
-            .without_calls(|| self.within_limits(false, work))
-            .0
     }
 
     /// Returns true if SQLite refuses all writes of this session, and so the write lock.

@@ -3,6 +3,8 @@
 //! See [`dqlite_proto::session_state`]. The reply in a receipt has the counters after the request,
 //! and then the message. A RESULT is left out, because it follows from the counters.
 
+use std::cell::{Cell, RefCell};
+
 use dqlite_proto::encoding::WORD;
 use dqlite_proto::session_state::{Counters, Leadership, SessionState};
 use dqlite_proto::{Code, Failure, Header, Response};
@@ -14,8 +16,16 @@ use crate::replica::outcomes::random_number;
 /// A receipt has no longer message.
 const MAX_MESSAGE_BYTES: usize = 1024;
 
+/// What an executor keeps for receipts, and for its reports of the session's state.
+#[derive(Default)]
+pub(super) struct Receipts {
+    resumed: RefCell<Option<Resumed>>,
+    /// The number of temporary objects and attached databases.
+    temporary_objects: Cell<u64>,
+}
+
 /// A session whose client has sent a RESUME.
-pub(super) struct Resumed {
+struct Resumed {
     leadership: Leadership,
     session: u64,
     request: u64,
@@ -41,7 +51,7 @@ impl Executor<'_> {
             self.set_counters(counters);
         }
 
-        let mut resumed = self.resumed.borrow_mut();
+        let mut resumed = self.receipts.resumed.borrow_mut();
         let session = resumed.get_or_insert_with(|| Resumed {
             leadership: self.replica.leadership(),
             session: random_number(),
@@ -55,13 +65,13 @@ impl Executor<'_> {
     }
 
     pub(in crate::session) fn keeps_receipts(&self) -> bool {
-        self.resumed.borrow().is_some()
+        self.receipts.resumed.borrow().is_some()
     }
 
     /// Call this before each statement request. Whatever the request commits then has a receipt,
     /// also a PRAGMA that writes when it is prepared.
     pub(in crate::session) fn begin_request(&self) {
-        if let Some(resumed) = &mut *self.resumed.borrow_mut() {
+        if let Some(resumed) = &mut *self.receipts.resumed.borrow_mut() {
             resumed.request += 1;
             resumed.reply = ExpectedReply::OfStatement;
             let receipt = resumed.receipt(Box::default());
@@ -70,7 +80,7 @@ impl Executor<'_> {
     }
 
     pub(in crate::session) fn expect_reply(&self, reply: impl FnOnce() -> ExpectedReply) {
-        if let Some(resumed) = &mut *self.resumed.borrow_mut() {
+        if let Some(resumed) = &mut *self.receipts.resumed.borrow_mut() {
             resumed.reply = reply();
         }
     }
@@ -78,7 +88,7 @@ impl Executor<'_> {
     /// Puts the reply into the receipt. Call this between SQLite's end of a statement and its
     /// publication. `rows` has the messages that were not sent yet.
     pub(super) fn complete_receipt(&self, stepped: &Result<(), Failure>, rows: &[u8]) {
-        let mut resumed = self.resumed.borrow_mut();
+        let mut resumed = self.receipts.resumed.borrow_mut();
         let Some(resumed) = &mut *resumed else { return };
         if self.in_transaction() || !self.connection.has_unpublished_writes() {
             return;
@@ -122,9 +132,10 @@ impl Executor<'_> {
 
     /// Sends the state of the session if it has changed. Call this before the end of a reply.
     pub(in crate::session) fn report_state(&self) {
-        let mut resumed = self.resumed.borrow_mut();
+        let mut resumed = self.receipts.resumed.borrow_mut();
         let Some(resumed) = &mut *resumed else { return };
-        let (counters, temporary_objects) = (self.counters(), self.temporary_objects.get());
+        let (counters, temporary_objects) =
+            (self.counters(), self.receipts.temporary_objects.get());
         if resumed.reported == Some((counters, temporary_objects)) {
             return;
         }
@@ -149,7 +160,7 @@ impl Executor<'_> {
         let count = || self.connection.count_objects_outside_main();
         // After a failure, the client must not believe that the objects are gone.
         let count = self.functions.without_calls(count).unwrap_or(u64::MAX);
-        self.temporary_objects.set(count);
+        self.receipts.temporary_objects.set(count);
     }
 
     /// The counters as the client sees them.

@@ -134,7 +134,7 @@ impl Executor<'_> {
                 None
             }
             Output::Json(_) | Output::HeldJson(_) => self.write_json(statement, call)?,
-            Output::Digest if self.serves_http => self.write_json(statement, call)?,
+            Output::Digest if self.http.is_used => self.write_json(statement, call)?,
             Output::Client | Output::Held | Output::Digest => self.send_rows(statement, call)?,
             Output::Trial(_) => unreachable!("a trial has its own runs"),
         };

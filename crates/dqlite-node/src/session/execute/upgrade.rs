@@ -140,7 +140,7 @@ impl Executor<'_> {
         match stepped {
             Ok(Observed { mut rows, .. }) if is_query => {
                 // Over HTTP, `INSERT ... RETURNING name` also tells the rowid.
-                if self.serves_http
+                if self.http.is_used
                     && write.counts_rows()
                     && let Some(Reply::Rows { result, .. }) = &mut rows
                 {
