@@ -32,18 +32,18 @@ pub(crate) struct Call {
     pub(crate) drops_keep_rows: bool,
 }
 
-pub(crate) type Answer = Result<Reply, Refusal>;
+pub(crate) type CallResult = Result<Reply, Refusal>;
 
 /// A connection with a request. Dropping it breaks the connection.
 pub(crate) trait Caller: Send {
     fn presence(&self) -> Arc<dyn Presence>;
 
     /// Returns the connection to its home, which sends the answer. This does not block.
-    fn answer(self: Box<Self>, answer: Answer);
+    fn answer(self: Box<Self>, answer: CallResult);
 
     /// Sends a short answer, and returns the next request if it arrives during the stay. Otherwise
     /// the connection returns to its home.
-    fn answer_and_stay(self: Box<Self>, answer: Answer, _: &Stay<'_>) -> Option<Asked> {
+    fn answer_and_stay(self: Box<Self>, answer: CallResult, _: &Stay<'_>) -> Option<Asked> {
         self.answer(answer);
         None
     }
@@ -64,7 +64,7 @@ pub(crate) struct Stay<'a> {
 
 /// A task that waits for an answer, and whose connection cannot move.
 pub(crate) struct Waiter {
-    sender: oneshot::Sender<Answer>,
+    sender: oneshot::Sender<CallResult>,
     has_left: Arc<AtomicBool>,
 }
 
@@ -98,7 +98,7 @@ impl<'a> Stay<'a> {
 impl Waiter {
     /// Also returns the answer, which is `None` after a panic. Dropping that future ends the
     /// request.
-    pub(crate) fn new() -> (Box<Self>, impl Future<Output = Option<Answer>>) {
+    pub(crate) fn new() -> (Box<Self>, impl Future<Output = Option<CallResult>>) {
         let (sender, receiver) = oneshot::channel();
         let has_left = Arc::<AtomicBool>::default();
         let departure = Departure(Arc::clone(&has_left));
@@ -123,7 +123,7 @@ impl Caller for Waiter {
         Arc::clone(&self.has_left) as _
     }
 
-    fn answer(self: Box<Self>, answer: Answer) {
+    fn answer(self: Box<Self>, answer: CallResult) {
         let _gone = self.sender.send(answer);
     }
 }

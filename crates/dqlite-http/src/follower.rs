@@ -8,7 +8,7 @@ use std::sync::{Arc, mpsc};
 
 use dqlite_proto::{AnyRequest, Response, ValueRef};
 
-use crate::caller::{Answer, Asked, Call, Caller, Stay};
+use crate::caller::{Asked, Call, CallResult, Caller, Stay};
 use crate::control::{Presence, Woken};
 use crate::error::Refusal;
 use crate::gateway::Gateway;
@@ -40,7 +40,7 @@ struct Guest {
     gateway: Arc<Gateway>,
     follower: Arc<dyn Follower>,
     /// Takes the answer that the home must still send, if there is one.
-    home: mpsc::SyncSender<Option<Answer>>,
+    home: mpsc::SyncSender<Option<CallResult>>,
 }
 
 /// Answers a PIPELINE, and those that follow it closely. Returns false if an answer is incomplete.
@@ -75,11 +75,11 @@ impl Caller for Guest {
         Arc::clone(&self.follower) as _
     }
 
-    fn answer(self: Box<Self>, answer: Answer) {
+    fn answer(self: Box<Self>, answer: CallResult) {
         let _gone = self.home.send(Some(answer));
     }
 
-    fn answer_and_stay(self: Box<Self>, answer: Answer, stay: &Stay<'_>) -> Option<Asked> {
+    fn answer_and_stay(self: Box<Self>, answer: CallResult, stay: &Stay<'_>) -> Option<Asked> {
         if !send(&*self.follower, answer) {
             return None;
         }
@@ -142,7 +142,7 @@ fn accept(gateway: &Gateway, request: &AnyRequest<'_>) -> Result<Arc<Call>, Refu
 }
 
 /// Sends all parts of an answer. Returns false if that has failed.
-fn send(follower: &dyn Follower, answer: Answer) -> bool {
+fn send(follower: &dyn Follower, answer: CallResult) -> bool {
     let Reply {
         status,
         first,

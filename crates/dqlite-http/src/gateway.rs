@@ -9,7 +9,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use crate::baton::Baton;
-use crate::caller::{Answer, Call};
+use crate::caller::{Call, CallResult};
 use crate::error::Refusal;
 use crate::host::{Host, Leader};
 use crate::limits::{LEADER_TIMEOUT, SMALL_BYTES};
@@ -77,7 +77,7 @@ impl Gateway {
 
     /// `bytes` is the body of the call as it has arrived. `run_here` gives it to a session of this
     /// node, and returns `None` if that session's thread has panicked.
-    pub(crate) async fn route<F: Future<Output = Option<Answer>>>(
+    pub(crate) async fn route<F: Future<Output = Option<CallResult>>>(
         &self,
         call: &Arc<Call>,
         bytes: &[u8],

@@ -9,7 +9,7 @@ use dqlite_proto::Bytes;
 use hyper::StatusCode;
 use tokio::sync::mpsc::{self, OwnedPermit};
 
-use crate::caller::{Answer, Caller};
+use crate::caller::{CallResult, Caller};
 use crate::control::Control;
 use crate::error::Refusal;
 use crate::limits::{BLOCKING_TRANSACTION_TIMEOUT, REQUEST_TIMEOUT};
@@ -61,7 +61,10 @@ impl Outlet {
     }
 
     /// Sends the last part of a long cursor. Returns any other answer, with its connection.
-    pub(crate) fn finish(self, rest: Result<Bytes, Refusal>) -> Option<(Answer, Box<dyn Caller>)> {
+    pub(crate) fn finish(
+        self,
+        rest: Result<Bytes, Refusal>,
+    ) -> Option<(CallResult, Box<dyn Caller>)> {
         match self {
             Self::Unused(caller) => {
                 let answer = rest.map(|bytes| Reply::whole(StatusCode::OK, bytes));

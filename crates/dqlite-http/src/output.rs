@@ -9,7 +9,7 @@ use dqlite_proto::ValueRef;
 use dqlite_proto::session_state::Counters;
 
 use crate::baton::{Baton, Contents};
-use crate::caller::{Answer, Caller};
+use crate::caller::{CallResult, Caller};
 use crate::control::Control;
 use crate::error::Refusal;
 use crate::json::{self, Column, Counts};
@@ -274,7 +274,7 @@ impl Output {
     }
 
     /// Sends the rest of a long cursor. Returns any other answer, with its connection.
-    pub(crate) fn finish(mut self) -> Option<(Answer, Box<dyn Caller>)> {
+    pub(crate) fn finish(mut self) -> Option<(CallResult, Box<dyn Caller>)> {
         // A reader that has stalled may still come back, and must then find no gap.
         if let Some(cursor) = self.cursor.as_mut().filter(|it| !it.parts.is_empty()) {
             cursor.parts.push_back(mem::take(&mut self.bytes));
@@ -284,7 +284,7 @@ impl Output {
     }
 
     /// Drops the results. Nothing may have been sent.
-    pub(crate) fn refuse(self, refusal: Refusal) -> Option<(Answer, Box<dyn Caller>)> {
+    pub(crate) fn refuse(self, refusal: Refusal) -> Option<(CallResult, Box<dyn Caller>)> {
         self.outlet?.finish(Err(refusal))
     }
 

@@ -32,7 +32,7 @@ struct Database {
 }
 
 /// Free again when it is dropped.
-pub(crate) struct Place {
+pub(crate) struct RequestPermit {
     _permit: OwnedSemaphorePermit,
     _database: Option<Arc<Database>>,
 }
@@ -48,7 +48,7 @@ impl Places {
     }
 
     /// Waits as long as for a write lock, because the requests before this one may wait for that.
-    pub(crate) async fn take(&self, call: &Call) -> Result<Place, Refusal> {
+    pub(crate) async fn take(&self, call: &Call) -> Result<RequestPermit, Refusal> {
         let database = match &call.body.baton {
             Some(baton) if baton.contents().may_have_transaction() => None,
             _ => Some(self.database(&call.client.key.database)),
@@ -68,7 +68,7 @@ impl Places {
         }
 
         let why = "too many requests for its database have waited on this node for 15 s";
-        Ok(Place {
+        Ok(RequestPermit {
             _permit: permit.ok_or_else(|| Refusal::unavailable(why))?,
             _database: database,
         })

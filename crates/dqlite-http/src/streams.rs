@@ -13,7 +13,7 @@ use dqlite_proto::{Code, Failure};
 use tokio::task::spawn_blocking;
 
 use crate::baton::Baton;
-use crate::caller::{Answer, Asked, Call, Caller, Stay, Waiter};
+use crate::caller::{Asked, Call, CallResult, Caller, Stay, Waiter};
 use crate::error::Refusal;
 use crate::host::Host;
 use crate::json;
@@ -73,7 +73,7 @@ impl Streams {
 
     /// Answers a request for which no leader has had room. It finds its stream lost, and gets no
     /// session.
-    pub(crate) async fn run_lost(self: &Arc<Self>, call: &Arc<Call>, why: Refusal) -> Answer {
+    pub(crate) async fn run_lost(self: &Arc<Self>, call: &Arc<Call>, why: Refusal) -> CallResult {
         let (caller, answer) = Waiter::new();
         let (streams, call, cause) = (Arc::clone(self), Arc::clone(call), why.clone());
 
@@ -169,7 +169,7 @@ impl Streams {
         &self,
         Job { asked, mut stream }: Job,
         session: Result<&mut dyn Session, Refusal>,
-    ) -> Option<(Answer, Box<dyn Caller>)> {
+    ) -> Option<(CallResult, Box<dyn Caller>)> {
         let Asked { call, caller } = asked;
         let (body, presence) = (&call.body, caller.presence());
         let mut out = Output::new(&self.responses, caller);

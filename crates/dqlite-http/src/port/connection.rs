@@ -14,11 +14,11 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::socket::Socket;
-use crate::caller::{Answer, Asked, Call, Caller, Stay};
+use crate::caller::{Asked, Call, CallResult, Caller, Stay};
 use crate::control::Presence;
 use crate::streams::Streams;
 
-type Letter = (Arc<Call>, oneshot::Sender<Answer>);
+type Letter = (Arc<Call>, oneshot::Sender<CallResult>);
 
 /// Dropping it closes the connection.
 pub(super) struct Connection {
@@ -35,12 +35,12 @@ pub(super) struct Mailbox(Mutex<Option<Letter>>);
 /// A connection whose request has gone to a session.
 struct Guest {
     connection: Connection,
-    sender: oneshot::Sender<Answer>,
+    sender: oneshot::Sender<CallResult>,
 }
 
 impl Mailbox {
     /// Only the work of the connection may await this.
-    pub(super) async fn ask(&self, call: Arc<Call>) -> Option<Answer> {
+    pub(super) async fn ask(&self, call: Arc<Call>) -> Option<CallResult> {
         let (sender, answer) = oneshot::channel();
         *self.0.lock() = Some((call, sender));
         answer.await.ok()
@@ -91,12 +91,12 @@ impl Caller for Guest {
         Arc::clone(&self.connection.socket) as _
     }
 
-    fn answer(self: Box<Self>, answer: Answer) {
+    fn answer(self: Box<Self>, answer: CallResult) {
         let _gone = self.sender.send(answer);
         self.connection.go_home();
     }
 
-    fn answer_and_stay(self: Box<Self>, answer: Answer, stay: &Stay<'_>) -> Option<Asked> {
+    fn answer_and_stay(self: Box<Self>, answer: CallResult, stay: &Stay<'_>) -> Option<Asked> {
         let _gone = self.sender.send(answer);
         let mut connection = self.connection;
 

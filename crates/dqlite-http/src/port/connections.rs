@@ -38,7 +38,7 @@ struct Entry {
 
 /// The place of one connection. It is free again when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct ConnectionPermit {
     connections: Arc<Connections>,
     number: u64,
     closed: Arc<Notify>,
@@ -46,7 +46,7 @@ pub(crate) struct Place {
 
 /// A request that runs, until the last part of its response has left.
 #[derive(Debug)]
-pub(crate) struct Busy(Arc<Place>);
+pub(crate) struct Busy(Arc<ConnectionPermit>);
 
 impl Connections {
     pub(crate) fn new(max_requests: usize) -> Self {
@@ -57,7 +57,7 @@ impl Connections {
     }
 
     /// Adds a connection. At the limit, it takes the place of the one that was idle longest.
-    pub(crate) fn admit(self: &Arc<Self>) -> Place {
+    pub(crate) fn admit(self: &Arc<Self>) -> ConnectionPermit {
         let mut table = self.table.lock();
         if table.entries.len() >= self.max_requests + RESERVE {
             let idle = table.entries.iter().filter(|(_, entry)| !entry.is_busy);
@@ -77,7 +77,7 @@ impl Connections {
             closed: Arc::clone(&closed),
         };
         table.entries.insert(number, entry);
-        Place {
+        ConnectionPermit {
             connections: Arc::clone(self),
             number,
             closed,
@@ -111,7 +111,7 @@ impl Connections {
     }
 }
 
-impl Place {
+impl ConnectionPermit {
     /// Waits until the connection must be closed.
     pub(crate) async fn closed(&self) {
         self.closed.notified().await;
@@ -153,7 +153,7 @@ impl Drop for Busy {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.connections.table.lock().entries.remove(&self.number);
     }

@@ -9,7 +9,7 @@ use hyper::{HeaderMap, Method, Request, Response, StatusCode};
 
 use super::access::{Access, check_host_count};
 use super::connection::Mailbox;
-use super::connections::{Busy, Place};
+use super::connections::{Busy, ConnectionPermit};
 use super::response::{ReplyBody, response};
 use super::upload::{self, Budgets, Refused};
 use crate::baton::Baton;
@@ -29,7 +29,7 @@ pub(crate) struct Routes {
 
 /// The connection of a request.
 pub(super) struct Origin {
-    pub(super) place: Arc<Place>,
+    pub(super) place: Arc<ConnectionPermit>,
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) address: String,
     pub(super) is_encrypted: bool,

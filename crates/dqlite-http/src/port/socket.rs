@@ -21,10 +21,10 @@ use crate::caller::Stay;
 use crate::control::{Presence, Woken};
 
 #[derive(Debug)]
-pub(super) struct Socket(Mutex<Place>);
+pub(super) struct Socket(Mutex<SocketState>);
 
 #[derive(Debug)]
-enum Place {
+enum SocketState {
     Home(TcpStream),
     /// The socket does not block, and stores no waker. [`Socket::wait`] notices its input. Output
     /// for which it has no room leaves after the stay.
@@ -40,27 +40,27 @@ pub(super) struct Io(pub(super) Arc<Socket>);
 
 impl Socket {
     pub(super) const fn new(stream: TcpStream) -> Self {
-        Self(Mutex::new(Place::Home(stream)))
+        Self(Mutex::new(SocketState::Home(stream)))
     }
 
     /// Call this on the runtime.
     pub(super) fn come_home(&self) {
-        let place = &mut *self.0.lock();
-        *place = match mem::replace(place, Place::Closed) {
-            Place::Away { stream, .. } => {
-                TcpStream::from_std(stream).map_or(Place::Closed, Place::Home)
+        let state = &mut *self.0.lock();
+        *state = match mem::replace(state, SocketState::Closed) {
+            SocketState::Away { stream, .. } => {
+                TcpStream::from_std(stream).map_or(SocketState::Closed, SocketState::Home)
             }
             other => other,
         };
     }
 
     pub(super) fn leave_home(&self) {
-        let place = &mut *self.0.lock();
+        let state = &mut *self.0.lock();
         let has_input = false;
-        *place = match mem::replace(place, Place::Closed) {
-            Place::Home(stream) => match stream.into_std() {
-                Ok(stream) => Place::Away { stream, has_input },
-                Err(_) => Place::Closed,
+        *state = match mem::replace(state, SocketState::Closed) {
+            SocketState::Home(stream) => match stream.into_std() {
+                Ok(stream) => SocketState::Away { stream, has_input },
+                Err(_) => SocketState::Closed,
             },
             other => other,
         };
@@ -68,12 +68,12 @@ impl Socket {
 
     /// A running request shares the socket, so a drop would not end the connection.
     pub(super) fn close(&self) {
-        *self.0.lock() = Place::Closed;
+        *self.0.lock() = SocketState::Closed;
     }
 
     /// Waits on the thread of a session. Returns false if the connection must go home.
     pub(super) fn wait(&self, stay: &Stay<'_>) -> bool {
-        let Place::Away { stream, has_input } = &mut *self.0.lock() else {
+        let SocketState::Away { stream, has_input } = &mut *self.0.lock() else {
             return false;
         };
         let woken = stay.wait(stream.as_fd());
@@ -88,8 +88,8 @@ impl Socket {
         into: &mut [u8],
     ) -> Poll<io::Result<usize>> {
         match &*self.0.lock() {
-            Place::Home(stream) => stream.poll_peek(cx, &mut ReadBuf::new(into)),
-            Place::Away { .. } | Place::Closed => closed(),
+            SocketState::Home(stream) => stream.poll_peek(cx, &mut ReadBuf::new(into)),
+            SocketState::Away { .. } | SocketState::Closed => closed(),
         }
     }
 }
@@ -98,9 +98,9 @@ impl Presence for Socket {
     /// As for hyper, a client that has ended its output has left.
     fn has_left(&self) -> bool {
         match &*self.0.lock() {
-            Place::Home(stream) => has_input_ended(stream.as_fd()),
-            Place::Away { stream, .. } => has_input_ended(stream.as_fd()),
-            Place::Closed => true,
+            SocketState::Home(stream) => has_input_ended(stream.as_fd()),
+            SocketState::Away { stream, .. } => has_input_ended(stream.as_fd()),
+            SocketState::Closed => true,
         }
     }
 }
@@ -112,9 +112,9 @@ impl AsyncRead for Io {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match &mut *self.0.0.lock() {
-            Place::Home(stream) => Pin::new(stream).poll_read(cx, into),
-            Place::Away { has_input, .. } if !*has_input => Poll::Pending,
-            Place::Away { stream, has_input } => {
+            SocketState::Home(stream) => Pin::new(stream).poll_read(cx, into),
+            SocketState::Away { has_input, .. } if !*has_input => Poll::Pending,
+            SocketState::Away { stream, has_input } => {
                 let room = into.initialize_unfilled();
                 let read = stream.read(room);
 
@@ -122,7 +122,7 @@ impl AsyncRead for Io {
                 *has_input = read.as_ref().is_ok_and(|bytes| *bytes == room.len());
                 pending_if_blocked(read).map_ok(|bytes| into.advance(bytes))
             }
-            Place::Closed => closed(),
+            SocketState::Closed => closed(),
         }
     }
 }
@@ -142,9 +142,9 @@ impl AsyncWrite for Io {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match &mut *self.0.0.lock() {
-            Place::Home(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
-            Place::Away { stream, .. } => pending_if_blocked(stream.write_vectored(slices)),
-            Place::Closed => closed(),
+            SocketState::Home(stream) => Pin::new(stream).poll_write_vectored(cx, slices),
+            SocketState::Away { stream, .. } => pending_if_blocked(stream.write_vectored(slices)),
+            SocketState::Closed => closed(),
         }
     }
 
@@ -158,9 +158,9 @@ impl AsyncWrite for Io {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self.0.0.lock() {
-            Place::Home(stream) => Pin::new(stream).poll_shutdown(cx),
-            Place::Away { stream, .. } => Poll::Ready(stream.shutdown(Shutdown::Write)),
-            Place::Closed => closed(),
+            SocketState::Home(stream) => Pin::new(stream).poll_shutdown(cx),
+            SocketState::Away { stream, .. } => Poll::Ready(stream.shutdown(Shutdown::Write)),
+            SocketState::Closed => closed(),
         }
     }
 }

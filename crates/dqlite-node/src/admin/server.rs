@@ -56,7 +56,7 @@ struct Server {
 
 /// Where a connection has found room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum ConnectionKind {
     Regular,
     /// Idle connections must not make a sound node fail its probes.
     Reserve,
@@ -112,7 +112,7 @@ async fn accept_all(listener: &tokio::net::TcpListener, server: &Arc<Server>) ->
         let server = Arc::clone(server);
         if let Ok(permit) = Arc::clone(&permits).try_acquire_owned() {
             tokio::spawn(async move {
-                server.connection(stream, Place::Regular).await;
+                server.connection(stream, ConnectionKind::Regular).await;
                 drop(permit);
             });
             continue;
@@ -123,7 +123,7 @@ async fn accept_all(listener: &tokio::net::TcpListener, server: &Arc<Server>) ->
         {
             oldest.abort();
         }
-        let task = async move { server.connection(stream, Place::Reserve).await };
+        let task = async move { server.connection(stream, ConnectionKind::Reserve).await };
         reserve.push_back(tokio::spawn(task));
         // Requests that have arrived are answered before a flood takes their places.
         tokio::task::yield_now().await;
@@ -132,12 +132,12 @@ async fn accept_all(listener: &tokio::net::TcpListener, server: &Arc<Server>) ->
 
 impl Server {
     /// A listener with TLS also speaks plain HTTP, because many probes can do nothing else.
-    async fn connection(&self, stream: TcpStream, place: Place) {
+    async fn connection(&self, stream: TcpStream, kind: ConnectionKind) {
         let from = stream.peer_addr().ok();
         let client = from.map(|it| it.to_string()).unwrap_or_default();
         let Some(tls) = self.access.tls() else {
             return self
-                .requests(stream, || Transport::Plain, place, &client)
+                .requests(stream, || Transport::Plain, kind, &client)
                 .await;
         };
         let mut first = [0];
@@ -146,14 +146,14 @@ impl Server {
         };
         if !is_handshake(&first) {
             return self
-                .requests(stream, || Transport::Plain, place, &client)
+                .requests(stream, || Transport::Plain, kind, &client)
                 .await;
         }
         match accept_anybody(&tls.identity(), stream, REQUEST_TIMEOUT).await {
             Ok(stream) => {
                 let peer = stream.peer();
                 let transport = || self.transport_of(peer.as_ref());
-                self.requests(stream, transport, place, &client).await;
+                self.requests(stream, transport, kind, &client).await;
             }
             Err(reason) => self.logged.refused_handshake(from, &reason),
         }
@@ -183,7 +183,7 @@ impl Server {
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
         transport: impl Fn() -> Transport,
-        place: Place,
+        kind: ConnectionKind,
         client: &str,
     ) {
         let (transport, has_run_sql) = (&transport, &AtomicBool::new(false));
@@ -193,7 +193,7 @@ impl Server {
             if !is_probe && matches!(transport(), Transport::MutualTls) {
                 self.wait_until_informed().await;
             }
-            if let Some(page) = self.answer(&request, transport(), place) {
+            if let Some(page) = self.answer(&request, transport(), kind) {
                 return Ok::<_, Infallible>(page.map(Either::Left));
             }
             has_run_sql.store(true, Ordering::Relaxed);
@@ -202,7 +202,7 @@ impl Server {
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new())
             .header_read_timeout(REQUEST_TIMEOUT)
-            .keep_alive(place == Place::Regular)
+            .keep_alive(kind == ConnectionKind::Regular)
             .max_buf_size(MAX_HEADER_BYTES)
             .max_headers(MAX_HEADERS);
         let mut connection = pin!(http.serve_connection(TokioIo::new(stream), answer));
@@ -237,10 +237,10 @@ impl Server {
         &self,
         request: &Request<Incoming>,
         transport: Transport,
-        place: Place,
+        kind: ConnectionKind,
     ) -> Option<Page> {
         let is_probe = PROBES.contains(&request.uri().path());
-        if place == Place::Reserve && !is_probe {
+        if kind == ConnectionKind::Reserve && !is_probe {
             return Some(text(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "too many connections\n",

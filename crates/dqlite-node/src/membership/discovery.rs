@@ -16,7 +16,7 @@ use crate::config::address;
 use crate::config::{Id, NodeConfig};
 use crate::error::HostError;
 use crate::membership::bootstrap::{BootstrapDecision, BootstrapStep, ProbeResult, classify};
-use crate::membership::join::{self, Answer, IdUse};
+use crate::membership::join::{self, ClusterView, IdUse};
 use crate::peer::client::{PeerClient, PeerError};
 use crate::server::Backend;
 use crate::status::node_state::NodeState;
@@ -187,12 +187,12 @@ async fn may_take(
         addresses.sort();
         addresses.dedup();
         let round = probe(security, &addresses).await;
-        let answer = |(address, probed): &(String, ProbedNode)| Answer {
+        let answer = |(address, probed): &(String, ProbedNode)| ClusterView {
             address: address.clone(),
             leader: probed.leader.clone(),
             members: probed.members.clone(),
         };
-        let answers: Vec<Answer> = round.iter().map(answer).collect();
+        let answers: Vec<ClusterView> = round.iter().map(answer).collect();
         match join::id_use(&answers, (id, &config.address)) {
             IdUse::Free => return true,
             IdUse::Lost => {

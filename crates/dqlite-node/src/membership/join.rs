@@ -54,7 +54,7 @@ pub(crate) enum IdUse {
 
 /// What a probed node has answered.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct ClusterView {
     pub(crate) address: String,
     /// The address of its leader.
     pub(crate) leader: Option<String>,
@@ -65,7 +65,7 @@ pub(crate) struct Answer {
 ///
 /// An operator may add a node before its start, so the id of a spare is free. Its
 /// [first stream](crate::peer::first_stream) shows whether it has had data.
-pub(crate) fn id_use(answers: &[Answer], (id, own): (u64, &str)) -> IdUse {
+pub(crate) fn id_use(answers: &[ClusterView], (id, own): (u64, &str)) -> IdUse {
     if !answers.iter().any(|answer| has_majority(answer, answers)) {
         return IdUse::Unknown;
     }
@@ -83,12 +83,12 @@ pub(crate) fn id_use(answers: &[Answer], (id, own): (u64, &str)) -> IdUse {
 }
 
 /// Returns true if this node says that it leads, and a majority of its voters says so, too.
-fn has_majority(node: &Answer, answers: &[Answer]) -> bool {
+fn has_majority(node: &ClusterView, answers: &[ClusterView]) -> bool {
     let leader = Some(canonical(&node.address));
-    let names_it = |answer: &Answer| answer.leader.as_deref().map(canonical) == leader;
+    let names_it = |answer: &ClusterView| answer.leader.as_deref().map(canonical) == leader;
     let follows = |voter: &&NodeInfo| {
         let is_of_voter =
-            |answer: &&Answer| canonical(&answer.address) == canonical(&voter.address);
+            |answer: &&ClusterView| canonical(&answer.address) == canonical(&voter.address);
         answers.iter().find(is_of_voter).is_some_and(names_it)
     };
     let voters = node.members.iter().filter(|one| one.role == Role::Voter);
@@ -105,14 +105,14 @@ mod tests {
     use super::*;
 
     /// An answer of a node that lists three voters and the spare 4.
-    fn answer(address: &str, leader: Option<&str>) -> Answer {
+    fn answer(address: &str, leader: Option<&str>) -> ClusterView {
         let member = |(address, id): (&str, u64)| NodeInfo {
             id,
             address: address.to_owned(),
             role: if id == 4 { Role::Spare } else { Role::Voter },
         };
         let addresses = ["a:1", "b:1", "c:1", "d:1"].into_iter();
-        Answer {
+        ClusterView {
             address: address.to_owned(),
             leader: leader.map(str::to_owned),
             members: addresses.zip(1..).map(member).collect(),

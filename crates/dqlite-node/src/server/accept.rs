@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::listener::Listeners;
-use super::registry::{Demand, Origin, Place};
+use super::registry::{ConnectionPermit, Demand, Origin};
 use super::{Shared, connection};
 use crate::channel::{Socket, TcpOptions};
 use crate::status::counters::{RefusalReason, add};
@@ -83,7 +83,7 @@ async fn pause_after_error(started: io::Result<()>) {
 }
 
 /// Waits until a visitor has made room. Later connections wait in the queue of the system.
-async fn admit(shared: &Shared) -> Place {
+async fn admit(shared: &Shared) -> ConnectionPermit {
     loop {
         if let Some(place) = shared.registry.admit(Origin::Visitor) {
             add(&shared.counters().accepted, 1);
@@ -94,13 +94,17 @@ async fn admit(shared: &Shared) -> Place {
     }
 }
 
-fn start_plain(shared: &Arc<Shared>, stream: impl Into<OwnedFd>, place: Place) -> io::Result<()> {
+fn start_plain(
+    shared: &Arc<Shared>,
+    stream: impl Into<OwnedFd>,
+    place: ConnectionPermit,
+) -> io::Result<()> {
     let socket = Socket::plain(stream)?;
     let _reported = connection::spawn(Arc::clone(shared), socket, place, None);
     Ok(())
 }
 
-async fn start_tls(shared: Arc<Shared>, tls: Tls, stream: TcpStream, place: Place) {
+async fn start_tls(shared: Arc<Shared>, tls: Tls, stream: TcpStream, place: ConnectionPermit) {
     let (identity, from) = (tls.identity(), stream.peer_addr().ok());
     let trust = (&*identity, shared.state.revocations.refused() as _);
     let shaken = tokio::select! {

@@ -21,7 +21,7 @@ use dqlite_tls::{Peer, TlsError};
 
 use super::cluster_requests::{Client, no_cluster};
 use super::permission::{Level, Permission, is_public_or_of_peer};
-use super::registry::{Origin, Place};
+use super::registry::{ConnectionPermit, Origin};
 use super::{Shared, databases, peer_streams};
 use crate::channel::{Channel, ClientState, Closed, Request, Socket, Wait};
 use crate::session::failures::{failure, malformed, not_leader};
@@ -36,7 +36,7 @@ const NO_TLS_HERE: [u8; 7] = [21, 3, 3, 0, 2, 2, 120];
 pub(super) fn spawn(
     shared: Arc<Shared>,
     socket: Socket,
-    place: Place,
+    place: ConnectionPermit,
     certificate: Option<Peer>,
 ) -> io::Result<()> {
     if !place.attach(LineHandle::Socket(socket.handle())) {
@@ -64,7 +64,7 @@ pub(super) fn start_thread(work: impl FnOnce() + Send + 'static) -> io::Result<(
 fn serve(
     shared: &Arc<Shared>,
     mut socket: Socket,
-    place: Place,
+    place: ConnectionPermit,
     certificate: Option<&Peer>,
 ) -> Option<()> {
     let version = handshake(shared, &mut socket)?;
@@ -114,7 +114,7 @@ fn handshake(shared: &Shared, socket: &mut Socket) -> Option<u64> {
 
 impl Client<'_> {
     /// Answers requests until another node introduces itself.
-    fn serve(&self, place: &Place) -> Result<peer_streams::Introduction, Closed> {
+    fn serve(&self, place: &ConnectionPermit) -> Result<peer_streams::Introduction, Closed> {
         let (request, mut state) = (&mut Request::default(), ClientState::New);
         while !place.is(Origin::Dismissed) {
             self.channel.receive(request, state)?;
@@ -157,7 +157,7 @@ impl Client<'_> {
     }
 
     /// Answers a PIPELINE. A client without the right to send one must not take a relay's place.
-    fn answer_relay(&self, place: &Place, request: &Request) -> Result<(), Closed> {
+    fn answer_relay(&self, place: &ConnectionPermit, request: &Request) -> Result<(), Closed> {
         if self.permission.check_kind(request.kind()).is_err() || place.become_relay() {
             return self.answer(request);
         }

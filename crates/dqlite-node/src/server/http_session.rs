@@ -15,7 +15,7 @@ use super::cluster_requests::{Client, no_cluster};
 use super::connection::{start_thread, too_many_connections};
 use super::databases::checked_name;
 use super::permission::Level;
-use super::registry::{Origin, Place};
+use super::registry::{ConnectionPermit, Origin};
 use crate::channel::Channel;
 use crate::replica::Replica;
 use crate::session::failures::failure;
@@ -68,9 +68,9 @@ impl Shared {
     }
 }
 
-fn admit(shared: &Shared, control: &Arc<Control>) -> Result<Place, Failure> {
+fn admit(shared: &Shared, control: &Arc<Control>) -> Result<ConnectionPermit, Failure> {
     let place = shared.registry.admit(Origin::Visitor);
-    let Some(place) = place.filter(Place::become_client) else {
+    let Some(place) = place.filter(ConnectionPermit::become_client) else {
         shared.counters().refuse(RefusalReason::Connections);
         return Err(failure(Code::NOT_LEADER, too_many_connections(shared)));
     };

@@ -9,7 +9,7 @@ use dqlite_tls::Peer as Certificate;
 use tokio::time::timeout;
 
 use super::Shared;
-use super::registry::{Origin, Place};
+use super::registry::{ConnectionPermit, Origin};
 use crate::channel::{Request, Socket, Wait};
 use crate::peer::affiliation::Standing;
 use crate::peer::introduction;
@@ -54,7 +54,7 @@ impl Introduction {
 pub(super) fn serve(
     shared: &Shared,
     mut socket: Socket,
-    client: Place,
+    client: ConnectionPermit,
     (Introduction { purpose, said }, certificate): (Introduction, Option<&Certificate>),
 ) {
     let Some(replica) = shared.replica() else {

@@ -91,7 +91,7 @@ struct Visit {
 
 /// The place of one connection. It is free again when this is dropped.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct ConnectionPermit {
     pub(super) number: u64,
     dismissal: Arc<Notify>,
     connections: Arc<Connections>,
@@ -119,7 +119,7 @@ impl Registry {
     }
 
     /// `None` if there are too many connections of this origin, or if the node stops.
-    pub(super) fn admit(&self, origin: Origin) -> Option<Place> {
+    pub(super) fn admit(&self, origin: Origin) -> Option<ConnectionPermit> {
         let Capacity {
             clients, reserve, ..
         } = self.0.capacity;
@@ -144,7 +144,7 @@ impl Registry {
             dismissal: Arc::clone(&dismissal),
         };
         table.entries.insert(number, entry);
-        Some(Place {
+        Some(ConnectionPermit {
             number,
             dismissal,
             connections: Arc::clone(&self.0),
@@ -228,7 +228,7 @@ impl Entry {
     }
 }
 
-impl Place {
+impl ConnectionPermit {
     pub(super) fn is(&self, origin: Origin) -> bool {
         self.connections.table.lock().origin(self.number) == Some(origin)
     }
@@ -285,7 +285,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut table = self.connections.table.lock();
         if let Some(entry) = table.entries.remove(&self.number) {

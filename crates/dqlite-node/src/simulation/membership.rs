@@ -9,7 +9,7 @@ use dqlite_raft::{Change, Error, Peer, State};
 use super::scenario::{Ids, SERVERS};
 use super::server::{Duty, Server};
 use super::{Phase, Step, World};
-use crate::membership::join::{self, Answer, IdUse, JoinStep};
+use crate::membership::join::{self, ClusterView, IdUse, JoinStep};
 use crate::membership::member_health::MemberProbes;
 use crate::membership::roles::{RuleFinding, Targets};
 use crate::membership::vacancy::Vacancy;
@@ -84,7 +84,7 @@ impl World {
     /// Gives an empty server its configured id if that is safe, and else a new one.
     fn identify(&mut self, server: usize) {
         let configured = FIRST_NODE_ID + server as u64;
-        let answers: Vec<Answer> = self.reachable(server).map(|(_, it)| answer(it)).collect();
+        let answers: Vec<ClusterView> = self.reachable(server).map(|(_, it)| answer(it)).collect();
         let found = join::id_use(&answers, (configured, &self.servers[server].address));
         let id = match (self.scenario.ids, found) {
             (Ids::Unchecked, _) | (Ids::Configured, IdUse::Free) => configured,
@@ -246,14 +246,14 @@ impl World {
 }
 
 /// Only a voter names a leader.
-fn answer(server: &Server) -> Answer {
+fn answer(server: &Server) -> ClusterView {
     let members = server.members();
     let votes = server.role_among(&members) == Some(Role::Voter);
     let leader = server
         .process
         .as_ref()
         .and_then(|it| it.raft.topology().leader);
-    Answer {
+    ClusterView {
         address: server.address.clone(),
         leader: leader.filter(|_| votes).map(|leader| leader.address),
         members,

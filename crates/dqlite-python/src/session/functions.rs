@@ -53,14 +53,19 @@ impl Definitions {
 }
 
 /// The result of a call.
-pub(crate) struct Answer {
+pub(crate) struct FunctionOutcome {
     pub(crate) result: Result<Params, Failure>,
     /// An exception that is not meant for the statement, such as `KeyboardInterrupt`.
     pub(crate) raised: Option<PyErr>,
 }
 
 /// Runs a function. The lock of the connection must not be held.
-pub(crate) fn run(py: Python<'_>, connection: &Connection, call: &Call, is_first: bool) -> Answer {
+pub(crate) fn run(
+    py: Python<'_>,
+    connection: &Connection,
+    call: &Call,
+    is_first: bool,
+) -> FunctionOutcome {
     let callee = connection
         .state()
         .callee
@@ -77,7 +82,7 @@ pub(crate) fn run(py: Python<'_>, connection: &Connection, call: &Call, is_first
             }
         },
     };
-    Answer { result, raised }
+    FunctionOutcome { result, raised }
 }
 
 fn result(callee: &Bound<'_, PyAny>, is_first: bool, call: &Call) -> PyResult<Params> {

@@ -83,7 +83,7 @@ impl SeenCredential {
 }
 
 /// A member's address, and its answer.
-type Answer = (String, Result<MemberStatus>);
+type MemberReply = (String, Result<MemberStatus>);
 
 impl Revoke {
     /// The status is 1 if a member that answers does not follow the change, or refuses the check.
@@ -127,7 +127,7 @@ impl Revoke {
     }
 
     /// Asks each member until it follows the change, or cannot.
-    fn await_members(&self, config: &Config, members: Vec<String>) -> Vec<Answer> {
+    fn await_members(&self, config: &Config, members: Vec<String>) -> Vec<MemberReply> {
         let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
         let await_member = |address: String| loop {
             let status = status_of(config, &address);
@@ -153,7 +153,7 @@ impl Revoke {
     }
 
     /// The credentials with this name that a member has seen since its start.
-    fn matches(&self, answers: &[Answer]) -> Vec<Holder> {
+    fn matches(&self, answers: &[MemberReply]) -> Vec<Holder> {
         // Several members may have seen one certificate.
         let seen: BTreeSet<_> = statuses(answers).flat_map(|it| &it.credentials).collect();
         let holders = seen.into_iter().map(SeenCredential::holder);
@@ -161,7 +161,7 @@ impl Revoke {
     }
 
     /// A misspelt name must not look like a success, and a shared name not like that of one client.
-    fn report_matches(&self, answers: &[Answer]) -> Result<()> {
+    fn report_matches(&self, answers: &[MemberReply]) -> Result<()> {
         let matched = self.matches(answers);
         for Holder { facts, .. } in &matched {
             let name = facts.shown_name();
@@ -187,7 +187,7 @@ impl Revoke {
     }
 
     /// A credential has several names, and each of them revokes it.
-    fn report_remaining_names(&self, answers: &[Answer]) -> Result<()> {
+    fn report_remaining_names(&self, answers: &[MemberReply]) -> Result<()> {
         // A member does not record a credential that it refuses. So the name itself stands for a
         // credential, and for the certificate of a host.
         let common_name = self.name.strip_prefix("cn=").unwrap_or(&self.name);
@@ -214,7 +214,7 @@ impl Revoke {
         Ok(())
     }
 
-    fn report_members(&self, answers: &[Answer]) -> Result<ExitStatus> {
+    fn report_members(&self, answers: &[MemberReply]) -> Result<ExitStatus> {
         let mut exit = ExitStatus::Success;
         for (address, status) in answers {
             match status {
@@ -267,7 +267,7 @@ fn details(facts: &Facts) -> String {
     }
 }
 
-fn statuses(answers: &[Answer]) -> impl Iterator<Item = &MemberStatus> {
+fn statuses(answers: &[MemberReply]) -> impl Iterator<Item = &MemberStatus> {
     answers.iter().filter_map(|(_, it)| it.as_ref().ok())
 }
 

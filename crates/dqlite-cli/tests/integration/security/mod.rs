@@ -27,14 +27,14 @@ const HOST: &str = "127.0.0.1";
 const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Nodes with an authority and certificates. All nodes share one certificate and key.
-struct Place {
+struct TlsCluster {
     // Dropped before their directory.
     nodes: Vec<Node>,
     folder: TempDir,
     signer: Authority,
 }
 
-impl Place {
+impl TlsCluster {
     /// Creates this number of nodes without starting them.
     fn describe(size: usize, options: impl Fn(NodeBuilder) -> NodeBuilder) -> Self {
         let folder = tempfile::tempdir().unwrap();
@@ -70,9 +70,9 @@ impl Place {
 
     /// Starts this number of nodes and waits until all are ready.
     fn start(size: usize) -> Self {
-        let place = Self::describe(size, |builder| builder);
-        place.start_all();
-        place
+        let cluster = Self::describe(size, |builder| builder);
+        cluster.start_all();
+        cluster
     }
 
     fn start_all(&self) {

@@ -8,10 +8,10 @@ use dqlite::{Event, Node, NodeError, Role};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{EXECUTABLE, HOST, Place, TIMEOUT, await_that};
+use super::{EXECUTABLE, HOST, TIMEOUT, TlsCluster, await_that};
 
-fn voters(place: &Place) -> usize {
-    let config = place.client(place.files("app"));
+fn voters(cluster: &TlsCluster) -> usize {
+    let config = cluster.client(cluster.files("app"));
     let members = Admin::new(&config).cluster().unwrap_or_default();
     let voters = members.iter().filter(|member| member.role == Role::Voter);
     voters.count()
@@ -19,9 +19,9 @@ fn voters(place: &Place) -> usize {
 
 #[test]
 fn tls_cluster_survives_failover() {
-    let place = Place::start(3);
-    await_that("three voters", || voters(&place) == 3);
-    let config = place.client(place.files("app"));
+    let cluster = TlsCluster::start(3);
+    await_that("three voters", || voters(&cluster) == 3);
+    let config = cluster.client(cluster.files("app"));
     let mut connection = Connection::open(&config).unwrap();
     connection.execute("CREATE TABLE t (n)", ()).unwrap();
     connection.execute("INSERT INTO t VALUES (1)", ()).unwrap();
@@ -39,7 +39,7 @@ fn tls_cluster_survives_failover() {
     assert_eq!(rows.unwrap().len(), 50_000);
 
     let leader = connection.address().to_owned();
-    let lead = place
+    let lead = cluster
         .nodes
         .iter()
         .find(|node| node.address() == leader)
@@ -53,31 +53,35 @@ fn tls_cluster_survives_failover() {
     await_that("the end of the process", || lead.pid() != Some(pid));
     lead.start().unwrap();
     lead.wait_ready(TIMEOUT).unwrap();
-    await_that("three voters again", || voters(&place) == 3);
+    await_that("three voters again", || voters(&cluster) == 3);
     let row = connection.query_one("SELECT count(*) FROM t", ()).unwrap();
     assert_eq!(row.get::<i64>(0).unwrap(), 2);
 }
 
 #[test]
 fn invalid_certificate_is_reported() {
-    let place = Place::describe(1, |builder| builder);
+    let cluster = TlsCluster::describe(1, |builder| builder);
     let start = |cert: &str, key: &str| {
-        let node = Node::builder(place.address(0), place.path("bad"))
+        let node = Node::builder(cluster.address(0), cluster.path("bad"))
             .executable(EXECUTABLE)
             .restart(false)
-            .tls(place.path(cert), place.path(key), place.path("ca.pem"))
+            .tls(
+                cluster.path(cert),
+                cluster.path(key),
+                cluster.path("ca.pem"),
+            )
             .build()
             .unwrap();
         let error: NodeError = node.start().unwrap_err();
-        assert!(!place.path("bad").exists(), "nothing is made before");
+        assert!(!cluster.path("bad").exists(), "nothing is made before");
         error.to_string()
     };
-    let expired = place
+    let expired = cluster
         .signer
         .issue_expired(&[HOST], Duration::from_hours(49));
-    expired.write(place.folder.path(), "expired").unwrap();
-    let elsewhere = place.signer.issue(&["10.9.9.9"]);
-    elsewhere.write(place.folder.path(), "elsewhere").unwrap();
+    expired.write(cluster.folder.path(), "expired").unwrap();
+    let elsewhere = cluster.signer.issue(&["10.9.9.9"]);
+    elsewhere.write(cluster.folder.path(), "elsewhere").unwrap();
     for (cert, key, wanted) in [
         ("none.pem", "node.key", "none.pem: no such file"),
         (
@@ -99,7 +103,7 @@ fn invalid_certificate_is_reported() {
         let error = start(cert, key);
         assert!(error.contains(wanted), "{error}\nwanted {wanted}");
     }
-    let error = Node::builder(place.address(0), place.path("bad"))
+    let error = Node::builder(cluster.address(0), cluster.path("bad"))
         .option("tls_cert", "only.pem")
         .build()
         .unwrap_err()
@@ -109,15 +113,15 @@ fn invalid_certificate_is_reported() {
 
 #[test]
 fn long_tier_lost_disk_is_replaced_by_a_snapshot_over_tls() {
-    let place = Place::describe(3, |builder| {
+    let cluster = TlsCluster::describe(3, |builder| {
         builder
             .copy_bytes_per_second(2 << 20)
             .snapshot_threshold(16)
             .snapshot_trailing(64)
     });
-    place.start_all();
-    await_that("three voters", || voters(&place) == 3);
-    let config = place.client(place.files("app"));
+    cluster.start_all();
+    await_that("three voters", || voters(&cluster) == 3);
+    let config = cluster.client(cluster.files("app"));
     let mut connection = Connection::open(&config).unwrap();
     connection.execute("CREATE TABLE t (data)", ()).unwrap();
     for _ in 0..40 {
@@ -125,15 +129,18 @@ fn long_tier_lost_disk_is_replaced_by_a_snapshot_over_tls() {
         connection.execute(insert, ()).unwrap();
     }
     let leader = connection.address().to_owned();
-    let index = place.nodes.iter().position(|node| node.address() != leader);
+    let index = cluster
+        .nodes
+        .iter()
+        .position(|node| node.address() != leader);
     let index = index.unwrap();
-    let lost = &place.nodes[index];
+    let lost = &cluster.nodes[index];
     lost.stop().unwrap();
-    std::fs::remove_dir_all(place.path(&format!("n{index}"))).unwrap();
+    std::fs::remove_dir_all(cluster.path(&format!("n{index}"))).unwrap();
     let events = lost.events();
     lost.start().unwrap();
     lost.wait_ready(TIMEOUT).unwrap();
-    await_that("three voters again", || voters(&place) == 3);
+    await_that("three voters again", || voters(&cluster) == 3);
     let copied = events.try_iter().any(|event| {
         matches!(event, Event::Control(FromNode::State { why, .. })
             if why.starts_with("copies data from"))

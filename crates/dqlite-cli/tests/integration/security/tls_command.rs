@@ -12,7 +12,7 @@ use dqlite_testkit::ports;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{EXECUTABLE, HOST, Place, TIMEOUT, await_that};
+use super::{EXECUTABLE, HOST, TIMEOUT, TlsCluster, await_that};
 
 fn dqlite_tls(directory: &Path, verb: &str, arguments: &[&str]) -> Output {
     Command::new(EXECUTABLE)
@@ -144,17 +144,17 @@ fn tls_show_reports_invalid_certificates() {
 
 #[test]
 fn sighup_reloads_certificates() {
-    let place = Place::describe(1, |builder| builder.option("tls_reload_interval", 3600));
-    place.start_all();
-    let node = &place.nodes[0];
+    let cluster = TlsCluster::describe(1, |builder| builder.option("tls_reload_interval", 3600));
+    cluster.start_all();
+    let node = &cluster.nodes[0];
     let facts = || node.status(TIMEOUT).unwrap()["tls"].clone();
     let before = facts();
     assert_eq!(before["subject"], format!("CN={HOST}"));
     assert_eq!(before["names"], serde_json::json!([HOST]));
     let days = Duration::from_hours(24 * 20);
     let now = SystemTime::now();
-    let longer = place.signer.issue_between(&[HOST], now, now + days);
-    place.issue("node", &longer);
+    let longer = cluster.signer.issue_between(&[HOST], now, now + days);
+    cluster.issue("node", &longer);
     let pid = i32::try_from(node.pid().unwrap()).unwrap();
     kill(Pid::from_raw(pid), Signal::SIGHUP).unwrap();
     await_that("the new certificate", || {

@@ -6,7 +6,7 @@ use dqlite::dialer::{Dialer, Dialling, Socket};
 use dqlite::{Address, AttemptKind, Config, connect};
 use dqlite_testkit::certificates::Authority;
 
-use super::Place;
+use super::TlsCluster;
 
 /// A dialer that connects to the requested address.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ impl Dialer for Tunnel {
 
 #[test]
 fn custom_dialer_uses_tls() {
-    let place = Place::start(1);
+    let cluster = TlsCluster::start(1);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -36,15 +36,15 @@ fn custom_dialer_uses_tls() {
             connection.query_one("SELECT 1", ()).await
         })
     };
-    let row = dialled(place.client(place.files("app"))).unwrap();
+    let row = dialled(cluster.client(cluster.files("app"))).unwrap();
     assert_eq!(row.get::<i64>(0).unwrap(), 1);
     Authority::new("other CA")
-        .write(&place.path("other.pem"))
+        .write(&cluster.path("other.pem"))
         .unwrap();
-    let mut files = place.files("app");
-    files.ca = place.path("other.pem").into();
+    let mut files = cluster.files("app");
+    files.ca = cluster.path("other.pem").into();
     let soon = std::time::Duration::from_secs(2);
-    for config in [place.client(files), place.plain()] {
+    for config in [cluster.client(files), cluster.plain()] {
         let error = dialled(config.with_connect_timeout(soon)).unwrap_err();
         assert_eq!(error.attempts()[0].kind, AttemptKind::Tls, "{error}");
     }

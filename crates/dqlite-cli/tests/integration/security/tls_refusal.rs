@@ -15,7 +15,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::{EXECUTABLE, HOST, Place};
+use super::{EXECUTABLE, HOST, TlsCluster};
 
 /// Sends a request for the leader. Returns the received bytes.
 fn answer(mut stream: impl Read + Write) -> Vec<u8> {
@@ -28,15 +28,15 @@ fn answer(mut stream: impl Read + Write) -> Vec<u8> {
     answer
 }
 
-fn dial(place: &Place) -> TcpStream {
-    let stream = TcpStream::connect(place.address(0)).unwrap();
+fn dial(cluster: &TlsCluster) -> TcpStream {
+    let stream = TcpStream::connect(cluster.address(0)).unwrap();
     let timeout = Some(Duration::from_secs(20));
     stream.set_read_timeout(timeout).unwrap();
     stream
 }
 
-fn attempt(place: &Place, files: Files) -> (AttemptKind, String) {
-    let config = place
+fn attempt(cluster: &TlsCluster, files: Files) -> (AttemptKind, String) {
+    let config = cluster
         .client(files)
         .with_connect_timeout(Duration::from_secs(2));
     let error = Connection::open(&config).unwrap_err();
@@ -46,37 +46,37 @@ fn attempt(place: &Place, files: Files) -> (AttemptKind, String) {
 
 #[test]
 fn invalid_client_certificate_is_rejected() {
-    let place = Place::start(1);
-    let good = Connection::open(&place.client(place.files("app"))).unwrap();
+    let cluster = TlsCluster::start(1);
+    let good = Connection::open(&cluster.client(cluster.files("app"))).unwrap();
     drop(good);
 
     // A client without TLS gets a TLS alert of seven bytes and the end of the stream.
-    let seen = answer(dial(&place));
+    let seen = answer(dial(&cluster));
     assert!(seen.len() <= 7 && !seen.is_empty(), "{seen:02x?}");
-    let error = Connection::open(&place.plain().with_connect_timeout(Duration::from_secs(2)));
+    let error = Connection::open(&cluster.plain().with_connect_timeout(Duration::from_secs(2)));
     let error = error.unwrap_err();
     assert_eq!(error.attempts()[0].kind, AttemptKind::Tls, "{error}");
     assert!(error.to_string().contains("use dqlites://"), "{error}");
 
     // A certificate of another authority, and none.
     let other = Authority::new("old CA");
-    let stranger = place.issue("stranger", &other.issue(&["app"]));
-    let (kind, text) = attempt(&place, stranger);
+    let stranger = cluster.issue("stranger", &other.issue(&["app"]));
+    let (kind, text) = attempt(&cluster, stranger);
     assert_eq!(kind, AttemptKind::Tls, "{text}");
     assert!(text.contains("does not trust the CA"), "{text}");
-    let (kind, text) = attempt(&place, Files::new(place.path("ca.pem")));
+    let (kind, text) = attempt(&cluster, Files::new(cluster.path("ca.pem")));
     assert_eq!(kind, AttemptKind::Tls, "{text}");
     assert!(text.contains("peer wants a client certificate"), "{text}");
 
     // The client trusts another authority or uses another host name.
-    other.write(&place.path("other.pem")).unwrap();
-    let (_, text) = attempt(&place, Files::new(place.path("other.pem")));
+    other.write(&cluster.path("other.pem")).unwrap();
+    let (_, text) = attempt(&cluster, Files::new(cluster.path("other.pem")));
     assert!(
         text.contains("tls: certificate is signed by \"CN=first CA\", which is not in"),
         "{text}"
     );
-    let elsewhere = place.files("app").with_server_name("db9.internal");
-    let (_, text) = attempt(&place, elsewhere);
+    let elsewhere = cluster.files("app").with_server_name("db9.internal");
+    let (_, text) = attempt(&cluster, elsewhere);
     assert!(
         text.contains("certificate is for 127.0.0.1; dialled db9.internal"),
         "{text}"
@@ -85,14 +85,14 @@ fn invalid_client_certificate_is_rejected() {
 
 #[test]
 fn tls_client_detects_plain_server() {
-    let place = Place::start(1);
+    let cluster = TlsCluster::start(1);
     let plain = ports::free_address().unwrap();
-    let node = dqlite::Node::builder(&plain, place.path("plain"))
+    let node = dqlite::Node::builder(&plain, cluster.path("plain"))
         .executable(EXECUTABLE)
         .build()
         .unwrap();
     node.start().unwrap();
-    let mut config = place.client(place.files("app"));
+    let mut config = cluster.client(cluster.files("app"));
     config.hosts = vec![plain.parse().unwrap()];
     config.connect_timeout = Duration::from_hours(1); // the error must not wait for it
     let error = Connection::open(&config).unwrap_err();
@@ -102,36 +102,36 @@ fn tls_client_detects_plain_server() {
 
 #[test]
 fn expired_client_certificate_is_rejected() {
-    let place = Place::start(1);
-    let expired = place
+    let cluster = TlsCluster::start(1);
+    let expired = cluster
         .signer
         .issue_expired(&["app"], Duration::from_hours(49));
     // Our own client would not send this.
-    let error = dqlite_client::tls::Tls::load(place.issue("expired", &expired)).unwrap_err();
+    let error = dqlite_client::tls::Tls::load(cluster.issue("expired", &expired)).unwrap_err();
     assert!(error.to_string().contains("certificate expired 2 days ago"));
-    let (seen, error) = by_rustls(&place, &rustls::version::TLS13, &expired);
+    let (seen, error) = by_rustls(&cluster, &rustls::version::TLS13, &expired);
     assert!(seen.is_empty(), "{seen:02x?}");
     assert!(error.contains("CertificateExpired"), "{error}");
 }
 
 #[test]
 fn tls_1_2_is_rejected_by_default() {
-    let place = Place::start(1);
-    let good = place.signer.issue(&["app"]);
-    let (seen, error) = by_rustls(&place, &rustls::version::TLS12, &good);
+    let cluster = TlsCluster::start(1);
+    let good = cluster.signer.issue(&["app"]);
+    let (seen, error) = by_rustls(&cluster, &rustls::version::TLS12, &good);
     assert!(seen.is_empty(), "{seen:02x?}");
     assert!(error.contains("ProtocolVersion"), "{error}");
 }
 
 /// Connects with this TLS version and certificate and returns the result.
 fn by_rustls(
-    place: &Place,
+    cluster: &TlsCluster,
     version: &'static rustls::SupportedProtocolVersion,
     issued: &dqlite_testkit::certificates::Issued,
 ) -> (Vec<u8>, String) {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = rustls::RootCertStore::empty();
-    let ca = CertificateDer::from_pem_slice(place.signer.pem().as_bytes()).unwrap();
+    let ca = CertificateDer::from_pem_slice(cluster.signer.pem().as_bytes()).unwrap();
     roots.add(ca).unwrap();
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[version])
@@ -144,7 +144,7 @@ fn by_rustls(
         .unwrap();
     let name = ServerName::try_from(HOST).unwrap();
     let mut tls = rustls::ClientConnection::new(Arc::new(config), name).unwrap();
-    let mut socket = dial(place);
+    let mut socket = dial(cluster);
     let mut stream = rustls::Stream::new(&mut tls, &mut socket);
     let mut session = Session::new(Limits::default());
     session.queue(&Request::Leader).unwrap();
@@ -160,8 +160,8 @@ fn by_rustls(
 
 #[test]
 fn incomplete_handshake_times_out() {
-    let place = Place::start(1);
-    let mut stream = dial(&place);
+    let cluster = TlsCluster::start(1);
+    let mut stream = dial(&cluster);
     // The header of a ClientHello without its content.
     stream
         .write_all(&[22, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3])
@@ -176,10 +176,10 @@ fn incomplete_handshake_times_out() {
 
 #[test]
 fn raft_stream_needs_certificate_of_its_host() {
-    let place = Place::start(1);
-    let address = place.address(0).to_owned();
-    let id = place.nodes[0].id();
-    let other = place.signer.issue(&["10.9.9.9"]);
+    let cluster = TlsCluster::start(1);
+    let address = cluster.address(0).to_owned();
+    let id = cluster.nodes[0].id();
+    let other = cluster.signer.issue(&["10.9.9.9"]);
     let connects = |files: Files| {
         let identity = Identity::load(&files).unwrap();
         let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -200,18 +200,18 @@ fn raft_stream_needs_certificate_of_its_host() {
             tokio::time::timeout(Duration::from_secs(3), read).await
         })
     };
-    let refused = connects(place.issue("elsewhere", &other));
+    let refused = connects(cluster.issue("elsewhere", &other));
     assert!(matches!(refused, Ok(Ok(0) | Err(_))), "{refused:?}");
-    let taken = connects(place.files("node"));
+    let taken = connects(cluster.files("node"));
     assert!(taken.is_err(), "{taken:?}");
 }
 
 #[test]
 fn tls_admin_restricts_administration() {
     let patterns = serde_json::json!(["127.0.0.1", "*.ops.example"]);
-    let place = Place::describe(1, |builder| builder.option("tls_admin", patterns.clone()));
-    place.start_all();
-    let config = place.client(place.files("app"));
+    let cluster = TlsCluster::describe(1, |builder| builder.option("tls_admin", patterns.clone()));
+    cluster.start_all();
+    let config = cluster.client(cluster.files("app"));
     Connection::open(&config)
         .unwrap()
         .execute("CREATE TABLE t (n)", ())
@@ -219,8 +219,8 @@ fn tls_admin_restricts_administration() {
     let dumped = dqlite::blocking::Admin::new(&config).dump("app");
     let error = dumped.unwrap_err().to_string();
     assert!(error.contains("not authorized"), "{error}");
-    let operator = place.issue("operator", &place.signer.issue(&["a.ops.example"]));
-    let mut operator = dqlite::blocking::Admin::new(&place.client(operator));
+    let operator = cluster.issue("operator", &cluster.signer.issue(&["a.ops.example"]));
+    let mut operator = dqlite::blocking::Admin::new(&cluster.client(operator));
     assert!(!operator.dump("app").unwrap().is_empty());
 
     let address = operator.leader().unwrap().address;
@@ -269,9 +269,9 @@ fn in_pieces(to: String) -> String {
 
 #[test]
 fn fragmented_tls_records_are_reassembled() {
-    let place = Place::start(1);
-    let through: Address = in_pieces(place.address(0).to_owned()).parse().unwrap();
-    let config = place.client(place.files("app"));
+    let cluster = TlsCluster::start(1);
+    let through: Address = in_pieces(cluster.address(0).to_owned()).parse().unwrap();
+    let config = cluster.client(cluster.files("app"));
     let deadline = || Instant::now() + Duration::from_secs(20);
     let standing = dqlite_client::blocking::probe(&config, &through, deadline()).unwrap();
     assert_eq!(standing.members.len(), 1);

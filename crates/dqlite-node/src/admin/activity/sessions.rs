@@ -19,7 +19,7 @@ use crate::status::sessions::PROBE_DATABASE;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_STATEMENTS: usize = 20;
 
-type Answer = Result<(Vec<SessionInfo>, Vec<StatementInfo>), PeerError>;
+type MemberActivity = Result<(Vec<SessionInfo>, Vec<StatementInfo>), PeerError>;
 
 /// Asks all members at once.
 pub(super) async fn gather(node: &Arc<NodeContext>) -> Option<Value> {
@@ -46,7 +46,7 @@ pub(super) async fn gather(node: &Arc<NodeContext>) -> Option<Value> {
     spawn_blocking(work).await.ok()
 }
 
-async fn ask(node: &NodeContext, address: &str) -> Answer {
+async fn ask(node: &NodeContext, address: &str) -> MemberActivity {
     let mut peer = PeerClient::connect(&node.security, address, ANSWER_TIMEOUT).await?;
     let sessions = list(&mut peer, &AnyRequest::Sessions).await?;
     let statements = list(&mut peer, &AnyRequest::Statements).await?;
@@ -64,7 +64,7 @@ async fn list<T: Item>(
 }
 
 /// Takes the answer and the address of each member. PURE.
-fn describe(mut answers: Vec<(Answer, String)>) -> Value {
+fn describe(mut answers: Vec<(MemberActivity, String)>) -> Value {
     answers.sort_by(|(_, first), (_, second)| first.cmp(second));
     let (mut sessions, mut statements, mut left_out) = (Vec::new(), Vec::new(), Vec::new());
     for (answer, address) in answers {

@@ -31,7 +31,7 @@ const MAX_REPEATS: u32 = 300;
 const MAX_DAMAGED_PLACES: usize = 64;
 
 /// A database, and the number of its pages before a step.
-type Place = (Vec<u8>, u32);
+type StepStart = (Vec<u8>, u32);
 
 pub(super) struct PageCheck {
     file: PathBuf,
@@ -39,9 +39,9 @@ pub(super) struct PageCheck {
     /// True while this check continues that of an earlier process.
     is_continued: bool,
     /// The steps of this check that have met damage, one for each database in which they begin.
-    damaged_places: Vec<Place>,
+    damaged_places: Vec<StepStart>,
     /// Those of an earlier process. They come first, so that the status names the databases again.
-    former_places: Vec<Place>,
+    former_places: Vec<StepStart>,
     /// The position of a check that a transfer has requested, and the steps that it has left.
     requested: Option<(CheckPosition, u32)>,
     /// How often the present step has found the whole file out of reach.
@@ -50,7 +50,7 @@ pub(super) struct PageCheck {
     saved: Instant,
 }
 
-fn position((database, checked_pages): Place) -> CheckPosition {
+fn position((database, checked_pages): StepStart) -> CheckPosition {
     CheckPosition {
         database,
         checked_pages,
@@ -147,7 +147,7 @@ impl PageCheck {
     }
 
     fn note_damage(&mut self, step: CheckPosition) {
-        let is_known = |(database, _): &Place| *database == step.database;
+        let is_known = |(database, _): &StepStart| *database == step.database;
         let places = &mut self.damaged_places;
         if places.len() < MAX_DAMAGED_PLACES && !places.iter().any(is_known) {
             places.push((step.database, step.checked_pages));
