@@ -586,8 +586,13 @@ class Lane:
     """Whose turn it is on a connection, and the short way of a statement through it."""
 
     def __new__(
-        cls, blocks: ContextVar[tuple[object, ...]], decider: Decider, timeout: float | None
-    ) -> Lane: ...
+        cls,
+        blocks: ContextVar[tuple[object, ...]],
+        delayed_commits: list[Any],
+        decider: Decider,
+        timeout: float | None,
+    ) -> Lane:
+        """The short way is closed whenever `delayed_commits` has an item."""
     def use(self, session: Connection | None, parked: Connection | None, is_open: bool) -> None:
         """Go on with these sessions, and open or close the short way."""
     def set_block(self, block: object | None) -> None:

@@ -46,7 +46,11 @@ class Delay(Protocol):
 
 
 DELAYED_COMMITS: Final[list[Delay]] = []
-"""Those of all connections. The list is empty unless this process runs Alembic's migrations."""
+"""Those of all connections. The list is empty unless this process runs Alembic's migrations.
+
+`Executor.end_delayed_commits` is the one hook that ends them. The two fast paths skip that hook, so
+`BlockingExecutor.run` and `Lane.submit` send nothing at once while the list has an item.
+"""
 
 
 class Fate:

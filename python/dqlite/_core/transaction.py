@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, get_args
 from dqlite import _native, exceptions
 from dqlite._connect_options import Timeout, deadline_after
 from dqlite._core import enclosing
-from dqlite._core.executor import DELAYED_COMMITS, Executor
+from dqlite._core.executor import Executor
 from dqlite._core.session.session_state import refuse_released
 from dqlite._core.transaction_control import TransactionControl, begin_statement, check_readonly
 
@@ -98,8 +98,7 @@ class Block:
             raise exceptions.InterfaceError(text)
         self._check_borrower()
         self._check_outside_call()
-        if DELAYED_COMMITS:
-            await self._core.end_delayed_commits()
+        await self._core.end_delayed_commits()
 
         # A signal handler can raise at any step, also after the reply to BEGIN.
         begins = False

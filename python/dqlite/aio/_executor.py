@@ -44,7 +44,7 @@ class Executor(executor.Executor):
     def __init__(self, options: Options, callee: Callee | None = None) -> None:
         """Start without a session; nothing is sent."""
         super().__init__(options, callee)
-        self.lane = _native.Lane(_BLOCKS, self.decider, options.timeout)
+        self.lane = _native.Lane(_BLOCKS, executor.DELAYED_COMMITS, self.decider, options.timeout)
         self._block: _Block | None = None
         self._loop: _event_loop.Loop | None = None
         self._deadline: float | None = None

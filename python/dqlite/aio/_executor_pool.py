@@ -11,7 +11,6 @@ from typing import Any, NoReturn, TypeAlias
 from dqlite import _native, exceptions
 from dqlite._connect_options import Options, deadline_after, seconds_left
 from dqlite._core import after_fork, lending
-from dqlite._core.executor import DELAYED_COMMITS
 from dqlite._core.pool_state import Member, PoolLimits, PoolState
 from dqlite.aio import _event_loop
 from dqlite.aio._executor import Executor
@@ -112,7 +111,7 @@ class ExecutorPool(PoolState[Executor, Waiter]):
             executor = (turn or self.borrow(await self._open(deadline_after(timeout)))).connection
 
         try:
-            future = None if DELAYED_COMMITS else executor.lane.submit(*request)
+            future = executor.lane.submit(*request)
             if future is None:
                 return await executor.perform(*request)
             try:

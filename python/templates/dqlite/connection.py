@@ -33,7 +33,7 @@ from dqlite._core.coordination.companions import Companions
 from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.cursor import BatchResult
-from dqlite._core.executor import DELAYED_COMMITS, RUN
+from dqlite._core.executor import RUN
 from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.script import run_script
 from dqlite._core.session.session_state import refuse_released
@@ -372,7 +372,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
 
         rows = await conn.fetch("SELECT id, name FROM users WHERE age > ?", 30)
         """
-        future = None if DELAYED_COMMITS else self._submit(self._all, sql, args, timeout)
+        future = self._submit(self._all, sql, args, timeout)
         if future is None:
             rows = await self._core.perform(self._all, sql, args, timeout)
         else:
@@ -412,7 +412,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
         cell = self._cell
         if column:
             cell = _native.Projection("value", types=self._core.options.types, column=column)
-        future = None if DELAYED_COMMITS else self._submit(cell, sql, args, timeout)
+        future = self._submit(cell, sql, args, timeout)
         if future is None:
             return await self._core.perform(cell, sql, args, timeout)
         try:
@@ -1154,7 +1154,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
     async def _perform(
         self, projection: _native.Projection, sql: str, args: tuple[Any, ...], timeout: Timeout
     ) -> Any:
-        future = None if DELAYED_COMMITS else self._submit(projection, sql, args, timeout)
+        future = self._submit(projection, sql, args, timeout)
         if future is None:
             return await self._core.perform(projection, sql, args, timeout)
         try:

@@ -12,7 +12,7 @@ use pyo3::PyTraverseError;
 use pyo3::gc::PyVisit;
 use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::types::{PyEllipsis, PyString, PyTuple};
+use pyo3::types::{PyEllipsis, PyList, PyString, PyTuple};
 
 use crate::drivers::event_loop;
 use crate::interpreter::future::StatementFuture;
@@ -31,6 +31,9 @@ const CACHED_STATEMENTS: usize = 16;
 pub(crate) struct StatementLock {
     /// The context variable with the transaction blocks around the running task.
     blocks: Py<PyAny>,
+    /// The delayed commits of all connections. Any thread can add one without telling this lock,
+    /// so `shut` cannot stand for them.
+    delayed_commits: Py<PyList>,
     decider: Py<Decider>,
     queue: Arc<StatementQueue>,
     state: Mutex<LockState>,
@@ -82,13 +85,19 @@ impl StatementLock {
 #[pymethods]
 impl StatementLock {
     #[new]
-    fn new(blocks: Py<PyAny>, decider: Py<Decider>, timeout: Option<f64>) -> Self {
+    fn new(
+        blocks: Py<PyAny>,
+        delayed_commits: Py<PyList>,
+        decider: Py<Decider>,
+        timeout: Option<f64>,
+    ) -> Self {
         let state = LockState {
             timeout,
             ..LockState::default()
         };
         Self {
             blocks,
+            delayed_commits,
             decider,
             queue: Arc::default(),
             state: Mutex::new(state),
@@ -167,6 +176,12 @@ impl StatementLock {
         answer: Option<Bound<'py, StatementFuture>>,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
         let (py, lock) = (slf.py(), slf.get());
+
+        // Python must first end a delayed commit that this statement could notice.
+        if !lock.delayed_commits.bind(py).is_empty() {
+            return Ok(None);
+        }
+
         let (session, block, default) = {
             let state = lock.state();
             let Some(session) = state.session.as_ref().filter(|_| !state.shut) else {
