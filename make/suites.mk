@@ -17,7 +17,8 @@ test-released: test-tools debug-wheel ## the released commit's own Python tests,
 	$(STAGE) "tests of $(RELEASED)" $(BIN)/python tools/test-released $(RELEASED) $(DEBUG_DIST)/*.whl
 
 .PHONY: test-compat
-test-compat: ## the deprecated crate in compat/, which nothing else builds
+test-compat: ## the deprecated items of dqlite-proto, and the crate in compat/, which nothing else builds
+	$(STAGE) "deprecated items of dqlite-proto" cargo test --locked -p dqlite-proto --test integration compat::
 	$(STAGE) libdqlite-sys cargo test --locked -p libdqlite-sys
 
 .PHONY: test-sqlx

@@ -12,14 +12,15 @@ pub(crate) mod set;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use std::{panic, thread};
 
 use dqlite_client::blocking::{Admin, LocalCopies};
 use dqlite_client::{Address, Config, ErrorKind, Lag, LocalCopy, platform};
 use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use self::freshness::Mark;
@@ -259,7 +260,7 @@ fn fetch(
     let arrived = Arc::new(Mutex::new((0, 0)));
     let seen = Arc::clone(&arrived);
     let copies = LocalCopies::new(config, directory).with_progress(move |bytes, total| {
-        *seen.lock().unwrap_or_else(PoisonError::into_inner) = (bytes, total);
+        *seen.lock() = (bytes, total);
     });
     progress.begin("copying", Unit::Bytes, 0);
     let copies = &copies;
@@ -267,7 +268,7 @@ fn fetch(
         thread::scope(|scope| {
             let copy = scope.spawn(move || copies.refresh());
             while !copy.is_finished() {
-                let (bytes, total) = *arrived.lock().unwrap_or_else(PoisonError::into_inner);
+                let (bytes, total) = *arrived.lock();
                 progress.set(bytes, total);
                 thread::sleep(Duration::from_millis(10));
             }

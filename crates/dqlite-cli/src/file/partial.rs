@@ -3,10 +3,10 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{env, process};
 
 use dqlite_client::platform;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::system::{self, Stop};
 
@@ -20,7 +20,7 @@ static UNFINISHED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 static HINT: Mutex<&str> = Mutex::new("");
 
 fn unfinished() -> MutexGuard<'static, Vec<PathBuf>> {
-    UNFINISHED.lock().unwrap_or_else(PoisonError::into_inner)
+    UNFINISHED.lock()
 }
 
 /// A directory for unfinished files. It is removed with everything in it.
@@ -153,7 +153,7 @@ pub(crate) fn names_in(directory: &Path) -> io::Result<Vec<String>> {
 
 /// Sets what the user is told after a signal from now on.
 pub(crate) fn say_at_signals(hint: &'static str) {
-    *HINT.lock().unwrap_or_else(PoisonError::into_inner) = hint;
+    *HINT.lock() = hint;
 }
 
 /// Ends the process at SIGINT and SIGTERM with the usual status, without unfinished files. A file
@@ -163,7 +163,7 @@ pub(crate) fn remove_at_signals() -> io::Result<()> {
         for path in unfinished().iter() {
             let _ = fs::remove_dir_all(path);
         }
-        let hint = HINT.lock().unwrap_or_else(PoisonError::into_inner);
+        let hint = HINT.lock();
         eprintln!("\ndqlite: interrupted{hint}");
         process::exit(match stop {
             Stop::Interrupt => 130,

@@ -1,11 +1,11 @@
 //! Options that can be changed while the node runs.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 use dqlite_control::Options;
 use dqlite_control::options::{ExtraConfig, NodeConfig, TraceSql};
+use parking_lot::RwLock;
 use serde_json::Value;
 use tracing::Level;
 
@@ -34,7 +34,7 @@ impl RuntimeOptions {
 
     /// Applies changes that were checked.
     pub(crate) fn change(&self, options: &Options) {
-        let (config, extra) = &mut *self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let (config, extra) = &mut *self.current.write();
         config.change(options);
         extra.change(options);
         let (trace_sql, slow_statement_ms) = (config.trace_sql as u32, config.slow_statement_ms);
@@ -45,7 +45,7 @@ impl RuntimeOptions {
 
     /// Reads current values.
     pub(crate) fn get<T>(&self, read: impl FnOnce(&NodeConfig, &ExtraConfig) -> T) -> T {
-        let (config, extra) = &*self.current.read().unwrap_or_else(PoisonError::into_inner);
+        let (config, extra) = &*self.current.read();
         read(config, extra)
     }
 
