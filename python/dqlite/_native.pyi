@@ -205,10 +205,8 @@ class Batch:
 class Doubt:
     """A write whose reply was lost; the only argument of a call on a later session."""
 
-Setback: TypeAlias = tuple[str, int, str, str, str]
-"""An error: ``"failure"``, ``"loss"`` or ``"other"``; its code, message, outcome and advice."""
-Step: TypeAlias = tuple[str, Any]
-"""The name of a step, and its argument. ``dqlite_client::decider::Step`` explains each."""
+_Setback: TypeAlias = tuple[str, int, str, str, str]
+_Step: TypeAlias = tuple[str, Any]
 
 @final
 class Call:
@@ -246,13 +244,13 @@ class Decider:
         call: Call,
         session: Connection | None,
         sql: str | None,
-        error: Setback,
+        error: _Setback,
         *,
         is_broken: bool,
         reconnect: bool,
-    ) -> Step: ...
-    def step_succeeded(self, call: Call) -> Step: ...
-    def step_failed(self, call: Call, error: Setback) -> Step: ...
+    ) -> _Step: ...
+    def step_succeeded(self, call: Call) -> _Step: ...
+    def step_failed(self, call: Call, error: _Setback) -> _Step: ...
 
 @final
 class Wait:

@@ -29,6 +29,7 @@ class Callbacks(Protocol):
 
     def check_failed(self, error: exceptions.Error) -> exceptions.Error:
         """Return the error of a borrower whose new session has failed `check` with `error`."""
+        ...
 
 
 async def connect(

@@ -117,6 +117,7 @@ impl Succession {
             // SQLite ignores this PRAGMA in a transaction.
             Class::Setting(setting) if setting.key == "foreign_keys" && transaction.is_open() => {}
             Class::Setting(setting) => successor.set(setting),
+            Class::Temporary(sql) if successor.temporary_objects.contains(sql) => {}
             Class::Temporary(sql) if successor.temporary_objects.len() < MAX_TEMPORARY_OBJECTS => {
                 successor.temporary_objects.push(sql.clone());
             }

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from copy import copy
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, TypeAlias
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import deadline_after, seconds_left
@@ -11,8 +11,10 @@ from dqlite._core.session.session_setup import SessionSetup, lost_in_set_up
 from dqlite._core.session.session_state import applying_settings
 from dqlite._core.session.waiting import RUN, UNSENT
 
-if TYPE_CHECKING:
-    from dqlite._native import Setback, Step
+Setback: TypeAlias = tuple[str, int, str, str, str]
+"""An error: ``"failure"``, ``"loss"`` or ``"other"``; its code, message, outcome and advice."""
+Step: TypeAlias = tuple[str, Any]
+"""The name of a step, and its argument. ``dqlite_client::decider::Step`` explains each."""
 
 _CLOSED: Final[Setback] = ("loss", 0, "", "not_sent", "elsewhere")
 """A session was found closed before anything was sent."""
