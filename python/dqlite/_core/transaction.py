@@ -153,9 +153,8 @@ class Block:
                 elif not self._core.broken:
                     await self._send(f"ROLLBACK TO {self._savepoint}")
                     await self._send(f"RELEASE {self._savepoint}")
-        except BaseException as error:
-            if self.is_savepoint or not isinstance(error, exceptions.Error):
-                self._abort()
+        except BaseException:
+            self._abort()
             raise
         finally:
             self._leave()

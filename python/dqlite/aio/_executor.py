@@ -157,7 +157,11 @@ class Executor(executor.Executor):
         barrier: bool = False,
     ) -> Any:
         future = session.submit(projection, sql, args, seconds_left(deadline), barrier=barrier)
-        return executor.UNSENT if future is None else await self._answer(session, future, sql)
+        if future is None:
+            # Nothing is sent in a cancelled scope of trio, and the caller would try for ever.
+            await _event_loop.checkpoint()
+            return executor.UNSENT
+        return await self._answer(session, future, sql)
 
     async def _send_sets(
         self,

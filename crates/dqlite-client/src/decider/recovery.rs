@@ -143,6 +143,10 @@ impl Decider {
         let recovery = call.recovery.as_mut().expect("a step has run");
 
         match (&recovery.stage, recovery.goal) {
+            // Another task has ended the transaction meanwhile, so nobody would end the new one.
+            (Stage::Beginning, _) if self.lost_transaction == LostTransaction::Ended => {
+                Step::Fail(Verdict::Stands(recovery.retry))
+            }
             (Stage::Opening, Goal::Repeat) | (Stage::Beginning, _) => recovery.adopt(Step::Send),
             (Stage::Opening, Goal::BeginAgain) => recovery.begin_again(),
             (Stage::Opening, Goal::Ask(doubt)) => {
@@ -420,6 +424,8 @@ impl Goal {
             (_, Some(doubt)) if is_unknown => Some(Self::Ask(doubt)),
             (Ended::Transaction, _) => None,
             _ if is_unknown => None,
+            // The request belongs to a transaction that another task has ended since.
+            _ if setback.retry == Retry::Transaction => None,
             // The refused write has called a function of the program.
             (Ended::Nothing, Some(doubt)) if doubt.was_seen() => None,
             // With temporary objects, the next attempt reports their loss and sends nothing.

@@ -331,14 +331,15 @@ impl Error {
 
     /// The error of a later commit, if this error has ended the transaction.
     pub(crate) fn for_commit(&self, is_session_lost: bool) -> Self {
-        let retry = match self.retry() {
-            Retry::No if !is_session_lost => Retry::No,
-            _ => Retry::Transaction,
+        let (outcome, retry) = match self.retry() {
+            _ if is_session_lost => (Outcome::NotSent, Retry::Transaction),
+            Retry::No => (Outcome::Refused, Retry::No),
+            _ => (Outcome::Refused, Retry::Transaction),
         };
 
         self.duplicate()
             .with_suffix(" (this earlier error has rolled back the transaction)")
-            .with_outcome(Outcome::NotSent, retry)
+            .with_outcome(outcome, retry)
     }
 
     /// A copy of what describes a failed statement. The source cannot be copied.

@@ -53,17 +53,18 @@ pub(crate) enum TransactionState {
 impl TransactionState {
     /// Returns an error if the transaction cannot continue.
     pub(crate) fn check(self) -> Result<()> {
-        let error = match self {
+        match self {
             Self::MustRollBack => {
-                Error::usage("the transaction cannot continue after an earlier error; roll it back")
+                let text = "the transaction cannot continue after an earlier error; roll it back";
+                Err(Error::usage(text).with_outcome(Outcome::NotSent, Retry::Transaction))
             }
-            Self::Aborted => Error::new(
-                ErrorKind::Rejected,
-                "an earlier error has rolled back the transaction; nothing of it was committed",
-            ),
-            _ => return Ok(()),
-        };
-        Err(error.with_outcome(Outcome::NotSent, Retry::Transaction))
+            Self::Aborted => {
+                let text = "an earlier error has rolled back the transaction; nothing of it was \
+                            committed";
+                Err(Error::new(ErrorKind::Rejected, text).with_outcome(Outcome::Refused, Retry::No))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns true if the next statement belongs to a transaction.

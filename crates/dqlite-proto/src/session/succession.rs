@@ -54,11 +54,7 @@ pub(super) enum Owner {
 impl Succession {
     /// Begins with the settings and counters of an earlier session.
     pub(super) fn new(earlier: &Successor, has_receipts: bool, clock: fn() -> Instant) -> Self {
-        let successor = Successor {
-            settings: earlier.settings.clone(),
-            counters: earlier.counters,
-            ..Successor::default()
-        };
+        let successor = earlier.inherited();
 
         Self {
             clock,

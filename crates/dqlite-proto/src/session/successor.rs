@@ -105,6 +105,17 @@ impl Successor {
         self.begin().and(self.near_transaction.clone())
     }
 
+    /// What the next session leaves in turn if it runs nothing. The transaction and the temporary
+    /// objects have ended with the earlier session.
+    #[must_use]
+    pub fn inherited(&self) -> Self {
+        Self {
+            settings: self.settings.clone(),
+            counters: self.counters,
+            ..Self::default()
+        }
+    }
+
     /// Drops the settings and the temporary objects, which a pool's former borrower has made.
     pub fn forget_borrower(&mut self) {
         self.settings.clear();

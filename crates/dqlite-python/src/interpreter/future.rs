@@ -51,7 +51,8 @@ enum FutureResult {
     Done(Py<PyAny>),
     /// The traceback refers to frames that hold this future, so the garbage collector must see it.
     Failed(Py<PyBaseException>),
-    Cancelled,
+    /// With the message of `cancel`, by which anyio recognizes its own cancellation.
+    Cancelled(Option<Py<PyAny>>),
 }
 
 impl StatementFuture {
@@ -140,7 +141,10 @@ impl StatementFuture {
                 let error = error.clone_ref(py).into_bound(py);
                 Some(Err(PyErr::from_value(error.into_any())))
             }
-            FutureResult::Cancelled => Some(Err(cancelled(py))),
+            FutureResult::Cancelled(message) => {
+                let message = message.as_ref().map(|it| it.clone_ref(py));
+                Some(Err(cancelled(py, message)))
+            }
         }
     }
 
@@ -235,13 +239,12 @@ impl StatementFuture {
 
     #[pyo3(signature = (msg = None))]
     fn cancel(slf: &Bound<'_, Self>, msg: Option<Py<PyAny>>) -> bool {
-        drop(msg);
         let callbacks = {
             let mut state = slf.get().state();
             if !matches!(state.result, FutureResult::Pending) {
                 return false;
             }
-            state.result = FutureResult::Cancelled;
+            state.result = FutureResult::Cancelled(msg);
             std::mem::take(&mut state.callbacks)
         };
         for (callback, context) in callbacks {
@@ -255,7 +258,7 @@ impl StatementFuture {
     }
 
     fn cancelled(&self) -> bool {
-        matches!(self.state().result, FutureResult::Cancelled)
+        matches!(self.state().result, FutureResult::Cancelled(_))
     }
 
     fn result(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
@@ -264,7 +267,7 @@ impl StatementFuture {
 
     fn exception(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         if self.cancelled() {
-            return Err(cancelled(py));
+            return self.told(py).map(Some);
         }
         let error = self.told(py).err();
         Ok(error.map(|error| error.into_value(py).into_any()))
@@ -280,16 +283,16 @@ impl StatementFuture {
             context.as_ref().map_or(Ok(()), |one| visit.call(one))?;
         }
         match &state.result {
-            FutureResult::Done(value) => visit.call(value),
+            FutureResult::Done(value) | FutureResult::Cancelled(Some(value)) => visit.call(value),
             FutureResult::Failed(error) => visit.call(error),
-            FutureResult::Pending | FutureResult::Cancelled => Ok(()),
+            FutureResult::Pending | FutureResult::Cancelled(None) => Ok(()),
         }
     }
 
     fn __clear__(&self) {
         let taken = {
             let mut state = self.state();
-            let result = std::mem::replace(&mut state.result, FutureResult::Cancelled);
+            let result = std::mem::replace(&mut state.result, FutureResult::Cancelled(None));
             (std::mem::take(&mut state.callbacks), result)
         };
         drop(taken);
@@ -316,13 +319,16 @@ fn throw(error: &Bound<'_, PyAny>) -> PyResult<()> {
     Err(PyErr::from_value(error.clone()))
 }
 
-fn cancelled(py: Python<'_>) -> PyErr {
+fn cancelled(py: Python<'_>, message: Option<Py<PyAny>>) -> PyErr {
     static CANCELLED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let class = CANCELLED.get_or_try_init(py, || {
         py.import("asyncio")?
             .getattr("CancelledError")
             .map(Bound::unbind)
     });
-    let made = class.and_then(|class| class.bind(py).call0());
+    let made = class.and_then(|class| match message {
+        Some(message) => class.bind(py).call1((message,)),
+        None => class.bind(py).call0(),
+    });
     made.map_or_else(|error| error, PyErr::from_value)
 }

@@ -75,7 +75,7 @@ class Search:
             return self.in_doubt
 
         error = self.in_doubt or self.last or self.first
-        assert error is not None  # noqa: S101 - a search without a statement has taken a step
+        assert error is not None  # noqa: S101 - a statement or a step has failed
         if argument == "transaction" and error.retryable:
             error.retry = "transaction"
         return error
@@ -122,7 +122,7 @@ class Failover(SessionSetup):
 
         step = await self._search(search, step)
         if step[0] != "send":
-            raise search.error(step)
+            raise self._must_roll_back() if search.last is None else search.error(step)
 
     async def _search(self, search: Search, step: Step) -> Step:
         """Take the steps that concern a new session, and return the one that follows them."""

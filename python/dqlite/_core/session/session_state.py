@@ -393,13 +393,12 @@ class SessionState:
 
     def abandoned(self, sql: str) -> None:
         """Handle a statement that was sent and whose answer is no longer awaited."""
-        session = self.session
-        if session is None:
+        if self.session is None:
             return
         if _native.statement_kind(sql) in {"begin", "commit", "rollback"}:
             self._has_failed_commit = _native.statement_verb(sql) == "commit"
             self.terminate()  # the server may hold the write lock for it
-        elif session.in_transaction:
+        elif self.in_transaction:
             self.mark(broken=True)
 
     def terminate(self) -> None:

@@ -138,7 +138,7 @@ async fn commit_returns_the_ignored_error_that_has_ended_the_transaction() {
         commit_errors.push(transaction.commit().await.unwrap_err());
 
         for error in commit_errors {
-            assert_eq!(outcome(&error), Some(Outcome::NotSent), "{error}");
+            assert_eq!(outcome(&error), Some(Outcome::Refused), "{error}");
             let error = error.as_database_error().unwrap();
             assert!(error.is_unique_violation(), "{error}");
             let reason = "this earlier error has rolled back the transaction";

@@ -75,7 +75,7 @@ impl Connection {
         match state.link() {
             Some(link) => link.session_mut().follow_leader(&successor, Instant::now),
             // This session is lost already, and passes on what it should have got.
-            None => state.successor = successor,
+            None => state.successor = successor.inherited(),
         }
         settings
     }
