@@ -184,10 +184,11 @@ impl Decider {
 
     fn after_near_failure(&mut self, setback: Setback<'_>) -> Step {
         let refusal = match setback.cause {
-            Cause::Failure(failure) => match Refusal::of(failure) {
-                None if setback.retry != Retry::No => Some(Refusal::Statement),
-                refusal => refusal,
-            },
+            // An interrupt that allows a retry is neither a timeout nor an operator's order.
+            Cause::Failure(failure) if failure.kind() == FailureKind::Interrupted => {
+                (setback.retry != Retry::No).then_some(Refusal::Statement)
+            }
+            Cause::Failure(failure) => Refusal::of(failure),
             Cause::Loss => Some(Refusal::Node),
             Cause::Other => None,
         };
