@@ -52,7 +52,8 @@ pub(crate) use stream::Stream;
 pub(crate) struct ConnectionCore<D> {
     // These belong to the connection.
     pub(crate) config: Config,
-    pub(crate) decider: Decider,
+    /// Boxed: the future that opens a connection holds this struct several times.
+    pub(crate) decider: Box<Decider>,
     setup: SessionSetup<D>,
     functions: Arc<Functions>,
     /// The other session of the level `fresh`.
@@ -143,7 +144,10 @@ impl<D: Driver> ConnectionCore<D> {
 
         Ok(Self {
             config: config.clone(),
-            decider: Decider::new(Policy::of_rust(config.connect_timeout), fastrand::u64(..)),
+            decider: Box::new(Decider::new(
+                Policy::of_rust(config.connect_timeout),
+                fastrand::u64(..),
+            )),
             setup: SessionSetup::None,
             functions,
             parked: None,
