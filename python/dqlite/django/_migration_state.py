@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Any
@@ -17,11 +18,18 @@ class MigrationState:
 
     def __init__(self, backend: Any) -> None:
         """Start outside of migrations."""
-        self._backend = backend
+        self._weak_backend = weakref.ref(backend)
         self.is_migrating = False
         """Whether statements run without the default timeout."""
         self.lease: MigrationLease | None = None
         """Guards each write while this connection runs migrations."""
+
+    @property
+    def _backend(self) -> Any:
+        # Django expects that a closed backend is freed without the garbage collector.
+        backend = self._weak_backend()
+        assert backend is not None  # noqa: S101 - the backend owns this object
+        return backend
 
     @contextmanager
     def migrating(self) -> Generator[None]:

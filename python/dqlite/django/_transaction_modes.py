@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable
 from typing import Any, cast
 
@@ -28,7 +29,14 @@ class TransactionModes:
 
     def __init__(self, backend: DatabaseWrapper) -> None:
         """Serve this backend. It keeps the mode, because Django reads it there."""
-        self._backend = backend
+        self._weak_backend = weakref.ref(backend)
+
+    @property
+    def _backend(self) -> DatabaseWrapper:
+        # Django expects that a closed backend is freed without the garbage collector.
+        backend = self._weak_backend()
+        assert backend is not None  # noqa: S101 - the backend owns this object
+        return backend
 
     def checked(self, given: object) -> str:
         """Return the mode for a value in OPTIONS; ImproperlyConfigured for an unknown one."""
