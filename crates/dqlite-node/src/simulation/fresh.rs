@@ -192,6 +192,18 @@ impl World {
     }
 
     fn ask_raft(&mut self, server: usize, read: FreshRead, arrived: Duration, enough: Option<u64>) {
+        let answer = self.confirm_by_raft(server, arrived, enough);
+        let waiting = &mut self.fresh_sessions[server].waiting;
+        waiting.push((read, arrived, answer));
+    }
+
+    /// Asks whether a server has all that a read must see. The answer may come later.
+    pub(super) fn confirm_by_raft(
+        &mut self,
+        server: usize,
+        arrived: Duration,
+        enough: Option<u64>,
+    ) -> mpsc::Receiver<bool> {
         let (done, answer) = mpsc::channel();
         let reader = move |is_confirmed| {
             // The process may have ended.
@@ -205,8 +217,7 @@ impl World {
             let done = move |it| reader(it == Confirmation::Confirmed);
             raft.confirm_read(enough, Box::new(done));
         }
-        let waiting = &mut self.fresh_sessions[server].waiting;
-        waiting.push((read, arrived, answer));
+        answer
     }
 
     /// Returns true if the trial has answered the read.

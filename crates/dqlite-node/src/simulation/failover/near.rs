@@ -2,15 +2,10 @@
 //!
 //! [`fresh`](crate::simulation::fresh) has the reads under a permit, and those in a scope.
 
-use std::sync::mpsc;
-use std::time::Duration;
-
 use dqlite_proto::AnyRequest;
 use dqlite_proto::fresh::Moved;
-use dqlite_raft::Confirmation;
 
 use super::program::LAST_ROW;
-use crate::simulation::World;
 
 /// What a transaction has read before it moves to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,28 +41,4 @@ impl Reads {
 
 pub(super) fn evidence(seen_row: Option<i64>) -> Vec<u8> {
     seen_row.map_or_else(Vec::new, |row| row.to_le_bytes().to_vec())
-}
-
-impl World {
-    /// Asks whether a server has all that a read must see. The answer may come later.
-    pub(super) fn confirm_near(
-        &mut self,
-        server: usize,
-        arrived: Duration,
-    ) -> mpsc::Receiver<bool> {
-        let (done, answer) = mpsc::channel();
-        let reader = move |is_confirmed| {
-            // The session may have ended.
-            let _ = done.send(is_confirmed);
-        };
-
-        let raft = &self.servers[server].running().raft;
-        if raft.status().is_elected() {
-            reader(raft.use_lease(arrived));
-        } else {
-            let done = move |it| reader(it == Confirmation::Confirmed);
-            raft.confirm_read(None, Box::new(done));
-        }
-        answer
-    }
 }

@@ -347,7 +347,7 @@ impl World {
             session.stage = Stage::Confirmed { least_row };
         } else {
             let arrived = self.servers[session.server].clock(self.now);
-            let answer = self.confirm_near(session.server, arrived);
+            let answer = self.confirm_by_raft(session.server, arrived, None);
             session.stage = Stage::Asking { answer, least_row };
         }
     }
