@@ -87,6 +87,30 @@ def test_backup_becomes_the_first_node_of_a_cluster(old, tmp_path):
         transfer.create_node(old, tmp_path / "n1", first)
 
 
+@pytest.mark.namespaces
+@pytest.mark.parametrize(
+    "protect",
+    # In a user namespace of its own, even root must obey the permissions.
+    ["chmod 555 . && exec unshare --user", "mount -o bind,ro . . && cd $PWD && exec"],
+    ids=["permissions", "mount"],
+)
+def test_file_in_wal_mode_in_a_read_only_directory_is_refused_with_advice(old, tmp_path, protect):
+    with closing(sqlite3.connect(old)) as file:
+        file.execute("PRAGMA journal_mode = WAL")
+    source = tmp_path / "source"
+    source.mkdir()
+    old.rename(source / "old.db")
+
+    shell = ["unshare", "--map-root-user", "--mount", "sh", "-c", f'{protect} "$@"', "sh"]
+    restore = [executable(), "restore", "old.db", "app", "--into", tmp_path / "n1"]
+    command = [*shell, *restore, "--address", free_addresses(1)[0]]
+    done = subprocess.run(command, cwd=source, capture_output=True, text=True, check=False)
+    source.chmod(0o755)
+
+    assert done.returncode == 1
+    assert "to a directory in which you may write" in done.stderr
+
+
 def test_errors_are_typed(cluster, old, tmp_path):
     target = cluster.url("app")
     transfer.import_file(old, target)

@@ -132,7 +132,13 @@ fn snapshot(path: &Path) -> Result<Database> {
     let begun = database.execute("PRAGMA cache_size = -8000; BEGIN; SELECT * FROM sqlite_schema");
     begun.map_err(|error| {
         let code = error.sqlite_extended_error_code().unwrap_or(0);
-        if UNFINISHED.contains(&code) || code & 0xff == ffi::SQLITE_CANTOPEN {
+        if code == ffi::SQLITE_READONLY_DIRECTORY || code & 0xff == ffi::SQLITE_CANTOPEN {
+            let text = "SQLite cannot create or open the files beside it, which it needs in WAL \
+                        mode. Copy the file, with any -wal or -journal file, to a directory in \
+                        which you may write";
+            return Failure::failed(format!("{error}: {text}"));
+        }
+        if UNFINISHED.contains(&code) {
             let text = "a program that was writing to it did not end properly. Open the file once \
                         with that program or with sqlite3, which repairs it";
             return Failure::failed(format!("{error}: {text}"));
