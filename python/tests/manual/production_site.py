@@ -25,6 +25,7 @@ from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 
+import pytest
 from production_systemctl import localized
 
 from dqlite._node.diagnostics import executable
@@ -36,6 +37,7 @@ PAGE = (ROOT / "docs/production.md").read_text().replace("s3://my-bucket", f"{SI
 COMMANDS = re.findall(r"^```sh\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
 (DATABASES,) = re.findall(r"^```python\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
 WAIT_TIMEOUT_S = 120
+FAILED_TASK = SITE / "failed-task"
 
 STAND_INS = f"""
 useradd() {{ mkdir -p "$HOME"; }}
@@ -59,17 +61,20 @@ SETTINGS = """
 ALLOWED_HOSTS, INSTALLED_APPS, ROOT_URLCONF, SECRET_KEY = ["*"], ["shop"], "shop.urls", "test"
 """
 SQLITE = 'DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3"}}'
-WORKER = """
-import time
+WORKER = f"""
+import pathlib, signal, subprocess
 from django.core.management.base import BaseCommand
 from django.db.models import F
 from shop.models import Item
 
 class Command(BaseCommand):
     def handle(self, **options):
-        while True:
+        signals = []
+        signal.signal(signal.SIGTERM, lambda *_: signals.append(1))
+        while not signals:
             Item.objects.filter(name="milk").update(stock=F("stock") + 1)
-            time.sleep(0.2)
+            if subprocess.run(["sleep", "0.5"]).returncode == -signal.SIGTERM:
+                pathlib.Path("{FAILED_TASK}").touch()
 """
 MIGRATION = """
 from django.db import migrations
@@ -270,6 +275,17 @@ def deploy_twice(machines: list[Machine]) -> None:
     wait_until(all_have_the_new_limit)
 
 
+def deploy_broken_release(machine: Machine) -> None:
+    """`migrate` loads no middleware, so only the server can notice that one is missing."""
+    settings = (machine.project / "shop/settings.py").read_text()
+    machine.write("shop/settings.py", settings + "MIDDLEWARE = ['missing.Middleware']")
+    with pytest.raises(subprocess.CalledProcessError):
+        machine.paste("systemctl reload")
+
+    assert shop_of(machine, "tea")
+    machine.write("shop/settings.py", settings)
+
+
 def replace_first(machines: list[Machine], orders: list[str]) -> None:
     second = machines[1]
     second.paste("cluster transfer")
@@ -299,6 +315,8 @@ def main(haproxy: str, promtool: str) -> None:
     orders: list[str] = []
     with customer(orders):
         deploy_twice(machines)
+        assert not FAILED_TASK.exists(), "a deployment has ended the child process of a task"
+        deploy_broken_release(machines[1])
     replace_first(machines, orders)
     assert orders
     milk = shop_of(machines[0], "milk")

@@ -78,6 +78,9 @@ class Unit:
             os._exit(0)
 
     def restart(self) -> None:
+        os.environ["MAINPID"] = self.main.read_text()
+        assert self.succeeds("ExecStop")
+
         os.kill(int(self.keeper.read_text()), signal.SIGTERM)
         while self.keeper.exists():
             time.sleep(0.05)

@@ -131,7 +131,7 @@ class Machine:
         shell(inside, "nsenter", f"--net={self.network}")
 
         self.web = Server(self, "web")
-        self.worker = Program(self, "worker", "manage.py", "ship")
+        self.worker = Worker(self, "worker", "manage.py", "ship")
         self.importer = Program(self, "importer", "manage.py", "import_prices")
         self.programs = (self.web, self.worker, self.importer)
 
@@ -238,6 +238,16 @@ class Program:
         return status
 
 
+class Worker(Program):
+    """The stop of `deploy/app-worker.service`: the node gets its signal after the worker's end."""
+
+    def _end(self, number):
+        if number == signal.SIGTERM:
+            self.main.terminate()
+            self.main.wait(WAIT_TIMEOUT_S)
+        return super()._end(number)
+
+
 class Server(Program):
     """The commands of `deploy/app-web@.service`."""
 
@@ -252,6 +262,9 @@ class Server(Program):
 
     def reload(self):
         self._migrate()
+        status = self._spawn("-m", "gunicorn", "--check-config", "shop.wsgi").wait(WAIT_TIMEOUT_S)
+        assert status == 0, f"the new code of {self} does not load"
+
         former = self._workers()
         self.main.send_signal(signal.SIGHUP)
         wait_until(f"{self} has new workers", lambda: not former & self._workers())
