@@ -31,6 +31,59 @@ def test_exit_during_queries(url):
         assert (ended.returncode, ended.stderr) == (0, "")
 
 
+WAITS_FOR_A_LEADER = """
+import sys, threading, time
+import dqlite
+
+def connect():
+    dqlite.connect(f"dqlite://{sys.argv[1]}/app", connect_timeout=3600)
+
+threading.Thread(target=connect, daemon=True).start()
+time.sleep(0.2)
+"""
+
+RUNS_A_POLICY = """
+import sys, threading, time
+import sqlalchemy
+
+def reject_slowly(address):
+    started.set()
+    time.sleep(0.2)
+    return False
+
+started = threading.Event()
+options = {"connect_timeout": 3600, "redirect_policy": reject_slowly}
+engine = sqlalchemy.create_engine(f"dqlite://{sys.argv[1]}/app", connect_args=options)
+threading.Thread(target=engine.connect, daemon=True).start()
+assert started.wait(30)
+"""
+
+# The process outlives its interpreter by a second, as it can on a busy machine.
+ENDS_SLOWLY = """
+import ctypes
+libc = ctypes.CDLL(None)
+libc.__cxa_atexit(libc.sleep, ctypes.c_void_p(1), None)
+"""
+
+
+def end_slowly(code, address):
+    program = [sys.executable, "-c", ENDS_SLOWLY + code, address]
+    ended = subprocess.run(program, capture_output=True, text=True, timeout=50, check=False)
+    return ended.returncode, ended.stderr
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs the C library of Linux")
+def test_exit_while_a_thread_waits_for_a_leader(addresses):
+    assert end_slowly(WAITS_FOR_A_LEADER, addresses(1)[0]) == (0, "")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs the C library of Linux")
+def test_exit_while_a_thread_runs_the_redirect_policy(server):
+    # The node reports another name for itself, so the client asks the policy.
+    other_name = server.address.replace("127.0.0.1", "localhost")
+    assert end_slowly(RUNS_A_POLICY, other_name) == (0, "")
+
+
 LEFT_OPEN = """
 import asyncio, os, sys
 import dqlite, dqlite.aio, dqliteclient, dqlitedbapi.aio

@@ -1,9 +1,11 @@
-//! Waiting without the GIL, safe at the exit of the interpreter.
+//! Releasing and taking the GIL, safe at the exit of the interpreter.
 //!
 //! When the interpreter exits, Python before 3.14 ends each other thread that asks for the GIL. It
-//! unwinds the thread's stack, which crashes in compiled code that is not Python's. So a thread
-//! whose work here ends after that point does not ask for the GIL. It sleeps until the process
-//! ends.
+//! unwinds the thread's stack, which crashes in compiled code that is not Python's. Later, Python
+//! itself crashes on such a request. So only the main thread asks for the GIL once the exit has
+//! begun. All other code uses [`detach`] and [`attach`], and clippy refuses the calls of PyO3.
+
+#![expect(clippy::disallowed_methods, reason = "this module guards those calls")]
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
@@ -18,25 +20,55 @@ use crate::interpreter::main_thread;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 static EXITING: AtomicBool = AtomicBool::new(false);
-/// Number of threads that are about to take the GIL again.
+/// Number of threads that are about to take the GIL again, or that are inside [`attach`].
 static RETURNING: AtomicUsize = AtomicUsize::new(0);
 
-/// Runs `work` with the GIL released.
+/// Runs `work` with the GIL released. A thread that may not take the GIL again sleeps until the
+/// process ends.
 pub(crate) fn detach<T: Send>(py: Python<'_>, work: impl FnOnce() -> T + Send) -> T {
     main_thread::identify(py);
     let result = py.detach(|| {
         let result = work();
-        RETURNING.fetch_add(1, Ordering::SeqCst);
-        if EXITING.load(Ordering::SeqCst) && !main_thread::is_current() {
-            RETURNING.fetch_sub(1, Ordering::SeqCst);
+        if !begin_return() {
             loop {
                 thread::park();
             }
         }
         result
     });
-    RETURNING.fetch_sub(1, Ordering::SeqCst);
+    end_return();
     result
+}
+
+/// Runs `work` with the GIL. Returns `None` if this thread may not take the GIL any more.
+pub(crate) fn attach<T>(work: impl FnOnce(Python<'_>) -> T) -> Option<T> {
+    // The main thread runs the exit, so it needs no count. It may also fork in a signal handler.
+    if main_thread::is_current() {
+        return Python::try_attach(work);
+    }
+
+    if !begin_return() {
+        return None;
+    }
+    // The thread counts until `work` ends, because Python code releases the GIL now and then.
+    let result = Python::try_attach(work);
+    end_return();
+    result
+}
+
+/// Returns true if this thread may take the GIL. [`exit`] then waits for [`end_return`].
+fn begin_return() -> bool {
+    // The count comes first. Otherwise `exit` could run between the check and the count.
+    RETURNING.fetch_add(1, Ordering::SeqCst);
+    if EXITING.load(Ordering::SeqCst) && !main_thread::is_current() {
+        end_return();
+        return false;
+    }
+    true
+}
+
+fn end_return() {
+    RETURNING.fetch_sub(1, Ordering::SeqCst);
 }
 
 /// Tells Python to call [`exit`] at its exit, and [`reset`] in forked processes.

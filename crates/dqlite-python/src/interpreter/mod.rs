@@ -3,7 +3,7 @@
 //! | module | holds |
 //! |---|---|
 //! | `affinity` | the process and thread that may use an object |
-//! | `detach` | work with the GIL released |
+//! | `detach` | releasing and taking the GIL |
 //! | `future` | the awaitable of a statement |
 //! | `gevent` | waits that let other greenlets run |
 //! | `interrupt` | interrupts from other threads |

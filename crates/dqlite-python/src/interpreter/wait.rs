@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 
+use crate::interpreter::detach::attach;
 use crate::interpreter::main_thread;
 
 /// Converts seconds from Python. A negative number or NaN is zero.
@@ -27,6 +28,5 @@ pub(crate) fn signalled() -> Option<PyErr> {
         return None;
     }
 
-    // A finalizer can wait while the interpreter ends. `attach` would panic then.
-    Python::try_attach(|py| py.check_signals().err()).flatten()
+    attach(|py| py.check_signals().err()).flatten()
 }

@@ -12,6 +12,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyList, PyString};
 
 use crate::errors;
+use crate::interpreter::detach::attach;
 use crate::session::circuit_breaker::CircuitBreaker;
 
 /// The default of `max_buffered_bytes`.
@@ -250,7 +251,7 @@ fn at_level(
 /// Calls the redirect policy. An exception in it rejects the address, and so does the end of the
 /// interpreter.
 fn accepts(policy: &Py<PyAny>, address: &str) -> bool {
-    let answer = Python::try_attach(|py| {
+    let answer = attach(|py| {
         let answer = policy.call1(py, (address,));
         answer.and_then(|answer| answer.is_truthy(py))
     });

@@ -11,7 +11,7 @@ use pyo3::prelude::*;
 
 use crate::errors;
 use crate::interpreter::affinity::Affinity;
-use crate::interpreter::detach::detach;
+use crate::interpreter::detach::{attach, detach};
 use crate::interpreter::gevent;
 use crate::interpreter::wait::{duration, signalled};
 use crate::session::config::Config;
@@ -66,14 +66,15 @@ pub(crate) fn warn_of_expiry(py: Python<'_>, config: &dqlite_client::Config) -> 
 
 /// Returns the error of a connection attempt that the caller has cancelled.
 fn interrupted(given_up: &Py<PyAny>) -> Option<PyErr> {
-    Python::attach(|py| {
+    let error = attach(|py| {
         let wanted = given_up.call0(py).and_then(|answer| answer.is_truthy(py));
         match wanted {
             Ok(false) => None,
             Ok(true) => Some(errors::interrupted(py, None)),
             Err(error) => Some(error),
         }
-    })
+    });
+    error.flatten()
 }
 
 /// A connection attempt in its own thread.

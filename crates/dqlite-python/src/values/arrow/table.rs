@@ -11,6 +11,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyCapsule, PyList};
 
 use crate::errors;
+use crate::interpreter::detach::attach;
 
 /// Record batches in memory; the stub has the documentation.
 #[pyclass(frozen, module = "dqlite.arrow")]
@@ -152,7 +153,7 @@ impl Iterator for PulledBatches {
             }
 
             let (pull, _) = self.calls.as_ref()?;
-            let pulled = Python::attach(|py| match pull.call0(py) {
+            let pulled = attach(|py| match pull.call0(py) {
                 Ok(answer) if answer.is_none(py) => Ok(None),
                 Ok(answer) => {
                     let table = answer.bind(py).cast::<ArrowTable>().map_err(PyErr::from);
@@ -161,6 +162,10 @@ impl Iterator for PulledBatches {
                         .map_err(|error| external(py, &error))
                 }
                 Err(error) => Err(external(py, &error)),
+            });
+            let pulled = pulled.unwrap_or_else(|| {
+                let text = "read the next rows: the Python interpreter is exiting";
+                Err(ArrowError::ExternalError(text.into()))
             });
 
             match pulled {
@@ -185,7 +190,7 @@ impl PulledBatches {
             return;
         };
         let mut calls = Some((pull, close));
-        let _ = Python::try_attach(|py| {
+        let _ = attach(|py| {
             if let Some((_, close)) = calls.take()
                 && let Err(error) = close.call0(py)
             {
