@@ -84,6 +84,53 @@ def test_exit_while_a_thread_runs_the_redirect_policy(server):
     assert end_slowly(RUNS_A_POLICY, other_name) == (0, "")
 
 
+JOINS_AT_EXIT = """
+import atexit, sys, threading
+
+def flush():
+    stopping.set()
+    thread.join(20)
+
+def query_at_the_end():
+    stopping.wait()
+    print(connection.fetchval("SELECT 'flushed'"))
+
+# Python calls the function that was registered first after all others.
+atexit.register(flush)
+import dqlite
+
+connection = dqlite.connect(sys.argv[1])
+stopping = threading.Event()
+thread = threading.Thread(target=query_at_the_end, daemon=True)
+thread.start()
+"""
+
+CLEARS_ATEXIT = """
+import atexit, sys, threading
+import dqlite
+
+def query():
+    print(dqlite.connect(sys.argv[1]).fetchval("SELECT 'answered'"))
+
+query()
+atexit._clear()  # as multiprocessing does in a forked process
+thread = threading.Thread(target=query, daemon=True)
+thread.start()
+thread.join(20)
+"""
+
+
+@pytest.mark.parametrize(
+    ("code", "printed"),
+    [(JOINS_AT_EXIT, "flushed\n"), (CLEARS_ATEXIT, "answered\nanswered\n")],
+    ids=["joined_at_exit", "functions_cleared"],
+)
+def test_threads_work_until_the_atexit_functions_have_run(url, code, printed):
+    program = [sys.executable, "-c", code, url]
+    ended = subprocess.run(program, capture_output=True, text=True, timeout=50, check=False)
+    assert (ended.returncode, ended.stdout, ended.stderr) == (0, printed, "")
+
+
 LEFT_OPEN = """
 import asyncio, os, sys
 import dqlite, dqlite.aio, dqliteclient, dqlitedbapi.aio

@@ -2,8 +2,8 @@
 //!
 //! When the interpreter exits, Python before 3.14 ends each other thread that asks for the GIL. It
 //! unwinds the thread's stack, which crashes in compiled code that is not Python's. Later, Python
-//! itself crashes on such a request. So only the main thread asks for the GIL once the exit has
-//! begun. All other code uses [`detach`] and [`attach`], and clippy refuses the calls of PyO3.
+//! itself crashes on such a request. So [`detach`] and [`attach`] give the GIL only to the main
+//! thread once the `atexit` functions have run. Clippy refuses the unguarded calls of PyO3.
 
 #![expect(clippy::disallowed_methods, reason = "this module guards those calls")]
 
@@ -71,11 +71,37 @@ fn end_return() {
     RETURNING.fetch_sub(1, Ordering::SeqCst);
 }
 
+/// Calls [`exit`] after all `atexit` functions.
+///
+/// A function of our own would run before those that were registered earlier. One of those may join
+/// a thread that makes a last query, and would wait forever. Python releases the registered
+/// functions after it has called all of them, so the destructor runs at the right time.
+#[pyclass(module = "dqlite._native")]
+struct AfterAtexit {
+    /// `multiprocessing` releases the functions in a forked process that does not exit yet.
+    was_called: bool,
+}
+
+#[pymethods]
+impl AfterAtexit {
+    const fn __call__(&mut self) {
+        self.was_called = true;
+    }
+}
+
+impl Drop for AfterAtexit {
+    fn drop(&mut self) {
+        if self.was_called {
+            Python::try_attach(exit);
+        }
+    }
+}
+
 /// Tells Python to call [`exit`] at its exit, and [`reset`] in forked processes.
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = module.py();
     let atexit = py.import("atexit")?;
-    atexit.call_method1("register", (wrap_pyfunction!(exit, module)?,))?;
+    atexit.call_method1("register", (AfterAtexit { was_called: false },))?;
     // Windows has no fork.
     if let Some(at_fork) = py.import("os")?.getattr_opt("register_at_fork")? {
         let callbacks = [("after_in_child", wrap_pyfunction!(reset, module)?)].into_py_dict(py)?;
@@ -85,7 +111,6 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
 }
 
 /// Keeps all other threads from taking the GIL again, and lets those take it that already wait.
-#[pyfunction]
 fn exit(py: Python<'_>) {
     EXITING.store(true, Ordering::SeqCst);
     let deadline = Instant::now() + EXIT_TIMEOUT;
