@@ -28,7 +28,7 @@ const INTERRUPT_INTERVAL: Duration = Duration::from_millis(100);
 pub enum Event {
     /// A message of the node. The states that only the supervisor knows are sent in the same form.
     Control(FromNode),
-    /// A line of the node's log; [`LogLine`](crate::LogLine) reads its level.
+    /// A line of the node's log; [`LogLine`] reads its level.
     Log(String),
     /// The node process has ended unexpectedly.
     Crashed(CrashReport),

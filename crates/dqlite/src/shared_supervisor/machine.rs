@@ -1,5 +1,5 @@
 //! The node of a machine and its workers: who may join, when the node restarts for new
-//! [settings](crate::supervisor::settings), and when it ends.
+//! [settings], and when it ends.
 //!
 //! ```text
 //!  Starting ──► Running ──► Asking ──► Stopping ──► Trying ──► Running
