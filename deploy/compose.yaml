@@ -9,7 +9,7 @@
 name: dqlite
 
 x-node: &node
-  image: ${DQLITE_IMAGE:-dqlite:0.4.0}
+  image: ${DQLITE_IMAGE:-dqlite:0.5.0}
   network_mode: service:network
   restart: unless-stopped
   read_only: true

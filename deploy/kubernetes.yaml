@@ -80,7 +80,7 @@ spec:
                     app.kubernetes.io/name: dqlite
       containers:
         - name: dqlite
-          image: dqlite:0.4.0
+          image: dqlite:0.5.0
           args: [serve, --log-format, json]
           env:
             - name: POD
