@@ -11,6 +11,7 @@ from dqlite.aio import _event_loop as _loop
 
 __all__ = [
     "BEGIN_CONCURRENT",
+    "BEGIN_YIELDING",
     "DUPLICATE_COLUMN",
     "FENCE_CREATE",
     "FENCE_WRITE",
@@ -348,6 +349,7 @@ FENCE_WRITE: str
 FENCE_CREATE: str
 TOKEN_CREATE: str
 BEGIN_CONCURRENT: str
+BEGIN_YIELDING: str
 TAKE_WRITE_LOCK: str
 TOKEN_INSERT: str
 TOKEN_FORGET: str

@@ -7,6 +7,7 @@ use std::{io, mem};
 
 use dqlite_log::File;
 
+use crate::commit::yielding::TimedWait;
 use crate::error::Error;
 use crate::state::State;
 
@@ -23,10 +24,10 @@ pub trait Host: Send + Sync + 'static {
     /// then from 1 MiB on. `grows` is true if the transaction makes its database larger.
     fn has_room(&self, bytes: u64, grows: bool) -> bool;
 
-    /// Returns true while the host waits for the end of all transactions; see
-    /// [`Connection::defer_to_drain`](crate::Connection::defer_to_drain).
-    fn is_draining(&self) -> bool {
-        false
+    /// The host's wait for the end of all transactions, from its start until new ones may begin;
+    /// see [`Connection::defer_to_drain`](crate::Connection::defer_to_drain).
+    fn drain(&self) -> Option<TimedWait> {
+        None
     }
 
     /// Changes the memory that is granted to the statements of one session. Returns false if the

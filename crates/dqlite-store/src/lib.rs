@@ -83,6 +83,7 @@ pub use crate::commit::receipts::{Lookup, Receipts};
 pub use crate::commit::summary::Subscription;
 pub use crate::commit::transaction::MAX_TRANSACTION_BYTES;
 pub use crate::commit::write_lock::LockProbe;
+pub use crate::commit::yielding::{TimedWait, YIELD_TIMEOUT};
 pub use crate::concurrent::inputs::Inputs;
 pub use crate::connection::Connection;
 pub use crate::connection::rowid_supply::{

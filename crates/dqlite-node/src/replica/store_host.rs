@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use dqlite_log::{Directory, File};
 use dqlite_raft::Raft;
-use dqlite_store::{DiskClaim, Error, Interrupt, PageFile, State};
+use dqlite_store::{DiskClaim, Error, Interrupt, PageFile, State, TimedWait};
 
 use super::disk_space::{DiskSpace, Disks};
 use super::draft_pace::DraftPace;
@@ -80,8 +80,8 @@ impl dqlite_store::Host for StoreHost {
         self.memory.may_grow()
     }
 
-    fn is_draining(&self) -> bool {
-        self.gate.is_closed()
+    fn drain(&self) -> Option<TimedWait> {
+        self.gate.running_drain()
     }
 
     fn resize_grant(&self, old_bytes: u64, new_bytes: u64) -> bool {

@@ -10,6 +10,8 @@
 //!      └──────────────────────────── BEGIN IMMEDIATE ───────────────────────┘
 //! ```
 //!
+//! A yielding transaction is `Deferred`. Only the store knows whether it still has its lock.
+//!
 //! COMMIT and ROLLBACK lead back to `Idle`. A failure that rolls the transaction back leads to
 //! `Aborted`, unless the failed statement was the COMMIT or ROLLBACK itself. A COMMIT that does not
 //! get the lock in time, or violates a deferred foreign key, leaves the transaction open.

@@ -47,7 +47,7 @@ pub(super) fn begins_transaction(text: &str) -> bool {
     matches!(kind(text), StatementKind::Begin | StatementKind::Savepoint)
 }
 
-/// Returns true for the PRAGMA by which a concurrent transaction asks for the write lock. The
+/// Returns true for the PRAGMA by which a transaction asks for the write lock. The
 /// drivers send it before a query `FOR UPDATE`. SQLite ignores it.
 pub(super) fn is_lock_request(text: &str) -> bool {
     let pragma = sql::statements(text).next().and_then(|it| it.pragma);
@@ -117,9 +117,9 @@ pub(super) fn is_assigning_pragma(text: &str) -> bool {
     kind(text) == StatementKind::Pragma && Tokens::new(text.as_bytes()).any(is_equals)
 }
 
-/// The text that SQLite gets. For SQLite, a concurrent transaction is a deferred one.
+/// The text that SQLite gets. For SQLite, concurrent and yielding transactions are deferred ones.
 pub(super) fn for_sqlite(text: &str) -> &str {
-    if sql::is_begin_concurrent(text) {
+    if sql::is_begin_concurrent(text) || sql::is_begin_yielding(text) {
         "BEGIN"
     } else {
         text

@@ -351,11 +351,12 @@ impl Session {
     pub fn needs_write_lock(&self, kind: StatementKind, sql: &str) -> bool {
         match self.transaction.write_lock() {
             WriteLock::Held => false,
+            _ if sql == sql::TAKE_WRITE_LOCK => self.transaction.is_open(),
             WriteLock::AtFirstWrite if kind == StatementKind::Begin => takes_lock(sql),
             // A write to a temporary table needs no lock.
             WriteLock::AtFirstWrite => kind.counts_rows() && !self.attachment.has_other_schemas,
             WriteLock::AtCommit if kind == StatementKind::Commit => true,
-            WriteLock::NotNeeded | WriteLock::AtCommit => sql == sql::TAKE_WRITE_LOCK,
+            WriteLock::NotNeeded | WriteLock::AtCommit => false,
         }
     }
 

@@ -1,12 +1,19 @@
-//! `BEGIN CONCURRENT`, which our nodes know and SQLite does not.
+//! The kinds of transactions that our nodes know and SQLite does not.
 
-use super::{TokenKind, Tokens};
+use super::{Token, TokenKind, Tokens};
 
 /// What our clients send. SQLite ignores the name of a transaction, so upstream and older nodes
 /// begin an immediate transaction.
 pub const BEGIN_CONCURRENT: &str = "BEGIN IMMEDIATE TRANSACTION dqlite_concurrent";
 
-/// Makes a concurrent transaction take the write lock, as any PRAGMA does, and does nothing else.
+/// Begins a transaction that holds the write lock, but yields it to writers that have waited for
+/// long. It then goes on as a deferred transaction. After its first write, it no longer yields.
+///
+/// Upstream and version 0.4.0 begin an immediate transaction.
+pub const BEGIN_YIELDING: &str = "BEGIN IMMEDIATE TRANSACTION dqlite_yielding";
+
+/// Makes the open transaction take the write lock as its first write would, and does nothing else.
+/// Version 0.4.0 obeys it only in a concurrent transaction.
 pub const TAKE_WRITE_LOCK: &str = "PRAGMA dqlite_write_lock";
 
 /// Returns true if the text is one statement that begins a concurrent transaction.
@@ -17,8 +24,7 @@ pub const TAKE_WRITE_LOCK: &str = "PRAGMA dqlite_write_lock";
 /// assert!(is_begin_concurrent(BEGIN_CONCURRENT) && !is_begin_concurrent("BEGIN IMMEDIATE"));
 /// ```
 pub fn is_begin_concurrent(text: &str) -> bool {
-    let mut words = Tokens::new(text.as_bytes())
-        .filter(|it| !matches!(it.kind, TokenKind::Comment | TokenKind::Semicolon));
+    let mut words = words(text);
     if !words.next().is_some_and(|it| it.is("BEGIN")) {
         return false;
     }
@@ -33,9 +39,32 @@ pub fn is_begin_concurrent(text: &str) -> bool {
     }
 }
 
+/// Returns true if the text is [`BEGIN_YIELDING`]. A hook of an ORM may have added a comment.
+pub fn is_begin_yielding(text: &str) -> bool {
+    let mut words = words(text);
+    let mut expected = BEGIN_YIELDING.split(' ');
+    expected.all(|word| words.next().is_some_and(|it| it.is(word))) && words.next().is_none()
+}
+
+fn words(text: &str) -> impl Iterator<Item = Token<'_>> {
+    let is_word = |it: &Token<'_>| !matches!(it.kind, TokenKind::Comment | TokenKind::Semicolon);
+    Tokens::new(text.as_bytes()).filter(is_word)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn yielding_transaction_begins_despite_comments() {
+        assert!(is_begin_yielding(&format!(
+            "/* a */ {BEGIN_YIELDING} /* b */;"
+        )));
+        for text in ["", "BEGIN IMMEDIATE TRANSACTION", BEGIN_CONCURRENT] {
+            assert!(!is_begin_yielding(text), "{text}");
+        }
+        assert!(!is_begin_yielding(&format!("{BEGIN_YIELDING} other")));
+    }
 
     #[test]
     fn only_three_spellings_begin_a_concurrent_transaction() {

@@ -12,7 +12,9 @@ use std::str;
 
 use crate::outcome::Effect;
 
-pub use begin::{BEGIN_CONCURRENT, TAKE_WRITE_LOCK, is_begin_concurrent};
+pub use begin::{
+    BEGIN_CONCURRENT, BEGIN_YIELDING, TAKE_WRITE_LOCK, is_begin_concurrent, is_begin_yielding,
+};
 pub use parameters::{MixedParameters, Parameters, PositionalValues, ordinal};
 pub use pragmas::{PragmaEffect, pragma_substitute};
 pub use token::{Token, TokenKind, Tokens};

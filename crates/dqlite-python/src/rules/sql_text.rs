@@ -16,6 +16,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(begins_transaction, module)?)?;
     module.add_function(wrap_pyfunction!(proves_open, module)?)?;
     module.add("BEGIN_CONCURRENT", sql::BEGIN_CONCURRENT)?;
+    module.add("BEGIN_YIELDING", sql::BEGIN_YIELDING)?;
     module.add("TAKE_WRITE_LOCK", sql::TAKE_WRITE_LOCK)?;
     module.add_function(wrap_pyfunction!(is_complete, module)?)?;
     module.add_function(wrap_pyfunction!(needs_fence, module)?)?;

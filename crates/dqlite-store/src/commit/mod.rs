@@ -1,6 +1,7 @@
 //! The way of a transaction from the write lock to raft's verdict.
 //!
-//! 1. A writer waits in the [`write_lock`] of its database, and then sees the tip.
+//! 1. A writer waits in the [`write_lock`] of its database, and then sees the tip. A holder that
+//!    only reads may be [`yielding`].
 //! 2. A [`transaction`] collects the pages that SQLite has [`written`], and turns them into
 //!    [`changes`].
 //! 3. The [`database`] publishes the changes: they join a commit group in its [`versions`], and
@@ -33,3 +34,4 @@ pub(crate) mod versions;
 mod watchers;
 pub(crate) mod write_lock;
 mod written;
+pub(crate) mod yielding;

@@ -4,8 +4,9 @@
 //! the tip and moves it. [`view`](crate::sqlite::view) decides when a guard is dropped.
 //!
 //! A [`PreemptibleGuard`] is a place in the same queue that only keeps others from committing. Its
-//! owner reads committed states and writes private pages. So a waiting writer can take the place
-//! away at any time, also while the owner's client is silent.
+//! owner has changed nothing in the tip. So a waiting writer can take the place away at any time,
+//! also while the owner's client is silent. A *learned* guard, which no client has asked for, gives
+//! way soon. A [`yielding`](super::yielding) one waits like a writer, and gives way late.
 //!
 //! The end of a leadership closes the lock, and takes it from nobody. A session that is stuck in a
 //! statement thus keeps a lock that means nothing, and the next leadership begins with a new one.
@@ -18,8 +19,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread, ThreadId};
 use std::time::{Duration, Instant};
 
+use super::yielding::{Holder, TimedWait, yield_time};
 use crate::concurrent::rowids::Rowids;
-use crate::host::Interrupt;
+use crate::host::{Host, Interrupt};
 use crate::invariant::invariant;
 use crate::sync::lock;
 
@@ -28,8 +30,8 @@ use crate::sync::lock;
 const INTERRUPT_INTERVAL_PER_WAITER: Duration = Duration::from_millis(3);
 const MIN_INTERRUPT_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_INTERRUPT_INTERVAL: Duration = Duration::from_millis(150);
-/// How long a writer waits for preemptible guards, and how long a preemptible guard waits for one
-/// holder: its client has not asked for the lock, and the node does not know the client's timeout.
+/// How long a writer waits for learned guards, and how long a learned guard waits for one holder:
+/// its client has not asked for the lock, and the node does not know the client's timeout.
 const PREEMPTION_TIMEOUT: Duration = Duration::from_millis(250);
 /// Writers that have given up count as blocked for this time, because they will come again.
 const RETRY_TIME: Duration = Duration::from_secs(30);
@@ -46,8 +48,8 @@ pub(crate) struct WriteLock {
 struct Queue {
     /// The first one holds the lock. So nobody can overtake a waiter that is about to wake.
     writers: VecDeque<Writer>,
-    /// How many of them are preemptible.
-    preemptible: usize,
+    /// How many of them are learned.
+    learned: usize,
     last_number: u64,
     /// When the present holder has got the lock.
     held_since: Option<Instant>,
@@ -65,7 +67,8 @@ struct Writer {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Firm,
-    Preemptible,
+    Learned,
+    Yielding,
 }
 
 /// Tells other threads about the place of one connection in the queue.
@@ -90,18 +93,31 @@ impl WriteLock {
         self: &Arc<Self>,
         timeout: Duration,
         interrupt: &dyn Interrupt,
+        host: &dyn Host,
     ) -> Option<WriteGuard> {
-        self.acquire_as(Kind::Firm, timeout, interrupt)
+        self.acquire_as(Kind::Firm, timeout, interrupt, host)
+    }
+
+    /// Like [`Self::acquire`], but the guard yields to waiters until it is made firm.
+    pub(crate) fn acquire_yielding(
+        self: &Arc<Self>,
+        timeout: Duration,
+        interrupt: &dyn Interrupt,
+        host: &dyn Host,
+    ) -> Option<PreemptibleGuard> {
+        let guard = self.acquire_as(Kind::Yielding, timeout, interrupt, host)?;
+        Some(PreemptibleGuard(guard))
     }
 
     /// Like [`Self::acquire`], but also gives up if one holder keeps the lock for long. A queue
     /// that moves is worth the wait: all that leave it would have conflicts.
-    pub(crate) fn acquire_preemptible(
+    pub(crate) fn acquire_learned(
         self: &Arc<Self>,
         timeout: Duration,
         interrupt: &dyn Interrupt,
+        host: &dyn Host,
     ) -> Option<PreemptibleGuard> {
-        let guard = self.acquire_as(Kind::Preemptible, timeout, interrupt)?;
+        let guard = self.acquire_as(Kind::Learned, timeout, interrupt, host)?;
         Some(PreemptibleGuard(guard))
     }
 
@@ -110,6 +126,7 @@ impl WriteLock {
         kind: Kind,
         timeout: Duration,
         interrupt: &dyn Interrupt,
+        host: &dyn Host,
     ) -> Option<WriteGuard> {
         // A writer that finds the lock free reports no wait.
         let guard = self.enqueue(kind);
@@ -118,7 +135,7 @@ impl WriteLock {
         }
 
         let start = Instant::now();
-        let acquired = self.wait(guard, start, timeout, interrupt);
+        let acquired = self.wait(guard, start, timeout, interrupt, host);
         interrupt.waited_for_lock(start.elapsed());
         acquired
     }
@@ -130,10 +147,15 @@ impl WriteLock {
         start: Instant,
         timeout: Duration,
         interrupt: &dyn Interrupt,
+        host: &dyn Host,
     ) -> Option<WriteGuard> {
         // Most of the timeout must stay for the writers that are queued before this one.
         let limit = timeout.min(interrupt.time_limit().unwrap_or(Duration::MAX));
         let patience = PREEMPTION_TIMEOUT.min(limit / 4);
+        let waiter = TimedWait {
+            start,
+            timeout: limit,
+        };
 
         let (mut last_holder, mut holder_seen) = (self.holder(), start);
         while !self.is_closed() {
@@ -148,31 +170,42 @@ impl WriteLock {
             let mut left = timeout.saturating_sub(start.elapsed());
             match guard.kind {
                 // A guard can be preempted before its thread has woken.
-                Kind::Preemptible if lock(&self.queue).position(guard.number).is_none() => break,
+                Kind::Learned if !self.has_place(&guard) => break,
+                Kind::Yielding if !self.has_place(&guard) => return Some(guard),
                 // Without the preemption, one silent reader would make each later transaction of
                 // its kind wait as long.
-                Kind::Preemptible if holder_seen.elapsed() >= PREEMPTION_TIMEOUT => {
+                Kind::Learned if holder_seen.elapsed() >= PREEMPTION_TIMEOUT => {
                     self.overtake(guard.number, true);
                     return guard.is_first().then_some(guard);
                 }
-                Kind::Preemptible => {
+                Kind::Learned => {
                     left = left.min(PREEMPTION_TIMEOUT.saturating_sub(holder_seen.elapsed()));
                 }
                 // Overtaking costs the others only time, but a preempted holder may have a
                 // conflict. So each holder gets the whole patience, however long the queue has
                 // been.
-                Kind::Firm if start.elapsed() >= patience => {
+                Kind::Firm | Kind::Yielding if start.elapsed() >= patience => {
                     let must_preempt = holder_seen.elapsed() >= patience || left.is_zero();
                     if self.overtake(guard.number, must_preempt) {
                         continue;
                     }
                 }
-                Kind::Firm => {}
+                Kind::Firm | Kind::Yielding => {}
             }
+
+            // A learned guard has given up long before a holder must yield.
+            let mut until_yield = Duration::MAX;
+            if guard.kind != Kind::Learned {
+                until_yield = self.take_yielding_lock(guard.number, waiter, host.drain());
+                if until_yield.is_zero() {
+                    continue;
+                }
+            }
+
             if left.is_zero() || interrupt.is_requested() {
                 // The node does not know a client's own timeout. If that is shorter than the
                 // patience, each attempt of the client would fail behind one silent holder.
-                if guard.kind == Kind::Firm {
+                if guard.kind != Kind::Learned {
                     self.overtake(guard.number, true);
                 }
                 break;
@@ -183,16 +216,36 @@ impl WriteLock {
             let interval = INTERRUPT_INTERVAL_PER_WAITER
                 .saturating_mul(self.waiters())
                 .clamp(MIN_INTERRUPT_INTERVAL, MAX_INTERRUPT_INTERVAL);
-            thread::park_timeout(left.min(interval).min(patience));
+            thread::park_timeout(left.min(interval).min(patience).min(until_yield));
         }
         None
     }
 
-    /// Moves a waiting writer, and those before it, ahead of the preemptible waiters. With
-    /// `must_preempt`, a preemptible holder also loses its place. Returns true if one has lost it.
+    /// Takes the lock from a yielding holder whose time is over, and returns zero then. Otherwise
+    /// returns how long the holder may still keep the lock from the waiter with this number.
+    fn take_yielding_lock(
+        &self,
+        number: u64,
+        waiter: TimedWait,
+        drain: Option<TimedWait>,
+    ) -> Duration {
+        let queue = lock(&self.queue);
+        let Some(holder) = queue.yielding_holder_before(number) else {
+            return Duration::MAX;
+        };
+
+        let left = yield_time(holder, waiter, drain).saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            self.remove(queue, 0);
+        }
+        left
+    }
+
+    /// Moves a waiting writer, and those before it, ahead of the learned waiters. With
+    /// `must_preempt`, a learned holder also loses its place. Returns true if one has lost it.
     fn overtake(&self, number: u64, must_preempt: bool) -> bool {
         let mut queue = lock(&self.queue);
-        if queue.preemptible == 0 {
+        if queue.learned == 0 {
             return false;
         }
         let Some(position @ 1..) = queue.position(number) else {
@@ -201,9 +254,9 @@ impl WriteLock {
 
         // The sort is stable, so each kind keeps its order.
         let waiters = &mut queue.writers.make_contiguous()[1..=position];
-        waiters.sort_by_key(|writer| writer.kind == Kind::Preemptible);
+        waiters.sort_by_key(|writer| writer.kind == Kind::Learned);
 
-        let preempts = must_preempt && queue.writers[0].kind == Kind::Preemptible;
+        let preempts = must_preempt && queue.writers[0].kind == Kind::Learned;
         if preempts {
             self.remove(queue, 0);
         }
@@ -213,8 +266,8 @@ impl WriteLock {
     /// Takes a guard out of the queue. If it was the first, the lock passes on.
     fn remove(&self, mut queue: MutexGuard<'_, Queue>, position: usize) {
         let removed = queue.writers.remove(position);
-        if removed.is_some_and(|writer| writer.kind == Kind::Preemptible) {
-            queue.preemptible -= 1;
+        if removed.is_some_and(|writer| writer.kind == Kind::Learned) {
+            queue.learned -= 1;
         }
 
         // A waiter has given up, and the holder stays the same.
@@ -256,11 +309,11 @@ impl WriteLock {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    /// The number of waiters that could join the entry of the holder. A preemptible one cannot,
+    /// The number of waiters that could join the entry of the holder. A learned one cannot,
     /// because it begins only after the commit of that entry.
     pub(crate) fn next_writers(&self) -> u32 {
         let queue = lock(&self.queue);
-        let waiters = (queue.writers.len() - queue.preemptible).saturating_sub(1);
+        let waiters = (queue.writers.len() - queue.learned).saturating_sub(1);
         waiters.try_into().unwrap_or(u32::MAX)
     }
 
@@ -275,6 +328,10 @@ impl WriteLock {
         lock(&self.queue).writers.front().map(|first| first.number)
     }
 
+    fn has_place(&self, guard: &WriteGuard) -> bool {
+        lock(&self.queue).position(guard.number).is_some()
+    }
+
     fn enqueue(self: &Arc<Self>, kind: Kind) -> WriteGuard {
         let mut queue = lock(&self.queue);
         queue.last_number += 1;
@@ -285,7 +342,7 @@ impl WriteLock {
             thread,
             kind,
         });
-        queue.preemptible += usize::from(kind == Kind::Preemptible);
+        queue.learned += usize::from(kind == Kind::Learned);
 
         if queue.writers.len() > 1 {
             queue.note_wait();
@@ -304,6 +361,18 @@ impl WriteLock {
 impl Queue {
     fn position(&self, number: u64) -> Option<usize> {
         self.writers.iter().position(|it| it.number == number)
+    }
+
+    /// The holder, if its lock yields and the guard with this number waits for it.
+    fn yielding_holder_before(&self, number: u64) -> Option<Holder> {
+        let first = self.writers.front()?;
+        if first.kind != Kind::Yielding || first.number == number {
+            return None;
+        }
+        Some(Holder {
+            held_since: self.held_since?,
+            first_wait: self.waits.as_ref()?.start,
+        })
     }
 
     fn note_wait(&mut self) {
@@ -388,7 +457,7 @@ impl PreemptibleGuard {
         let is_held = queue.position(guard.number) == Some(0);
         if is_held {
             queue.writers[0].kind = Kind::Firm;
-            queue.preemptible -= 1;
+            queue.learned -= usize::from(guard.kind == Kind::Learned);
             guard.kind = Kind::Firm;
         }
 
@@ -404,7 +473,7 @@ impl Drop for WriteGuard {
         match queue.position(self.number) {
             Some(position) => self.write_lock.remove(queue, position),
             None => invariant(
-                self.kind == Kind::Preemptible,
+                self.kind != Kind::Firm,
                 "a firm guard stays in the queue until it is dropped",
             ),
         }

@@ -302,8 +302,9 @@ impl Connection {
         self.client.has_lost_leadership()
     }
 
-    /// Returns true if the open transaction has a committed state, and has not written. Such a
-    /// transaction can finish after the end of the leadership, because its state is immutable.
+    /// Returns true if the open transaction has a state, and has not written. Such a transaction
+    /// can finish after the end of the leadership, because its state is immutable. A yielding one
+    /// fails if that state is lost.
     pub fn has_read_state(&self) -> bool {
         // A transaction that has read only temporary tables would still take a new state.
         let state = self.sqlite.transaction_state(Some(rusqlite::MAIN_DB));
@@ -328,13 +329,13 @@ impl Connection {
     }
 
     /// Lets `work` run a statement that begins a transaction. If the statement gets the write lock
-    /// while the host [drains](crate::Host::is_draining), it passes the lock on, and fails with
+    /// while the host [drains](crate::Host::drain), it passes the lock on, and fails with
     /// `SQLITE_BUSY` before any effect. The second result is true then.
     pub fn defer_to_drain<T>(&self, work: impl FnOnce() -> T) -> (T, bool) {
         lock(&self.view).deference = Deference::Offered;
         let result = work();
         let deference = mem::replace(&mut lock(&self.view).deference, Deference::None);
-        (result, deference == Deference::Yielded)
+        (result, deference == Deference::Deferred)
     }
 
     /// Returns true if the database was deleted since the opening. No statement can read it then,
@@ -471,6 +472,20 @@ impl Connection {
         // The pages must go before the wait for the lock. A restart repeats a failed rollback.
         let _ = self.sqlite.execute_batch("ROLLBACK");
         None
+    }
+
+    /// Waits for the write lock on behalf of the deferred transaction that the next statement
+    /// begins. Its first write makes the lock firm. Until then, the lock yields to writers that have
+    /// waited for [some time](crate::YIELD_TIMEOUT). A connection that only reads takes no lock.
+    pub fn lock_yielding(&self) -> Result<(), Error> {
+        // The view reports any other reason at the end of the statement.
+        lock(&self.view).lock_yielding().map_err(|_| Error::Busy)
+    }
+
+    /// Returns true if the open transaction has begun with a yielding lock, and has not asked for a
+    /// firm one. It may have yielded.
+    pub fn is_yielding(&self) -> bool {
+        lock(&self.view).is_yielding()
     }
 
     /// Keeps others from committing until the open concurrent transaction ends, or until a writer

@@ -16,6 +16,7 @@ pub(crate) mod state;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use dqlite_store::TimedWait;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -83,8 +84,12 @@ impl Gate {
         }
     }
 
-    pub(crate) fn is_closed(&self) -> bool {
-        self.is_closed.load(Ordering::Relaxed)
+    /// The last drain, while the gate is closed.
+    pub(crate) fn running_drain(&self) -> Option<TimedWait> {
+        if !self.is_closed.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.state.lock().last_drain()
     }
 
     /// Gives the next drains at most this time together.
@@ -166,6 +171,13 @@ impl Gate {
 }
 
 impl Pass<'_> {
+    /// Tells that the transaction has just got a yielding write lock.
+    pub(crate) fn note_yielding_lock(&self) {
+        let now = Instant::now();
+        let change = |state: &mut GateState| state.note_yielding_lock(self.number, now);
+        self.gate.change_holder(change);
+    }
+
     /// Tells whether the transaction has the write lock, or runs a statement that may take it.
     pub(crate) fn set_may_write(&mut self, may_write: bool) {
         if may_write != self.may_write {

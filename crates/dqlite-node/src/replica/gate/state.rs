@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use dqlite_store::{TimedWait, YIELD_TIMEOUT};
+
 /// The longest drain. A writer may call a payment service before it commits, and a rollback would
 /// not undo the charge.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -22,6 +24,7 @@ pub(crate) struct GateState {
     /// The number of drains, and of the transfers after them, that keep the gate closed.
     closers: u32,
     has_stopped: bool,
+    last_drain: Option<Drain>,
     /// The rest of the shared limit, and when it was last set or used.
     allowance: Option<(Duration, Instant)>,
 }
@@ -32,6 +35,9 @@ struct Holder {
     since: Instant,
     /// True if it has the write lock, or runs a statement that may take the lock.
     may_write: bool,
+    /// With a yielding lock, it counts as a writer until then: it may be calling a payment service.
+    /// After that time it is probably a report, and the handover may take its lock.
+    yields_at: Option<Instant>,
 }
 
 /// What happens to a request that would begin a write or a transaction.
@@ -68,6 +74,7 @@ impl GateState {
         let holder = Holder {
             since: now,
             may_write: true,
+            yields_at: None,
         };
         self.passes.insert(self.last_pass, holder);
         Admission::Pass(self.last_pass)
@@ -76,6 +83,11 @@ impl GateState {
     pub(crate) fn set_may_write(&mut self, pass: u64, may_write: bool) {
         let holder = self.passes.get_mut(&pass).expect("a pass leaves once");
         holder.may_write = may_write;
+    }
+
+    pub(crate) fn note_yielding_lock(&mut self, pass: u64, now: Instant) {
+        let holder = self.passes.get_mut(&pass).expect("a pass leaves once");
+        holder.yields_at = Some(now + YIELD_TIMEOUT);
     }
 
     pub(crate) fn leave(&mut self, pass: u64) {
@@ -95,10 +107,18 @@ impl GateState {
             Some((rest, since)) if now.saturating_duration_since(since) < ATTEMPT_INTERVAL => rest,
             _ => DRAIN_TIMEOUT,
         };
-        Drain {
+        *self.last_drain.insert(Drain {
             begun: now,
             deadline: now + limit.max(MIN_DRAIN_TIMEOUT),
-        }
+        })
+    }
+
+    pub(crate) fn last_drain(&self) -> Option<TimedWait> {
+        let Drain { begun, deadline } = self.last_drain?;
+        Some(TimedWait {
+            start: begun,
+            timeout: deadline - begun,
+        })
     }
 
     /// Returns true if no transaction is left for which the drain waits.
@@ -107,16 +127,21 @@ impl GateState {
     /// leader. A young one may still write.
     pub(crate) fn is_drained(&self, drain: Drain) -> bool {
         let is_old = |since| drain.begun.saturating_duration_since(since) >= READER_TIMEOUT;
-        (self.passes.values()).all(|holder| !holder.may_write && is_old(holder.since))
+        let is_report = |holder: &Holder| {
+            !holder.may_write && is_old(holder.since) && holder.yields_at <= Some(drain.begun)
+        };
+        self.passes.values().all(is_report)
     }
 
     /// When the drain gives up on the transactions that are open now.
     pub(crate) fn expiry(&self, drain: Drain) -> Instant {
         if self.passes.values().any(|holder| holder.may_write) {
-            drain.deadline
-        } else {
-            drain.deadline.min(drain.begun + READER_TIMEOUT)
+            return drain.deadline;
         }
+
+        let yields = self.passes.values().filter_map(|holder| holder.yields_at);
+        let last = yields.fold(drain.begun + READER_TIMEOUT, Instant::max);
+        drain.deadline.min(last)
     }
 
     /// Undoes one [`Self::close`]. The wait of its drain has ended at `drained`.

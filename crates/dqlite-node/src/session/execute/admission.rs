@@ -41,8 +41,8 @@ impl Executor<'_> {
         loop {
             self.enter_gate()?;
             let run = || self.run_in(transaction, statement, call);
-            let (result, has_yielded) = self.connection.defer_to_drain(run);
-            if !has_yielded || result.is_ok() {
+            let (result, has_deferred) = self.connection.defer_to_drain(run);
+            if !has_deferred || result.is_ok() {
                 return result;
             }
 

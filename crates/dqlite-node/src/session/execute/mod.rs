@@ -7,7 +7,7 @@
 //! | [`Executor::run`] | the [`Transaction`], the receipt, and the wait for the commit |
 //! | `trial` | the runs of a fresh query while entries are in doubt |
 //! | `admission` | the wait at the gate, while the node drains |
-//! | `run_recorded`, or `concurrent` | the history, until the transaction has the write lock |
+//! | `deferred`, or `concurrent` | the history, until the transaction has the write lock |
 //! | `run_ordinary` | a second attempt on the tip, after an `upgrade` |
 //! | `run_with_feed` | the change feed, and the check of the schema |
 //! | `skipping` | ids that no concurrent transaction has reserved |
@@ -22,6 +22,7 @@
 mod admission;
 mod concurrent;
 mod counters;
+mod deferred;
 mod finish;
 mod http;
 mod json_rows;
@@ -363,6 +364,12 @@ impl<'a> Executor<'a> {
 
         match transaction {
             Transaction::Idle | Transaction::Aborted => {
+                if call.write == Write::Nothing
+                    && statement.column_count() == 0
+                    && sql::is_begin_yielding(call.sql)
+                {
+                    self.take_yielding_lock()?;
+                }
                 self.run_recorded(transaction, statement, call)?;
                 if self.in_transaction() && sql::is_begin_concurrent(call.sql) {
                     // A conflict in a prepare has ended the former transaction outside of `run`.
@@ -371,7 +378,7 @@ impl<'a> Executor<'a> {
                 }
                 Ok(())
             }
-            Transaction::Deferred(_) => self.run_recorded(transaction, statement, call),
+            Transaction::Deferred(_) => self.run_deferred(transaction, statement, call),
             Transaction::Concurrent(_) | Transaction::Unrepeatable { .. } => {
                 self.run_concurrent(transaction, statement, call)
             }

@@ -21,6 +21,7 @@ use super::spilling::Spilling;
 use super::{Activity, Deference, FormerState, Refusal, View, Writes};
 use crate::commit::outcome::Commit;
 use crate::commit::transaction::Transaction;
+use crate::commit::write_lock::PreemptibleGuard;
 use crate::error::Error;
 use crate::invariant::invariant;
 use crate::page::header;
@@ -64,6 +65,7 @@ impl View {
         };
         invariant(
             self.is_writing()
+                || self.is_yielding()
                 || self.cache.number <= Some(self.database.committed_number())
                 || self.has_lost_leadership(),
             "only the holder of the write lock sees uncommitted states",
@@ -197,21 +199,37 @@ impl View {
         if self.guard.is_none() {
             self.guard = self.preemptible.make_firm();
         }
-        if self.guard.is_none() && self.deference != Deference::Yielded {
-            self.guard = write_lock.acquire(self.busy_timeout, &*self.interrupt);
-
-            // A drain would otherwise wait for the transactions of the whole queue.
-            if self.deference == Deference::Offered && self.store.host.is_draining() {
-                (self.guard, self.deference) = (None, Deference::Yielded);
-            }
+        if self.guard.is_none() {
+            self.guard = self.yielding.take().and_then(PreemptibleGuard::into_firm);
+        }
+        if self.guard.is_none() && self.deference != Deference::Deferred {
+            let host = &*self.store.host;
+            let guard = write_lock.acquire(self.busy_timeout, &*self.interrupt, host);
+            let must_defer = self.defer_to_drain();
+            self.guard = guard.filter(|_| !must_defer);
         }
 
+        self.check_wait(self.guard.is_some())
+    }
+
+    /// Call this after a wait for the write lock. Returns true if the statement must pass the lock
+    /// on. A drain would otherwise wait for the transactions of the whole queue.
+    pub(super) fn defer_to_drain(&mut self) -> bool {
+        let must_defer = self.deference == Deference::Offered && self.store.host.drain().is_some();
+        if must_defer {
+            self.deference = Deference::Deferred;
+        }
+        must_defer
+    }
+
+    /// The result of a wait for the write lock.
+    pub(super) fn check_wait(&mut self, has_lock: bool) -> Result<(), Refusal> {
         // A closed lock also ends the wait. The client must then find the leader, and not try here
         // again as it would after a timeout.
-        if write_lock.is_closed() {
+        if self.has_lost_leadership() {
             return Err(self.fail(Error::NotLeader));
         }
-        if self.guard.is_none() {
+        if !has_lock {
             return Err(Refusal::Busy);
         }
         Ok(())
@@ -221,6 +239,8 @@ impl View {
     fn newest_state(&mut self) -> Result<State, Refusal> {
         let version = if self.is_writing() {
             self.database.tip()
+        } else if let Some(tip) = self.tip_under_yielding_lock() {
+            tip
         } else {
             self.database.committed()
         };

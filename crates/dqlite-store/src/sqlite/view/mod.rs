@@ -16,8 +16,9 @@
 //! [`locks`] has the rows about locks, [`pages`] those about pages, and [`statement_end`] the last
 //! two, with the rule for when the write lock passes on. [`cache_tracker`] follows what SQLite
 //! remembers between transactions. [`schema_guard`] and [`private_pages`] serve two special writes.
-//! [`preemptible_lock`] keeps other writers away from a concurrent transaction. [`spilling`]
-//! decides when written pages leave memory, and a statement ends as a [`pending`] commit.
+//! [`preemptible_lock`] keeps other writers away from a concurrent transaction, and
+//! [`yielding_lock`] from a deferred one. [`spilling`] decides when written pages leave memory, and
+//! a statement ends as a [`pending`] commit.
 
 mod cache_tracker;
 mod locks;
@@ -29,6 +30,7 @@ pub(crate) mod schema_guard;
 mod spilling;
 mod statement_end;
 pub(crate) mod trial;
+mod yielding_lock;
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -45,7 +47,7 @@ use crate::commit::database::{Database, Watch};
 use crate::commit::outcome::Commit;
 use crate::commit::progress::ProgressProbe;
 use crate::commit::transaction::Transaction;
-use crate::commit::write_lock::{WriteGuard, WriteLock};
+use crate::commit::write_lock::{PreemptibleGuard, WriteGuard, WriteLock};
 use crate::error::Error;
 use crate::format::trailer::Receipt;
 use crate::host::Interrupt;
@@ -96,7 +98,7 @@ pub(crate) enum Deference {
     /// The statement has done nothing yet, so it passes the lock on, and fails as busy.
     Offered,
     /// The statement has done so.
-    Yielded,
+    Deferred,
 }
 
 /// Four fields carry a statement to its end:
@@ -105,7 +107,7 @@ pub(crate) enum Deference {
 /// | --- | --- | --- |
 /// | `guard` | before the view sees the tip | when a statement ends outside a write transaction |
 /// | `staged` | by SQLite's commit | at the end of the same statement |
-/// | `seen` | when the view sees or misses an uncommitted tip | as `guard`, and then waited for |
+/// | `seen` | when the view sees or misses an uncommitted tip | with `guard` or `yielding`, and then waited for |
 /// | `failure` | by a refusal | at the end of the same statement, or by a retry on the tip |
 pub(crate) struct View {
     store: Arc<Shared>,
@@ -135,6 +137,8 @@ pub(crate) struct View {
     /// Present while the view holds the write lock.
     guard: Option<WriteGuard>,
     preemptible: PreemptibleLock,
+    /// Present from the start of a yielding transaction until its first write or its end.
+    yielding: Option<PreemptibleGuard>,
     /// The number of the tip on which the view has begun to write.
     base: u64,
     /// What SQLite has committed during the present statement.
@@ -187,6 +191,7 @@ impl View {
             shown: None,
             guard: None,
             preemptible: PreemptibleLock::Absent,
+            yielding: None,
             base: 0,
             staged: None,
             seen: None,

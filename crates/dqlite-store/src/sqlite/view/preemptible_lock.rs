@@ -68,7 +68,8 @@ impl View {
             return false;
         };
         let timeout = timeout.min(self.busy_timeout);
-        let Some(guard) = write_lock.acquire_preemptible(timeout, &*self.interrupt) else {
+        let host = &*self.store.host;
+        let Some(guard) = write_lock.acquire_learned(timeout, &*self.interrupt, host) else {
             return false;
         };
 

@@ -5,6 +5,7 @@
 //! | the statement ends | the write lock passes on |
 //! | --- | --- |
 //! | inside a write transaction | not yet, unless the leadership has ended |
+//! | inside a transaction with a yielding lock | not yet, unless a waiter takes it |
 //! | without changes, or with a failure | at once |
 //! | with changes | as soon as they are the tip, before raft has them |
 //! | with changes, and without group commit | when they are committed |
@@ -89,6 +90,7 @@ impl View {
         };
         if !in_transaction {
             self.preemptible.release();
+            self.yielding = None;
         }
 
         // If SQLite still has its SHARED lock, the next statement continues on the same state.
@@ -136,6 +138,11 @@ impl View {
             });
         }
 
+        if self.is_yielding() {
+            let commit = self.ended_seen_commit();
+            return PendingCommit(Awaited::Seen { commit, failure });
+        }
+
         // The lock passes on before the wait, because this view no longer needs the tip.
         self.guard = None;
         let commit = self.seen.take();
@@ -145,7 +152,10 @@ impl View {
     /// Waits for raft, and returns the result of the statement.
     pub(crate) fn wait(&mut self, PendingCommit(awaited): PendingCommit) -> Result<(), Error> {
         invariant(
-            self.seen.is_none() || self.is_writing() || self.has_lost_leadership(),
+            self.seen.is_none()
+                || self.is_writing()
+                || self.is_yielding()
+                || self.has_lost_leadership(),
             "a transaction waits for all that it has seen",
         );
 

@@ -42,7 +42,7 @@ pub(super) mod statement_conflicts;
 use std::time::Duration;
 
 use dqlite_proto::sql::StatementKind;
-use dqlite_proto::{Code, Failure, ParamsRef, keepalive};
+use dqlite_proto::{Code, Failure, keepalive};
 use dqlite_store::Inputs;
 use dqlite_store::rusqlite::Statement;
 
@@ -53,8 +53,7 @@ use crate::session::history::{Basis, Observed, Run};
 use crate::session::plans::Choice;
 use crate::session::transaction::{Concurrent, Phase, SessionValues, Transaction};
 use crate::session::verbs::{
-    Write, inspects_only_schema, is_about_token, is_assigning_pragma, is_inspection,
-    is_lock_request, kind,
+    inspects_only_schema, is_about_token, is_assigning_pragma, is_inspection, is_lock_request, kind,
 };
 
 /// The private pages of all sessions may take the node's memory limit, divided by this number.
@@ -251,44 +250,11 @@ impl Executor<'_> {
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,
     ) -> Result<(), Failure> {
-        if is_lock_request(call.sql) {
-            self.lock_by_pages(transaction)?;
-        }
-
-        let result = self.run_recorded(transaction, statement, call);
+        let result = self.run_deferred(transaction, statement, call);
         if self.has_written() {
             self.counters.count_early_lock();
         }
         result
-    }
-
-    /// Takes the write lock for a transaction whose history cannot run a second time. The
-    /// transaction has a conflict if a page has changed that it has read, as at its first write.
-    fn lock_by_pages(&self, transaction: &mut Transaction) -> Result<(), Failure> {
-        // Inside a transaction, this statement begins to write and then fails. SQLite has no other
-        // statement that takes the lock and changes nothing, not even the result of `changes()`.
-        let sql = "BEGIN IMMEDIATE";
-        let mut no_rows = Vec::new();
-        let mut call = Call::new(
-            sql,
-            Write::Lock,
-            ParamsRef::NONE,
-            Output::None,
-            &mut no_rows,
-        );
-        let begun = self.functions.without_calls(|| {
-            let prepared = self.connection.sqlite().prepare(sql);
-            let mut statement = prepared.map_err(failures::of_sqlite)?;
-            self.run_ordinary(transaction, &mut statement, &mut call)
-        });
-
-        match begun {
-            Err(failure) if !self.has_written() => Err(failure),
-            _ => {
-                *transaction = Transaction::Locked;
-                Ok(())
-            }
-        }
     }
 
     /// Runs a statement before the first private write, with the inputs that a second run needs.
