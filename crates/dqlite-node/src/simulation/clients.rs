@@ -15,9 +15,10 @@ use super::{Event, Phase, Step, World};
 
 const MAX_PAUSE: Duration = Duration::from_millis(30);
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
-const CREATE: &str = "CREATE TABLE IF NOT EXISTS log (number INTEGER PRIMARY KEY, value, filler)";
-const APPEND: &str = "INSERT INTO log (value, filler) VALUES (?1, zeroblob(?1 % 200))";
-const LAST_ROW: &str = "SELECT number, value FROM log ORDER BY number DESC LIMIT 1";
+pub(super) const CREATE: &str =
+    "CREATE TABLE IF NOT EXISTS log (number INTEGER PRIMARY KEY, value, filler)";
+pub(super) const APPEND: &str = "INSERT INTO log (value, filler) VALUES (?1, zeroblob(?1 % 200))";
+pub(super) const LAST_ROW: &str = "SELECT number, value FROM log ORDER BY number DESC LIMIT 1";
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Request {
@@ -51,6 +52,7 @@ pub(super) struct Sessions {
     pub(super) bulk_reader: Option<(Connection, u32)>,
     /// The commits whose clients have given up.
     pub(super) orphans: Vec<PendingCommit>,
+    pub(super) yielding: super::yielding::Transactions,
 }
 
 impl Sessions {
@@ -331,6 +333,7 @@ impl World {
             for (database, table) in DATABASES.into_iter().zip(&self.history.tables) {
                 table.check(&all_rows(store, database).expect("a replica can be read"));
             }
+            self.check_yielding_rows(store);
         }
     }
 }
@@ -413,6 +416,6 @@ pub(super) fn last_row(connection: &Connection) -> Result<Option<Row>, Error> {
     })
 }
 
-fn as_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<Row> {
+pub(super) fn as_row(row: &rusqlite::Row<'_>) -> rusqlite::Result<Row> {
     Ok((row.get(0)?, row.get(1)?))
 }

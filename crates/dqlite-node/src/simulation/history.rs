@@ -27,6 +27,8 @@ type Checksums = BTreeMap<Vec<u8>, Option<u32>>;
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub(super) tables: [Table; DATABASES.len()],
+    /// The table of the [`yielding`](super::yielding) transactions.
+    pub(super) yielding: Table,
     /// The newest position in the log that a client has got.
     pub(super) position: u64,
     /// The last entry that any node has known as committed.
@@ -100,6 +102,10 @@ pub(super) struct Counts {
     pub(super) jobs: u64,
     /// The completions that were refused, because the claim had ended.
     pub(super) lost_jobs: u64,
+    /// The transactions that have yielded, and have then written on a newer state.
+    pub(super) upgrades: u64,
+    /// Those whose write has failed.
+    pub(super) conflicts: u64,
 }
 
 impl History {
@@ -298,5 +304,7 @@ impl std::ops::AddAssign for Counts {
         self.takeovers += other.takeovers;
         self.jobs += other.jobs;
         self.lost_jobs += other.lost_jobs;
+        self.upgrades += other.upgrades;
+        self.conflicts += other.conflicts;
     }
 }

@@ -23,7 +23,8 @@
 //!
 //! The runs of [`failover`] are much shorter. Their clients speak the protocol, ask for lost
 //! replies, and send writes again. Those of [`pressure`] have slow disks and starved processes.
-//! Those of [`permits`] have fresh reads on all machines every few milliseconds.
+//! Those of [`permits`] have fresh reads on all machines every few milliseconds. Those of
+//! [`yielding`] have transactions that lose their write lock.
 
 mod applications;
 mod clients;
@@ -46,6 +47,7 @@ mod scenario;
 mod server;
 mod storage;
 mod tests;
+mod yielding;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -124,6 +126,7 @@ enum Event {
     Starve(usize),
     /// A fault that is aimed at the holder of a read permit.
     Ambush,
+    Yielding,
     /// These two belong to the runs of [`failover`].
     Client(usize, ClientEvent),
     Mishap(usize),
@@ -150,6 +153,7 @@ enum Step {
     Upkeep,
     Serve(Request),
     FreshRead(FreshRead),
+    Yielding,
     /// These two belong to the runs of [`failover`].
     Input(Input),
     Sessions,
@@ -306,6 +310,7 @@ impl World {
                 Event::FreeSpace(server) => self.servers[server].disk.directory.heal(),
                 Event::Starve(server) => self.starve(server),
                 Event::Ambush => self.ambush_holder(),
+                Event::Yielding => self.plan_yielding_step(),
                 Event::Client(client, event) => self.run_client(client, event),
                 Event::Mishap(server) => self.inject_mishap(server),
             }
@@ -338,6 +343,7 @@ impl World {
             Step::Membership => return self.maintain_membership(server),
             Step::Upkeep => self.keep_up(server),
             Step::Serve(request) => self.serve(server, request),
+            Step::Yielding => self.step_yielding(server),
             Step::FreshRead(read) => {
                 // A read under a permit does not wake raft's thread.
                 if self.serve_fresh(server, read) == Served::Alone {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::failover::{self, Cases};
 use super::history::Counts;
 use super::scenario::Versions;
-use super::{permits, pressure, run, run_with};
+use super::{permits, pressure, run, run_with, yielding};
 
 fn setting(name: &str) -> Option<u64> {
     let text = env::var(name).ok().filter(|text| !text.is_empty())?;
@@ -74,6 +74,18 @@ fn read_permits_miss_no_commit() {
     let passed = run_seeds(4, |seed| total += permits::run(seed, false).counts);
     println!("\n{passed} seeds have passed: {total:?}");
     assert!(total.permitted_reads > 0 && total.tried_reads > 0 && total.doubtful_reads > 0);
+}
+
+#[test]
+fn yielding_transactions_stay_serializable() {
+    if let Some(seed) = setting("DQLITE_SIM_SEED") {
+        return println!("{:?}", yielding::run(seed, true).counts);
+    }
+
+    let mut total = Counts::default();
+    let passed = run_seeds(4, |seed| total += yielding::run(seed, false).counts);
+    println!("\n{passed} seeds have passed: {total:?}");
+    assert!(total.upgrades > 0 && total.conflicts > 0 && total.faults > 0);
 }
 
 #[test]

@@ -449,6 +449,14 @@ impl PreemptibleGuard {
         !self.0.is_first()
     }
 
+    pub(crate) fn preempt(&self) {
+        let write_lock = &self.0.write_lock;
+        let queue = lock(&write_lock.queue);
+        if queue.position(self.0.number) == Some(0) {
+            write_lock.remove(queue, 0);
+        }
+    }
+
     /// Makes the owner an ordinary holder of the lock. `None` if the guard was preempted.
     pub(crate) fn into_firm(self) -> Option<WriteGuard> {
         let Self(mut guard) = self;

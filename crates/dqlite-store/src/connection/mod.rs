@@ -482,6 +482,12 @@ impl Connection {
         lock(&self.view).lock_yielding().map_err(|_| Error::Busy)
     }
 
+    /// Passes a yielding lock on at once, as a waiter would take it. For a caller whose clock is
+    /// not the real one.
+    pub fn yield_lock(&self) {
+        lock(&self.view).yield_lock();
+    }
+
     /// Returns true if the open transaction has begun with a yielding lock, and has not asked for a
     /// firm one. It may have yielded.
     pub fn is_yielding(&self) -> bool {

@@ -1,24 +1,26 @@
-//! Clients whose deferred transactions read lists, think, and then append to lists.
+//! Clients whose deferred or yielding transactions read lists, think, and then append to lists.
 //!
 //! They read single keys and ranges, of which many have no row yet. They append to keys that they
 //! have read and to others. So a node that checks too little before the first write causes lost
 //! updates, write skew or phantoms, which [`serializability`] finds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::ops::RangeInclusive;
-use std::thread;
 use std::time::Duration;
+use std::{fmt, mem, thread};
 
 use dqlite::blocking::{Connection, GenericClient};
 use dqlite::{Behavior, Config, Result};
 use dqlite_proto::Code;
+use dqlite_proto::sql::BEGIN_YIELDING;
 
 use super::checks::Effect;
 use super::serializability::{self, Id, Key, Lists, Transaction};
 use super::workloads::{PAUSE, Shared};
 
-/// The number of clients.
+/// The yielding clients have their own database, because they keep its write lock for long.
+pub const YIELDING_DATABASE: &str = "yielding";
+/// The number of clients of each mode.
 pub const CLIENTS: usize = 4;
 /// The number of keys of each table that are in use at a time.
 const KEYS: i64 = 24;
@@ -27,6 +29,9 @@ const KEY_STEP_MILLIS: u128 = 100;
 const MAX_RANGE: i64 = 4;
 /// The longest pause between the reads and the first write.
 const MAX_THOUGHT_MILLIS: u64 = 30;
+/// A waiter with this timeout takes a yielding lock after 0.4 s, so some holders think for longer.
+const YIELDING_BUSY_TIMEOUT: &str = "PRAGMA dqlite_busy_timeout = 500";
+const LONG_THOUGHT: Duration = Duration::from_millis(700);
 /// Among this many transactions that were overtaken, some have read nothing that changed.
 const MAX_CONFLICTS_ALONE: usize = 200;
 
@@ -76,6 +81,27 @@ const COMMITS: Table = Table {
     order: "rowid",
 };
 
+/// A table, and one of its keys or a range of them.
+type Range = (&'static Table, RangeInclusive<i64>);
+
+/// How a client begins its transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// Without the write lock.
+    Deferred,
+    /// The same, but the client writes in another transaction than it reads.
+    Cheating,
+    /// With a write lock that yields.
+    Yielding,
+}
+
+/// Runs one transaction after the other.
+#[derive(Debug)]
+pub struct Client {
+    connection: Connection,
+    mode: Mode,
+}
+
 /// One transaction, with times since the start of the run.
 #[derive(Debug)]
 pub struct Attempt {
@@ -91,9 +117,9 @@ pub struct Attempt {
 pub struct Summary {
     committed: usize,
     /// Committed, although another of them committed between their first read and first write.
-    overtaken: usize,
+    pub overtaken: usize,
     /// Failed with `SQLITE_BUSY_SNAPSHOT`.
-    conflicts: usize,
+    pub conflicts: usize,
     unknown: usize,
     total: usize,
 }
@@ -103,15 +129,12 @@ pub fn prepare(config: &Config) -> Result<()> {
     Connection::open(config)?.execute_batch(SCHEMA)
 }
 
-/// Works until the run is over. A client that `cheats` writes in another transaction than it reads.
-pub fn run(config: &Config, shared: &Shared, cheats: bool) -> Result<Vec<Attempt>> {
-    let mut connection = Connection::open(config)?;
+/// Works until the run is over.
+pub fn run(config: &Config, shared: &Shared, mode: Mode) -> Result<Vec<Attempt>> {
+    let mut client = Client::open(config, mode)?;
     let mut attempts = Vec::new();
     while !shared.is_over() {
-        let mut attempt = Attempt::new(shared.unique());
-        let result = attempt.run(&mut connection, shared, cheats);
-        attempt.error = result.err().and_then(|error| error.code());
-        attempts.push(attempt);
+        attempts.push(client.attempt(shared));
         thread::sleep(PAUSE);
     }
     Ok(attempts)
@@ -134,6 +157,45 @@ pub fn check(config: &Config, attempts: &[Attempt]) -> Result<(Summary, Option<S
     Ok((summary, verdict.err()))
 }
 
+impl Client {
+    /// Connects to the database of [`prepare`].
+    pub fn open(config: &Config, mode: Mode) -> Result<Self> {
+        let connection = Connection::open(config)?;
+        Ok(Self { connection, mode })
+    }
+
+    /// Runs one transaction.
+    pub fn attempt(&mut self, shared: &Shared) -> Attempt {
+        let mut attempt = Attempt::new(shared.unique());
+        let Err(error) = self.run(&mut attempt, shared) else {
+            return attempt;
+        };
+        attempt.error = error.code();
+
+        if self.mode == Mode::Yielding {
+            // The transaction may have read a commit that was lost. A conflict rules that out.
+            if attempt.error != Some(Code::BUSY_SNAPSHOT) {
+                let reads = mem::take(&mut attempt.transaction.reads);
+                attempt.transaction.later_reads.extend(reads);
+            }
+            // This fails if the transaction has not begun, or has ended with its session.
+            let _ = self.connection.execute("ROLLBACK", ());
+        }
+        attempt
+    }
+
+    fn run(&mut self, attempt: &mut Attempt, shared: &Shared) -> Result<()> {
+        let connection = &mut self.connection;
+        if connection.is_lost() {
+            connection.reconnect()?;
+        }
+        match self.mode {
+            Mode::Yielding => attempt.run_yielding(connection, shared),
+            mode => attempt.run_deferred(connection, shared, mode == Mode::Cheating),
+        }
+    }
+}
+
 impl Attempt {
     const fn new(id: Id) -> Self {
         Self {
@@ -150,37 +212,85 @@ impl Attempt {
         }
     }
 
-    fn run(&mut self, connection: &mut Connection, shared: &Shared, cheats: bool) -> Result<()> {
-        if connection.is_lost() {
-            connection.reconnect()?;
-        }
+    fn run_deferred(
+        &mut self,
+        connection: &mut Connection,
+        shared: &Shared,
+        cheats: bool,
+    ) -> Result<()> {
         let mut open = connection.transaction_with(Behavior::Deferred)?;
-        let (table, keys) = choose(shared);
-        self.transaction.reads = table.read(&mut open, &keys)?;
-        self.first_read = Some(shared.now());
-        thread::sleep(Duration::from_millis(fastrand::u64(..MAX_THOUGHT_MILLIS)));
-        if fastrand::bool() {
-            let (table, keys) = choose(shared);
-            self.transaction.reads.extend(table.read(&mut open, &keys)?);
-        }
+        let thought = Duration::from_millis(fastrand::u64(..MAX_THOUGHT_MILLIS));
+        let range = self.read(&mut open, shared, thought)?;
         if cheats {
             open.commit()?;
             open = connection.transaction()?;
         }
-        if fastrand::bool() {
-            self.append(&mut open, table, fastrand::i64(keys.clone()))?;
-        }
-        let (other, other_keys) = choose(shared);
-        self.append(&mut open, other, *other_keys.start())?;
-        self.append(&mut open, &COMMITS, 0)?;
-        // What it has read must be the same on the state that it writes to.
-        if fastrand::bool() {
-            self.transaction.later_reads = table.read(&mut open, &keys)?;
-        }
+        self.write(&mut open, shared, range)?;
+
         self.commit_sent = Some(shared.now());
         let result = open.commit();
         self.transaction.effect = Effect::of(&result);
         result
+    }
+
+    fn run_yielding(&mut self, connection: &mut Connection, shared: &Shared) -> Result<()> {
+        connection.execute(YIELDING_BUSY_TIMEOUT, ())?;
+        connection.execute(BEGIN_YIELDING, ())?;
+        let thought = if fastrand::u8(..6) == 0 {
+            LONG_THOUGHT
+        } else {
+            Duration::ZERO
+        };
+        let range = self.read(connection, shared, thought)?;
+        self.write(connection, shared, range)?;
+
+        self.commit_sent = Some(shared.now());
+        let result = connection.execute("COMMIT", ());
+        self.transaction.effect = Effect::of(&result);
+        result.map(drop)
+    }
+
+    /// Reads, thinks, and may read again. Returns the range of the first read.
+    fn read(
+        &mut self,
+        open: &mut impl GenericClient,
+        shared: &Shared,
+        thought: Duration,
+    ) -> Result<Range> {
+        let (table, keys) = choose(shared);
+        self.transaction.reads = table.read(open, &keys)?;
+        self.first_read = Some(shared.now());
+        thread::sleep(thought);
+
+        let again = match fastrand::u8(..3) {
+            0 => Some((table, keys.clone())),
+            1 => Some(choose(shared)),
+            _ => None,
+        };
+        if let Some((table, keys)) = again {
+            self.transaction.reads.extend(table.read(open, &keys)?);
+        }
+        Ok((table, keys))
+    }
+
+    fn write(
+        &mut self,
+        open: &mut impl GenericClient,
+        shared: &Shared,
+        (table, keys): Range,
+    ) -> Result<()> {
+        if fastrand::bool() {
+            self.append(open, table, fastrand::i64(keys.clone()))?;
+        }
+        let (other, other_keys) = choose(shared);
+        self.append(open, other, *other_keys.start())?;
+        self.append(open, &COMMITS, 0)?;
+
+        // What it has read must be the same on the state that it writes to.
+        if fastrand::bool() {
+            self.transaction.later_reads = table.read(open, &keys)?;
+        }
+        Ok(())
     }
 
     fn append(&mut self, open: &mut impl GenericClient, table: &Table, number: i64) -> Result<()> {
@@ -191,8 +301,7 @@ impl Attempt {
     }
 }
 
-/// A table, and one of its keys or a range of them.
-fn choose(shared: &Shared) -> (&'static Table, RangeInclusive<i64>) {
+fn choose(shared: &Shared) -> Range {
     let lowest = i64::try_from(shared.now().as_millis() / KEY_STEP_MILLIS).unwrap_or_default();
     let first = lowest + fastrand::i64(0..KEYS);
     let more = i64::from(fastrand::bool()) * fastrand::i64(1..MAX_RANGE);
@@ -271,9 +380,7 @@ impl Summary {
     fn check(&self) -> Result<(), String> {
         let conflicts = self.conflicts;
         if self.overtaken == 0 && conflicts > MAX_CONFLICTS_ALONE {
-            return Err(format!(
-                "deferred: all {conflicts} overtaken transactions failed"
-            ));
+            return Err(format!("all {conflicts} overtaken transactions failed"));
         }
         Ok(())
     }
@@ -282,7 +389,7 @@ impl Summary {
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let others = self.total - self.committed - self.conflicts - self.unknown;
-        writeln!(f, "{} deferred transactions that read first:", self.total)?;
+        writeln!(f, "{} transactions that read first:", self.total)?;
         writeln!(
             f,
             "  {:5}  committed, at least {} of them although another commit came between their \

@@ -42,6 +42,7 @@ use dqlite::{Config, LogLevel};
 
 use self::clients::ClientKind;
 use self::coordination::Role;
+use self::deferred::Mode;
 use self::disks::Disks;
 use self::faults::{Fault, PastFault, Schedule};
 use self::feed::Follower;
@@ -209,13 +210,15 @@ fn run_clients(
     // Clients that share a configuration also share what they know about the leader.
     let config = || Config::parse(&addresses.join(",")).map(|new| new.with_database(DATABASE));
     let concurrent_config = || config().map(|it| it.with_database(concurrent::DATABASE));
+    let yielding_config = || config().map(|it| it.with_database(deferred::YIELDING_DATABASE));
     create_tables(&config()?, &concurrent_config()?)?;
+    deferred::prepare(&yielding_config()?)?;
     let mut follower = Follower::start(&config()?)?;
     let runtime = tokio::runtime::Runtime::new()?;
     let mut python_clients = start_python_clients(settings, &addresses)?;
     (python_clients.iter_mut()).try_for_each(PythonClient::wait_ready)?;
     let (mut violations, mut past) = (Vec::new(), Past::default());
-    let (journals, readers, attempts, random) = thread::scope(|scope| {
+    let (journals, readers, attempts, yielding, random) = thread::scope(|scope| {
         let mut working = Vec::new();
         for client in ClientKind::RUST {
             for workload in Workload::ALL {
@@ -238,8 +241,15 @@ fn run_clients(
         }
         let reading = Reader::ALL
             .map(|reader| scope.spawn(move || Ok((reader, reader.run(&config()?, shared)))));
-        let appending = [(); deferred::CLIENTS].map(|()| {
-            scope.spawn(|| Ok(deferred::run(&config()?, shared, settings.makes_mistakes)?))
+        let mode = if settings.makes_mistakes {
+            Mode::Cheating
+        } else {
+            Mode::Deferred
+        };
+        let appending = [(); deferred::CLIENTS]
+            .map(|()| scope.spawn(move || Ok(deferred::run(&config()?, shared, mode)?)));
+        let yielding = [(); deferred::CLIENTS].map(|()| {
+            scope.spawn(|| Ok(deferred::run(&yielding_config()?, shared, Mode::Yielding)?))
         });
         let random = [(); concurrent::CLIENTS]
             .map(|()| scope.spawn(|| Ok(concurrent::run(&concurrent_config()?, shared)?)));
@@ -255,6 +265,7 @@ fn run_clients(
             join_all(working),
             join_all(reading),
             join_all(appending),
+            join_all(yielding),
             join_all(random),
         )
     });
@@ -268,10 +279,14 @@ fn run_clients(
     let attempts: Vec<_> = attempts?.into_iter().flatten().collect();
     let (summary, violation) = deferred::check(&config()?, &attempts)?;
     violations.extend(violation);
+    let yielding: Vec<_> = yielding?.into_iter().flatten().collect();
+    let (yielding, violation) = deferred::check(&yielding_config()?, &yielding)?;
+    violations.extend(violation.map(|it| format!("yielding: {it}")));
     let random: Vec<_> = random?.into_iter().flatten().collect();
     violations.extend(concurrent::check(&concurrent_config()?, &random)?);
     let mut report = Report::new(&past.faults, &journals, summary, violations);
     past.judge_unknown_outcomes(injector.cluster, &journals, &mut report);
+    report.yielding = yielding;
     report.concurrent = concurrent::Summary::of(&random);
     report.calls += readers.iter().map(|(_, seen)| seen.len()).sum::<usize>();
     Ok(report)

@@ -24,6 +24,8 @@ pub struct Report {
     pub errors: BTreeMap<(ClientKind, String), (usize, String)>,
     /// How the deferred transactions ended.
     pub deferred: Summary,
+    /// How the yielding transactions ended.
+    pub yielding: Summary,
     /// How the random concurrent transactions ended.
     pub concurrent: super::concurrent::Summary,
     /// The writes whose outcome has stayed unknown.
@@ -71,6 +73,7 @@ impl Report {
             calls: journals.iter().map(|journal| journal.calls).sum(),
             errors,
             deferred,
+            yielding: Summary::default(),
             concurrent: super::concurrent::Summary::default(),
             unknown: Verdict::default(),
             violations,
@@ -121,7 +124,8 @@ impl fmt::Display for Report {
             let text = text.lines().next().unwrap_or_default();
             writeln!(f, "  {client:12}{count:5}  {kind}, such as: {text}")?;
         }
-        write!(f, "{}{}{}", self.unknown, self.deferred, self.concurrent)?;
+        write!(f, "{}deferred: {}", self.unknown, self.deferred)?;
+        write!(f, "yielding: {}{}", self.yielding, self.concurrent)?;
         for violation in &self.violations {
             writeln!(f, "VIOLATION: {violation}")?;
         }

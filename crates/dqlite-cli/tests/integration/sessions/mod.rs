@@ -12,3 +12,4 @@ mod queries;
 mod server;
 mod transaction_reports;
 mod values;
+mod yielding_transactions;

@@ -168,6 +168,23 @@ mod tests {
     }
 
     #[test]
+    fn drain_waits_for_a_yielding_lock_during_its_first_seconds() {
+        let (mut gate, start) = (GateState::default(), Instant::now());
+        let at = |ms| start + Duration::from_millis(ms);
+        let holder = pass(&mut gate, at(0));
+        gate.note_yielding_lock(holder, at(1000));
+        gate.set_may_write(holder, false);
+
+        let drain = gate.close(at(3000));
+        assert!(!gate.is_drained(drain));
+        assert_eq!(gate.expiry(drain), at(6000));
+        gate.open(drain, at(3000), at(3000));
+
+        let drain = gate.close(at(6000));
+        assert!(gate.is_drained(drain));
+    }
+
+    #[test]
     fn drain_waits_for_writers_and_young_readers() {
         let (mut gate, start) = (GateState::default(), Instant::now());
         let at = |ms| start + Duration::from_millis(ms);

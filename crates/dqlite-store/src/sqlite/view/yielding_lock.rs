@@ -40,6 +40,12 @@ impl View {
         self.yielding.is_some()
     }
 
+    pub(crate) fn yield_lock(&self) {
+        if let Some(guard) = &self.yielding {
+            guard.preempt();
+        }
+    }
+
     /// The tip, if the view holds a yielding lock.
     pub(super) fn tip_under_yielding_lock(&self) -> Option<Version> {
         let guard = self.yielding.as_ref()?;

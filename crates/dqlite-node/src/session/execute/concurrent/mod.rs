@@ -48,7 +48,6 @@ use dqlite_store::rusqlite::Statement;
 
 use super::step::Call;
 use super::{Attempt, Executor, Output};
-use crate::session::failures;
 use crate::session::history::{Basis, Observed, Run};
 use crate::session::plans::Choice;
 use crate::session::transaction::{Concurrent, Phase, SessionValues, Transaction};
