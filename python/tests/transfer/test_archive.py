@@ -406,7 +406,8 @@ def test_archiver_adds_no_entries_to_an_idle_log(tmp_path):
 
 @pytest.mark.needs("xz")
 @pytest.mark.parametrize(
-    ("commit", "recoveries"), [("8937a087", 0), ("a7e9b047", 1), ("ae8cb237", 1), ("6e1904e4", 1)]
+    ("commit", "recoveries"),
+    [("8937a087", 0), ("a7e9b047", 1), ("ae8cb237", 1), ("6e1904e4", 1), ("550d17ce", 1)],
 )
 def test_archive_of_a_released_commit_is_restored_and_continued(
     commit, recoveries, addresses, until

@@ -7,8 +7,8 @@ database `work` has jobs, leases and a change feed, and `facts.json` has a curso
 `format2` is the cluster of 8937a087, killed after its data had moved to the page file. `paged` had
 the page file from its start. `format3` is the cluster `a7e9b047-killed`, continued by ef7e726e and
 killed again: after its snapshots are entries with differences, in all encodings. The logs of
-ae8cb237 have differences too. Those of 6e1904e4 also have receipts; these clusters have no database
-`work`. The jobs are dated years back, so that they are due on any clock.
+ae8cb237 have differences too. Those of 6e1904e4 and 550d17ce also have receipts; these clusters
+have no database `work`. The jobs are dated years back, so that they are due on any clock.
 """
 
 import hashlib
@@ -37,8 +37,8 @@ FORMAT_1 = [
     "a7e9b047-killed",
 ]
 FORMAT_2 = ["format2-killed", "a7e9b047-paged-killed"]
-FORMAT_3 = ["format3-killed", "ae8cb237-killed", "6e1904e4-killed"]
-PAGED = [*FORMAT_2, "ae8cb237-paged-killed", "6e1904e4-paged-killed"]
+FORMAT_3 = ["format3-killed", "ae8cb237-killed", "6e1904e4-killed", "550d17ce-killed"]
+PAGED = [*FORMAT_2, "ae8cb237-paged-killed", "6e1904e4-paged-killed", "550d17ce-paged-killed"]
 
 PEOPLE = [
     (1, "Ada", -(2**63), 5e-324, b""),
