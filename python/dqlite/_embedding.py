@@ -95,6 +95,11 @@ class Embedding:
         own = self._behind_socket
         if own is None:
             return [self._socket, *self._members]
+
+        # A client has not checked whose socket that is. Root's `flush` with the settings for
+        # development would reach the member of production that runs in the same data_dir.
+        if not self._members and self._node is None:
+            return [own]
         return [(self._socket, own), *dict.fromkeys([own, *self._members])]
 
     def connection_tls(self) -> Security:
@@ -240,11 +245,11 @@ def embedding(
         raise exceptions.ProgrammingError(text)
     path = Path(data_dir).absolute()
 
-    # Three machines that ignored these variables would each keep a database of their own.
-    target = hosts or os.environ.get("DQLITE_URL") or os.environ.get("DQLITE_HOSTS")
-    if isinstance(target, str):
-        target, tls = _without_security(target, tls)
-    members = _native.Config(target).hosts if target else []
+    if not hosts:
+        _refuse_hosts_of_environment()
+    elif isinstance(hosts, str):
+        hosts, tls = _without_security(hosts, tls)
+    members = _native.Config(hosts).hosts if hosts else []
 
     security = tuple(tls) if isinstance(tls, tuple) else tls  # the repr hides a secret
     key = repr((members, path, security, sorted(options.items())))
@@ -261,6 +266,24 @@ def take_node_options(given: dict[str, Any]) -> dict[str, Any]:
                 value = json.loads(value)
         taken[name.removeprefix(NODE_PREFIX)] = value
     return taken
+
+
+def _refuse_hosts_of_environment() -> None:
+    """Fail if a variable names a cluster, although the settings describe a single node.
+
+    Either choice can be wrong. With the variable's hosts, a developer's `flush` would empty
+    production. Without them, three machines of production would each keep a database of their own.
+    """
+    for name in ("DQLITE_URL", "DQLITE_HOSTS"):
+        # A program may take its own URL from there, such as `dqlite:///shop?data_dir=data`.
+        target = os.environ.get(name, "").partition("?")[0]
+        if target and ":///" not in target:
+            text = (
+                f"data_dir without hosts means a single node, but the variable {name} names a "
+                f"cluster. Nothing was started or contacted. To use the single node, unset {name}. "
+                "To be a member of that cluster, put its hosts into HOST or into the engine's URL"
+            )
+            raise exceptions.ProgrammingError(text)
 
 
 def _without_security(url: str, given: Security) -> tuple[str, Security]:

@@ -28,6 +28,15 @@ for sql in sys.stdin:
         result = conn.exec_driver_sql(sql)
         print(result.scalar() if result.returns_rows else "done", flush=True)
 """
+COMMAND = """
+import sys
+from django.conf import settings
+from django.db import connection
+options = {"data_dir": sys.argv[1]}
+database = {"ENGINE": "dqlite.django", "NAME": "app", "OPTIONS": options}
+settings.configure(DATABASES={"default": database})
+connection.cursor().execute(sys.stdin.read())
+"""
 WEB = """
 import os, pathlib, sqlalchemy as sa
 engine = sa.create_engine(os.environ["URL"])
@@ -235,6 +244,80 @@ def test_single_machine_grows_to_three_in_one_step(start, tmp_path, members, oth
     others[0].wait_ready(60, survives=1)
     with others[1].connect("app") as conn:
         assert conn.fetchval("SELECT * FROM t") == 7
+
+
+@pytest.fixture
+def production(tmp_path, addresses):
+    """A node whose database `app` has one row."""
+    with dqlite.Node(addresses(1)[0], tmp_path / "production") as node:
+        with node.connect("app") as conn:
+            conn.execute("CREATE TABLE sale AS SELECT 7")
+        yield node
+
+
+def assert_untouched(production):
+    with production.connect("app") as conn:
+        assert [row[0] for row in conn.fetch("SELECT name FROM sqlite_master")] == ["sale"]
+
+
+def try_to_create_table(framework, directory):
+    """Run a program with the settings for development."""
+    if framework == "django":
+        command = [sys.executable, "-c", COMMAND, directory]
+    else:
+        url = f"{framework}:///app?data_dir={directory}&connect_timeout=1"
+        command = [sys.executable, "-c", PROGRAM, url]
+    sql = "CREATE TABLE trial (x)"
+    return subprocess.run(command, input=sql, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize("framework", ["django", "sqlite+dqlite", "dqlite", "dqlite+aio"])
+@pytest.mark.parametrize("variable", ["DQLITE_HOSTS", "DQLITE_URL"])
+def test_single_node_refuses_the_hosts_of_a_variable(
+    production, tmp_path, monkeypatch, framework, variable
+):
+    url = f"dqlite://{production.address}?secret=hunter2"
+    monkeypatch.setenv(variable, url if variable == "DQLITE_URL" else production.address)
+    done = try_to_create_table(framework, tmp_path / "data")
+
+    assert f"To use the single node, unset {variable}" in done.stderr.splitlines()[-1]
+    assert "hunter2" not in done.stderr
+    assert not (tmp_path / "data").exists()
+    assert_untouched(production)
+
+
+def test_variables_redirect_no_settings_that_name_their_hosts(
+    production, start, tmp_path, addresses, monkeypatch
+):
+    monkeypatch.setenv("DQLITE_HOSTS", production.address)
+    monkeypatch.setenv("DQLITE_URL", f"dqlite://{production.address}/app")
+    monkeypatch.setenv("DQLITE_DATABASE", "other")
+    (own,) = addresses(1)
+
+    assert start([own], tmp_path / "data").run("CREATE TABLE trial AS SELECT 8") == "done"
+    with dqlite.connect(own, database="app") as conn:
+        assert conn.fetchval("SELECT * FROM trial") == 8
+    assert_untouched(production)
+
+
+def test_program_may_keep_the_url_of_its_single_node_in_the_variable(start, tmp_path, monkeypatch):
+    monkeypatch.setenv("DQLITE_URL", f"dqlite:///app?data_dir={tmp_path / 'data'}")
+    assert start([], tmp_path / "data").run("SELECT 7") == "7"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can use the socket of another user")
+@pytest.mark.parametrize("framework", ["django", "sqlite+dqlite"])
+def test_single_node_is_not_the_member_that_another_user_runs_in_its_directory(
+    production, tmp_path, framework
+):
+    nobody, data = 65534, tmp_path / "production"
+    for path in data, *data.iterdir():
+        os.chown(path, nobody, nobody)
+
+    done = try_to_create_table(framework, data)
+    assert "belongs to another user" in done.stderr
+    assert_untouched(production)
+    assert done.returncode == 1
 
 
 @pytest.mark.namespaces
