@@ -2,8 +2,8 @@
 
 Eight processes begin each round together, and pause for 1 ms after each statement. Each cell has a
 new database, so the node learns anew. The first second is not counted. Then the cells of a row take
-turns. Only the middleware retries. The table has the median rate of the turns, and the share
-of failures among all their calls.
+turns. Nothing retries. The table has the median rate of the turns, and the share of
+failures among all their calls.
 """
 
 from __future__ import annotations
@@ -42,7 +42,6 @@ ROWS = 100
 PAUSE_S = 0.001
 LEARNING_S = 1.0
 ROUND_TIMEOUT_S = 60
-MIDDLEWARE = "dqlite.django.middleware.RetryMiddleware"
 
 settings.configure(
     DATABASES={"default": {"ENGINE": "dqlite.django", "NAME": "none", "CONN_MAX_AGE": None}},
@@ -286,7 +285,6 @@ class Side(NamedTuple):
     name: str
     address: str
     mode: str
-    has_middleware: bool = False
     consistency: str = "leader"
 
 
@@ -328,14 +326,13 @@ def create_database(side: Side) -> None:
             SessionStore(f"session-{number}").save(must_create=True)
 
 
-def django_client(work: str, side: Side) -> Callable[[Turn], None]:
+def django_client(work: str) -> Callable[[Turn], None]:
     def pause_after(execute: Any, *statement: Any) -> Any:
         result = execute(*statement)
         time.sleep(PAUSE_S)
         return result
 
     connection.execute_wrappers.append(pause_after)
-    settings.MIDDLEWARE = [MIDDLEWARE] if side.has_middleware else []
     application = WSGIHandler()
 
     def call(turn: Turn) -> None:
@@ -361,7 +358,7 @@ def sqlalchemy_client(work: str, side: Side) -> Callable[[Turn], None]:
 
 
 def start_client(work: str, side: Side, barrier: Barrier, began: Synchronized[float]) -> None:
-    call = (django_client if work in DJANGO else sqlalchemy_client)(work, side)
+    call = django_client(work) if work in DJANGO else sqlalchemy_client(work, side)
     process.update(call=call, barrier=barrier, began=began, rounds=itertools.count())
 
 
@@ -416,22 +413,21 @@ def clients(work: str, side: Side) -> Iterator[ProcessPoolExecutor]:
 
 
 def print_row(work: str, sides: list[Side], turns: int, seconds: float) -> None:
-    measured = [side for side in sides if work in DJANGO or not side.has_middleware]
-    taken: dict[Side, list[Tally]] = {side: [] for side in measured}
+    taken: dict[Side, list[Tally]] = {side: [] for side in sides}
     with ExitStack() as stack:
-        pools = {side: stack.enter_context(clients(work, side)) for side in measured}
+        pools = {side: stack.enter_context(clients(work, side)) for side in sides}
         for turn in range(turns):
-            first = turn % len(measured)
-            for side in measured[first:] + measured[:first]:
+            first = turn % len(sides)
+            for side in sides[first:] + sides[:first]:
                 taken[side].append(measure(pools[side], seconds))
 
-    cells = dict.fromkeys(sides, "- | -")
-    for side, tallies in taken.items():
+    cells = []
+    for tallies in taken.values():
         rate = statistics.median((one.calls - one.failures) / one.seconds for one in tallies)
         # A median would hide a single failure.
         share = sum(one.failures for one in tallies) / sum(one.calls for one in tallies)
-        cells[side] = f"{digits(rate, '/s')} | {digits(100 * share, ' %')}"
-    print(f"| {work} | {' | '.join(cells.values())} |", flush=True)
+        cells.append(f"{digits(rate, '/s')} | {digits(100 * share, ' %')}")
+    print(f"| {work} | {' | '.join(cells)} |", flush=True)
 
 
 def main() -> None:
@@ -454,7 +450,6 @@ def main() -> None:
         sides = [
             Side("`IMMEDIATE`", address, "IMMEDIATE"),
             Side("`CONCURRENT`", address, "CONCURRENT"),
-            Side("with the middleware", address, "CONCURRENT", has_middleware=True),
         ]
         if given.fresh:
             folder = stack.enter_context(tempfile.TemporaryDirectory())

@@ -38,7 +38,6 @@ def applications(bench: Bench) -> None:
             for name, cluster in (ours | servers).items()
             for column, work in SESSIONS.items()
         }
-        # That is the mode of a project that embeds its nodes.
         sides[f"{OURS}, `CONCURRENT`", DJANGO] = partial(
             run, bench, ours[OURS], "django", bench.seconds, "--mode", "CONCURRENT"
         )

@@ -110,7 +110,6 @@ def set_up_django(trial):
                 },
             }
         },
-        MIDDLEWARE=["dqlite.django.middleware.RetryMiddleware"],
         ALLOWED_HOSTS=["testserver"],
         ROOT_URLCONF="shop",
         SECRET_KEY="only for this trial",

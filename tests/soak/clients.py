@@ -26,8 +26,6 @@ def deliver_over_http(trial, client):
     """Add to the stock with one batch, each time through another node."""
     ledger = trial.ledgers[client] = bytearray()
     token = trial.issue(client)
-    # `RELEASED=` can choose version 0.1.0, which has no SQL over HTTP.
-    trial.is_upgraded.wait()
 
     while trial.rest(DELIVERY_PAUSE_S):
         ledger.append(_deliver(trial, token, client, len(ledger)))
@@ -49,7 +47,6 @@ def read_fresh(trial, client):
             readers[socket] = stack.enter_context(
                 dqlite.connect([socket, *trial.addresses], **options)
             )
-        trial.is_upgraded.wait()
 
         while trial.rest(DELIVERY_PAUSE_S):
             number = len(ledger)
@@ -251,7 +248,6 @@ class Mirror:
 def revoke_clients(trial):
     """Issue credentials, use and revoke them, and keep trying the revoked ones."""
     revoked = []
-    trial.is_upgraded.wait()
 
     while trial.rest(trial.long_pause_s):
         name = f"guest{len(revoked)}"

@@ -7,7 +7,7 @@ import threading
 import django.db
 import models
 from django.core.handlers.wsgi import WSGIHandler
-from django.db import connection, transaction
+from django.db import connection
 from django.db.migrations import AddField, AddIndex, RemoveField, RemoveIndex
 from django.db.migrations.state import ModelState, ProjectState
 from django.db.models import CharField, F, Index
@@ -35,7 +35,7 @@ MIGRATIONS = (
     RemoveField("Review", "mood"),
 )
 
-# The errors of the request that this thread is serving.
+# The error of the request that this thread is serving.
 _request = threading.local()
 
 
@@ -47,7 +47,6 @@ def create(trial):
     models.Visits.objects.create(total=0)
     connection.close()
 
-    # `RELEASED=` can choose version 0.1.0, which has no large transactions.
     with trial.connect() as conn:
         for first in range(0, REVIEWS, 2000):
             conn.execute(
@@ -84,10 +83,9 @@ def place_order(client, number):
 
 def order_view(_, client, number):
     try:
-        with transaction.atomic():
-            place_order(client, number)
+        run_atomic(place_order, client, number)
     except ERRORS as error:
-        _request.errors.append(error)
+        _request.error = error
         raise
     return HttpResponse()
 
@@ -96,12 +94,12 @@ urlpatterns = [path("<client>/<int:number>", order_view)]
 
 
 def order_by_requests(trial, client):
-    """Send requests, which the middleware retries."""
+    """Send requests, whose view retries without a token."""
     ledger = trial.ledgers[client] = bytearray()
     application = WSGIHandler()
 
     while trial.rest(ORDER_PAUSE_S):
-        _request.errors = []
+        _request.error = None
         request = RequestFactory().post(f"/{client}/{len(ledger)}")
         response = application(request.environ, lambda *_: None)
         response.close()
@@ -110,9 +108,9 @@ def order_by_requests(trial, client):
             ledger.append(Told.APPLIED)
             trial.note_order()
         else:
-            assert _request.errors, f"status {response.status_code} without an error of a database"
-            ledger.append(max(told_by(error) for error in _request.errors))
-            trial.note_exception("request", _request.errors[-1])
+            assert _request.error, f"status {response.status_code} without an error of a database"
+            ledger.append(told_by(_request.error))
+            trial.note_exception("request", _request.error)
     connection.close()
 
 
@@ -145,7 +143,6 @@ def migrate(trial):
 
     with connection.cursor() as cursor:
         cursor.execute("CREATE TABLE migrated (step INTEGER)")
-    trial.is_upgraded.wait()
 
     while trial.rest(trial.long_pause_s):
         try:

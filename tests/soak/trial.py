@@ -84,7 +84,7 @@ class Trial:
         return not is_over
 
     def begin_call(self):
-        """Note when the next call of this thread begins, and whether all nodes can answer it."""
+        """Note when the next call of this thread begins, once the upgrade is over."""
         self._call.began = time.time() if self.is_upgraded.is_set() else None
 
     def begin_deployment(self):
@@ -132,7 +132,7 @@ class Trial:
             self.violate(f"{work}: {kind}: {error}")
 
     def _note_unknown_outcome(self, work, error):
-        # An older leader keeps no receipts. Readers write nothing.
+        # The nodes' answers are counted only after the upgrade. Readers write nothing.
         began = getattr(self._call, "began", None)
         if began is None or work in {"feed", "fresh read"}:
             return

@@ -40,11 +40,10 @@ LOGGING = {{
     "handlers": {{"log": {{"class": "logging.StreamHandler"}}}},
     "root": {{"handlers": ["log"], "level": "INFO"}},
 }}
-OUTSIDE, IS_UPGRADED = Path("{outside}"), {is_upgraded}
+OUTSIDE = Path("{outside}")
 """
-# The released commit has no READ COMMITTED. This is its mode in which code runs once.
+# With data_dir and no mode, the released commit has concurrent transactions, which would fail.
 RELEASED_MODE = """
-del DATABASES["default"]["OPTIONS"]["isolation_level"]
 DATABASES["default"]["OPTIONS"]["transaction_mode"] = "IMMEDIATE"
 """
 # The insert shows a migration that has run twice.
@@ -150,7 +149,7 @@ class Machine:
             .replace("/etc/app", str(directory))
             .replace("s3://my-bucket", f"{directory}/bucket")
         )
-        settings = SETTINGS.format(outside=self.site.outside, is_upgraded=is_upgraded)
+        settings = SETTINGS.format(outside=self.site.outside)
         mode = "" if is_upgraded else RELEASED_MODE
         (self.root / "settings.py").write_text(settings + databases + mode)
 

@@ -41,8 +41,7 @@ class Life:
         """A phase takes its part of the time, or as long as it needs for each of its steps."""
         with self._phase("released", may_fail=False):
             time.sleep(seconds * 0.05)
-        # A released leader does not give the open transactions their time before a handover.
-        with self._phase("upgrade", may_fail=True):
+        with self._phase("upgrade", may_fail=False):
             self._upgrade()
         with self._phase("restarts", may_fail=False):
             self._repeat(self._restarts(), seconds * 0.3)

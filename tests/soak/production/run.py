@@ -133,15 +133,11 @@ def report(record):
             print(f"  {count:5}  {text}")
 
     reads = [it for it in record.requests if "missing" in it.answer]
-    stale = [it.answer["is_upgraded"] for it in verdict.stale_reads(record)]
     print(
         f"{len(record.orders)} orders, {len(record.payments)} payments, {len(record.mails)} mails, "
         f"{len(record.parcels)} parcels, {record.deployments} deployments"
     )
-    print(
-        f"{len(reads)} reading requests; stale: {stale.count(False)} of the released commit, "
-        f"{stale.count(True)} after the upgrade"
-    )
+    print(f"{len(reads)} reading requests")
 
 
 if __name__ == "__main__":

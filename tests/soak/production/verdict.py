@@ -103,12 +103,7 @@ def _judge_orders(record):
 def _judge_requests(record):
     failed = [it for it in record.requests if it.told != Told.DONE]
     return {
-        # The released commit did not promise this for the second query of a request.
-        "a read is stale": [
-            it.key
-            for it in stale_reads(record)
-            if it.answer["is_upgraded"] or it.key in it.answer["missing"]
-        ],
+        "a read is stale": [it.key for it in record.requests if it.answer.get("missing")],
         "a request has failed without a fault": [
             f"{it.method} {it.key}: {it.answer['error']}"
             for it in failed
@@ -135,10 +130,6 @@ def _judge_phases(record):
 
 def _repeated(keys):
     return [key for key, count in collections.Counter(keys).items() if count > 1]
-
-
-def stale_reads(record):
-    return [it for it in record.requests if it.answer.get("missing")]
 
 
 def order_seconds(record, phase):
@@ -173,7 +164,7 @@ def missed_faults(record):
         "a parcel has no order": {"parcels": [*record.parcels, stray]},
         "a shipment is lost or has no order": {"shipments": record.shipments[1:]},
         "a shipment is stored twice": {"shipments": [*record.shipments, order.key]},
-        "a read is stale": {"requests": read(Told.DONE, missing=["other"], is_upgraded=True)},
+        "a read is stale": {"requests": read(Told.DONE, missing=["other"])},
         "a request has failed without a fault": {"requests": read(Told.REFUSED, error="locked")},
         "a migration is lost": {"migrations": record.migrations[1:]},
         "a migration has run twice": {"migrations": [*record.migrations, 1]},

@@ -193,6 +193,8 @@ impl Trial<'_> {
             .restart(false)
             .ready_grace(Duration::ZERO)
             .secret_file(self.secret())
+            .http_address(&self.network.http_address(index))
+            .http_behind_proxy(true)
             .memory_limit_bytes(MEMORY_LIMIT_BYTES)
             .archive(self.archive())
             .archive_keep(ARCHIVE_KEEP);
@@ -270,10 +272,7 @@ impl Trial<'_> {
             self.injector(cluster, disks)?.check_processes()?;
             cluster.stop_node(index)?;
 
-            let upgraded = self
-                .describe(cluster, index, &self.settings.executable)
-                .http_address(&self.network.http_address(index))
-                .http_behind_proxy(true);
+            let upgraded = self.describe(cluster, index, &self.settings.executable);
             cluster.replace(index, self.build(upgraded, index)?);
 
             let injector = self.injector(cluster, disks)?;

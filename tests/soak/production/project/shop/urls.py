@@ -2,7 +2,6 @@
 
 import time
 
-from django.conf import settings
 from django.db import Error, connection, transaction
 from django.http import JsonResponse
 from django.urls import path
@@ -38,7 +37,7 @@ def find_order(key):
     mailed = outside.newest("mails")
     if not Order.objects.filter(key=mailed).exists():
         missing.append(mailed)
-    return {"missing": missing, "is_upgraded": settings.IS_UPGRADED}
+    return {"missing": missing}
 
 
 def order_view(request, key):
