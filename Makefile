@@ -27,17 +27,10 @@ DEBUG_DIST := target/debug-wheel
 STAGE := tools/stage
 # In CI, chaos has the same faults each time, and runs alone. `make test-all` draws a new seed.
 CI_CHAOS_SEED := 1
-# The last commit that counts as released.
-RELEASED := 6e1904e4
-# Those before it, which only `make test-all` checks.
-RELEASED_BEFORE := ae8cb237 a7e9b047 8937a087 c9ceebe
-# The nodes of these commits do not know the page file.
-RELEASED_WITHOUT_PAGE_FILE := 8937a087 c9ceebe
-# The nodes of this commit load libdqlite at run time.
-RELEASED_WITH_ENGINE := c9ceebe
-# The executable and that library for the tests of upgrades. They are built unless these name them.
+# The commit that counts as released.
+RELEASED := 550d17ce
+# Its executable, for the tests of upgrades. It is built unless this variable names one.
 export DQLITE_RELEASED_EXECUTABLE ?= $(CURDIR)/target/released/$(RELEASED)/dqlite
-export DQLITE_RELEASED_ENGINE ?= $(CURDIR)/target/released/$(RELEASED)/engine
 
 # Cargo would look for the job server of this make.
 unexport MAKEFLAGS MFLAGS

@@ -6,14 +6,14 @@ test-one: ## the Rust tests whose names contain NAME, with their output
 
 .PHONY: test-all
 test-all: ## every test and check of all groups, as root, in stages; a second run resumes; needs MUSL_ROOT=
-	exec tools/test-all $(RELEASED_BEFORE)
+	exec tools/test-all
 
 .PHONY: test-slow
 test-slow: test-tools build-tests build $(EMBEDDED) ## the slow tier of the tests of Rust and Python
 	tools/run-tests --slow
 
 .PHONY: test-released
-test-released: test-tools debug-wheel ## the released commit's own Python tests, against a wheel of today
+test-released: test-tools debug-wheel ## the released commit's tests of its manual and of the drop-in packages, against a wheel of today
 	$(STAGE) "tests of $(RELEASED)" $(BIN)/python tools/test-released $(RELEASED) $(DEBUG_DIST)/*.whl
 
 .PHONY: test-compat
@@ -64,12 +64,8 @@ test-mixed: build-tests ## clusters with unmodified nodes: entries, snapshots an
 	cargo nextest run --locked --status-level pass -E 'test(/^versions::mixed_clusters::mixed::/)'
 
 .PHONY: test-upgrade
-# Some tests need a released commit with the page file, and one needs a commit without it.
-UNFIT_UPGRADE_TESTS := $(if $(filter $(RELEASED_WITHOUT_PAGE_FILE),$(RELEASED)),with_page_file,without_page_file)
-test-upgrade: $(if $(filter $(RELEASED_WITH_ENGINE),$(RELEASED)),$(DQLITE_RELEASED_ENGINE))
 test-upgrade: build-tests $(DQLITE_RELEASED_EXECUTABLE) ## upgrades clusters of the released commit one node at a time, under writes
-	cargo nextest run --locked --status-level pass --run-ignored all \
-	  -E 'test(/^versions::mixed_clusters::upgrade::/) & not test(/::$(UNFIT_UPGRADE_TESTS)::/)'
+	cargo nextest run --locked --status-level pass --run-ignored all -E 'test(/^versions::mixed_clusters::upgrade::/)'
 
 $(DQLITE_RELEASED_EXECUTABLE):
 	source=$$(mktemp -d); trap 'rm -rf "$$source"' EXIT; \
@@ -77,9 +73,6 @@ $(DQLITE_RELEASED_EXECUTABLE):
 	$(STAGE) "build of $(RELEASED)" cargo build --locked --manifest-path "$$source/Cargo.toml" \
 	  --target-dir "$$source/target" -p dqlite-cli --bin dqlite; \
 	install -D -m 755 "$$source/target/debug/dqlite" $@
-
-$(DQLITE_RELEASED_ENGINE): | $(DQLITE_RELEASED_EXECUTABLE)
-	$(STAGE) "libdqlite of $(RELEASED)" $(DQLITE_RELEASED_EXECUTABLE) engine install $@
 
 .PHONY: test-sqlalchemy
 test-sqlalchemy: build $(SUITES)/sqlalchemy-2.0 $(SUITES)/sqlalchemy-2.1 ## SQLAlchemy's dialect suite, 2.0 and 2.1, each with two of the four drivers; ALL=1 with all

@@ -174,7 +174,7 @@ def test_make_targets_exist(page):
 def test_make_test_all_runs_every_test():
     verbs = set(re.findall(r"^(test-[\w-]+):.*## ", sources("make/*.mk"), re.MULTILINE))
     verbs |= set(re.findall(r"^([\w-]+):.*## ", sources("make/faults.mk"), re.MULTILINE))
-    stages = runpy.run_path(str(ROOT / "tools/test-all"))["stages"]([])
+    stages = runpy.run_path(str(ROOT / "tools/test-all"))["stages"]()
     parts_of_run_tests = {"test-one", "test-mixed", "test-sqlx"}
     made_of_stages = {"test-all", "soak"}
     assert verbs - set(" ".join(stages).split()) == made_of_stages | parts_of_run_tests

@@ -5,12 +5,11 @@
     reason = "helpers of tests fail by panicking, too"
 )]
 
-use std::fs;
 use std::process::Command;
 
 use dqlite_testkit::cluster::await_that;
 
-use crate::fixtures::trio::{Program, Trio, released};
+use crate::fixtures::trio::{Program, Trio};
 
 const BALLAST: usize = 10;
 
@@ -152,8 +151,51 @@ mod upgrade {
         crate::replication::fresh_reads::read_with_older_member(Program::Released);
     }
 
-    /// Converts the directory of the stopped first node to format 1, and starts a released node.
-    fn convert_for_released_node(trio: &mut Trio) {
+    #[test]
+    #[ignore = "needs the released executable: make test-upgrade"]
+    fn very_slow_page_files_go_to_our_nodes_and_back_under_writes() {
+        let mut trio = Trio::new(Program::ReleasedPaged, BALLAST);
+        // A directory keeps its page file without the option.
+        for (program, leader_first) in [(Program::Ours, true), (Program::Released, false)] {
+            await_page_files(&trio);
+            replace_all(&mut trio, program, leader_first);
+        }
+        await_page_files(&trio);
+    }
+
+    #[test]
+    #[ignore = "needs the released executable: make test-upgrade"]
+    fn very_slow_released_page_file_takes_a_snapshot_of_ours() {
+        send_snapshot(
+            Program::ReleasedPaged,
+            Program::Paged,
+            Program::ReleasedPaged,
+        );
+    }
+
+    #[test]
+    #[ignore = "needs the released executable: make test-upgrade"]
+    fn very_slow_our_page_file_takes_a_snapshot_of_a_released_one() {
+        send_snapshot(
+            Program::ReleasedPaged,
+            Program::ReleasedPaged,
+            Program::Paged,
+        );
+    }
+
+    #[test]
+    #[ignore = "needs the released executable: make test-upgrade"]
+    fn very_slow_our_member_in_memory_gets_a_snapshot_of_a_released_page_file() {
+        send_snapshot(Program::Released, Program::ReleasedPaged, Program::Ours);
+    }
+
+    #[test]
+    #[ignore = "needs the released executable: make test-upgrade"]
+    fn very_slow_released_page_file_is_converted_to_format_1() {
+        let mut trio = Trio::new(Program::ReleasedPaged, BALLAST);
+        await_page_files(&trio);
+        trio.stop(0);
+
         let mut convert = Command::new(env!("CARGO_BIN_EXE_dqlite"));
         convert.arg("convert").arg(trio.directory(0));
         assert!(convert.status().unwrap().success());
@@ -164,91 +206,13 @@ mod upgrade {
         trio.assert_same_members();
     }
 
-    /// For a released commit that has the page file.
-    mod with_page_file {
-        use super::*;
-
-        #[test]
-        #[ignore = "needs the released executable: make test-upgrade"]
-        fn very_slow_page_files_go_to_our_nodes_and_back_under_writes() {
-            let mut trio = Trio::new(Program::ReleasedPaged, BALLAST);
-            // A directory keeps its page file without the option.
-            for (program, leader_first) in [(Program::Ours, true), (Program::Released, false)] {
-                await_page_files(&trio);
-                replace_all(&mut trio, program, leader_first);
-            }
-            await_page_files(&trio);
-        }
-
-        #[test]
-        #[ignore = "needs the released executable: make test-upgrade"]
-        fn very_slow_released_page_file_takes_a_snapshot_of_ours() {
-            send_snapshot(
-                Program::ReleasedPaged,
-                Program::Paged,
-                Program::ReleasedPaged,
-            );
-        }
-
-        #[test]
-        #[ignore = "needs the released executable: make test-upgrade"]
-        fn very_slow_our_page_file_takes_a_snapshot_of_a_released_one() {
-            send_snapshot(
-                Program::ReleasedPaged,
-                Program::ReleasedPaged,
-                Program::Paged,
-            );
-        }
-
-        #[test]
-        #[ignore = "needs the released executable: make test-upgrade"]
-        fn very_slow_our_member_in_memory_gets_a_snapshot_of_a_released_page_file() {
-            send_snapshot(Program::Released, Program::ReleasedPaged, Program::Ours);
-        }
-
-        #[test]
-        #[ignore = "needs the released executable: make test-upgrade"]
-        fn very_slow_released_page_file_is_converted_to_format_1() {
-            let mut trio = Trio::new(Program::ReleasedPaged, BALLAST);
-            await_page_files(&trio);
-            trio.stop(0);
-            convert_for_released_node(&mut trio);
-        }
-
-        /// Writes until each node has stored a snapshot, which must be in its page file.
-        fn await_page_files(trio: &Trio) {
-            let writer = trio.writer();
-            trio.await_new_log();
-            writer.finish();
-            for index in 0..3 {
-                assert!(trio.files(index).contains("pages"), "node {index}");
-            }
-        }
-    }
-
-    /// For a released commit that knows only format 1.
-    mod without_page_file {
-        use super::*;
-
-        #[test]
-        #[ignore = "needs the released executable: make test-upgrade"]
-        fn very_slow_released_node_leaves_format_2_untouched_until_it_is_converted() {
-            let mut trio = Trio::new(Program::Released, BALLAST);
-            replace_all(&mut trio, Program::Paged, false);
-            trio.stop(0);
-            let contents = |trio: &Trio| -> Vec<_> {
-                // Each start writes its process id into the lock file.
-                let names = trio.files(0).into_iter().filter(|it| !it.contains("lock"));
-                let read = |name| (fs::read(trio.directory(0).join(&name)).ok(), name);
-                names.map(read).collect()
-            };
-            let before = contents(&trio);
-            let refusal = trio.prepare(0, released).start().unwrap_err().to_string();
-            assert!(refusal.contains("in format 2"), "{refusal}");
-            trio.stop(0);
-            assert!(contents(&trio) == before);
-
-            convert_for_released_node(&mut trio);
+    /// Writes until each node has stored a snapshot, which must be in its page file.
+    fn await_page_files(trio: &Trio) {
+        let writer = trio.writer();
+        trio.await_new_log();
+        writer.finish();
+        for index in 0..3 {
+            assert!(trio.files(index).contains("pages"), "node {index}");
         }
     }
 }
