@@ -55,6 +55,19 @@ def test_commands_list_copy_and_drop(run, address, environment):
     assert listed == [{"name": name, "bytes": 8192} for name in ("app", "default", "trial")]
 
 
+def test_variable_chooses_the_database_only_if_the_target_names_none(run, address, environment):
+    fill(address, "app")
+    fill(address, "default")
+    environment["DQLITE_DATABASE"] = "app"
+
+    def opened(target):
+        return run("shell", target, "--execute=SELECT * FROM t").stdout.strip()
+
+    assert opened(address) == "app"
+    assert opened(f"dqlite://{address}/default") == "default"
+    assert opened(f"dqlite://{address}?database=default") == "default"
+
+
 def test_shell_lists_copies_and_drops(run, address):
     fill(address, "app")
 

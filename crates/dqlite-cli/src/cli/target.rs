@@ -300,10 +300,8 @@ fn of_file(path: &Path) -> Result<Config> {
 /// Applies the variables that concern what neither the options nor the target say.
 fn with_environment(target: &str, mut config: Config) -> Result<Config> {
     let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-    if let Some(database) = variable("DQLITE_DATABASE")
-        && config.database == Config::DATABASE
-    {
-        config.database = database;
+    if let Some(database) = variable("DQLITE_DATABASE") {
+        config = config.or_database(database);
     }
 
     let parameters = target.split(['?', '&']).skip(1);

@@ -53,6 +53,8 @@ pub struct Config {
     pub application_name: Option<String>,
     /// True if somebody has named the timeout, even with the default value.
     pub(crate) is_timeout_named: bool,
+    /// The same for the database.
+    pub(crate) is_database_named: bool,
     pub(crate) security: Security,
     pub(crate) redirect_policy: Option<RedirectPolicy>,
     #[cfg(feature = "tokio")]
@@ -85,6 +87,7 @@ impl Config {
             limits: Limits::default(),
             application_name: None,
             is_timeout_named: false,
+            is_database_named: false,
             #[cfg(feature = "tokio")]
             dialer: None,
             security: Security::default(),
@@ -142,7 +145,18 @@ impl Config {
     #[must_use]
     pub fn with_database(mut self, database: impl Into<String>) -> Self {
         self.database = database.into();
+        self.is_database_named = true;
         self
+    }
+
+    /// Sets the database, unless one is named. A URL that ends with `/default` names one, too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn or_database(self, database: String) -> Self {
+        if self.is_database_named {
+            return self;
+        }
+        self.with_database(database)
     }
 
     /// Changes the timeout of calls.

@@ -51,7 +51,7 @@ impl Config {
                     config.is_timeout_named = true;
                 }
                 "connect_timeout" => config.connect_timeout = duration(&value).map_err(wrong)?,
-                "database" => config.database = value,
+                "database" => config = config.with_database(value),
                 "application_name" => config.application_name = Some(value),
                 "consistency" => consistency = value.parse().map_err(wrong)?,
                 "max_staleness" => {

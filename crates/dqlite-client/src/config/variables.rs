@@ -26,10 +26,8 @@ impl Config {
 
         let options = url.iter().flat_map(|url| url.split(['?', '&']).skip(1));
         let named = |option: &str| options.clone().any(|pair| pair.starts_with(option));
-        if let Some(database) = variable("DQLITE_DATABASE")
-            && config.database == Self::DATABASE
-        {
-            config.database = database;
+        if let Some(database) = variable("DQLITE_DATABASE") {
+            config = config.or_database(database);
         }
 
         let time = |name: &str, option: &str| match variable(name) {
@@ -97,6 +95,11 @@ mod tests {
         assert_eq!(hosts(&from(&[]).unwrap()), ["localhost:9001"]);
         let config = from(&[("DQLITE_HOSTS", "a,b"), ("DQLITE_DATABASE", "app")]).unwrap();
         assert_eq!((hosts(&config).len(), config.database.as_str()), (2, "app"));
+        let named = from(&[
+            ("DQLITE_URL", "dqlite://a/default"),
+            ("DQLITE_DATABASE", "app"),
+        ]);
+        assert_eq!(named.unwrap().database, "default");
         let both = from(&[
             ("DQLITE_URL", "dqlite://u:1?database=x&timeout=3"),
             ("DQLITE_HOSTS", "a"),
