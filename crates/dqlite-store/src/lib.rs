@@ -113,6 +113,8 @@ pub use crate::sqlite::uses::Use;
 pub use crate::sqlite::vfs::change_counts::{ChangeCounts, Counts, UNKNOWN_ROWID};
 #[cfg(target_os = "linux")]
 pub use crate::sqlite::vfs::crash::report_crashes;
+#[cfg(target_os = "linux")]
+pub use crate::sqlite::vfs::drop_watch::Cascade;
 pub use crate::sqlite::vfs::extensions::{extension_names, load_extensions};
 #[cfg(target_os = "linux")]
 pub use crate::sqlite::vfs::preupdate::{Preupdate, PreupdateHook, RowImage};

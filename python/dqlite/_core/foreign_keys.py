@@ -26,6 +26,9 @@ from dqlite._sql.text import pragma
 
 ARE_ENFORCED: Final = "PRAGMA foreign_keys"
 
+GUARDS_DROPS: Final = "SELECT count(*) FROM pragma_function_list WHERE name = 'dqlite_guards_drops'"
+"""A query for whether the leader refuses a DROP TABLE that would change another table's rows."""
+
 Stage: TypeAlias = Literal["unchanged", "changed_rows", "switched_off"]
 """What a transaction has done. ``switched_off`` follows a change of rows."""
 

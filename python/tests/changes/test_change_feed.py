@@ -127,7 +127,7 @@ def test_untracked_table_is_reported_once_and_then_left_out(db):
     assert [(one.altered, one.changes) for one in db.changes()] == [(["t"], [])]
 
 
-def test_drop_gives_only_the_deletions_that_cascade(db):
+def test_refused_drop_gives_nothing_and_later_changes_are_recorded(db):
     db.executescript("""
         PRAGMA foreign_keys = ON;
         CREATE TABLE parent (id INTEGER PRIMARY KEY AUTOINCREMENT);
@@ -137,7 +137,14 @@ def test_drop_gives_only_the_deletions_that_cascade(db):
         ANALYZE""")
     db.track_changes("parent")
     cursor = db.change_cursor()
-    db.execute("DROP TABLE parent")
+    with pytest.raises(dqlite.IntegrityError, match="would delete or change rows of t"):
+        db.execute("DROP TABLE parent")
+
+    db.execute("BEGIN")
+    with pytest.raises(dqlite.IntegrityError, match="would delete or change rows of t"):
+        db.execute("DROP TABLE parent")
+    db.execute("DELETE FROM t")
+    db.execute("COMMIT")
     assert feed(db, cursor) == [[((1, "a", 7), None)]]
 
 

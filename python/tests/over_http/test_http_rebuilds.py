@@ -61,6 +61,14 @@ def parent_of_comments(stream):
     return name
 
 
+def assert_drop_is_refused(stream):
+    (result,) = stream.send(DROP)
+    assert result["error"]["code"].startswith("SQLITE_CONSTRAINT")
+    assert "would delete or change rows of comment" in result["error"]["message"]
+    assert "http_drops_keep_rows" in result["error"]["message"]
+    assert comments(stream) == ["1", "2"]
+
+
 @pytest.fixture
 def blog(cluster, database):
     """A stream through a follower, to two posts with one comment each."""
@@ -217,21 +225,29 @@ def test_drop_resolves_no_deferred_violation(blog):
 @pytest.mark.parametrize("is_prepared_first", [False, True])
 def test_prepared_drop_follows_the_present_setting(blog, is_prepared_first):
     if is_prepared_first:
-        run(blog, "PRAGMA cache_size=100", "BEGIN", DROP, "ROLLBACK")
+        run(blog, "PRAGMA cache_size=100")
+        assert_drop_is_refused(blog)
     run(blog, "BEGIN", OFF, DROP)
     assert comments(blog) == ["1", "2"]
 
-    run(blog, "ROLLBACK", ON, DROP)
-    assert comments(blog) == []
+    run(blog, "ROLLBACK", ON)
+    assert_drop_is_refused(blog)
 
 
 @pytest.mark.parametrize("end", [[CLOSE], [ON, CLOSE]], ids=["closed", "switched on"])
-def test_drop_of_the_next_stream_cascades(blog, cluster, end):
+def test_drop_of_the_next_stream_is_refused(blog, cluster, end):
     run(blog, "BEGIN", OFF, DROP, "ROLLBACK", *end)
 
-    other = cluster.stream(blog.database)
-    run(other, DROP)
-    assert comments(other) == []
+    assert_drop_is_refused(cluster.stream(blog.database))
+
+
+@pytest.mark.parametrize("begin", ["BEGIN", "BEGIN IMMEDIATE", "BEGIN CONCURRENT"])
+def test_transaction_goes_on_after_a_refused_drop(blog, begin):
+    run(blog, begin, "INSERT INTO post VALUES (3)")
+    assert_drop_is_refused(blog)
+
+    run(blog, "INSERT INTO comment VALUES (3)", "COMMIT")
+    assert comments(blog) == ["1", "2", "3"]
 
 
 def test_lone_pragma_is_refused_with_the_name_of_the_option(blog):
@@ -298,8 +314,8 @@ def test_option_leaves_other_clients_alone(tmp_path, addresses):
         conn.execute("INSERT INTO post VALUES (1)")
         conn.execute("INSERT INTO comment VALUES (1)")
 
-        conn.execute(DROP)
-        assert conn.fetchval("SELECT count(*) FROM comment") == 0
+        with pytest.raises(dqlite.IntegrityError, match="would delete or change rows"):
+            conn.execute(DROP)
 
 
 def test_option_of_a_follower_covers_only_its_own_drops(option_on_follower, stream_type, database):
@@ -311,8 +327,7 @@ def test_option_of_a_follower_covers_only_its_own_drops(option_on_follower, stre
     assert comments(follower) == ["1", "2"]
 
     # The pool has one session, on which the follower's drop has run.
-    run(leader, DROP)
-    assert comments(leader) == []
+    assert_drop_is_refused(leader)
 
 
 @pytest.mark.parametrize("form", ["cursor", "stored"])

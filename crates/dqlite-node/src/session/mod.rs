@@ -8,6 +8,7 @@
 mod batch;
 mod bind;
 mod consistency;
+mod drop_table;
 mod evidence;
 mod execute;
 pub(crate) mod failures;
@@ -116,6 +117,7 @@ impl SessionSettings {
         let connection = opened.map_err(|error| failures::of_store(error, replica))?;
         channel.watch_lock(connection.lock_probe());
         feed::prepare(&connection).map_err(failures::of_sqlite)?;
+        drop_table::announce(&connection).map_err(failures::of_sqlite)?;
         Ok(connection)
     }
 }

@@ -34,6 +34,8 @@ use crate::sqlite::limits::{self, Client, Violation, has_violation};
 use crate::sqlite::vfs;
 use crate::sqlite::vfs::change_counts::ChangeCounts;
 #[cfg(target_os = "linux")]
+use crate::sqlite::vfs::drop_watch::{self, Cascade};
+#[cfg(target_os = "linux")]
 use crate::sqlite::vfs::preupdate::{self, PreupdateHook};
 use crate::sqlite::view::pending::PendingCommit;
 use crate::sqlite::view::preemptible_lock::LockOutcome;
@@ -524,6 +526,20 @@ impl Connection {
     pub fn set_preupdate_hook(&self, hook: Option<PreupdateHook>) -> rusqlite::Result<()> {
         preupdate::set_hook(&self.sqlite, hook)?;
         self.authorize()
+    }
+
+    /// Lets `step` run a `DROP TABLE`, and tells whether that has changed another table. If so, it
+    /// has committed nothing, but an open transaction may still have its changes. The hook of
+    /// [`Self::set_preupdate_hook`] sees none of its rows.
+    #[cfg(target_os = "linux")]
+    pub fn watch_drop<T>(
+        &self,
+        step: impl FnOnce() -> T,
+    ) -> rusqlite::Result<(T, Option<Cascade>)> {
+        // SQLite must prepare the drop again. Without a hook, it compiles the `DELETE FROM log` of
+        // a trigger so that no hook sees a row.
+        self.authorize()?;
+        Ok(drop_watch::run(&self.sqlite, step))
     }
 
     /// From now on, a transaction can begin to write only under this schema version, or under one

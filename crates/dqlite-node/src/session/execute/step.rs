@@ -10,6 +10,7 @@ use dqlite_store::rusqlite::{Statement, StatementStatus};
 use super::{Executor, Output};
 use crate::channel::Cancellation;
 use crate::session::bind::bind;
+use crate::session::drop_table;
 use crate::session::failures::{self, failure};
 use crate::session::history::{Basis, Digest, Observed, Reply, Run};
 use crate::session::rows::{RowFormat, encode_rows};
@@ -83,6 +84,19 @@ impl<'c, 'o> Call<'c, 'o> {
 impl Executor<'_> {
     /// Binds the parameters, and steps the statement within its limits.
     pub(super) fn step(
+        &self,
+        statement: &mut Statement<'_>,
+        call: &mut Call<'_, '_>,
+    ) -> Result<Observed, Failure> {
+        if !drop_table::needs_guard(self.connection, call.write, call.sql) {
+            return self.bind_and_step(statement, call);
+        }
+
+        let step = || self.bind_and_step(statement, call);
+        drop_table::guard(self.connection, &self.functions, self.http.is_used, step)
+    }
+
+    fn bind_and_step(
         &self,
         statement: &mut Statement<'_>,
         call: &mut Call<'_, '_>,

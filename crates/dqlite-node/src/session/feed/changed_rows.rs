@@ -22,7 +22,6 @@ const PART_BYTES: usize = 1 << 20;
 
 pub(super) struct Collector {
     tables: Vec<Arc<Table>>,
-    dropped: Dropped,
     allowance: Allowance,
     collected: Result<Collected, Failure>,
 }
@@ -38,15 +37,6 @@ impl Default for Collected {
     fn default() -> Self {
         Self::Rows(ChangedRows::default())
     }
-}
-
-/// With foreign keys, DROP TABLE first deletes all rows. A rebuild has copied them, so these
-/// deletions are left out. Deletions that cascade to other tables are real.
-enum Dropped {
-    Nothing,
-    /// The first table of the user that changes.
-    Unknown,
-    Table(Vec<u8>),
 }
 
 #[derive(Default)]
@@ -85,31 +75,17 @@ impl Collector {
         }
         Some(Self {
             tables: tracking.tables.values().flatten().cloned().collect(),
-            dropped: Dropped::Nothing,
             allowance: Allowance::default(),
             collected: Ok(Collected::default()),
         })
     }
 
     /// Call this before each statement.
-    pub(super) fn begin(&mut self, is_drop: bool, allowance: Allowance) {
+    pub(super) fn begin(&mut self, allowance: Allowance) {
         self.allowance = allowance;
-        self.dropped = if is_drop {
-            Dropped::Unknown
-        } else {
-            Dropped::Nothing
-        };
     }
 
     pub(super) fn add(&mut self, change: &Preupdate<'_>) {
-        // DROP TABLE begins with SQLite's own tables, from which it deletes the statistics.
-        if matches!(self.dropped, Dropped::Unknown) && !change.table.starts_with(b"sqlite_") {
-            self.dropped = Dropped::Table(change.table.to_owned());
-        }
-        if matches!(&self.dropped, Dropped::Table(name) if name == change.table) {
-            return;
-        }
-
         let is_changed = |table: &&Arc<Table>| table.name.as_bytes() == change.table;
         let Some(table) = self.tables.iter().find(is_changed) else {
             return;

@@ -70,8 +70,8 @@ struct Transaction {
 /// What a statement may do to the schema.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verb {
-    CreateOrAlter,
-    Drop,
+    /// CREATE, ALTER or DROP.
+    Define,
     Rollback,
     Other,
 }
@@ -130,7 +130,7 @@ impl<'a> Feed<'a> {
         let mut step = || {
             if let Some(changed) = &*self.changed.borrow() {
                 let allowance = self.budget.allowance(self.transaction.get().recorded_bytes);
-                changed.lock().begin(verb == Verb::Drop, allowance);
+                changed.lock().begin(allowance);
             }
             step()
         };
@@ -162,7 +162,7 @@ impl<'a> Feed<'a> {
     fn begin_statement(&self, verb: Verb) {
         let mut transaction = self.transaction.get();
         let is_new = self.connection.sqlite().is_autocommit();
-        let defines = matches!(verb, Verb::CreateOrAlter | Verb::Drop);
+        let defines = verb == Verb::Define;
 
         // A rollback undoes definitions, and a failure can end the transaction with one.
         let may_have_undone = transaction.has_defined && (is_new || verb == Verb::Rollback);
@@ -248,7 +248,7 @@ impl<'a> Feed<'a> {
     fn follow_schema(&self, verb: Verb, data: &mut Vec<u8>) -> rusqlite::Result<()> {
         let mut transaction = self.transaction.get();
         match verb {
-            Verb::CreateOrAlter | Verb::Drop => {
+            Verb::Define => {
                 transaction.has_changed_schema = true;
                 self.transaction.set(transaction);
 
@@ -347,8 +347,7 @@ impl Verb {
         let first = Tokens::new(sql.as_bytes())
             .find(|token| !matches!(token.kind, TokenKind::Comment | TokenKind::Semicolon));
         match first {
-            Some(word) if word.is("create") || word.is("alter") => Self::CreateOrAlter,
-            Some(word) if word.is("drop") => Self::Drop,
+            Some(word) if word.is("create") || word.is("alter") || word.is("drop") => Self::Define,
             Some(word) if word.is("rollback") => Self::Rollback,
             _ => Self::Other,
         }

@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | the methods of files | `file` for the main file, `journal`, and `temporary` for all others |
 //! | SQLite's memory | `allocator`, which asks the [`limits`](crate::sqlite::limits) |
-//! | hooks | `auto_vacuum`, `insert_hook`, `preupdate`, and the authorizer in this file |
+//! | hooks | `auto_vacuum`, `drop_watch`, `insert_hook`, `preupdate`, and the authorizer here |
 //! | functions that need the C interface | `change_counts`, `declared_types`, `repeatable` |
 //! | the process | `extensions`, `crash` |
 
@@ -20,6 +20,8 @@ pub(crate) mod change_counts;
 #[cfg(target_os = "linux")]
 pub(crate) mod crash;
 mod declared_types;
+#[cfg(target_os = "linux")]
+pub(crate) mod drop_watch;
 pub(crate) mod extensions;
 mod file;
 pub(crate) mod insert_hook;

@@ -72,7 +72,7 @@ pub(crate) fn set_hook(
     Ok(())
 }
 
-unsafe extern "C" fn call(
+pub(super) unsafe extern "C" fn call(
     hook: *mut c_void,
     handle: *mut ffi::sqlite3,
     operation: c_int,
