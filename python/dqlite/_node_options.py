@@ -213,8 +213,8 @@ class NodeOptions(TypedDict, total=False):
         Further names under which a cluster without TLS may be asked at `http_address`, such as
         that of its load balancer.
     http_drops_keep_rows: true or false; default false
-        Over HTTP, `DROP TABLE` ignores foreign keys, so a migration that rebuilds a table keeps
-        the rows of its child tables. Give all nodes the same value.
+        Over HTTP, `DROP TABLE` ignores foreign keys, so a tool can rebuild a table that has
+        child rows. Otherwise such a drop is refused. Give all nodes the same value.
     engine: path
         Has no effect, like `DQLITE_ENGINE`: raft and SQLite are part of the executable.
     executable: path

@@ -298,8 +298,8 @@ options! {
         /// Further names under which a cluster without TLS may be asked at `http_address`, such as
         /// that of its load balancer.
         http_hosts: Vec<String> = Vec::new(), NamePatterns;
-        /// Over HTTP, `DROP TABLE` ignores foreign keys, so a migration that rebuilds a table keeps
-        /// the rows of its child tables. Give all nodes the same value.
+        /// Over HTTP, `DROP TABLE` ignores foreign keys, so a tool can rebuild a table that has
+        /// child rows. Otherwise such a drop is refused. Give all nodes the same value.
         http_drops_keep_rows: bool = false, Bool;
     }
 }
