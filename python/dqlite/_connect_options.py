@@ -18,8 +18,9 @@ Timeout: TypeAlias = float | EllipsisType | None
 Types: TypeAlias = Literal["auto", "strict", "raw"]
 """How values of DATE, DATETIME, TIMESTAMP and BOOLEAN columns are returned.
 
-``auto``: as date, time, datetime and bool if the stored value allows it. ``strict``: the same, with
-a DataError otherwise. ``raw``: as the stored str or int.
+``auto``: text as date, time or datetime, and 0 and 1 as bool, if the stored value allows it. An
+integer never becomes a time. ``strict``: the same, with a DataError for other text and integers.
+``raw``: as the stored str or int.
 """
 
 

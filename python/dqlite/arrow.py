@@ -14,13 +14,12 @@ nanoarrow. This package itself needs none of these.
 ====================================  =======================================
 values                                column type
 ====================================  =======================================
-integers                              int64
+integers, also of a time column       int64
 floats, also with integers            float64
 text; blobs                           large_utf8; large_binary
 0 and 1 of a BOOLEAN column           bool
 text of a time column, days only      date32
 text of a time column                 timestamp[us], in UTC if all have offsets
-seconds of a time column              timestamp[s, UTC]
 only NULLs                            null
 ====================================  =======================================
 

@@ -67,14 +67,7 @@ def test_declared_types(conn: dqlite.Connection) -> None:
         "d": ("date32[day]", [now.date(), None, dt.date(1, 1, 1)]),
         "t": ("timestamp[us]", [now, None, dt.datetime(1969, 12, 31, 23, 59, 59)]),
         "z": ("timestamp[us, tz=UTC]", [east, None, east]),
-        "u": (
-            "timestamp[s, tz=UTC]",
-            [
-                dt.datetime(2023, 11, 14, 22, 13, 20, tzinfo=UTC),
-                None,
-                dt.datetime(1969, 12, 31, 23, 59, 59, tzinfo=UTC),
-            ],
-        ),
+        "u": ("int64", [1_700_000_000, None, -1]),
     }
     rows = [list(row) for row in conn.fetch("SELECT * FROM k")]
     assert [
@@ -99,7 +92,7 @@ def test_mixed_time_columns_are_text(conn: dqlite.Connection) -> None:
     texts = ["2026-01-02 03:04:05", "2026-01-02 03:04:05+01:00"]
     assert stored(*texts) == ("large_string", texts)
     assert stored("", "2026-01-02") == ("date32[day]", [None, dt.date(2026, 1, 2)])
-    with pytest.raises(dqlite.DataError, match="row 1: a time as text where a time in seconds"):
+    with pytest.raises(dqlite.DataError, match="row 1: a time as text where an integer"):
         stored(60, "1970-01-01T00:00:01Z")
 
 

@@ -172,15 +172,30 @@ def test_declared_types_are_converted(conn):
             ("soon", 5, 7),
         ],
     )
-    utc5 = dt.datetime(1970, 1, 1, 0, 0, 5, tzinfo=dt.timezone.utc)
     rows = conn.fetch("select * from k")
     assert rows == [
         (now, now.date(), True),
         (aware, dt.time(1, 2), False),
         (None, None, None),
-        ("soon", utc5, 7),
+        ("soon", 5, 7),
     ]
     assert rows[0]["f"] is True
+
+
+def test_integer_of_a_time_column_finds_its_row_again(conn):
+    conn.execute("create table k(w timestamp)")
+    conn.execute("insert into k values (1772375000), (1772376000)")
+    seen = conn.fetchval("select w from k order by w limit 1")
+    assert conn.fetch("select w from k where w > ?", seen) == [(1772376000,)]
+
+
+def test_strict_types_refuse_an_integer_in_a_time_column(url):
+    with dqlite.connect(url, types="strict") as strict:
+        strict.execute("create table k(w timestamp)")
+        strict.execute("insert into k values (5)")
+        with pytest.raises(dqlite.DataError, match="holds the integer 5: CAST it AS INTEGER"):
+            strict.fetch("select w from k")
+        assert strict.fetchval("select cast(w as integer) from k") == 5
 
 
 def test_raw_types(url):

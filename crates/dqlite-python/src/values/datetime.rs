@@ -1,11 +1,10 @@
-//! Dates and times: converts text and seconds of the protocol to Python objects, and Python objects
-//! to text.
+//! Dates and times: converts text to Python objects, and Python objects to text.
 
 use std::fmt::Write;
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDate, PyDateTime, PyDelta, PyTime, PyTzInfo};
-use time::{Date, Month, OffsetDateTime, Time};
+use time::{Date, Month, Time};
 
 use crate::errors;
 
@@ -35,16 +34,6 @@ pub(crate) fn to_text<'py>(value: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'
         return Err(errors::data(value.py(), text));
     }
     Ok(Some(text))
-}
-
-/// Converts seconds since 1970 to a `datetime` in UTC; `None` outside the years 1 to 9999.
-pub(crate) fn from_seconds(py: Python<'_>, seconds: i64) -> PyResult<Option<Bound<'_, PyAny>>> {
-    let moment = OffsetDateTime::from_unix_timestamp(seconds).ok();
-    let Some(moment) = moment.filter(|moment| is_known_to_python(&moment.date())) else {
-        return Ok(None);
-    };
-    let utc = PyTzInfo::utc(py)?.to_owned();
-    date_time(py, moment.date(), moment.time(), Some(&utc)).map(Some)
 }
 
 /// Converts the text of a DATE, DATETIME or TIMESTAMP column to a `date`, `datetime` or `time`. A

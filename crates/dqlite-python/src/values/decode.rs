@@ -283,7 +283,7 @@ pub(crate) fn object<'py>(
         ValueRef::Null => Ok(py.None().into_bound(py)),
         ValueRef::Blob(bytes) => Ok(PyBytes::new(py, bytes).into_any()),
         ValueRef::Boolean(raw) => boolean(py, raw.cast_signed(), types),
-        ValueRef::UnixTime(seconds) => unix_time(py, seconds, types),
+        ValueRef::UnixTime(number) => integer_as_stored(py, number, types),
         ValueRef::Iso8601(bytes) => iso8601(py, bytes, types),
     }
 }
@@ -314,18 +314,14 @@ fn boolean(py: Python<'_>, number: i64, types: Types) -> PyResult<Bound<'_, PyAn
     Ok(PyBool::new(py, truth).to_owned().into_any())
 }
 
-fn unix_time(py: Python<'_>, seconds: i64, types: Types) -> PyResult<Bound<'_, PyAny>> {
-    if matches!(types, Types::Raw | Types::Client) {
-        return Ok(PyInt::new(py, seconds).into_any());
+/// An integer in a time column stays an integer. Its unit is unknown, and a `datetime` would be
+/// bound as text: `WHERE at > ?` with the value that was read would then find no row.
+fn integer_as_stored(py: Python<'_>, number: i64, types: Types) -> PyResult<Bound<'_, PyAny>> {
+    if matches!(types, Types::Strict) {
+        let text = format!("a time column holds the integer {number}: CAST it AS INTEGER");
+        return Err(errors::data(py, text));
     }
-    match datetime::from_seconds(py, seconds)? {
-        Some(time) => Ok(time),
-        None if matches!(types, Types::Strict) => Err(errors::data(
-            py,
-            format!("a time column holds {seconds} seconds, beyond all years"),
-        )),
-        None => Ok(PyInt::new(py, seconds).into_any()),
-    }
+    Ok(PyInt::new(py, number).into_any())
 }
 
 fn iso8601<'py>(py: Python<'py>, bytes: &[u8], types: Types) -> PyResult<Bound<'py, PyAny>> {

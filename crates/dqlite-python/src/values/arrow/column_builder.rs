@@ -3,9 +3,7 @@
 
 use std::sync::Arc;
 
-use arrow_array::types::{
-    Date32Type, Float64Type, Int64Type, TimestampMicrosecondType, TimestampSecondType,
-};
+use arrow_array::types::{Date32Type, Float64Type, Int64Type, TimestampMicrosecondType};
 use arrow_array::{
     ArrayRef, BooleanArray, LargeBinaryArray, LargeStringArray, PrimitiveArray, new_null_array,
 };
@@ -46,7 +44,6 @@ enum Values {
 enum Whole {
     Bool,
     Int,
-    Unix,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -85,7 +82,9 @@ impl ColumnBuilder {
         match value {
             ValueRef::Iso8601(text) if plain => return self.push_text(text, Bytes::Text),
             ValueRef::Null | ValueRef::Iso8601([]) => self.push_null(),
-            ValueRef::Integer(number) => return self.push_whole(number, Whole::Int),
+            ValueRef::Integer(number) | ValueRef::UnixTime(number) => {
+                return self.push_whole(number, Whole::Int);
+            }
             ValueRef::Float(number) => return self.push_float(number),
             ValueRef::Text(text) if want == RequestedType::of("binary") => {
                 return self.push_bytes(text, Bytes::Blob);
@@ -104,10 +103,6 @@ impl ColumnBuilder {
                     Whole::Bool
                 };
                 return self.push_whole(number, what);
-            }
-            ValueRef::UnixTime(seconds) => {
-                let what = if plain { Whole::Int } else { Whole::Unix };
-                return self.push_whole(seconds, what);
             }
             ValueRef::Iso8601(text) => return self.push_text(text, Bytes::Iso),
         }
@@ -133,15 +128,15 @@ impl ColumnBuilder {
                 values.push(number);
                 self.values = Values::Whole(values, what);
             }
-            Values::Whole(values, before) if *before != Whole::Unix && what != Whole::Unix => {
+            Values::Whole(values, before) => {
                 *before = Whole::Int;
                 values.push(number);
             }
-            Values::Float(values) if what != Whole::Unix => match exact(number) {
+            Values::Float(values) => match exact(number) {
                 Some(float) => values.push(float),
                 None => return Err(self.inexact(number)),
             },
-            _ => return Err(self.mixed(what.word())),
+            Values::Bytes { .. } => return Err(self.mixed(what.word())),
         }
 
         self.valid.append_non_null();
@@ -157,12 +152,12 @@ impl ColumnBuilder {
                 values.push(number);
                 self.values = Values::Float(values);
             }
-            Values::Whole(before, Whole::Bool | Whole::Int) => {
+            Values::Whole(before, _) => {
                 let mut values = floats(before)?;
                 values.push(number);
                 self.values = Values::Float(values);
             }
-            _ => return Err(self.mixed("a float")),
+            Values::Bytes { .. } => return Err(self.mixed("a float")),
         }
         self.valid.append_non_null();
         self.len += 1;
@@ -226,7 +221,6 @@ impl ColumnBuilder {
             Values::None => ColumnType::Null,
             Values::Whole(_, Whole::Bool) => ColumnType::Bool,
             Values::Whole(_, Whole::Int) => ColumnType::Int64,
-            Values::Whole(_, Whole::Unix) => ColumnType::Seconds,
             Values::Float(_) => ColumnType::Float64,
             Values::Bytes { what, .. } => match what {
                 Bytes::Text => ColumnType::Utf8,
@@ -342,7 +336,6 @@ impl Whole {
         match self {
             Self::Bool => "a boolean",
             Self::Int => "an integer",
-            Self::Unix => "a time in seconds",
         }
     }
 }
@@ -378,21 +371,17 @@ fn whole(
     let cell_error = |at: usize, text: String| CellError { at, text };
     Ok(match kind {
         ColumnType::Int64 => Arc::new(PrimitiveArray::<Int64Type>::new(values.into(), valid)),
-        ColumnType::Bool if what != Whole::Unix => {
+        ColumnType::Bool => {
             if let Some(at) = values.iter().position(|number| !matches!(number, 0 | 1)) {
                 return Err(cell_error(at, format!("{} does not fit bool", values[at])));
             }
             let bits: BooleanBuffer = values.iter().map(|number| *number == 1).collect();
             Arc::new(BooleanArray::new(bits, valid))
         }
-        ColumnType::Float64 if what != Whole::Unix => Arc::new(PrimitiveArray::<Float64Type>::new(
+        ColumnType::Float64 => Arc::new(PrimitiveArray::<Float64Type>::new(
             floats(&values)?.into(),
             valid,
         )),
-        ColumnType::Seconds if what == Whole::Unix => {
-            let array = PrimitiveArray::<TimestampSecondType>::new(values.into(), valid);
-            Arc::new(array.with_timezone("UTC"))
-        }
         ColumnType::Stamp { utc: true } => {
             let mut micros = Vec::with_capacity(values.len());
             for (at, seconds) in values.iter().enumerate() {

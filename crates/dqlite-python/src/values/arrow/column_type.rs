@@ -24,8 +24,6 @@ pub(super) enum ColumnType {
     /// Times from the text of a date or time column, in microseconds; `utc` if every value has an
     /// offset.
     Stamp { utc: bool },
-    /// Seconds since 1970.
-    Seconds,
 }
 
 impl ColumnType {
@@ -42,13 +40,12 @@ impl ColumnType {
             Self::Date => DataType::Date32,
             Self::Stamp { utc: true } => DataType::Timestamp(TimeUnit::Microsecond, utc()),
             Self::Stamp { utc: false } => DataType::Timestamp(TimeUnit::Microsecond, None),
-            Self::Seconds => DataType::Timestamp(TimeUnit::Second, utc()),
         }
     }
 
     /// Returns the type that can hold the values of both, if there is one.
     pub(super) fn with(self, other: Self) -> Option<Self> {
-        use ColumnType::{Binary, Bool, Date, Float64, Int64, Null, Seconds, Stamp, Utf8};
+        use ColumnType::{Binary, Bool, Date, Float64, Int64, Null, Stamp, Utf8};
         Some(match (self, other) {
             (one, same) if one == same => one,
             (Null, one) | (one, Null) => one,
@@ -56,8 +53,7 @@ impl ColumnType {
             (Bool | Int64, Float64) | (Float64, Bool | Int64) => Float64,
             (Date, Stamp { utc: false }) | (Stamp { utc: false }, Date) => Stamp { utc: false },
             (Date | Stamp { .. } | Utf8, Date | Stamp { .. } | Utf8) => Utf8,
-            (Seconds, Stamp { utc: true }) | (Stamp { utc: true }, Seconds) => Stamp { utc: true },
-            (Bool | Int64 | Float64 | Utf8 | Binary | Date | Stamp { .. } | Seconds, _) => {
+            (Bool | Int64 | Float64 | Utf8 | Binary | Date | Stamp { .. }, _) => {
                 return None;
             }
         })
@@ -73,7 +69,7 @@ impl ColumnType {
             Self::Utf8 => "utf8",
             Self::Binary => "binary",
             Self::Date => "date32",
-            Self::Stamp { .. } | Self::Seconds => "timestamp",
+            Self::Stamp { .. } => "timestamp",
         }
     }
 }
