@@ -41,18 +41,30 @@ def register_converter(name: str, converter: Callable[[bytes], Any], /) -> None:
     """Replace values of a type by ``converter(bytes)`` when they are fetched.
 
     `name` is the name in brackets after a column name (``PARSE_COLNAMES``), or the first word of
-    the declared type (``PARSE_DECLTYPES``). With asyncio, and with upstream servers, the only
-    declared types are BOOLEAN, DATE, DATETIME and TIMESTAMP.
+    the declared type (``PARSE_DECLTYPES``). DATE and TIMESTAMP have converters by default. With
+    upstream servers, the only declared types are BOOLEAN, DATE, DATETIME and TIMESTAMP.
     """
     _converters[name.upper()] = converter
 
 
 def _to_date(text: bytes) -> dt.date:
-    return dt.date.fromisoformat(text.decode()[:10])
+    return dt.date.fromisoformat(_time_text(text)[:10])
 
 
 def _to_datetime(text: bytes) -> dt.datetime:
-    return dt.datetime.fromisoformat(text.decode())
+    return dt.datetime.fromisoformat(_time_text(text))
+
+
+def _to_date_or_datetime(text: bytes) -> dt.date:
+    return _to_date(text) if len(text) == len("2026-03-01") else _to_datetime(text)
+
+
+def _time_text(text: bytes) -> str:
+    # `fromisoformat` would take the milliseconds 1712031512345 for a time in the year 1712.
+    if text[4:5] != b"-":
+        message = f"{text!r} is no date of the form YYYY-MM-DD; register a converter for its type"
+        raise ValueError(message)
+    return text.decode()
 
 
 class Converters(NamedTuple):
@@ -62,11 +74,17 @@ class Converters(NamedTuple):
     """For declared types."""
     named: Mapping[str, Callable[[bytes], Any]]
     """For names in brackets."""
+    hinted: Mapping[str, Callable[[bytes], Any]]
+    """For upstream servers, which do not tell DATE, DATETIME and TIMESTAMP apart."""
 
 
-CONVERTERS: Final = Converters(
-    _converters, ChainMap(_converters, {"DATE": _to_date, "TIMESTAMP": _to_datetime})
-)
+_ALL: Final = ChainMap(_converters, {"DATE": _to_date, "TIMESTAMP": _to_datetime})
+
+WITH_DEFAULTS: Final = Converters(_ALL, _ALL, ChainMap(_converters, {"DATE": _to_date_or_datetime}))
+"""The registered converters, and those for DATE and TIMESTAMP that ``sqlite3`` has by default."""
+
+FOR_FRAMEWORKS: Final = Converters(_converters, _ALL, _converters)
+"""No defaults for declared types: the column types of SQLAlchemy expect the stored text."""
 
 
 def adapt(value: Any, proto: type = PrepareProtocol, alt: Any = ..., /) -> Any:

@@ -26,8 +26,6 @@ class ErrorAttributes:
 
 def sqlite3_options(arguments: Mapping[str, Any], busy_timeout: float) -> Options:
     """Return the options for the arguments of a `connect` that has the names of ``sqlite3``."""
-    detect_types, types = arguments["detect_types"], arguments["types"]
-    detects_nothing = detect_types is not False and detect_types == 0
     return options_among(
         arguments,
         arguments["database"],
@@ -35,5 +33,4 @@ def sqlite3_options(arguments: Mapping[str, Any], busy_timeout: float) -> Option
         timeout=arguments["statement_timeout"],
         busy_timeout=busy_timeout,
         statement_cache_size=arguments["cached_statements"],
-        types="raw" if detects_nothing and types == "auto" else types,
     )

@@ -21,6 +21,7 @@ from dqlite.dbapi._standard_executor import ProgressHandler, StandardExecutor
 from dqlite.rows import RowFactory, Shape
 
 _NATIVE = frozenset({type(None), int, float, str, bytes})
+_CONVERTERS = Converters(sqlite3.converters, sqlite3.converters, sqlite3.converters)
 _OFF = frozenset({"0", "off", "no", "false"})
 _SCHEMA_HAS_LIKE = r"""SELECT count(*) FROM sqlite_master
     WHERE type IN ('table', 'index') AND sql REGEXP '(?i)\blike\b'"""
@@ -36,13 +37,16 @@ class _RowId:
 class Cursor(cursor.Cursor):
     """A cursor that uses the adapters and converters of ``sqlite3``."""
 
-    _converters = Converters(sqlite3.converters, sqlite3.converters)
     _row_id: _RowId | None = None
 
     @property
     def __class__(self) -> type[Any]:  # pyright: ignore[reportIncompatibleMethodOverride]
         """Pass ``isinstance``. C code would take a real subclass for an open SQLite handle."""
         return sqlite3.Cursor
+
+    @property
+    def _converters(self) -> Converters:
+        return _CONVERTERS
 
     @property
     def lastrowid(self) -> int | None:
@@ -198,7 +202,6 @@ def connect(  # noqa: PLR0917 - sqlite3's signature
         text = f"factory={factory!r} would open a file; it cannot connect to a cluster"
         raise exceptions.NotSupportedError(text)
     arguments = (timeout, detect_types, isolation_level, check_same_thread, factory, *more)
-    options = {"foreign_keys": False, "types": "raw", **options}
     return connection.connect(database, *cast("Any", arguments), **options)
 
 

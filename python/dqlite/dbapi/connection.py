@@ -12,6 +12,7 @@ from dqlite._connect_options import BYTES_MAX, TLS, Options, Secret, Target, Tim
 from dqlite._core.consistency import Consistency
 from dqlite._core.transaction_control import LEGACY_TRANSACTION_CONTROL, TransactionControl
 from dqlite._sql.parameters import Params
+from dqlite.dbapi._adapters import FOR_FRAMEWORKS, WITH_DEFAULTS
 from dqlite.dbapi._blob import Blob, Place
 from dqlite.dbapi._limits import limit
 from dqlite.dbapi._pep249 import ErrorAttributes, sqlite3_options
@@ -31,6 +32,8 @@ class Connection(ErrorAttributes, connection.Connection):
         self.row_factory = None
         self.detect_types = 0
         """``PARSE_COLNAMES``, ``PARSE_DECLTYPES``, both combined, or 0."""
+        self.converters = FOR_FRAMEWORKS
+        """The converters that `detect_types` applies. For cursors."""
         self._text_factory: Callable[[bytes], Any] = str
 
     @property
@@ -119,6 +122,7 @@ class Connection(ErrorAttributes, connection.Connection):
         other = Connection(checked, copy(self._control))
         other.row_factory, other.text_factory = self.row_factory, self.text_factory
         other.detect_types, other.on_connect = self.detect_types, self.on_connect
+        other.converters = self.converters
         return other
 
     def _has_own_transaction(self) -> bool:
@@ -145,7 +149,7 @@ class Connection(ErrorAttributes, connection.Connection):
 def connect(  # noqa: PLR0917 - sqlite3's signature
     database: Target | None = None,
     timeout: float = 5.0,
-    detect_types: int = False,  # False, unlike 0, means "not given"
+    detect_types: int = 0,
     isolation_level: str | None = "IMMEDIATE",
     check_same_thread: bool = True,
     factory: type[Connection] = Connection,
@@ -157,13 +161,13 @@ def connect(  # noqa: PLR0917 - sqlite3's signature
     tls: TLS | bool | None = None,
     secret: Secret | None = None,
     connect_timeout: float | Any = ...,
-    types: Types = "auto",
+    types: Types = "raw",
     reconnect: bool = True,
     name: str | None = None,
     max_rows: int | None = None,
     max_frame_bytes: int = BYTES_MAX,
     max_buffered_bytes: int = BYTES_MAX,
-    foreign_keys: bool = True,
+    foreign_keys: bool = False,
     consistency: Consistency | EllipsisType = ...,
     max_staleness: float | None = None,
     leader_fallback: bool = False,
@@ -179,13 +183,13 @@ def connect(  # noqa: PLR0917 - sqlite3's signature
     every statement does except PRAGMA, VACUUM and ATTACH, as PEP 249 requires. With True, no
     statement does.
 
-    `detect_types` is that of ``sqlite3``: with 0, values are returned as they are stored. If it is
-    not given, `types` applies, and dates and booleans are converted. `cached_statements` is the
-    ``statement_cache_size`` of `dqlite.connect`. `check_same_thread` and `uri` have no effect.
-    With ``foreign_keys=False``, the connection does not enforce foreign keys.
+    As in ``sqlite3``, values are returned as they are stored unless `detect_types` selects
+    converters, and foreign keys are not enforced unless `foreign_keys` or a PRAGMA switches them
+    on. ``types="auto"`` converts dates and booleans as `dqlite.connect` does. `cached_statements`
+    is its ``statement_cache_size``. `check_same_thread` and `uri` have no effect.
     """
     checked = sqlite3_options(locals(), busy_timeout=timeout)
     made = factory(checked, TransactionControl(autocommit, isolation_level))
-    made.detect_types = int(detect_types)
+    made.detect_types, made.converters = int(detect_types), WITH_DEFAULTS
     made.open()
     return made

@@ -3,26 +3,29 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
-from dqlite import _native, cursor, exceptions
+from dqlite import _native, cursor
 from dqlite._connect_options import Timeout
 from dqlite._core.cursor import BatchResult, Description
 from dqlite._core.unread_rows import RowMaker
 from dqlite._sql.parameters import Params, converted, one_set
-from dqlite.dbapi._adapters import CONVERTERS, PARSE_COLNAMES, PARSE_DECLTYPES, Converters, adapted
-from dqlite.rows import Shape, tuple_row
-
-_DECLARED_TYPES: Final = "SELECT declared_types(?), (SELECT 1 FROM sqlite_master)"
-"""The second column makes the node notice a changed schema."""
+from dqlite.dbapi import _declared_types
+from dqlite.dbapi._adapters import (
+    FOR_FRAMEWORKS,
+    PARSE_COLNAMES,
+    PARSE_DECLTYPES,
+    Converters,
+    adapted,
+)
+from dqlite.rows import Shape
 
 
 class Cursor(cursor.Cursor):
     """`dqlite.Cursor` that applies adapters to parameters."""
 
-    _converters: Converters = CONVERTERS
     _declared: Sequence[str] = ()
     """The declared types of the result's columns, if they are needed and known."""
 
@@ -59,6 +62,10 @@ class Cursor(cursor.Cursor):
         return getattr(self._connection, "detect_types", 0)
 
     @property
+    def _converters(self) -> Converters:
+        return getattr(self._connection, "converters", FOR_FRAMEWORKS)
+
+    @property
     def _text(self) -> Callable[[bytes], Any]:
         return getattr(self._connection, "text_factory", str)
 
@@ -70,18 +77,15 @@ class Cursor(cursor.Cursor):
         if self._declared:
             self._reset()  # a call that is refused must keep the types of the running one
             self._declared = ()
-        if not (self._parses & PARSE_DECLTYPES and self._converters.declared and _has_rows(sql)):
+        if not _declared_types.are_needed(sql, self._parses, self._converters):
             return
+
         self._reset()
-        text = _native.strip_comments(sql)
         connection: Any = self.connection
-        try:
-            types = connection.value_of(_DECLARED_TYPES, text, timeout=timeout)
-        except exceptions.Error as error:
-            if "no such function" not in str(error):  # as on an upstream server
-                raise
-        else:
-            self._declared = () if types is None else types.upper().split(" ")
+        with _declared_types.unless_unsupported():
+            text = _native.strip_comments(sql)
+            answer = connection.value_of(_declared_types.QUERY, text, timeout=timeout)
+            self._declared = _declared_types.names(answer)
 
     def _shape(self) -> Shape | None:
         parses = self._parses
@@ -93,8 +97,8 @@ class Cursor(cursor.Cursor):
         result, text = self._result, self._text
         if result is None or (text is str and not self._parses):
             return super()._maker()
-        to = _converters(result, self._parses, self._converters, self._declared)
-        return _converting(self._row_maker(), to, text)
+        to = column_converters(result, self._parses, self._converters, self._declared)
+        return converting(self._row_maker(), to, text)
 
 
 def plain_names(described: Description | None) -> Description | None:
@@ -104,26 +108,6 @@ def plain_names(described: Description | None) -> Description | None:
     return tuple(
         (column[0].partition("[")[0].removesuffix(" "), *column[1:]) for column in described
     )
-
-
-def converted_rows(
-    result: _native.Result | BatchResult,
-    rows: Iterable[Any],
-    parses: int,
-    text: Callable[[bytes], Any],
-) -> Iterator[tuple[Any, ...]]:
-    """Yield rows with the converters of `detect_types` and the `text_factory` applied."""
-    return map(partial(converting_maker(result, tuple_row, parses, text), None), rows)
-
-
-def converting_maker(
-    result: _native.Result | BatchResult,
-    factory: RowMaker,
-    parses: int,
-    text: Callable[[bytes], Any],
-) -> RowMaker:
-    """Return `factory` behind the converters of `detect_types` and the `text_factory`."""
-    return _converting(factory, _converters(result, parses, CONVERTERS, ()), text)
 
 
 def check_cursor(made: Any) -> Cursor:
@@ -141,14 +125,7 @@ _TYPE_NAMES = {
 }
 
 
-def _has_rows(sql: Any) -> bool:
-    """Return True for queries, and for what may have a RETURNING clause."""
-    return isinstance(sql, str) and (
-        _native.statement_verb(sql) == "select" or "returning" in sql.lower()
-    )
-
-
-def _converters(
+def column_converters(
     result: _native.Result | BatchResult, parses: int, known: Converters, declared: Sequence[str]
 ) -> list[Callable[[bytes], Any] | None]:
     """Return the converter of each column. Without declared types, the first row hints at them."""
@@ -158,6 +135,7 @@ def _converters(
     else:
         tags = result.tags[0] if result.tags else [5] * len(columns)
         types = [_TYPE_NAMES.get(tag, ()) for tag in tags]
+        known = known._replace(declared=known.hinted)
     return [_converter(*column, parses, known) for column in zip(columns, types, strict=True)]
 
 
@@ -173,9 +151,10 @@ def _converter(
     return None
 
 
-def _converting(
+def converting(
     factory: RowMaker, to: list[Callable[[bytes], Any] | None], text: Callable[[bytes], Any]
 ) -> RowMaker:
+    """Return `factory` behind the converters of the columns and the `text_factory`."""
     texts = [text] * len(to)
     return lambda cursor, row: factory(cursor, tuple(map(_converted, row, to, texts)))
 

@@ -2,7 +2,7 @@
 
 Hypothesis generates the statements; ``DQLITE_HISTORIES`` sets the number of runs. A failure prints
 the shortest program, and a ``@reproduce_failure`` line to repeat it. Intended differences are left
-out: BOOLEAN and DATE columns, WITH before a write, errors of closed objects, and the effect of a
+out: WITH before a write, errors of closed objects, and the effect of a
 failed `executemany` (here it has none).
 """
 

@@ -193,15 +193,15 @@ def test_description_before_fetch(c: Any) -> None:
     assert [d[0] for d in cursor.description] == ["x", "y"]
 
 
-def test_declared_types(ours: Any) -> None:
+def test_types_auto_converts_dates_and_booleans(url: str) -> None:
+    ours = dqlite.dbapi.connect(url, types="auto")
     now = dt.datetime(2001, 2, 3, 4, 5, 6, 7)
     ours.execute("create table k(w datetime, d date, f boolean)")
     rows = [(now, now.date(), True), (None, None, None), ("soon", 5, 7)]
     with ours:
         ours.executemany("insert into k values (?,?,?)", rows)
-    five = dt.datetime(1970, 1, 1, 0, 0, 5, tzinfo=dt.timezone.utc)
-    expected = [*rows[:2], ("soon", five, 7)]
-    assert ours.execute("select * from k").fetchall() == expected
+    assert ours.execute("select * from k").fetchall() == rows
+    ours.close()
 
 
 def test_backup(ours: Any, tmp_path: Path) -> None:
@@ -465,10 +465,8 @@ def answers(module: Any, target: Any, **options: Any) -> list[Any]:
 @pytest.mark.filterwarnings("ignore:The default:DeprecationWarning")
 def test_detect_types(url: str, detect_types: int) -> None:
     theirs = answers(sqlite3, ":memory:", detect_types=detect_types)
-    ours = answers(dqlite.dbapi, url, detect_types=detect_types, types="raw")
+    ours = answers(dqlite.dbapi, url, detect_types=detect_types)
     assert ours == theirs
-    if detect_types == 0:
-        assert answers(dqlite.dbapi, f"{url}x", detect_types=0) == theirs
 
 
 def test_with_clause_begins_no_transaction(url: str) -> None:

@@ -40,6 +40,13 @@ def test_statements_autocommit_until_begin(server: dqlite.Node, database: str) -
     conn.close()
 
 
+def test_foreign_keys_are_enforced(server: dqlite.Node, database: str) -> None:
+    with dbapi.connect(server, database) as conn:
+        conn.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, parent REFERENCES t)")
+        with pytest.raises(dbapi.IntegrityError):
+            conn.execute("INSERT INTO t VALUES (1, 2)")
+
+
 def test_context_manager_commits_and_closes(server: dqlite.Node, database: str) -> None:
     with dbapi.connect(server, database) as conn:
         conn.execute("CREATE TABLE t(a UNIQUE)")

@@ -10,6 +10,7 @@ from collections.abc import (
     Coroutine,
     Generator,
     Iterable,
+    Sequence,
 )
 from contextlib import AbstractContextManager, asynccontextmanager
 from copy import copy
@@ -38,7 +39,8 @@ from dqlite.aio.dbapi.cursor import Cursor
 from dqlite.aio.leases import Lease
 from dqlite.aio.queues import Queue
 from dqlite.aio.watch import Watch
-from dqlite.dbapi._adapters import adapted
+from dqlite.dbapi import _declared_types
+from dqlite.dbapi._adapters import FOR_FRAMEWORKS, WITH_DEFAULTS, adapted
 from dqlite.dbapi._pep249 import ErrorAttributes, sqlite3_options
 from dqlite.rows import RowFactory
 
@@ -65,6 +67,8 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
         self._text_factory: Callable[[bytes], Any] = str
         self.detect_types = 0
         """``PARSE_COLNAMES``, ``PARSE_DECLTYPES``, both combined, or 0."""
+        self.converters = FOR_FRAMEWORKS
+        """The converters that `detect_types` applies. For cursors."""
 
     @property
     def text_factory(self) -> Callable[[bytes], Any]:
@@ -157,7 +161,7 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
             core.callee.table = self._core.callee.table
             other = self._others[level] = Connection(core, copy(self._control))
             other.row_factory, other.text_factory = self.row_factory, self.text_factory
-            other.detect_types = self.detect_types
+            other.detect_types, other.converters = self.detect_types, self.converters
         return self._others[level]
 
     def read_scope(self) -> AbstractContextManager[None]:
@@ -349,11 +353,11 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
 
     # For cursors.
 
-    async def run(self, sql: str, params: Params) -> _native.Result | None:
-        """Run one statement. For cursors."""
+    async def run(self, sql: str, params: Params) -> tuple[_native.Result | None, Sequence[str]]:
+        """Run one statement; return its result and the types for converters. For cursors."""
         return await self._in_turn(self._run, sql, params)
 
-    async def run_each(self, sql: str, sets: Iterable[Params]) -> BatchResult:
+    async def run_each(self, sql: str, sets: Iterable[Params]) -> tuple[BatchResult, Sequence[str]]:
         """Run one statement with each set of parameters; all take effect or none. For cursors."""
         return await self._in_turn(self._run_each, sql, sets)
 
@@ -403,22 +407,37 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
         if self._control.manual and self._core.in_transaction:
             await self._core.perform(RUN, sql, ())
 
-    async def _run(self, sql: str, params: Params) -> _native.Result | None:
+    async def _ask_declared_types(self, sql: str) -> Sequence[str]:
+        if _declared_types.are_needed(sql, self.detect_types, self.converters):
+            with _declared_types.unless_unsupported():
+                text = _native.strip_comments(sql)
+                cell = self._core.projections.cell(0)
+                answer = await self._core.perform(cell, _declared_types.QUERY, (text,))
+                return _declared_types.names(answer)
+        return ()
+
+    async def _run(self, sql: str, params: Params) -> tuple[_native.Result | None, Sequence[str]]:
+        declared = await self._ask_declared_types(sql) if self.detect_types else ()
+
         projection = self._core.projections.shaped("tuple")
         done: _native.Result | None = await self._core.perform(
             projection, sql, one_set(adapted(params)), ..., self._control
         )
         self._native.count_changes(done)
-        return done
+        return done, declared
 
-    async def _run_each(self, sql: str, sets: Iterable[Params]) -> BatchResult:
+    async def _run_each(
+        self, sql: str, sets: Iterable[Params]
+    ) -> tuple[BatchResult, Sequence[str]]:
+        declared = await self._ask_declared_types(sql)
+
         result, projection = BatchResult(), self._core.projections.shaped("tuple")
         done = await perform_many(
             self._core, projection, sql, converted(adapted, sets), ..., self._control
         )
         self._native.count_changes(done)
         result.add(done)
-        return result
+        return result, declared
 
     def _check_open(self) -> None:
         if self._core.closed:
@@ -458,19 +477,19 @@ def connect(
     secret: Secret | None = None,
     connect_timeout: float | Any = ...,
     busy_timeout: float = 5.0,
-    types: Types = "auto",
+    types: Types = "raw",
     reconnect: bool = True,
     name: str | None = None,
     cached_statements: int = 128,
     max_rows: int | None = None,
     max_frame_bytes: int = BYTES_MAX,
     max_buffered_bytes: int = BYTES_MAX,
-    foreign_keys: bool = True,
+    foreign_keys: bool = False,
     consistency: Consistency | EllipsisType = ...,
     max_staleness: float | None = None,
     leader_fallback: bool = False,
     timeout: float | None = None,
-    detect_types: int = False,  # False, unlike 0, means "not given"
+    detect_types: int = 0,
     check_same_thread: bool = True,
     uri: bool = False,
     iter_chunk_size: int = 64,
@@ -479,7 +498,7 @@ def connect(
 
         async with dqlite.aio.dbapi.connect("dqlite://h1:9001/app") as conn: ...
 
-    The arguments are those of `dqlite.dbapi.connect`, and so is the default of `autocommit`. With
+    The arguments are those of `dqlite.dbapi.connect`, and so are their defaults. With
     ``autocommit=False``, the first statement that may write begins a transaction, also one that
     changes the schema; set `Connection.session_mode` to ``"deferred"`` if reads before it must
     belong to the transaction. `busy_timeout` limits the wait for the write lock, in seconds;
@@ -493,5 +512,5 @@ def connect(
         else WriteTransactionControl(autocommit, isolation_level)
     )
     made = Connection(Executor(checked), control)
-    made.detect_types = int(detect_types)
+    made.detect_types, made.converters = int(detect_types), WITH_DEFAULTS
     return made

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable
+from collections.abc import Generator, Iterable, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -11,7 +11,7 @@ from dqlite._core.cursor import BatchResult, CursorBase, Description
 from dqlite._sql.parameters import Params
 from dqlite.aio._pending import PendingResult
 from dqlite.dbapi import PARSE_COLNAMES
-from dqlite.dbapi.cursor import converting_maker, plain_names
+from dqlite.dbapi.cursor import column_converters, converting, plain_names
 from dqlite.rows import RowFactory, tuple_row, usable
 
 if TYPE_CHECKING:
@@ -40,12 +40,15 @@ class Cursor(CursorBase):
         parses = self._connection.detect_types & PARSE_COLNAMES
         return plain_names(described) if parses else described
 
-    def _take(self, result: _native.Result | BatchResult | None) -> None:
+    def _take(
+        self, result: _native.Result | BatchResult | None, declared: Sequence[str] = ()
+    ) -> None:
         super()._take(result)
         parses, text = self._connection.detect_types, self._connection.text_factory
         factory = usable(self.row_factory)
         if result is not None and (parses or text is not str):
-            factory = converting_maker(result, factory or tuple_row, parses, text)
+            to = column_converters(result, parses, self._connection.converters, declared)
+            factory = converting(factory or tuple_row, to, text)
         self._unread.make = factory
 
     def execute(
@@ -61,7 +64,7 @@ class Cursor(CursorBase):
     async def _execute(self, sql: str, params: Params) -> Cursor:
         self._check()
         self._take(None)
-        self._take(await self._connection.run(sql, params))
+        self._take(*await self._connection.run(sql, params))
         return self
 
     def executemany(self, sql: str, sets: Iterable[Params], /) -> PendingResult[Cursor]:
@@ -71,7 +74,7 @@ class Cursor(CursorBase):
     async def _executemany(self, sql: str, sets: Iterable[Params]) -> Cursor:
         self._check()
         self._take(None)
-        self._take(await self._connection.run_each(sql, sets))
+        self._take(*await self._connection.run_each(sql, sets))
         return self
 
     def executescript(self, script: str, /) -> PendingResult[Cursor]:

@@ -1,0 +1,145 @@
+"""A program that names no option has the results of ``sqlite3``, with threads and with asyncio."""
+
+from __future__ import annotations
+
+import datetime as dt
+import inspect
+import sqlite3
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+import dqlite
+import dqlite.aio.dbapi
+import dqlite.dbapi
+from dqlite.dbapi import _declared_types
+
+FEEDS = """
+    CREATE TABLE feeds (url TEXT PRIMARY KEY, title TEXT);
+    CREATE TABLE entries (feed TEXT REFERENCES feeds ON DELETE CASCADE);
+    INSERT INTO feeds VALUES ('a', 'old title');
+    INSERT INTO entries VALUES ('a'), ('a');
+"""
+SAVE_FEED = "INSERT OR REPLACE INTO feeds VALUES ('a', 'new title')"
+COUNT_ENTRIES = "SELECT count(*) FROM entries"
+
+TIMES = """
+    CREATE TABLE times (day DATE, seen DATETIME, at TIMESTAMP, ok BOOLEAN);
+    INSERT INTO times VALUES ('2026-03-01', '2026-03-01 04:05:06', '2026-03-01 04:05:06.5', 1);
+"""
+
+pytestmark = pytest.mark.filterwarnings("ignore:The default:DeprecationWarning")
+
+
+async def done(result: Any) -> Any:
+    return await result if inspect.isawaitable(result) else result
+
+
+async def rows(conn: Any, sql: str, *values: Any) -> list[Any]:
+    cursor = await done(conn.execute(sql, values))
+    return await done(cursor.fetchall())
+
+
+@pytest.fixture(params=[dqlite.dbapi, dqlite.aio.dbapi], ids=["threads", "asyncio"])
+async def connect(request: pytest.FixtureRequest) -> AsyncIterator[Any]:
+    opened = []
+
+    async def connect(target: Any, script: str, **options: Any) -> Any:
+        opened.append(await done(request.param.connect(target, **options)))
+        await done(opened[-1].executescript(script))
+        return opened[-1]
+
+    yield connect
+    for conn in opened:
+        await done(conn.close())
+
+
+def local_rows(script: str, sql: str, **options: Any) -> list[Any]:
+    conn = sqlite3.connect(":memory:", **options)
+    try:
+        return conn.executescript(script).execute(sql).fetchall()
+    finally:
+        conn.close()
+
+
+async def test_replaced_parent_keeps_its_children(connect, url):
+    conn = await connect(url, FEEDS)
+    await done(conn.execute(SAVE_FEED))
+    await done(conn.execute("INSERT INTO entries VALUES ('no such feed')"))
+    assert await rows(conn, COUNT_ENTRIES) == [(3,)]
+
+
+@pytest.mark.parametrize(
+    ("options", "pragma", "left"),
+    [({}, "", 2), ({"foreign_keys": True}, "", 0), ({}, "PRAGMA foreign_keys = ON;", 0)],
+    ids=["default", "option", "pragma"],
+)
+async def test_new_session_keeps_the_enforcement(relay, connect, database, options, pragma, left):
+    conn = await connect(relay.url(database), pragma + FEEDS, **options)
+    relay.cut()
+    await done(conn.execute(SAVE_FEED))
+    assert await rows(conn, COUNT_ENTRIES) == [(left,)]
+
+
+@pytest.mark.parametrize("consistency", ["fresh", "linearizable"])
+async def test_other_consistency_level_has_the_defaults(connect, url, consistency):
+    conn = (await connect(url, FEEDS + TIMES)).with_consistency(consistency)
+    await done(conn.execute(SAVE_FEED))
+    assert await rows(conn, COUNT_ENTRIES) == [(2,)]
+    assert await rows(conn, "SELECT day FROM times") == [("2026-03-01",)]
+
+
+@pytest.mark.cluster
+async def test_transaction_of_the_near_node_has_the_defaults(connect, trio, database):
+    leader = trio.wait_for_leader()
+    near = next(node for node in trio.nodes if node is not leader)
+    hosts = ",".join([near.address, *(it for it in trio.addresses if it != near.address)])
+    conn = await connect(f"{hosts}/{database}", FEEDS + TIMES, consistency="fresh")
+
+    # On a busy machine, the leader may answer some reads.
+    before = near.status()["reads"]["fresh"]
+    while near.status()["reads"]["fresh"] == before:
+        assert await rows(conn, "SELECT day FROM times") == [("2026-03-01",)]
+    assert await rows(conn, "PRAGMA foreign_keys") == [(0,)]
+
+    await done(conn.execute("BEGIN"))
+    assert await rows(conn, COUNT_ENTRIES) == [(2,)]
+    await done(conn.execute(SAVE_FEED))
+    await done(conn.commit())
+    assert await rows(conn, COUNT_ENTRIES) == [(2,)]
+
+
+async def test_values_are_returned_as_they_are_stored(connect, url):
+    script = TIMES + "INSERT INTO times VALUES (20260301, '', 1772375000, 0)"
+    found = await rows(await connect(url, script), "SELECT * FROM times")
+    assert repr(found) == repr(local_rows(script, "SELECT * FROM times"))
+
+
+@pytest.mark.parametrize("detect_types", [1, 2, 3], ids=["declared", "named", "both"])
+async def test_detect_types_converts_what_sqlite3_converts(connect, url, detect_types):
+    sql = 'SELECT *, seen AS "named [timestamp]" FROM times'
+    found = await rows(await connect(url, TIMES, detect_types=detect_types), sql)
+    assert repr(found) == repr(local_rows(TIMES, sql, detect_types=detect_types))
+
+
+async def test_converter_applies_to_any_declared_type(connect, url):
+    dqlite.dbapi.register_converter("WORDS_OF_A_TEST", bytes.split)
+    script = "CREATE TABLE t (a WORDS_OF_A_TEST)"
+    conn = await connect(url, script, detect_types=dqlite.dbapi.PARSE_DECLTYPES)
+    assert await rows(conn, "INSERT INTO t VALUES ('x y') RETURNING a") == [([b"x", b"y"],)]
+
+
+@pytest.mark.parametrize("column", ["day", "at"])
+async def test_default_converters_refuse_an_integer(connect, url, column):
+    script = TIMES + "UPDATE times SET day = 20260301, at = 1712031512345"
+    conn = await connect(url, script, detect_types=dqlite.dbapi.PARSE_DECLTYPES)
+    with pytest.raises(ValueError, match="is no date"):
+        await rows(conn, f"SELECT {column} FROM times")
+
+
+async def test_dates_are_converted_on_a_server_without_declared_types(connect, url, monkeypatch):
+    monkeypatch.setattr(_declared_types, "QUERY", "SELECT missing_as_upstream(?)")
+    conn = await connect(url, TIMES, detect_types=dqlite.dbapi.PARSE_DECLTYPES)
+    expected = (dt.date(2026, 3, 1), dt.datetime(2026, 3, 1, 4, 5, 6, 500_000))
+    assert await rows(conn, "SELECT day, at FROM times") == [expected]
