@@ -1,8 +1,8 @@
 """SQL dumps that load into dqlite as well as into SQLite.
 
 Dumps of ``sqlite3`` and of its shell have two properties that keep a node from loading them: rows
-may come before the table that they refer to, while foreign keys are enforced here; and virtual
-tables are restored with ``PRAGMA writable_schema``, which nodes refuse.
+may come before the table that they refer to, while foreign keys may be enforced here; and
+virtual tables are restored with ``PRAGMA writable_schema``, which nodes refuse.
 """
 
 from __future__ import annotations
@@ -86,12 +86,20 @@ def _statements_of_shell(file: Path) -> Generator[str]:
         raise exceptions.NotSupportedError(reason.strip() or "the dump was interrupted")
 
 
-def loadable(statements: Statements) -> Statements:
-    """Return the statements of a dump in a form that a node accepts; other scripts unchanged."""
+def loadable(statements: Statements, *, foreign_keys: bool) -> Statements:
+    """Return the statements of a dump in a form that a node accepts; other scripts unchanged.
+
+    `foreign_keys` is the option of the connection.
+    """
     if not _is_dump(statements):
         return statements
     if any("writable_schema" in sql.lower() for _, sql in statements):
         return _without_writable_schema(statements)
+
+    # As in sqlite3, the keys stay off. A later INSERT OR REPLACE would otherwise delete child rows.
+    if not foreign_keys:
+        return statements
+
     if statements[0][1].lower().replace(" ", "").startswith("pragmaforeign_keys=off"):
         return [*statements, (statements[-1][0], "PRAGMA foreign_keys=ON")]
     if not any("references" in sql.lower() for _, sql in statements if _creates_table(sql)):

@@ -19,7 +19,7 @@ async def run_script(
 ) -> None:
     """Run the statements of a script; `timeout` limits each one."""
     core.check_outside_call()
-    split = scripts.statements(script)
+    split = scripts.statements(script, foreign_keys=core.options.foreign_keys)
     for _, sql in split:
         core.check_outside_call(sql)  # a callback may be forbidden to end the transaction
 

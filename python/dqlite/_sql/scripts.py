@@ -10,10 +10,11 @@ from dqlite import _native, exceptions
 from dqlite._sql.text import shortened
 
 
-def statements(script: str) -> list[tuple[int, str]]:
+def statements(script: str, *, foreign_keys: bool = True) -> list[tuple[int, str]]:
     """Return the statements of a script, each with its line number.
 
-    Dumps of SQLite databases are changed where a node would refuse them.
+    Dumps of SQLite databases are changed where a node would refuse them. `foreign_keys` is the
+    option of the connection.
     """
     given: Any = script
     if not isinstance(given, str):
@@ -24,7 +25,7 @@ def statements(script: str) -> list[tuple[int, str]]:
         return split
     from dqlite._backup import dump  # noqa: PLC0415 - it imports sqlite3
 
-    return dump.loadable(split)
+    return dump.loadable(split, foreign_keys=foreign_keys)
 
 
 @contextlib.contextmanager

@@ -95,10 +95,10 @@ def test_type_constructors(cur: driver.Cursor) -> None:
     moment = driver.Timestamp(2002, 12, 25, 13, 45, 30)
     assert moment == driver.TimestampFromTicks(ticks)
     cur.execute("create table made(d date, t time, w timestamp, b blob)")
-    row = (driver.Date(2002, 12, 25), "13:45:30", moment, b"some\0thing")
+    row = ("2002-12-25", "13:45:30", "2002-12-25 13:45:30", b"some\0thing")
     cur.execute(
         "insert into made values (?, ?, ?, ?)",
-        (row[0], driver.Time(13, 45, 30), moment, driver.Binary(b"some\0thing")),
+        (driver.Date(2002, 12, 25), driver.Time(13, 45, 30), moment, driver.Binary(b"some\0thing")),
     )
     assert cur.execute("select * from made").fetchone() == row
     assert cur.execute("select ?", (driver.Binary(b""),)).fetchone() == (b"",)

@@ -200,8 +200,9 @@ def test_types_auto_converts_dates_and_booleans(url: str) -> None:
     rows = [(now, now.date(), True), (None, None, None), ("soon", 5, 7)]
     with ours:
         ours.executemany("insert into k values (?,?,?)", rows)
-    assert ours.execute("select * from k").fetchall() == rows
+    found = ours.execute("select * from k").fetchall()
     ours.close()
+    assert found == rows
 
 
 def test_backup(ours: Any, tmp_path: Path) -> None:

@@ -70,6 +70,19 @@ async def test_replaced_parent_keeps_its_children(connect, url):
     assert await rows(conn, COUNT_ENTRIES) == [(3,)]
 
 
+async def test_dump_leaves_foreign_keys_off(connect, url):
+    conn = await connect(url, f"PRAGMA foreign_keys=OFF; BEGIN TRANSACTION; {FEEDS} COMMIT;")
+    await done(conn.execute(SAVE_FEED))
+    assert await rows(conn, COUNT_ENTRIES) == [(2,)]
+
+
+async def test_script_that_looks_like_a_dump_keeps_its_order(connect, url):
+    again = "DROP TABLE entries; CREATE TABLE IF NOT EXISTS entries (feed REFERENCES feeds);"
+    conn = await connect(url, FEEDS)
+    await done(conn.executescript(f"BEGIN TRANSACTION; {again} COMMIT;"))
+    assert await rows(conn, COUNT_ENTRIES) == [(0,)]
+
+
 @pytest.mark.parametrize(
     ("options", "pragma", "left"),
     [({}, "", 2), ({"foreign_keys": True}, "", 0), ({}, "PRAGMA foreign_keys = ON;", 0)],

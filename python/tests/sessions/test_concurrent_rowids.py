@@ -53,7 +53,7 @@ def connect(url):
     with contextlib.ExitStack() as stack:
 
         def open_one():
-            conn = dqlite.dbapi.connect(url, isolation_level=None, timeout=0)
+            conn = dqlite.dbapi.connect(url, isolation_level=None, timeout=0, foreign_keys=True)
             return stack.enter_context(contextlib.closing(conn))
 
         yield open_one

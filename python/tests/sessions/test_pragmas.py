@@ -42,7 +42,7 @@ REFUSED = [
 @pytest.mark.parametrize(("pragma", "rows"), ACCEPTED)
 async def test_accepted_pragmas(url, pragma, rows):
     sql = f"/* setup */ PRAGMA {pragma}"
-    with closing(dqlite.dbapi.connect(url)) as conn:
+    with closing(dqlite.dbapi.connect(url, foreign_keys=True)) as conn:
         assert conn.execute(sql).fetchall() == rows
         conn.executescript(sql)
     async with dqlite.aio.connect(url) as conn:

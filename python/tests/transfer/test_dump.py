@@ -56,7 +56,7 @@ def check(conn):
 
 def test_dump_of_sqlite3_loads(original, url):
     check(original)
-    with closing(dqlite.dbapi.connect(url)) as conn:
+    with closing(dqlite.dbapi.connect(url, foreign_keys=True)) as conn:
         conn.executescript("\n".join(original.iterdump()))
         check(conn)
         assert not conn.in_transaction
@@ -67,14 +67,14 @@ def test_dump_of_sqlite3_loads(original, url):
 def test_dump_of_sqlite_shell_loads(original, tmp_path, url):
     command = ["sqlite3", str(tmp_path / "original.db"), ".dump"]
     text = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    with closing(dqlite.dbapi.connect(url)) as conn:
+    with closing(dqlite.dbapi.connect(url, foreign_keys=True)) as conn:
         conn.executescript(text)
         check(conn)
         assert conn.execute("PRAGMA foreign_keys").fetchone() == (1,)
 
 
 async def test_own_dump_loads_everywhere(url, database):
-    with closing(dqlite.dbapi.connect(url)) as conn:
+    with closing(dqlite.dbapi.connect(url, foreign_keys=True)) as conn:
         conn.executescript(SCRIPT)
         text = "\n".join(conn.iterdump())
     assert "writable_schema" not in text
@@ -100,11 +100,12 @@ def test_orphans_are_kept(url, database):
     pragma = "PRAGMA foreign_keys=OFF;\n"
     dump = pragma + "\n".join(original.iterdump()).removeprefix(pragma)
     original.close()
-    with closing(dqlite.dbapi.connect(url)) as conn:
+    with closing(dqlite.dbapi.connect(url, foreign_keys=True)) as conn:
         conn.executescript(dump)
         text = "\n".join(conn.iterdump())
         assert conn.execute("PRAGMA foreign_keys").fetchone() == (1,)
-    with closing(dqlite.dbapi.connect(url.replace(database, f"{database}copy"))) as copy:
+    copy_url = url.replace(database, f"{database}copy")
+    with closing(dqlite.dbapi.connect(copy_url, foreign_keys=True)) as copy:
         copy.executescript(text)
         assert copy.execute("SELECT * FROM house").fetchall() == [(1, 99)]
 
