@@ -79,7 +79,9 @@ class DatabaseCreation(BaseDatabaseCreation):
         """Return a value that is equal for connections to the same test database."""
         settings = self.connection.settings_dict
         place = (repr(settings["HOST"]), str(settings["OPTIONS"].get("data_dir")))
-        return *place, settings["PORT"], settings["ENGINE"], self._get_test_db_name()
+
+        # ENGINE cannot be a part, because the backend has two names.
+        return *place, settings["PORT"], "dqlite", self._get_test_db_name()
 
     def _connect(self, name: str) -> Any:
         params = {**self.connection.get_connection_params(), "database": name}

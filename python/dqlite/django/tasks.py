@@ -226,7 +226,8 @@ class TaskBackend(BaseTaskBackend):
 
     def _driver(self, database: Any) -> Any:
         if not isinstance(database, DatabaseWrapper):
-            text = f"settings.TASKS[{self.alias!r}] needs a database with the ENGINE dqlite.django"
+            engine = "dqlite.django.sqlite3"
+            text = f"settings.TASKS[{self.alias!r}] needs a database with the ENGINE {engine}"
             raise ImproperlyConfigured(text)
         database.ensure_connection()
         return database.connection
