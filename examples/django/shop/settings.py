@@ -4,16 +4,13 @@ import os
 
 DATABASES = {
     "default": {
-        "ENGINE": "dqlite.django",
+        "ENGINE": "dqlite.django.sqlite3",
         "NAME": "shop",
         # The machines of the cluster. Without any, this machine has a single node.
         "HOST": os.environ.get("SHOP_MEMBERS", ""),
         "OPTIONS": {
             "data_dir": os.environ["SHOP_DATA_DIR"],
             "secret_file": os.environ.get("SHOP_SECRET_FILE"),
-            # Code runs once, but writers take turns. As on PostgreSQL, a plain read and save can
-            # lose an update.
-            "isolation_level": "read committed",
         },
     }
 }

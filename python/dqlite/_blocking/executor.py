@@ -187,23 +187,18 @@ class BlockingExecutor(Executor):
             or (self.is_near and not self.decider.stays_near(sql, session, self._parked))
             or (self.belongs_to_thread and session.needs_write_lock(sql))
         ):
-            return finish(self._reported(sql, self._attempt(projection, sql, args, deadline)))
+            return finish(self._attempt(projection, sql, args, deadline))
 
         if self.writes is not None:
             self._count_write(sql)
         try:
-            answer = session.run(projection, sql, args, seconds_left(deadline))
+            return session.run(projection, sql, args, seconds_left(deadline))
         except exceptions.Error as error:
             own = _interrupted_by(error, sql) if _is_from_python(error) else error
-            recovering = self._attempt(projection, sql, args, deadline, (own, begun))
-            return finish(self._reported(sql, recovering))
+            return finish(self._attempt(projection, sql, args, deadline, (own, begun)))
         except BaseException:
             self._after_signal(session, sql)
             raise
-
-        if self.on_effect is not None and _native.statement_kind(sql) != "read":
-            self.on_effect(sql, None)
-        return answer
 
     def run_many(
         self,

@@ -90,8 +90,6 @@ class Executor(ShortLock):
         """Whether `another` passes the PRAGMAs on. For libraries that do not use `on_connect`."""
         self.on_success: Callable[[str, Executor], None] | None = None
         """Called with each statement that `perform` has run, under the lock."""
-        self.on_effect: Callable[[str, exceptions.Error | None], None] | None = None
-        """Called with each statement that has failed, or may have written. Loggers come later."""
         self.fate = Fate()
         """That of the open transaction, or of the next one."""
         self.switched_keys: bool | None = None
@@ -183,8 +181,7 @@ class Executor(ShortLock):
                 sending = self._attempt_or_delay(projection, sql, args, deadline)
             else:
                 sending = self._attempt(projection, sql, args, deadline)
-            running = self._reported(sql, sending)
-            answer = await (running if timer is None else self._logged(timer, running))
+            answer = await (sending if timer is None else self._logged(timer, sending))
 
             self._follow_success(sql)
             if self.must_list_objects:
@@ -193,19 +190,6 @@ class Executor(ShortLock):
             if begin and self.withdraws_begin(control, error) and self.in_transaction:
                 await self._run_implied("ROLLBACK", deadline)
             raise
-        return answer
-
-    async def _reported(self, sql: str, running: Awaitable[Any]) -> Any:
-        """Wait for a statement of the program, and call `on_effect`."""
-        try:
-            answer = await running
-        except exceptions.Error as error:
-            if self.on_effect is not None:
-                self.on_effect(sql, error)
-            raise
-
-        if self.on_effect is not None and _native.statement_kind(sql) != "read":
-            self.on_effect(sql, None)
         return answer
 
     async def perform_for_block(self, sql: str, timeout: Timeout) -> None:

@@ -4,16 +4,14 @@
 
     DATABASES = {
         "default": {
-            "ENGINE": "dqlite.django",
+            "ENGINE": "dqlite.django.sqlite3",
             "NAME": "app",
             "HOST": "h1,h2,h3",
-            "OPTIONS": {
-                "data_dir": "/var/lib/app",
-                "secret_file": "/etc/app/secret",
-                "isolation_level": "read committed",
-            },
+            "OPTIONS": {"data_dir": "/var/lib/app", "secret_file": "/etc/app/secret"},
         }
     }
+
+The ENGINE ``dqlite.django`` is the same backend.
 
 With ``data_dir``, HOST names the members of the cluster, and each of them runs a node. The node
 starts with the server's WSGI or ASGI handler. If the alias is not the default one, add
@@ -21,10 +19,14 @@ starts with the server's WSGI or ASGI handler. If the alias is not the default o
 hosts come from the environment (``DQLITE_URL``, ``DQLITE_HOSTS``).
 
 OPTIONS accepts the options of `dqlite.connect` and either ``isolation_level`` or
-``transaction_mode``. At READ COMMITTED, `atomic` takes the write lock at its first write or
-``select_for_update()``. ``manage.py dbshell`` passes the arguments after ``--`` to the shell.
+``transaction_mode``. ``manage.py dbshell`` passes the arguments after ``--`` to the shell.
 
 .. rubric:: Transactions
+
+If the settings name no mode, the outermost `atomic` takes the write lock at its start. Until its
+first write or ``select_for_update()``, it yields the lock to writers that have waited long. With
+``ATOMIC_REQUESTS``, the block of a GET, HEAD or OPTIONS request is deferred. At READ COMMITTED,
+`atomic` takes the write lock at its first write or ``select_for_update()``.
 
 With ``"CONCURRENT"``, Django's own blocks take the lock at the start, unless they are inside
 another block. So ``get_or_create()``, ``delete()``, ``add()``, sessions and the admin have no
@@ -36,14 +38,13 @@ The outermost ``atomic()`` raises a caught error that has ended its transaction 
 catches such errors.
 
 READ COMMITTED also applies after ``set_autocommit(False)``. In the other modes,
-``select_for_update()`` is a plain read under autocommit. After ``set_autocommit(False)`` it takes
-the write lock, unless the transaction is deferred. In these modes, a transaction is deferred if it
-begins with a savepoint, as an ``atomic()`` does that comes first after ``set_autocommit(False)`` or
-a commit.
+``select_for_update()`` is a plain read under autocommit, and takes the write lock in a transaction.
+After ``set_autocommit(False)``, they follow SQLite: queries run alone until a write or an
+``atomic()`` begins a transaction, and an ``atomic()`` that has begun it commits at its end. With a
+``transaction_mode``, such a block is deferred.
 
 As on SQLite, ``set_autocommit(True)`` commits an open transaction, also one whose ``commit()`` has
 timed out. After a conflict or a failover, it raises until the program has called ``rollback()``.
-Only then can the middleware retry the request.
 
 .. rubric:: Queries and schemas
 

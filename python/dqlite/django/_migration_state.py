@@ -31,6 +31,11 @@ class MigrationState:
         assert backend is not None  # noqa: S101 - the backend owns this object
         return backend
 
+    @property
+    def is_running(self) -> bool:
+        """Whether a schema editor or a run of migrations uses the connection."""
+        return self.is_migrating or self.lease is not None
+
     @contextmanager
     def migrating(self) -> Generator[None]:
         """Run the statements of a block without a timeout, unless the user has set one."""

@@ -12,7 +12,7 @@ from django.db import connections
 
 from dqlite._core.transaction_control import is_transactional_write
 from dqlite.django import _private
-from dqlite.django._attempt import CommitMarker
+from dqlite.django._commit_marker import CommitMarker
 
 
 class CommittedInPart(Exception):  # noqa: N818 - a signal inside this package

@@ -11,25 +11,26 @@ Overrides of private methods stay in their classes, as in any backend. `OVERRIDD
 
 from __future__ import annotations
 
-import io
 import sys
 from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager
-from functools import cache, partial, wraps
+from functools import partial, wraps
 from types import FrameType
 from typing import Any, Final
 
 import django
 from django.core.exceptions import ImproperlyConfigured
 from django.core.handlers.asgi import ASGIHandler
-from django.core.handlers.wsgi import WSGIHandler, WSGIRequest
+from django.core.handlers.base import BaseHandler
+from django.core.handlers.wsgi import WSGIHandler
 from django.core.management.commands.migrate import Command as MigrateCommand
+from django.db import connections
 from django.db.backends.base.creation import BaseDatabaseCreation
 from django.db.backends.sqlite3.base import DatabaseWrapper
 from django.db.backends.sqlite3.operations import DatabaseOperations
 from django.db.migrations.executor import MigrationExecutor
 from django.db.models.signals import post_migrate
-from django.db.transaction import Atomic
+from django.db.transaction import Atomic, non_atomic_requests
 
 OVERRIDDEN: Final[Mapping[type, tuple[str, ...]]] = {
     DatabaseWrapper: (
@@ -67,12 +68,6 @@ def roll_back_inside_block(database: Any) -> None:
     database._rollback()
 
 
-def commit_hooks(database: Any) -> list[Callable[[], object]]:
-    """Return the functions of ``on_commit`` that wait for the commit."""
-    _require(database, "run_on_commit")
-    return [function for _, function, _ in database.run_on_commit]
-
-
 def is_block_of_django() -> bool:
     """Return whether Django's own code is entering `atomic`, as in ``delete()`` or the admin.
 
@@ -89,20 +84,6 @@ def is_block_of_django() -> bool:
     if frame is None or frame.f_back is None:
         return False
     return str(frame.f_back.f_globals.get("__name__")).startswith("django.")
-
-
-def call_before_each_use(database: Any, function: Callable[[], None]) -> None:
-    """Call a function before each cursor, `atomic` and ``on_commit`` of a connection.
-
-    It replaces the function of an earlier call.
-    """
-    _require(type(database), "ensure_connection")
-    database.ensure_connection = partial(_ensure_connection, database, function)
-
-
-def _ensure_connection(database: Any, function: Callable[[], None]) -> None:
-    function()
-    type(database).ensure_connection(database)
 
 
 @contextmanager
@@ -189,51 +170,28 @@ def wrap_handlers(wrapper: Wrapper) -> None:
         _wrap(handler, "__init__", wrapper)
 
 
-def is_making_handler() -> bool:
-    """Return whether a server's handler loads its middleware. Django tells a middleware nothing."""
-    frame: FrameType | None = sys._getframe()
-    while frame is not None and frame.f_code.co_name != "load_middleware":
-        frame = frame.f_back
-    return frame is not None and isinstance(frame.f_locals.get("self"), (WSGIHandler, ASGIHandler))
+def wrap_atomic_views(wrapper: Wrapper) -> None:
+    """Wrap the function that puts the blocks of ATOMIC_REQUESTS around a view. Call this once."""
+
+    def view() -> None:
+        """Stand for a view of the project."""
+
+    _require(BaseHandler, "make_view_atomic")
+    _require(non_atomic_requests(view), "_non_atomic_requests")
+    _wrap(BaseHandler, "make_view_atomic", wrapper)
+
+
+def atomic_aliases_of(view: object) -> list[str]:
+    """Return the aliases for which ATOMIC_REQUESTS puts a block around this view."""
+    exempt = getattr(view, "_non_atomic_requests", ())
+    databases: Any = connections.settings
+    return [it for it in databases if databases[it]["ATOMIC_REQUESTS"] and it not in exempt]
 
 
 def keep_open(database: Any) -> None:
     """Let a connection outlast its request, as ``CONN_MAX_AGE = None`` does."""
     _require(database, "close_at")
     database.close_at = None
-
-
-def body_stream(request: Any) -> Any:
-    """Return the stream from which a request reads its body; None for a bare ``HttpRequest``."""
-    _check_requests()
-    return vars(request).get("_stream")
-
-
-def set_body_stream(request: Any, stream: Any) -> None:
-    """Let a request read its body from this stream."""
-    _check_requests()
-    request._stream = stream
-
-
-def parsed_files(request: Any) -> Any:
-    """Return ``request.FILES`` if the form is parsed already, and otherwise None."""
-    _check_requests()
-    return vars(request).get("_files")
-
-
-@cache
-def _check_requests() -> None:
-    """Test the attributes on our own request. A valid request of the program may lack them."""
-    request: Any = WSGIRequest({"REQUEST_METHOD": "GET", "wsgi.input": io.BytesIO()})
-
-    request._stream = io.BytesIO(b"replaced")
-    if request.read() != b"replaced":
-        part = "HttpRequest._stream"
-        raise _unsupported(part)
-
-    if request.FILES is not vars(request).get("_files"):
-        part = "HttpRequest._files"
-        raise _unsupported(part)
 
 
 # Tests.

@@ -16,7 +16,7 @@ from django.db import connections
 from dqlite import exceptions
 from dqlite._embedding import Embedding
 from dqlite.django import _private
-from dqlite.django._settings import embedding_of, is_embedded, warn_of_unnamed_mode
+from dqlite.django._settings import embedding_of, is_embedded
 
 _LATE_START: Final = (
     "settings.DATABASES[%r]: the node has started only with the first query, because Django has "
@@ -80,7 +80,6 @@ def start_nodes() -> None:
             cluster = embedding_of(settings, alias)
             assert cluster is not None  # noqa: S101 - an invariant
             serve(cluster, alias)
-            warn_of_unnamed_mode(settings, alias)
 
 
 def _make_handler(original: Any, *args: Any, **kwargs: Any) -> None:

@@ -3,12 +3,10 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import re
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import cache
 from typing import Any, Final
 
 from django.core.exceptions import ImproperlyConfigured
@@ -21,22 +19,7 @@ from dqlite._embedding import Embedding, embedding, take_node_options
 
 Settings = Mapping[str, Any]
 
-CONCURRENT: Final = "CONCURRENT"
-FIRST_WRITE: Final = "FIRST_WRITE"
-"""The transaction mode in which `atomic` begins its transaction with the first write.
-
-Reads before that do not wait for writers. But others may change what was read, so a block that
-saves it overwrites their change without an error. The level READ COMMITTED has this mode.
-"""
-
-_EMBEDDED_DEFAULTS: Final = {"consistency": "fresh", "transaction_mode": CONCURRENT}
-_UNNAMED_MODE: Final = (
-    "DATABASES[%r] has data_dir and names no mode, so its transactions are concurrent. After a "
-    "conflict, an atomic() block fails with 'database is locked', or RetryMiddleware runs the "
-    "request again, with its mails and payments. For code that must run once, set "
-    "OPTIONS['isolation_level'] to 'read committed', and remove RetryMiddleware. To keep this "
-    "mode without the warning, set OPTIONS['transaction_mode'] to 'CONCURRENT'."
-)
+_EMBEDDED_DEFAULTS: Final = {"consistency": "fresh"}
 
 _SECONDS: Final = ("timeout", "connect_timeout", "busy_timeout", "max_staleness")
 _SWITCHES: Final = ("foreign_keys", "leader_fallback", "tls")
@@ -55,7 +38,7 @@ _IGNORED_OPTIONS: Final = frozenset(
 )
 """Options of Django's SQLite backend. They are accepted and have no effect."""
 
-_DEFAULT_BUSY_TIMEOUT_S: Final = 5.0
+_BUSY_TIMEOUT_OF_NAMED_MODES_S: Final = 5.0
 
 
 def options_in(settings: Settings, alias: str) -> dict[str, Any]:
@@ -77,7 +60,6 @@ def options_in(settings: Settings, alias: str) -> dict[str, Any]:
     _convert_texts(options)
     if "isolation_level" in options:
         _check_isolation_level(options, place)
-        options["transaction_mode"] = FIRST_WRITE
     return {**_EMBEDDED_DEFAULTS, **options} if "data_dir" in options else options
 
 
@@ -90,8 +72,7 @@ def _check_isolation_level(options: Mapping[str, Any], place: str) -> None:
         )
         raise ImproperlyConfigured(text)
 
-    mode = options.get("transaction_mode", FIRST_WRITE)
-    if str(mode).upper() != FIRST_WRITE:
+    if mode := options.get("transaction_mode"):
         text = f"{place} has both isolation_level and the transaction_mode {mode!r}; remove one"
         raise ImproperlyConfigured(text)
 
@@ -99,18 +80,6 @@ def _check_isolation_level(options: Mapping[str, Any], place: str) -> None:
 def is_read_committed(settings: Settings) -> bool:
     """Return whether the settings choose the isolation level READ COMMITTED."""
     return read_committed.is_read_committed(settings.get("OPTIONS", {}).get("isolation_level"))
-
-
-def warn_of_unnamed_mode(settings: Settings, alias: str) -> None:
-    """Log what can repeat or fail if only ``data_dir`` has chosen the mode; once for each alias."""
-    names_mode = settings["OPTIONS"].keys() & {"isolation_level", "transaction_mode"}
-    if is_embedded(settings) and not names_mode:
-        _warn_once(alias)
-
-
-@cache
-def _warn_once(alias: str) -> None:
-    logging.getLogger("dqlite.django").warning(_UNNAMED_MODE, alias)
 
 
 def _convert_texts(options: dict[str, Any]) -> None:
@@ -128,13 +97,13 @@ def apply_timeout(options: dict[str, Any]) -> None:
     if "busy_timeout" in options:
         return
 
-    timeout, has_level = options.get("timeout"), "isolation_level" in options
+    timeout, names_mode = options.get("timeout"), bool(options.get("transaction_mode"))
     if not isinstance(timeout, (int, float)) or timeout < 0:
-        if has_level:
+        if not names_mode:
             options["busy_timeout"] = read_committed.BUSY_TIMEOUT_S
     elif timeout == 0:
         options["busy_timeout"] = options.pop("timeout")
-    elif has_level or timeout > _DEFAULT_BUSY_TIMEOUT_S:
+    elif not names_mode or timeout > _BUSY_TIMEOUT_OF_NAMED_MODES_S:
         # The wait must end first, so that its error is "database is locked".
         options["busy_timeout"], options["timeout"] = timeout, timeout + 1
 

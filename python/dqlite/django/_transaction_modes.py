@@ -1,35 +1,70 @@
 # pyright: basic
-"""Decides how the transactions of a connection begin, and when they take the write lock."""
+"""Decides how the transactions of a connection begin, and when they take the write lock.
+
+Settings that name no mode have three ways to begin the outermost block:
+
+| block | begins | because |
+|---|---|---|
+| a migration, `run_atomic`, an atomic task | immediate | it is going to write |
+| that of ATOMIC_REQUESTS for GET, HEAD and OPTIONS | deferred | pages must not take turns |
+| any other | with a lock that yields | it may be an order, or a long report |
+
+A write or ``select_for_update()`` makes the lock *firm*: it is held, and no longer yields.
+"""
 
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable
-from typing import Any, cast
+from collections.abc import Callable, Generator
+from contextlib import closing, contextmanager
+from typing import Any, Final, Literal, TypeAlias, cast
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import Error, connections
+from django.db import Error
 from django.db.backends.sqlite3.base import DatabaseWrapper
 from django.db.backends.utils import debug_transaction
 
-from dqlite import codes
+from dqlite import _native, codes, exceptions
+from dqlite._core.executor import Executor
 from dqlite._core.transaction_control import (
     LEGACY_TRANSACTION_CONTROL,
     TAKE_WRITE_LOCK,
     begin_statement,
 )
 from dqlite.django import _private, _settings
-from dqlite.django._attempt import current_attempt
 from dqlite.django._driver import DriverConnection
-from dqlite.django._settings import CONCURRENT, FIRST_WRITE
+from dqlite.django._migration_state import MigrationState
+
+Purpose: TypeAlias = Literal["write", "page"]
+"""What is known about a block before it begins."""
+
+_CONCURRENT: Final = "CONCURRENT"
+_BEGIN_YIELDING: Final = "BEGIN IMMEDIATE /* yielding */"
+
+_HAS_YIELDED: Final = "This atomic() block had only read, so it yielded the lock to waiting writers"
+_IS_OF_PAGE: Final = (
+    "With ATOMIC_REQUESTS, the block of a GET, HEAD or OPTIONS request begins without the lock"
+)
+_CONFLICT: Final = (
+    "{error}. {reason}, and what it has read has changed since. The block has written nothing, and "
+    "cannot write any more. To keep other writers out, use select_for_update() in its first query, "
+    "or set OPTIONS['transaction_mode'] to 'IMMEDIATE' in the settings of this worker"
+)
 
 
 class TransactionModes:
     """Applies the backend's ``transaction_mode``, and the exceptions to it."""
 
-    def __init__(self, backend: DatabaseWrapper) -> None:
+    def __init__(self, backend: DatabaseWrapper, migrations: MigrationState) -> None:
         """Serve this backend. It keeps the mode, because Django reads it there."""
         self._weak_backend = weakref.ref(backend)
+        self._migrations = migrations
+        self._purpose: Purpose | None = None
+        """That of the next transaction of `atomic`."""
+        self.conflict_reason: str | None = None
+        """Why the first write of the open block can fail. None once its lock is firm."""
+        self.opening_savepoint: str | None = None
+        """The savepoint for which the open transaction has begun."""
 
     @property
     def _backend(self) -> DatabaseWrapper:
@@ -38,126 +73,183 @@ class TransactionModes:
         assert backend is not None  # noqa: S101 - the backend owns this object
         return backend
 
-    def checked(self, given: object) -> str:
+    def checked(self, given: object) -> str | None:
         """Return the mode for a value in OPTIONS; ImproperlyConfigured for an unknown one."""
+        if not given:
+            return None
+
         alias, of_sqlite = self._backend.alias, self._backend.transaction_modes
-        mode = str(given or "IMMEDIATE").upper()
-        if mode not in {*of_sqlite, CONCURRENT, FIRST_WRITE}:
+        mode = str(given).upper()
+        if mode not in {*of_sqlite, _CONCURRENT}:
             known = ", ".join(repr(mode) for mode in sorted(of_sqlite))
             text = (
                 f"settings.DATABASES[{alias!r}]['OPTIONS']['transaction_mode'] is improperly "
                 f"configured to '{given}'. Use one of {known}, or None. "
-                f"{CONCURRENT!r} is accepted, too, and {FIRST_WRITE!r}, which can lose updates."
+                f"{_CONCURRENT!r} is accepted, too."
             )
             raise ImproperlyConfigured(text)
         return mode
 
     def is_concurrent(self) -> bool:
         """Return whether transactions write without the write lock."""
-        return self._backend.transaction_mode == CONCURRENT
+        return self._backend.transaction_mode == _CONCURRENT
 
-    def begin(self, begin_as_sqlite: Callable[[], None]) -> None:
-        """Begin the transaction of `atomic`. The function begins one in a mode of SQLite."""
-        if self._must_not_conflict():
-            self._begin_with_lock()
-        elif self._backend.transaction_mode == FIRST_WRITE:
+    @contextmanager
+    def announcing(self, purpose: Purpose) -> Generator[None]:
+        """Apply a purpose to the first transaction that `atomic` begins in the block."""
+        # A handler of `connection_created` may have an `atomic` of its own.
+        self._backend.ensure_connection()
+
+        self._purpose = purpose
+        try:
+            yield
+        finally:
+            self._purpose = None
+
+    def begin(self) -> None:
+        """Begin the transaction of `atomic`."""
+        if self._is_read_committed():
             self._driver.begin_at_first_write()
             self.log_unsent("BEGIN")
-        elif self.is_concurrent():
-            self._backend.cursor().execute(begin_statement(CONCURRENT))
+        elif self._is_default():
+            self._begin_by_default(self._run_logged)
+        elif not self.is_concurrent():
+            self._run_logged(f"BEGIN {self._backend.transaction_mode}")
+        elif _private.is_block_of_django():
+            # No program can retry a block of Django's own, and `get_or_create()` expects an
+            # IntegrityError where a concurrent transaction has a conflict.
+            _begin_unless_read_only("BEGIN IMMEDIATE", self._run_logged)
         else:
-            begin_as_sqlite()
+            self._run_logged(begin_statement(_CONCURRENT))
+
+    def begin_for_savepoint(self, sid: str) -> None:
+        """With autocommit off, begin a transaction, which the savepoint would begin as deferred.
+
+        As on SQLite, the release of that savepoint must commit; see `opening_savepoint`.
+        """
+        if self._is_default() and not self._driver.in_transaction:
+            self._begin_by_default(self._run_unlogged)
+            self.opening_savepoint = sid
+
+    def forget_transaction(self) -> None:
+        """Take note that the transaction has ended."""
+        self.conflict_reason = self.opening_savepoint = None
 
     def set_autocommit(self, *, autocommit: bool) -> None:
         """Tell the driver whether a write begins a transaction, and in which mode."""
+        self.forget_transaction()
+
         # By the rules of sqlite3, a first `atomic` could conflict, and would commit at its end.
-        if not autocommit and _settings.is_read_committed(self._backend.settings_dict):
+        if not autocommit and self._is_read_committed():
             self._driver.begin_at_first_write()
             return
 
+        mode = self._backend.transaction_mode or "IMMEDIATE"
         wrapped: Any = self._backend.wrap_database_errors
         with wrapped:
             self._driver.autocommit = LEGACY_TRANSACTION_CONTROL
-            self._driver.isolation_level = None if autocommit else self._implicit_mode()
-
-    def follow_request(self) -> None:
-        """With AUTOCOMMIT off, use the mode for this request, not for the one that connected."""
-        if self._driver.isolation_level is not None and self._may_conflict():
-            self._driver.isolation_level = self._implicit_mode()
+            self._driver.isolation_level = None if autocommit else mode
 
     def take_write_lock(self) -> None:
-        """Send the statement of `lock_statement`, if there is one."""
-        sql = self.lock_statement()
-        if sql == TAKE_WRITE_LOCK:
-            wrapped: Any = self._backend.wrap_database_errors
-            with wrapped:
-                self._driver.execute(TAKE_WRITE_LOCK)
-        elif sql is not None:
-            with self._backend.cursor() as cursor:
-                cursor.execute(sql)
-
-    def lock_statement(self) -> str | None:
-        """Return the statement that takes the write lock, or None if none must be sent."""
+        """Take the write lock for the transaction and keep it; do nothing under autocommit."""
         if self._backend.get_autocommit():
-            return None
+            return
+
         if not self._driver.in_transaction:
-            return "BEGIN IMMEDIATE"
-        return TAKE_WRITE_LOCK if self.is_concurrent() else None
+            self._run_unlogged("BEGIN IMMEDIATE")
+        elif not self._has_firm_lock():
+            self._make_lock_firm()
+
+    def note_statement(self, sql: str) -> None:
+        """Take note of a statement that has succeeded, while there is a `conflict_reason`."""
+        # A write to a temporary table needs no lock.
+        if _native.begins_transaction(sql) and not self._core.has_temporary_objects:
+            self.conflict_reason = None
+
+    def note_error(self, error: exceptions.Error) -> None:
+        """Explain the conflict of a block's first write, and refuse the block's later writes."""
+        if self.conflict_reason is None or error.code != codes.SQLITE_BUSY_SNAPSHOT:
+            return
+        if self._backend.connection is None or self._driver.control.conflict is not None:
+            return  # that conflict is explained already
+
+        error.message = _CONFLICT.format(error=error.message, reason=self.conflict_reason)
+        error.args = (error.message,)
+        self._driver.control.conflict = error
 
     def log_unsent(self, sql: str) -> None:
         """At READ COMMITTED, let ``assertNumQueries`` count what it does on PostgreSQL."""
-        if _settings.is_read_committed(self._backend.settings_dict):
-            with debug_transaction(self._backend, sql):
-                pass
+        with debug_transaction(self._backend, sql):
+            pass
 
-    def _implicit_mode(self) -> str:
-        """Return the mode of the transaction that a write begins when autocommit is off."""
-        mode = self._backend.transaction_mode
-        if mode == FIRST_WRITE or self._request_needs_lock():
-            return "IMMEDIATE"
-        return mode or "IMMEDIATE"
+    def _begin_by_default(self, run: Callable[[str], None]) -> None:
+        # The purpose is used up: a function of `on_commit` may begin another block.
+        purpose, self._purpose = self._purpose, None
+        self.forget_transaction()
 
-    def _begin_with_lock(self) -> None:
-        """Begin with the write lock, which the program has not asked for, unless it is refused."""
+        if purpose == "write" or self._migrations.is_running:
+            _begin_unless_read_only("BEGIN IMMEDIATE", run)
+        elif purpose == "page":
+            run("BEGIN")
+            self.conflict_reason = _IS_OF_PAGE
+        else:
+            _begin_unless_read_only(_BEGIN_YIELDING, run)
+            self.conflict_reason = _HAS_YIELDED
+
+    def _run_unlogged(self, sql: str) -> None:
+        """Run a statement that Django's SQLite backend lacks. Tests of packages count queries."""
+        wrapped: Any = self._backend.wrap_database_errors
+        with wrapped, closing(self._backend.create_cursor()) as cursor:
+            cursor.execute(sql)
+
+    def _run_logged(self, sql: str) -> None:
+        with self._backend.cursor() as cursor:
+            cursor.execute(sql)
+
+    def _has_firm_lock(self) -> bool:
+        if self._is_read_committed():
+            return True  # its transactions are immediate
+
+        # A learned lock of a concurrent transaction can be taken away, too.
+        may_lose_lock = self.conflict_reason is not None or self.is_concurrent()
+        return self._core.holds_write_lock and not may_lose_lock
+
+    def _make_lock_firm(self) -> None:
         try:
-            self._backend.cursor().execute("BEGIN IMMEDIATE")
+            self._run_unlogged(TAKE_WRITE_LOCK)
         except Error as error:
-            # A connection that cannot write has no conflicts either.
-            if getattr(error.__cause__, "code", None) != codes.SQLITE_READONLY:
+            if not _is_read_only(error):
                 raise
-            self._backend.cursor().execute("BEGIN")
 
-    def _must_not_conflict(self) -> bool:
-        """Return whether the outermost block takes the write lock at once, despite the mode."""
-        if self._request_needs_lock():
-            return True
+        # An older leader ignores the statement in a deferred transaction.
+        if self._core.holds_write_lock:
+            self.conflict_reason = None
 
-        # No program can retry a block of Django's own, and `get_or_create()` expects an
-        # IntegrityError where a concurrent transaction has a conflict.
-        return self.is_concurrent() and _private.is_block_of_django()
+    def _is_default(self) -> bool:
+        return self._backend.transaction_mode is None and not self._is_read_committed()
 
-    def _request_needs_lock(self) -> bool:
-        """Return whether the request has had its conflict, or could not run again after one."""
-        attempt = current_attempt.get()
-        if attempt is None or not self._may_conflict():
-            return False
-        if not (attempt.is_retry or attempt.is_final):
-            return False
-
-        # The block of an alias for reading may enclose a write by another alias of its database.
-        # That write would wait for the block's lock.
-        return self._backend in attempt.writers or not self._shares_database()
-
-    def _shares_database(self) -> bool:
-        """Return whether another alias may lead to the same database."""
-        name = self._backend.settings_dict["NAME"]
-        aliases: Any = connections.settings
-        others = (aliases[alias] for alias in aliases if alias != self._backend.alias)
-        return any(other["NAME"] == name for other in others)
-
-    def _may_conflict(self) -> bool:
-        return self._backend.transaction_mode in {CONCURRENT, "DEFERRED"}
+    def _is_read_committed(self) -> bool:
+        return _settings.is_read_committed(self._backend.settings_dict)
 
     @property
     def _driver(self) -> DriverConnection:
         return cast("DriverConnection", self._backend.connection)
+
+    @property
+    def _core(self) -> Executor:
+        return self._driver._core  # noqa: SLF001 - of this package
+
+
+def _begin_unless_read_only(begin: str, run: Callable[[str], None]) -> None:
+    """Begin with the write lock, which the program has not asked for, unless it is refused."""
+    try:
+        run(begin)
+    except Error as error:
+        if not _is_read_only(error):
+            raise
+        run("BEGIN")
+
+
+def _is_read_only(error: Error) -> bool:
+    """Return whether the connection may not write. It then needs no lock, and has no conflicts."""
+    return getattr(error.__cause__, "code", None) == codes.SQLITE_READONLY

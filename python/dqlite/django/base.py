@@ -7,15 +7,17 @@ import decimal
 import os
 import sys
 import weakref
-from collections.abc import Callable, Generator, Iterable, Mapping
+from collections.abc import Generator, Iterable, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property, partial
 from itertools import tee
+from types import TracebackType
 from typing import Any, ClassVar, Final, cast
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3 import base as sqlite
 from django.db.transaction import TransactionManagementError
+from django.db.utils import DatabaseErrorWrapper
 from django.utils.asyncio import async_unsafe
 
 from dqlite import dbapi, exceptions
@@ -25,20 +27,19 @@ from dqlite._core.session.session_state import confirming
 from dqlite._core.transaction_control import TransactionControl
 from dqlite._embedding import Embedding
 from dqlite._sql.parameters import converted, is_repeatable
-from dqlite.django import _checks, _migrate, _private, _requests, _server, _settings
-from dqlite.django._attempt import (
-    CommitMarker,
-    ReportingErrorWrapper,
-    current_attempt,
-    forbid_retry,
-    note_lock,
-    note_writer,
-    refuse_if_abandoned,
+from dqlite.django import (
+    _atomic_requests,
+    _checks,
+    _migrate,
+    _private,
+    _requests,
+    _server,
+    _settings,
 )
 from dqlite.django._driver import DriverConnection
 from dqlite.django._migration_state import MigrationState
 from dqlite.django._shared_options import shared_options
-from dqlite.django._transaction_modes import TransactionModes
+from dqlite.django._transaction_modes import Purpose, TransactionModes
 from dqlite.django.client import DatabaseClient
 from dqlite.django.creation import DatabaseCreation
 from dqlite.django.features import DatabaseFeatures
@@ -51,6 +52,7 @@ _NO_GUARD: Final = nullcontext()
 _private.check_overrides()
 _migrate.install()
 _server.install()
+_atomic_requests.install()
 _checks.install()
 
 
@@ -91,8 +93,8 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if not settings_dict.get("NAME") and settings_dict.get("HOST"):
             settings_dict["NAME"] = _settings.database_in_host(settings_dict)
         super().__init__(settings_dict, *args, **kwargs)
-        self._modes = TransactionModes(self)
         self._migrations = MigrationState(self)
+        self._modes = TransactionModes(self, self._migrations)
 
     @property
     def needs_rollback(self) -> bool:
@@ -144,42 +146,34 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         with self._migrations.migrating():
             yield
 
+    def announcing_block(self, purpose: Purpose) -> AbstractContextManager[None]:
+        """Return a block whose first `atomic` has this purpose. Named modes ignore it."""
+        return self._modes.announcing(purpose)
+
     @cached_property
     def wrap_database_errors(  # pyright: ignore[reportIncompatibleVariableOverride]
         self,
-    ) -> ReportingErrorWrapper:
+    ) -> DatabaseErrorWrapper:
         """The context that converts the driver's exceptions to Django's."""
-        return ReportingErrorWrapper(self)
-
-    def report_to_attempt(self) -> None:
-        """Do nothing, for earlier programs: `RetryMiddleware` sees each connection by itself."""
+        return _ErrorWrapper(self)
 
     def has_open_transaction(self) -> bool:
         """Return whether a transaction is open, with or without `atomic`."""
         return self.connection is not None and self._driver.in_transaction
 
-    def on_commit(self, func: Callable[[], object], robust: bool = False) -> None:
-        """Call the function after the commit, or at once outside `atomic`."""
-        if not self.in_atomic_block:
-            forbid_retry()
-        super().on_commit(func, robust)
-
-    def run_and_clear_commit_hooks(self) -> None:
-        """Call the functions of `on_commit`. They are an effect even if the block has only read."""
-        if any(not isinstance(hook, CommitMarker) for hook in _private.commit_hooks(self)):
-            forbid_retry()
-        super().run_and_clear_commit_hooks()
-
     def commit(self) -> None:
-        """Commit, unless `RetryMiddleware` has replaced the run that began the transaction."""
-        refuse_if_abandoned()
+        """Commit the transaction, and forget its savepoints."""
         super().commit()
-        self._early_savepoints = {}
+        self._forget_transaction()
 
     def rollback(self) -> None:
         """Roll back the transaction, and forget its savepoints."""
         super().rollback()
+        self._forget_transaction()
+
+    def _forget_transaction(self) -> None:
         self._early_savepoints = {}
+        self._modes.forget_transaction()
 
     def _check_commit(self, depth: int) -> None:
         if self._requested_rollback == depth:
@@ -259,7 +253,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
                 _server.make_reachable(cluster, self.alias)
             else:
                 _server.serve_for_request(cluster, self.alias)
-            _settings.warn_of_unnamed_mode(self.settings_dict, self.alias)
 
         arguments = (dict(conn_params), self.enforces_foreign_keys)
         checked = shared_options(self.alias, arguments, partial(self._options, conn_params))
@@ -268,8 +261,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         core = connection._core  # noqa: SLF001 - of this package
         core.set_migrating(migrating=self._migrations.is_migrating)
         core.unsent_begin = partial(_unsent_begin, weakref.ref(self))
-        # The driver also sees statements that bypass Django's cursors, as for a task.
-        core.on_effect = partial(_report_to_attempt, weakref.ref(self))
         self._set_up_sessions(connection)
         _requests.follow_request(core)
 
@@ -310,9 +301,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     def create_cursor(self, name: str | None = None) -> CursorWrapper:
         """Return a cursor that accepts Django's placeholders."""
-        if not self.autocommit:
-            self._modes.follow_request()
-
         driver: Any = self.connection
         cursor: CursorWrapper = driver.cursor(CursorWrapper)
         cursor.backend = self
@@ -320,7 +308,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         return cursor
 
     def take_write_lock(self) -> None:
-        """Take the write lock for a transaction that has not begun yet, or is concurrent."""
+        """Take the write lock until the transaction ends; do nothing under autocommit."""
         self._modes.take_write_lock()
 
     def is_before_first_write_of_block(self) -> bool:
@@ -372,10 +360,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         self._early_savepoints = {}
         self._requested_rollback = None
 
-        self._modes.begin(super()._start_transaction_under_autocommit)
-
-        if (attempt := current_attempt.get()) is not None:
-            attempt.note_block(self)
+        self._modes.begin()
 
     def _is_before_first_write(self) -> bool:
         return self.connection is not None and self._driver.is_before_first_write
@@ -387,6 +372,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
             self._modes.log_unsent(f'SAVEPOINT "{sid}"')
         else:
             self._forget_early_savepoint(sid)  # names repeat after `clean_savepoints()`
+            self._modes.begin_for_savepoint(sid)
             super()._savepoint(sid)
 
     def _savepoint_rollback(self, sid: str) -> None:
@@ -410,6 +396,10 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if sid in self._early_savepoints:
             self._forget_early_savepoint(sid)
             self._modes.log_unsent(f'RELEASE SAVEPOINT "{sid}"')
+        elif sid == self._modes.opening_savepoint:
+            with self.cursor() as cursor:
+                cursor.execute("COMMIT")
+            self._modes.forget_transaction()
         else:
             super()._savepoint_commit(sid)
 
@@ -436,23 +426,25 @@ class CursorWrapper(dbapi.Cursor):
 
     def execute(self, query: str, params: Any = None, **_: Any) -> Any:
         """Run one statement; without parameters the text is sent unchanged."""
-        refuse_if_abandoned()
-        is_ordinary = self._is_ordinary()
+        backend, is_ordinary = self.backend, self._is_ordinary()
 
         # Before the first write, the driver itself sends the BEGIN together with such a query.
-        if isinstance(query, str) and FOR_UPDATE in query:
+        if backend is not None and isinstance(query, str) and FOR_UPDATE in query:
             driver: Any = self._connection
-            if is_ordinary and driver.is_before_first_write:
-                note_lock(self.backend)
-            else:
-                self._take_write_lock()
+            if not (is_ordinary and driver.is_before_first_write):
+                backend.take_write_lock()
 
         if is_ordinary:
-            return self._execute(query, params)
+            result = self._execute(query, params)
+        else:
+            self._choose_connection(query)
+            with self._confirming(), self._guarding(query):
+                result = self._execute(query, params)
 
-        self._choose_connection(query)
-        with self._confirming(), self._guarding(query):
-            return self._execute(query, params)
+        modes = backend and backend._modes  # noqa: SLF001 - ours
+        if modes and modes.conflict_reason is not None:
+            modes.note_statement(query)
+        return result
 
     def _is_ordinary(self) -> bool:
         """Return whether statements run at the connection's own level, and in no migration."""
@@ -472,12 +464,6 @@ class CursorWrapper(dbapi.Cursor):
             text = query % {name: f":{name}" for name in params}
             return super().execute(text, _bindable_by_name(params))
         return super().execute(_converted(query), _bindable_in_order(params))
-
-    def _take_write_lock(self) -> None:
-        # The backend's own method would convert an error that Django's cursor converts again.
-        sql = self.backend and self.backend._modes.lock_statement()  # noqa: SLF001 - ours
-        if sql is not None:
-            self.execute(sql)
 
     def _choose_connection(self, query: str) -> None:
         self._connection, self._own = self._own or self._connection, None
@@ -499,8 +485,6 @@ class CursorWrapper(dbapi.Cursor):
 
     def executemany(self, query: str, param_list: Iterable[Any], **_: Any) -> Any:
         """Run one statement with each set of parameters."""
-        refuse_if_abandoned()
-        note_writer(self.backend)
         self._choose_connection(query)
 
         sets = param_list
@@ -517,21 +501,29 @@ class CursorWrapper(dbapi.Cursor):
             return super().executemany(_converted(query), converted(_bindable_in_order, sets))
 
 
+class _ErrorWrapper(DatabaseErrorWrapper):
+    """Lets the modes see each error of the driver, before Django copies its text."""
+
+    def __exit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc_value: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if exc_value is None:
+            return
+
+        if isinstance(exc_value, exceptions.Error):
+            self.wrapper._modes.note_error(exc_value)  # noqa: SLF001 - ours
+        super().__exit__(exc_type, exc_value, traceback)
+
+
 def _unsent_begin(backend: weakref.ref[DatabaseWrapper]) -> TransactionControl | None:
     # A strong reference would keep the connection of an ended thread open until a collection.
     found: Any = backend()
     if found is None or not found.is_before_first_write_of_block():
         return None
     return found.connection.control
-
-
-def _report_to_attempt(
-    backend: weakref.ref[DatabaseWrapper], sql: str, error: exceptions.Error | None
-) -> None:
-    """Tell `RetryMiddleware` of a statement that has failed, or may have written."""
-    attempt, source = current_attempt.get(), backend()
-    if attempt is not None and source is not None:
-        attempt.note_statement(source, sql, error, in_transaction=source.has_open_transaction())
 
 
 def _converted(query: str) -> str:

@@ -24,7 +24,7 @@ from django.db import transaction as django_transaction
 from dqlite import exceptions
 from dqlite._blocking.executor import finish
 from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts, is_commit_of_work
-from dqlite.django._attempt import CommitMarker
+from dqlite.django._commit_marker import CommitMarker
 from dqlite.django._other_aliases import CommittedInPart, OtherAliases
 from dqlite.django.base import DatabaseWrapper
 
@@ -50,8 +50,9 @@ def run_atomic(
 ) -> T:
     """Run ``work(*args)`` in `transaction.atomic` and return its result.
 
-    The transaction holds the write lock from its beginning, so `work` may change what it has read.
-    In the transaction mode CONCURRENT only a retry holds the lock, such as that after a conflict.
+    The transaction holds the write lock from its beginning, and never yields it. So `work` may
+    change what it has read. In the transaction mode CONCURRENT only a retry holds the lock, such as
+    that after a conflict.
 
     `work` may run several times, so it must have no effects outside the database; use
     `transaction.on_commit` for those. It runs again if the database was locked or the leader was
@@ -93,7 +94,7 @@ def run_atomic(
         marker, is_committing = CommitMarker(), False
         block: Any = django_transaction.atomic(alias, durable=True)
         try:
-            with block:
+            with connection.announcing_block("write"), block:
                 django_transaction.on_commit(marker, alias)
                 if state.is_retry or not connection.is_concurrent():
                     connection.take_write_lock()

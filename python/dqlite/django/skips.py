@@ -27,7 +27,7 @@ SKIPS: Final[dict[str, set[str]]] = {
         "timezones.tests.LegacyDatabaseTests.test_cursor_execute_returns_naive_datetime",
         "timezones.tests.NewDatabaseTests.test_cursor_execute_returns_naive_datetime",
     },
-    "The test expects BEGIN; the default here is BEGIN IMMEDIATE.": {
+    "The test expects a plain BEGIN; the default here takes the write lock.": {
         "backends.base.test_base.DatabaseWrapperLoggingTests.test_commit_debug_log",
         "backends.sqlite.tests.TestTransactionMode.test_default_transaction_mode",
     },

@@ -326,7 +326,7 @@ def _begun_atomic(alias: str) -> Generator[None]:
     is_outermost = not (database.in_atomic_block or database.has_open_transaction())
 
     block: Any = transaction.atomic(alias)
-    with block:
+    with database.announcing_block("write"), block:
         if not database.has_open_transaction():
             database.take_write_lock()
         yield

@@ -7,7 +7,7 @@ import django
 _HOST = os.environ["DQLITE_SUITE_HOST"]
 
 _MODE = os.environ.get("DQLITE_SUITE_MODE")
-_COMMON = {"ENGINE": "dqlite.django", "HOST": _HOST}
+_COMMON = {"ENGINE": "dqlite.django.sqlite3", "HOST": _HOST}
 _OPTION = "isolation_level" if _MODE == "read_committed" else "transaction_mode"
 _OPTIONS = {_OPTION: _MODE} if _MODE else {}
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import Any
 import pytest
 
 import dqlite
+from dqlite.testing import Cluster
 
 PROJECT = Path(__file__).parent / "project"
 
@@ -64,6 +66,7 @@ def test_node_without_time_zones_gets_plain_sql(
         ("", "needs a NAME"),
         ("'NAME': 'x', 'USER': 'me'", "no USER"),
         ("'NAME': 'x', 'OPTIONS': {'transaction_mode': 'odd'}", "configured to 'odd'"),
+        ("'NAME': 'x', 'OPTIONS': {'transaction_mode': 'FIRST_WRITE'}", "to 'FIRST_WRITE'"),
         ("'NAME': 'x', 'HOST': '127.0.0.1:1', 'OPTIONS': {'connect_timeout': 0.3}", "127.0.0.1:1"),
         ("'NAME': 'x', 'OPTIONS': {'colour': 1}", "unknown names: colour"),
     ],
@@ -157,6 +160,20 @@ def test_test_runs_repeat_without_questions(
         assert done.returncode == 0, (options, done.stderr)
 
 
+def test_aliases_with_both_engine_names_share_a_test_database() -> None:
+    program = """
+from django.conf import settings
+engines = {"default": "dqlite.django", "other": "dqlite.django.sqlite3"}
+settings.configure(DATABASES={name: {"ENGINE": it, "NAME": "app"} for name, it in engines.items()})
+from django.db import connections
+old, new = connections.all()
+assert type(old) is type(new)
+assert old.creation.test_db_signature() == new.creation.test_db_signature()
+assert new.settings_dict["ENGINE"] == "dqlite.django.sqlite3"
+"""
+    subprocess.run([sys.executable, "-c", program], timeout=50, check=True)
+
+
 def test_foreign_tables_are_not_emptied_without_consent(
     server: dqlite.Node, database: str, tmp_path: Path
 ) -> None:
@@ -223,3 +240,19 @@ def test_option_and_block_choose_who_answers_reads(
     command = [sys.executable, "-W", "error::ResourceWarning", "-c", program]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("arrives", [True, False], ids=["committed", "absent"])
+def test_failover_during_the_commit_needs_no_token(
+    trio: Cluster, failing_relay: Any, arrives: bool
+) -> None:
+    with dqlite.connect(trio.url("marks")) as conn:
+        conn.executescript("DROP TABLE IF EXISTS marks; CREATE TABLE marks (x)")
+        failing_relay.lose(b"COMMIT", arrives=arrives)
+        command = [sys.executable, str(PROJECT / "failed_over.py")]
+        env = os.environ | {"DQLITE_URL": failing_relay.url("marks")}
+        done = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+
+        assert done.stdout == ("1\n" if arrives else "2\n"), done.stderr
+        assert conn.fetchval("SELECT count(*) FROM marks") == 1

@@ -14,12 +14,11 @@ settings.configure(DATABASES={{"default": {{"ENGINE": "dqlite.django", "NAME": "
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.migrations.executor import MigrationExecutor
-from django.http import HttpRequest, HttpResponse
-from django.core.handlers.wsgi import WSGIRequest
+from django.core.handlers.base import BaseHandler
+from django.db import transaction
 {change}
 
-from dqlite.django.middleware import RetryMiddleware
-RetryMiddleware(lambda request: HttpResponse())(HttpRequest())
+import dqlite.django.base
 """
 
 
@@ -29,13 +28,10 @@ RetryMiddleware(lambda request: HttpResponse())(HttpRequest())
     [
         ("del BaseDatabaseWrapper._savepoint_commit", "DatabaseWrapper._savepoint_commit"),
         ("del MigrationExecutor.unapply_migration", "MigrationExecutor.unapply_migration"),
-        (
-            "HttpRequest.read = lambda self: self.environ['wsgi.input'].read()",
-            "HttpRequest._stream",
-        ),
-        ("WSGIRequest.FILES = {}", "HttpRequest._files"),
+        ("del BaseHandler.make_view_atomic", "BaseHandler.make_view_atomic"),
+        ("transaction._non_atomic_requests = lambda view, _: view", "view._non_atomic_requests"),
     ],
-    ids=["override", "wrapped function", "body", "uploads"],
+    ids=["override", "wrapped function", "atomic views", "exempt views"],
 )
 def test_changed_part_is_named_with_the_version(change: str, part: str) -> None:
     command = [sys.executable, "-c", PROGRAM.format(change=change)]

@@ -23,7 +23,6 @@ pytestmark = [pytest.mark.long, pytest.mark.cluster]
 
 EXAMPLE = Path(__file__).parents[3] / "examples" / "django"
 SECRET = "b7e4a90c52d1436f8e0b6fd93c7a1258"
-MIDDLEWARE = "dqlite.django.middleware.RetryMiddleware"
 SETTINGS = """
 import json, os
 from shop.settings import *
@@ -268,16 +267,14 @@ def test_command_that_keeps_running_gets_a_node(machines, until):
         process.communicate("\n", timeout=60)
 
 
-@pytest.mark.parametrize(
-    "changes", [{"MIDDLEWARE": [MIDDLEWARE]}, {"INSTALLED_APPS": ["dqlite.django"]}], ids=str
-)
-def test_server_starts_the_node_of_a_second_alias(tmp_path, until, changes):
+@pytest.mark.parametrize("engine", ["dqlite.django", "dqlite.django.sqlite3"])
+def test_server_starts_the_node_of_a_second_alias(tmp_path, until, engine):
     options = {"data_dir": str(tmp_path / "data"), "node": {"shared_linger": 0}}
     databases = {
         "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
-        "second": {"ENGINE": "dqlite.django", "NAME": "app", "OPTIONS": options},
+        "second": {"ENGINE": engine, "NAME": "app", "OPTIONS": options},
     }
-    machine = Machine(tmp_path, DATABASES=databases, **changes)
+    machine = Machine(tmp_path, DATABASES=databases, INSTALLED_APPS=["dqlite.django"])
     done = machine.run("-c", "import os, shop.wsgi; print(os.path.exists('data/node.sock'))")
     assert done.stdout == "True\n", done.stderr
     until(lambda: not machine.has_node())
@@ -294,24 +291,6 @@ def test_server_that_loads_the_backend_late_starts_the_node_and_warns(
     done = machine.run("-c", TWO_REQUESTS)
     assert done.stdout == "200 OK\n200 OK\nTrue\n", done.stderr
     assert done.stderr.count("to INSTALLED_APPS") == warnings
-    until(lambda: not machine.has_node())
-
-
-@pytest.mark.parametrize(
-    ("named", "mode", "warnings"),
-    [
-        ({}, "CONCURRENT", 1),
-        ({"transaction_mode": "CONCURRENT"}, "CONCURRENT", 0),
-        ({"isolation_level": "read committed"}, "FIRST_WRITE", 0),
-    ],
-)
-def test_server_warns_once_if_data_dir_has_chosen_the_mode(tmp_path, until, named, mode, warnings):
-    options = {"data_dir": "data", "node": {"shared_linger": 0}, **named}
-    machine = Machine(tmp_path, default={"OPTIONS": options})
-    start = "import shop.wsgi; from django.db import connection; connection.connect()"
-    done = machine.run("-c", f"{start}; print(connection.transaction_mode)")
-
-    assert (done.stdout.strip(), done.stderr.count("names no mode")) == (mode, warnings)
     until(lambda: not machine.has_node())
 
 
@@ -394,21 +373,18 @@ def test_tests_of_a_project_run_on_a_temporary_node(tmp_path, parallel):
 
 
 MEMBERS_ELSEWHERE = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
-SESSIONS = "django.contrib.sessions.middleware.SessionMiddleware"
 CLIENT = {"HOST": "h1,h2,h3", "OPTIONS": {}}
-UNNAMED_MODE = {"OPTIONS": {"data_dir": "data", "secret": SECRET}}
+IMMEDIATE = {"transaction_mode": "IMMEDIATE"}
 
 
 @pytest.mark.parametrize(
     ("changes", "warnings"),
     [
         ({}, []),
-        ({"default": CLIENT}, ["W001", "W004"]),
-        ({"default": UNNAMED_MODE}, ["W002"]),
-        ({"default": UNNAMED_MODE, "MIDDLEWARE": [MIDDLEWARE]}, []),
-        ({"MIDDLEWARE": [SESSIONS, MIDDLEWARE]}, ["W003"]),
+        ({"default": CLIENT}, ["W004"]),
+        ({"default": {"OPTIONS": {"data_dir": "data", "secret": SECRET, **IMMEDIATE}}}, []),
         ({"default": {"HOST": ""}}, ["W005"]),
-        ({"default": {"OPTIONS": {"data_dir": "data"}}, "MIDDLEWARE": [MIDDLEWARE]}, ["W006"]),
+        ({"default": {"OPTIONS": {"data_dir": "data"}}}, ["W006"]),
     ],
 )
 def test_check_names_what_will_hurt(tmp_path, changes, warnings):
@@ -416,7 +392,6 @@ def test_check_names_what_will_hurt(tmp_path, changes, warnings):
     machine = Machine(tmp_path, MEMBERS_ELSEWHERE, options=options, **changes)
     said = machine.manage("check", "--deploy")
     assert [it[:4] for it in said.split("(dqlite.")[1:]] == warnings
-    assert ("RetryMiddleware" in said) == (warnings == ["W003"])
     assert "dqlite." not in machine.manage("check")
     assert not machine.data.exists()
 

@@ -17,6 +17,7 @@ from dqlite.testing import free_addresses
 
 PROGRAM = Path(__file__).parent / "project" / "transactions.py"
 AT_FIRST_WRITE = PROGRAM.with_name("read_committed.py")
+READ_COMMITTED = {"isolation_level": "read committed"}
 
 Check = Callable[..., None]
 
@@ -55,11 +56,23 @@ RACES = ("read_and_save", "cache_as_lock", "get_or_create", "update_or_create")
 @pytest.mark.long
 @pytest.mark.parametrize(
     "options",
-    [{}, {"transaction_mode": None}, {"transaction_mode": "exclusive"}, {"consistency": "local"}],
+    [
+        {"transaction_mode": "IMMEDIATE"},
+        {"transaction_mode": "exclusive"},
+        {"transaction_mode": "IMMEDIATE", "consistency": "local"},
+    ],
     ids=str,
 )
 def test_atomic_locks_at_its_beginning_and_loses_no_update(check: Check, options: dict) -> None:
     check(*RACES, "lock_at_beginning", **options)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "options", [{}, {"transaction_mode": None}, {"consistency": "local"}], ids=str
+)
+def test_default_mode_loses_no_update(check: Check, options: dict) -> None:
+    check(*RACES, **options)
 
 
 def test_deferred_atomic_refuses_the_write_after_a_stale_read(check: Check) -> None:
@@ -71,8 +84,10 @@ def test_atomic_cannot_continue_after_a_conflict_has_rolled_it_back(check: Check
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("mode", [None, "CONCURRENT", "FIRST_WRITE"])
-def test_ended_transaction_never_ends_quietly(check: Check, mode: str | None) -> None:
+@pytest.mark.parametrize(
+    "options", [{}, {"transaction_mode": "CONCURRENT"}, READ_COMMITTED], ids=str
+)
+def test_ended_transaction_never_ends_quietly(check: Check, options: dict) -> None:
     check(
         "caught_error_is_raised_at_the_end",
         "caught_error_is_raised_by_commit",
@@ -80,30 +95,26 @@ def test_ended_transaction_never_ends_quietly(check: Check, mode: str | None) ->
         "middle_block_keeps_its_error",
         "run_atomic_may_roll_back_in_a_test_case",
         "run_atomic_returns_only_after_a_commit",
-        transaction_mode=mode,
+        **options,
     )
 
 
-def test_first_write_mode_survives_a_failover_in_its_first_inner_block(check: Check) -> None:
-    check("first_write_fails_alone", transaction_mode="FIRST_WRITE")
+def test_read_committed_survives_a_failover_in_its_first_inner_block(check: Check) -> None:
+    check("first_write_fails_alone", **READ_COMMITTED)
 
 
-def test_first_write_mode_lets_readers_pass_a_writer(check: Check) -> None:
-    check("lock_at_first_write", "update_or_create", transaction_mode="FIRST_WRITE")
-
-
-@pytest.mark.parametrize("mode", [None, "FIRST_WRITE"])
+@pytest.mark.parametrize("mode", [None, "IMMEDIATE", "DEFERRED"])
 def test_select_for_update_locks_with_any_argument(check: Check, mode: str | None) -> None:
     check("lock_arguments", "lock_without_autocommit", transaction_mode=mode)
 
 
-@pytest.mark.parametrize("mode", [None, "FIRST_WRITE"])
-def test_savepoints_and_lost_sessions_keep_the_data_whole(check: Check, mode: str | None) -> None:
-    check("savepoints", "lost_transaction", "foreign_keys", transaction_mode=mode)
+@pytest.mark.parametrize("options", [{}, READ_COMMITTED], ids=str)
+def test_savepoints_and_lost_sessions_keep_the_data_whole(check: Check, options: dict) -> None:
+    check("savepoints", "lost_transaction", "foreign_keys", **options)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("options", [{}, {"transaction_mode": "FIRST_WRITE"}])
+@pytest.mark.parametrize("options", [{}, READ_COMMITTED])
 def test_linearizable_level_confirms_statements_and_transactions(
     check: Check, node: dqlite.Node, log_of: Any, options: dict[str, str]
 ) -> None:
@@ -155,7 +166,7 @@ def test_read_committed_has_no_conflict_and_obeys_locks_and_rollbacks(check: Che
         *("queries_are_logged_as_on_postgresql", "settings_are_checked"),
         "job_is_not_completed_inside_a_block",
         program=AT_FIRST_WRITE,
-        isolation_level="read committed",
+        **READ_COMMITTED,
     )
 
 
@@ -163,20 +174,15 @@ def test_read_committed_begins_at_the_first_write_and_keeps_errors(check: Check)
     check(
         *("lock_at_first_write", "lock_without_autocommit", "update_or_create", "savepoints"),
         *("foreign_keys", "caught_error_is_raised_at_the_end", "caught_error_is_raised_by_commit"),
-        isolation_level="read committed",
+        **READ_COMMITTED,
     )
 
 
-@pytest.mark.parametrize("mode", ["FIRST_WRITE", "CONCURRENT"])
+@pytest.mark.parametrize("mode", ["DEFERRED", "CONCURRENT"])
 def test_subquery_takes_its_lock(check: Check, mode: str) -> None:
     check("lock_in_subquery", program=AT_FIRST_WRITE, transaction_mode=mode)
 
 
-def test_first_write_mode_obeys_each_rollback(check: Check) -> None:
-    name = "rollback_undoes_each_first_write"
-    check(name, program=AT_FIRST_WRITE, transaction_mode="FIRST_WRITE")
-
-
-@pytest.mark.parametrize("options", [{}, {"isolation_level": "read committed"}], ids=str)
+@pytest.mark.parametrize("options", [{}, READ_COMMITTED], ids=str)
 def test_thread_does_not_wait_for_its_own_lock(check: Check, options: dict) -> None:
     check("second_alias_fails_at_once", program=AT_FIRST_WRITE, **options)

@@ -1,22 +1,20 @@
 """Runs requests whose round trips a test counts, and prints the Python calls of a query.
 
-usage: cost.py URL
+usage: cost.py URL OPTIONS
 """
 
+import json
 import sys
 
 import django
 from django.conf import settings
 
-OPTIONS = {"isolation_level": "read committed", "consistency": "fresh"}
+OPTIONS = {"consistency": "fresh", **json.loads(sys.argv[2])}
 DATABASE = {"ENGINE": "dqlite.django", "HOST": sys.argv[1], "OPTIONS": OPTIONS}
 settings.configure(DATABASES={"default": DATABASE})
 django.setup()
 
 from django.db import connection, models, transaction  # noqa: E402
-from django.http import HttpRequest, HttpResponse  # noqa: E402
-
-from dqlite.django.middleware import RetryMiddleware  # noqa: E402
 
 
 class Item(models.Model):  # noqa: DJ008
@@ -53,6 +51,18 @@ def nested_block():
         Item.objects.create()
 
 
+@transaction.atomic
+def repeated_lock():
+    for _ in range(3):
+        Item.objects.select_for_update().get(id=1)
+
+
+@transaction.atomic
+def lock_after_write():
+    Item.objects.create()
+    Item.objects.select_for_update().get(id=1)
+
+
 def count_calls():
     def count(frame, event, _):
         if event == "call" and frame.f_globals["__name__"].startswith("dqlite"):
@@ -65,19 +75,11 @@ def count_calls():
     print(len(calls))
 
 
-def request(work):
-    def view(_):
-        work()
-        return HttpResponse()
-
-    RetryMiddleware(view)(HttpRequest())
-
-
 with connection.schema_editor() as editor:
     editor.create_model(Item)
 Item.objects.create()
 
-for work in page, order, locked_change, nested_block, count_calls:
+for work in page, order, locked_change, nested_block, repeated_lock, lock_after_write, count_calls:
     with connection.cursor() as cursor:
         cursor.execute(f"SELECT 'next: {work.__name__}'")
-    request(work)
+    work()
