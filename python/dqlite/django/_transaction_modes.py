@@ -25,7 +25,6 @@ from django.db.backends.sqlite3.base import DatabaseWrapper
 from django.db.backends.utils import debug_transaction
 
 from dqlite import _native, codes, exceptions
-from dqlite._core.executor import Executor
 from dqlite._core.transaction_control import (
     LEGACY_TRANSACTION_CONTROL,
     TAKE_WRITE_LOCK,
@@ -39,7 +38,6 @@ Purpose: TypeAlias = Literal["write", "page"]
 """What is known about a block before it begins."""
 
 _CONCURRENT: Final = "CONCURRENT"
-_BEGIN_YIELDING: Final = "BEGIN IMMEDIATE /* yielding */"
 
 _HAS_YIELDED: Final = "This atomic() block had only read, so it yielded the lock to waiting writers"
 _IS_OF_PAGE: Final = (
@@ -61,8 +59,8 @@ class TransactionModes:
         self._migrations = migrations
         self._purpose: Purpose | None = None
         """That of the next transaction of `atomic`."""
-        self.conflict_reason: str | None = None
-        """Why the first write of the open block can fail. None once its lock is firm."""
+        self._conflict_reason: str | None = None
+        """Why the first write of the open block can fail, if the settings name no mode."""
         self.opening_savepoint: str | None = None
         """The savepoint for which the open transaction has begun."""
 
@@ -118,7 +116,7 @@ class TransactionModes:
         elif _private.is_block_of_django():
             # No program can retry a block of Django's own, and `get_or_create()` expects an
             # IntegrityError where a concurrent transaction has a conflict.
-            _begin_unless_read_only("BEGIN IMMEDIATE", self._run_logged)
+            _begin_immediate(self._run_logged)
         else:
             self._run_logged(begin_statement(_CONCURRENT))
 
@@ -133,7 +131,7 @@ class TransactionModes:
 
     def forget_transaction(self) -> None:
         """Take note that the transaction has ended."""
-        self.conflict_reason = self.opening_savepoint = None
+        self._conflict_reason = self.opening_savepoint = None
 
     def set_autocommit(self, *, autocommit: bool) -> None:
         """Tell the driver whether a write begins a transaction, and in which mode."""
@@ -160,20 +158,14 @@ class TransactionModes:
         elif not self._has_firm_lock():
             self._make_lock_firm()
 
-    def note_statement(self, sql: str) -> None:
-        """Take note of a statement that has succeeded, while there is a `conflict_reason`."""
-        # A write to a temporary table needs no lock.
-        if _native.begins_transaction(sql) and not self._core.has_temporary_objects:
-            self.conflict_reason = None
-
     def note_error(self, error: exceptions.Error) -> None:
         """Explain the conflict of a block's first write, and refuse the block's later writes."""
-        if self.conflict_reason is None or error.code != codes.SQLITE_BUSY_SNAPSHOT:
+        if self._conflict_reason is None or error.code != codes.SQLITE_BUSY_SNAPSHOT:
             return
         if self._backend.connection is None or self._driver.control.conflict is not None:
             return  # that conflict is explained already
 
-        error.message = _CONFLICT.format(error=error.message, reason=self.conflict_reason)
+        error.message = _CONFLICT.format(error=error.message, reason=self._conflict_reason)
         error.args = (error.message,)
         self._driver.control.conflict = error
 
@@ -188,13 +180,13 @@ class TransactionModes:
         self.forget_transaction()
 
         if purpose == "write" or self._migrations.is_running:
-            _begin_unless_read_only("BEGIN IMMEDIATE", run)
+            _begin_immediate(run)
         elif purpose == "page":
             run("BEGIN")
-            self.conflict_reason = _IS_OF_PAGE
+            self._conflict_reason = _IS_OF_PAGE
         else:
-            _begin_unless_read_only(_BEGIN_YIELDING, run)
-            self.conflict_reason = _HAS_YIELDED
+            _begin_yielding(run)
+            self._conflict_reason = _HAS_YIELDED
 
     def _run_unlogged(self, sql: str) -> None:
         """Run a statement that Django's SQLite backend lacks. Tests of packages count queries."""
@@ -210,9 +202,9 @@ class TransactionModes:
         if self._is_read_committed():
             return True  # its transactions are immediate
 
-        # A learned lock of a concurrent transaction can be taken away, too.
-        may_lose_lock = self.conflict_reason is not None or self.is_concurrent()
-        return self._core.holds_write_lock and not may_lose_lock
+        # The node reports no lock that may yield. But a learned lock can be taken away, too.
+        core = self._driver._core  # noqa: SLF001 - of this package
+        return core.holds_write_lock and not self.is_concurrent()
 
     def _make_lock_firm(self) -> None:
         try:
@@ -220,10 +212,6 @@ class TransactionModes:
         except Error as error:
             if not _is_read_only(error):
                 raise
-
-        # An older leader ignores the statement in a deferred transaction.
-        if self._core.holds_write_lock:
-            self.conflict_reason = None
 
     def _is_default(self) -> bool:
         return self._backend.transaction_mode is None and not self._is_read_committed()
@@ -235,19 +223,32 @@ class TransactionModes:
     def _driver(self) -> DriverConnection:
         return cast("DriverConnection", self._backend.connection)
 
-    @property
-    def _core(self) -> Executor:
-        return self._driver._core  # noqa: SLF001 - of this package
 
-
-def _begin_unless_read_only(begin: str, run: Callable[[str], None]) -> None:
+def _begin_immediate(run: Callable[[str], None]) -> None:
     """Begin with the write lock, which the program has not asked for, unless it is refused."""
     try:
-        run(begin)
+        run("BEGIN IMMEDIATE")
     except Error as error:
         if not _is_read_only(error):
             raise
         run("BEGIN")
+
+
+def _begin_yielding(run: Callable[[str], None]) -> None:
+    """Begin with the lock that yields. A block that cannot get it at all may still read."""
+    try:
+        run(_native.BEGIN_YIELDING)
+    except Error as error:
+        if not (_is_read_only(error) or _is_locked_by_own_thread(error)):
+            raise
+        run("BEGIN")
+
+
+def _is_locked_by_own_thread(error: Error) -> bool:
+    """Return whether the driver has refused to wait for a block of another alias."""
+    cause = error.__cause__
+    is_busy = isinstance(cause, exceptions.BusyError)
+    return is_busy and cause.outcome is exceptions.Outcome.NOT_SENT and cause.retry == "no"
 
 
 def _is_read_only(error: Error) -> bool:

@@ -435,16 +435,11 @@ class CursorWrapper(dbapi.Cursor):
                 backend.take_write_lock()
 
         if is_ordinary:
-            result = self._execute(query, params)
-        else:
-            self._choose_connection(query)
-            with self._confirming(), self._guarding(query):
-                result = self._execute(query, params)
+            return self._execute(query, params)
 
-        modes = backend and backend._modes  # noqa: SLF001 - ours
-        if modes and modes.conflict_reason is not None:
-            modes.note_statement(query)
-        return result
+        self._choose_connection(query)
+        with self._confirming(), self._guarding(query):
+            return self._execute(query, params)
 
     def _is_ordinary(self) -> bool:
         """Return whether statements run at the connection's own level, and in no migration."""

@@ -52,8 +52,8 @@ def test_block_without_autocommit_has_the_same_lock(remote):
     check("block_without_autocommit", **remote)
 
 
-def test_client_that_may_not_write_needs_no_lock(remote):
-    check("reader_needs_no_lock", **remote)
+def test_block_that_cannot_get_the_lock_may_read(remote):
+    check("reader_needs_no_lock", "second_alias_reads_inside_a_block_that_writes", **remote)
 
 
 def test_only_named_modes_wait_five_seconds(remote):

@@ -256,9 +256,23 @@ def block_without_autocommit():
 
 
 def reader_needs_no_lock():
-    connections["other"] = with_options(init_command="PRAGMA query_only = ON")
-    with rival() as other, other.transaction(), transaction.atomic("other"):
-        assert Item.objects.using("other").select_for_update().get().n == 0
+    def read():
+        connections["default"] = with_options(init_command="PRAGMA query_only = ON", timeout=0)
+        with transaction.atomic():
+            assert Item.objects.select_for_update().get().n == 0
+
+    assert not needs_lock(read)
+
+
+def second_alias_reads_inside_a_block_that_writes():
+    items = Item.objects.using("other")
+    with transaction.atomic():
+        add_one()
+        with transaction.atomic("other"):
+            assert items.get().n == 0
+            with pytest.raises(OperationalError, match="this thread holds the write lock"):
+                items.update(n=7)
+    assert value() == 1
 
 
 def waits():
