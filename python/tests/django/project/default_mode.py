@@ -366,9 +366,13 @@ def page_explains_its_conflict():
         rival_runs("UPDATE shop_item SET n = n - 10")
         connection.cursor().execute(UNRELATED)
 
-    for write in add_one, Item.objects.select_for_update().get, catch_and_go_on:
+    for write in add_one, Item.objects.select_for_update().get:
         with pytest.raises(OperationalError, match=f"GET, HEAD or OPTIONS.*{WAYS_OUT}"):
             request("GET", partial(page, write))
+
+    # On a follower's machine, the conflict has ended the transaction.
+    with pytest.raises((OperationalError, transaction.TransactionManagementError)):
+        request("GET", partial(page, catch_and_go_on))
     assert value() == 20
     assert connection.cursor().execute("SELECT * FROM log").fetchall() == []
 
