@@ -9,9 +9,11 @@ from pathlib import Path
 
 import pytest
 
+import dqlite
 from dqlite.testing import Cluster, free_addresses
 
 PROGRAM = Path(__file__).parent / "project" / "default_mode.py"
+SECRET = "b7e4a90c52d1436f8e0b6fd93c7a1258"
 
 OF_REQUESTS = (
     "last_ticket_is_sold_once",
@@ -54,6 +56,19 @@ def test_block_without_autocommit_has_the_same_lock(remote):
 
 def test_block_that_cannot_get_the_lock_may_read(remote):
     check("reader_needs_no_lock", "second_alias_reads_inside_a_block_that_writes", **remote)
+
+
+def test_read_only_credential_may_select_for_update(tmp_path, monkeypatch):
+    secret = tmp_path / "secret"
+    secret.touch(0o600)
+    secret.write_text(SECRET)
+    issue = [sys.executable, "-m", "dqlite", "secret", "issue", "--name=reports", "--read-only"]
+    credential = subprocess.check_output([*issue, secret], text=True).strip()
+    monkeypatch.setenv("READ_ONLY_CREDENTIAL", credential)
+
+    (address,) = free_addresses(1)
+    with dqlite.Node(address, tmp_path / "node", secret=SECRET):
+        check("credential_needs_no_lock", HOST=address, NAME="app", OPTIONS={"secret": SECRET})
 
 
 def test_only_named_modes_wait_five_seconds(remote):

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
 import sys
 import threading
 import time
@@ -262,6 +263,12 @@ def reader_needs_no_lock():
             assert Item.objects.select_for_update().get().n == 0
 
     assert not needs_lock(read)
+
+
+def credential_needs_no_lock():
+    connections["other"] = with_options(secret=os.environ["READ_ONLY_CREDENTIAL"])
+    with transaction.atomic("other"):
+        assert Item.objects.using("other").select_for_update().get().n == 0
 
 
 def second_alias_reads_inside_a_block_that_writes():

@@ -13,9 +13,8 @@ TIMEOUT = 0.2
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT count(*) FROM n"
 
 database = {"ENGINE": "dqlite.django", "NAME": "app", "HOST": sys.argv[1]}
-settings.configure(
-    DATABASES={"default": database, "limited": {**database, "OPTIONS": {"timeout": TIMEOUT}}}
-)
+options = {"timeout": TIMEOUT, "busy_timeout": 0}  # else a statement gets a second more
+settings.configure(DATABASES={"default": database, "limited": {**database, "OPTIONS": options}})
 django.setup()
 default, limited = connections["default"], connections["limited"]
 
