@@ -226,7 +226,8 @@ class TaskBackend(BaseTaskBackend):
 
     def _driver(self, database: Any) -> Any:
         if not isinstance(database, DatabaseWrapper):
-            text = f"settings.TASKS[{self.alias!r}] needs a database with the ENGINE dqlite.django"
+            engine = "dqlite.django.sqlite3"
+            text = f"settings.TASKS[{self.alias!r}] needs a database with the ENGINE {engine}"
             raise ImproperlyConfigured(text)
         database.ensure_connection()
         return database.connection
@@ -325,7 +326,7 @@ def _begun_atomic(alias: str) -> Generator[None]:
     is_outermost = not (database.in_atomic_block or database.has_open_transaction())
 
     block: Any = transaction.atomic(alias)
-    with block:
+    with database.announcing_block("write"), block:
         if not database.has_open_transaction():
             database.take_write_lock()
         yield
