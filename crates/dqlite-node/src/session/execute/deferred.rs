@@ -11,6 +11,7 @@
 //! So the session need not learn that it has lost a yielding lock.
 
 use dqlite_proto::{Failure, ParamsRef};
+use dqlite_store::Access;
 use dqlite_store::rusqlite::Statement;
 
 use super::step::Call;
@@ -46,7 +47,10 @@ impl Executor<'_> {
         call: &mut Call<'_, '_>,
     ) -> Result<(), Failure> {
         // The number of columns spares each query the lexer.
-        if statement.column_count() == 0 && is_lock_request(call.sql) {
+        let asks_for_lock = statement.column_count() == 0 && is_lock_request(call.sql);
+
+        // A client that may only read has no write for which it would need the lock.
+        if asks_for_lock && self.connection.access() == Access::ReadWrite {
             self.lock_as_first_write(transaction)?;
         }
         self.run_recorded(transaction, statement, call)
