@@ -165,6 +165,7 @@ impl World {
             self.make_holder_yield(server);
         }
         let sql = if self.random.bool() { APPEND } else { TOUCH };
+        self.planned += 1;
         let value = self.planned.cast_signed();
         let (connection, read) = (&transaction.connection, transaction.read);
         let write = || connection.sqlite().execute(sql, [value]);
