@@ -21,10 +21,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from dqlite.sqlalchemy import run_async_transaction, url
 
-# Sessions have no conflicts, but writers take turns. As on PostgreSQL, a plain read and save can
-# lose an update. `run_async_transaction` prevents that, and retries after a crash of the leader.
-address = url(os.environ["DQLITE_URL"], sqlite=True)
-engine = create_async_engine(address, isolation_level="READ COMMITTED")
+engine = create_async_engine(url(os.environ["DQLITE_URL"], sqlite=True))
 sessions = async_sessionmaker(engine, expire_on_commit=False)
 
 

@@ -25,9 +25,7 @@ differently:
 - ``max_continuation_frames``, ``close_timeout``, ``trust_server_heartbeat``, ``check_same_thread``.
   There: apply. Here: ignored.
 
-The default ``session_mode`` is ``immediate`` there, and ``auto`` here, which can lose updates. So
-an engine logs one warning if it names neither a session mode nor an isolation level.
-``DQLITE_SESSION_MODE`` gives the default mode in both packages.
+In both packages, the default ``session_mode`` is ``immediate``, or that of ``DQLITE_SESSION_MODE``.
 
 ``max_total_rows`` and ``max_message_size`` are other names of ``max_rows`` and ``max_frame_bytes``.
 The latter must be at least 4096.

@@ -18,7 +18,8 @@ takes those steps. It is built in layers, and each class derives from the one be
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Generator, Iterable
+from contextlib import contextmanager
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol
 
@@ -100,6 +101,18 @@ class Executor(ShortLock):
         """Whether the thread that takes the write lock also ends the transaction."""
         self.unsent_begin: Callable[[], TransactionControl | None] = lambda: None
         """Returns the rules of a framework's transaction while that waits for its first write."""
+        self._announce: Callable[[str], Awaitable[None]] | None = None
+
+    @contextmanager
+    def announcing_to(self, listener: Callable[[str], Awaitable[None]]) -> Generator[None]:
+        """Await `listener` before each statement of a block. It may run statements of its own."""
+        outer, self._announce = self._announce, listener
+        self.settings_changed()
+        try:
+            yield
+        finally:
+            self._announce = outer
+            self.settings_changed()
 
     async def perform(
         self,
@@ -119,6 +132,8 @@ class Executor(ShortLock):
         """
         if DELAYED_COMMITS:
             await self.end_delayed_commits(sql)
+        if self._announce is not None:
+            await self._announce(sql)
 
         seconds = self.seconds(timeout)
         deadline = None if seconds is None else monotonic() + seconds
@@ -144,7 +159,7 @@ class Executor(ShortLock):
         if self.loggers and not calls_loggers:
             return False
 
-        is_watched = self.readonly or self.trace is not None or self.on_success
+        is_watched = self.readonly or self.trace is not None or self.on_success or self._announce
         follows_keys = self.switched_keys is not None or self.fate.is_implied
         if is_watched or self.statement_checks or follows_keys or self.must_list_objects:
             return False
@@ -229,6 +244,9 @@ class Executor(ShortLock):
 
         The caller must have begun a transaction. Nothing is retried.
         """
+        if self._announce is not None:
+            await self._announce(sql)
+
         deadline = deadline_after(seconds)
         with self.guard():
             turn = await self.take_turn(seconds)

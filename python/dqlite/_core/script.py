@@ -16,6 +16,8 @@ async def run_script(
     timeout: Timeout,
     control: TransactionControl | None,
     on_result: Callable[[object], None],
+    *,
+    as_sqlite3: bool = True,
 ) -> None:
     """Run the statements of a script; `timeout` limits each one."""
     core.check_outside_call()
@@ -24,7 +26,8 @@ async def run_script(
         core.check_outside_call(sql)  # a callback may be forbidden to end the transaction
 
     with core.one_call():
-        if control is not None and control.is_legacy:  # as in sqlite3, a script has its own BEGIN
+        # In sqlite3, a script has its own BEGIN.
+        if as_sqlite3 and control is not None and control.is_legacy:
             await core.commit()
             control = None
 

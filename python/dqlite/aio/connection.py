@@ -184,7 +184,7 @@ class Connection(SharedConnection[Executor]):
         """
         future = self._submit(self._all, sql, args, timeout)
         if future is None:
-            rows = await self._core.perform(self._all, sql, args, timeout)
+            rows = await self._core.perform(self._all, sql, args, timeout, self._implicit())
         else:
             try:
                 rows = await future
@@ -206,7 +206,7 @@ class Connection(SharedConnection[Executor]):
             cell = _native.Projection("value", types=self._core.options.types, column=column)
         future = self._submit(cell, sql, args, timeout)
         if future is None:
-            return await self._core.perform(cell, sql, args, timeout)
+            return await self._core.perform(cell, sql, args, timeout, self._implicit())
         try:
             return await future
         except BaseException as error:  # noqa: BLE001 - continues or raises
@@ -223,7 +223,7 @@ class Connection(SharedConnection[Executor]):
 
         All sets take effect or none, as with `executemany`.
         """
-        rows: Any = await perform_many(self._core, self._all, sql, sets, timeout)
+        rows: Any = await perform_many(self._core, self._all, sql, sets, timeout, self._implicit())
         if isinstance(rows, int):
             self._total_changes += rows
             return []
@@ -243,7 +243,8 @@ class Connection(SharedConnection[Executor]):
 
     async def execute_insert(self, sql: str, params: Params | Any = (), *more: Any) -> int | None:
         """Run an INSERT and return the row id."""
-        result: _native.Result = await self._core.perform(RUN, sql, arguments(params, more))
+        args = arguments(params, more)
+        result: _native.Result = await self._core.perform(RUN, sql, args, ..., self._implicit())
         self.count_changes(result)
         return result.lastrowid
 
@@ -260,7 +261,8 @@ class Connection(SharedConnection[Executor]):
         while the server works. All take effect or none: outside a transaction, this call begins
         one. An error has the number of its set in `.index`.
         """
-        changed: Any = await perform_many(self._core, _CHANGED, sql, sets, timeout)
+        control = self._implicit()
+        changed: Any = await perform_many(self._core, _CHANGED, sql, sets, timeout, control)
         count = changed if isinstance(changed, int) else len(changed)
         self._total_changes += count
         return count
@@ -710,7 +712,7 @@ class Connection(SharedConnection[Executor]):
     ) -> Any:
         future = self._submit(projection, sql, args, timeout)
         if future is None:
-            return await self._core.perform(projection, sql, args, timeout)
+            return await self._core.perform(projection, sql, args, timeout, self._implicit())
         try:
             return await future
         except BaseException as error:  # noqa: BLE001 - continues or raises

@@ -5,14 +5,15 @@
     engine = sqlalchemy.create_engine("sqlite+dqlite://h1:9001/app?host=h2:9001&host=h3:9001")
     engine = create_async_engine("sqlite+dqlite://h1:9001/app")
 
-``sqlite+dqlite://`` is SQLite's dialect: its name, types, stored formats and defaults.
-``dqlite://`` has a name of its own, enforces foreign keys, stores the UTC offset of times, and
-declares Date, DateTime and Boolean columns as ``DATE_CHAR``, ``DATETIME_CHAR`` and ``BOOL``.
+``sqlite+dqlite://`` is SQLite's dialect: its name, types, stored formats and transactions.
+``dqlite://`` has a name of its own, stores the UTC offset of times, and declares Date, DateTime and
+Boolean columns as ``DATE_CHAR``, ``DATETIME_CHAR`` and ``BOOL``. Both enforce foreign keys, except
+in Alembic's migrations, and wait for the write lock for up to 25 s.
 
-A transaction begins with the first write, as with ``sqlite3``. Reads before it are not part of it.
-With ``isolation_level="SERIALIZABLE"`` they are. A session that reads a row in order to change it
-can also lock first, with ``with_for_update()``, or use `run_transaction`, which retries the work
-after a failover. An engine survives a fork, and several ``asyncio.run()`` calls.
+With ``sqlite+dqlite://``, a transaction begins with the first write, as with ``sqlite3``. A session
+that reads a row in order to change it locks first, with ``with_for_update()``, or uses
+`run_transaction`, which retries the work after a failover. With ``dqlite://``, the first statement
+takes the write lock. An engine survives a fork, and several ``asyncio.run()`` calls.
 
 .. rubric:: Transactions
 
@@ -24,9 +25,9 @@ SQLite documentation work too: ``connect_args={"autocommit": False}``, or ``isol
 on the driver with ``BEGIN`` in a ``begin`` event. `run_transaction` and the execution option
 ``dqlite_session_mode`` override the ``session_mode`` of the URL.
 
-``with_for_update()``, which ``sqlite://`` ignores, takes the write lock. It takes none inside an
-open deferred transaction: after a read with ``SERIALIZABLE`` or ``session_mode=deferred``, and
-after a ``begin_nested()`` that has begun the transaction, which it never does at READ COMMITTED.
+``with_for_update()``, which ``sqlite://`` ignores, takes the write lock. Inside an open deferred
+transaction it fails, as a first write does, if the transaction's reads have changed. A leader
+before version 0.5.0 takes no lock there.
 
 After a failover, a ``Connection`` gets its isolation level and session mode back with its next
 statement. A raw cursor before that lacks them.

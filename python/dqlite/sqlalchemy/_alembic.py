@@ -1,27 +1,30 @@
-"""Registers the dialect with Alembic, and lets its migrations run once.
+"""Registers the dialect with Alembic, and lets its migrations run once and without foreign keys.
 
 Alembic tells a dialect neither when a run ends nor whether it writes, and it uses SQLite's own
 implementation for ``sqlite+dqlite://``. So this module wraps ``MigrationContext.run_migrations``.
-For other dialects and in offline mode, the wrapper only calls the original.
+For other dialects, the wrapper only calls the original.
 """
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+from collections.abc import Generator
+from contextlib import ExitStack, contextmanager, nullcontext
+from functools import partial
 from typing import Any
 
 from alembic.ddl.sqlite import SQLiteImpl
 from alembic.runtime.migration import MigrationContext
 
 from dqlite.sqlalchemy import _foreign_keys, _migrations, _private
+from dqlite.sqlalchemy._connection import session_state
+from dqlite.sqlalchemy._orphans import OrphanCheck
 from dqlite.sqlalchemy.base import BaseDialect
 
 
 class DqliteImpl(SQLiteImpl):
     """SQLite's implementation; Alembic registers subclasses automatically.
 
-    Batch mode rebuilds tables with DROP TABLE. Therefore the connection of a migration does not
-    enforce foreign keys until it is returned to its pool. Nor does it have the default timeout.
+    The connection of a migration has no default timeout until it is returned to its pool.
     """
 
     __dialect__ = "dqlite"
@@ -30,28 +33,58 @@ class DqliteImpl(SQLiteImpl):
         """Create the implementation for a migration context."""
         super().__init__(dialect, connection, *args)
         if connection is not None and not self.as_sql:
-            _foreign_keys.suspend(connection.connection.dbapi_connection, "checkin")
             _migrations.begin(connection)
-
-    def start_migrations(self) -> None:
-        """Begin a script of ``alembic upgrade --sql`` with the same setting."""
-        super().start_migrations()
-        if self.as_sql:
-            self.static_output("PRAGMA foreign_keys = OFF;")
 
 
 def _run_migrations(original: Any, context: MigrationContext, /, **kw: Any) -> None:
-    if context.as_sql or not isinstance(context.dialect, BaseDialect):
+    if not isinstance(context.dialect, BaseDialect):
         original(context, **kw)
-        return
+    elif context.as_sql:
+        context.impl.static_output("PRAGMA foreign_keys = OFF;")
+        original(context, **kw)
+    else:
+        _migrations.begin(context.connection)
+        with nullcontext() if _private.only_reads(context) else _migrating(context):
+            original(context, **kw)
 
-    connection: Any = context.connection
-    _migrations.begin(connection)
+
+@contextmanager
+def _migrating(context: MigrationContext) -> Generator[None]:
+    """Return the block of a run that may apply revisions, which rebuild tables by DROP TABLE."""
+    connection = context.connection
+
+    # The keys return last. Before the run has undone a failed revision, that would commit its DDL.
+    with ExitStack() as after_run, _migrations.running_alone(connection):
+        if after_run.enter_context(_foreign_keys.suspended(connection)):
+            checking = partial(_refusing_new_orphans, connection)
+            after_run.enter_context(_private.wrapping_revisions(context, checking))
+        yield
+
+
+@contextmanager
+def _refusing_new_orphans(connection: Any, revision: str) -> Generator[None]:
+    core = session_state(connection)
+    check = OrphanCheck(core)
     with _migrations.errors_of_sqlalchemy():
-        _foreign_keys.keep_for_next_borrower(connection.connection.dbapi_connection)
+        # An earlier revision may have ended with `PRAGMA foreign_keys = ON`.
+        _migrations.run_unnoticed(connection, _foreign_keys.switch_off(core))
+        _migrations.run_unnoticed(connection, check.begin())
 
-    with nullcontext() if _private.only_reads(context) else _migrations.running_alone(connection):
-        original(context, **kw)
+    with core.announcing_to(check.before_statement):
+        yield
+
+    with _migrations.errors_of_sqlalchemy():
+        _migrations.run_unnoticed(connection, check.finish(revision))
+
+
+def _rebuilding(context: MigrationContext) -> _private.Block:
+    """Return the block of a batch. Programs also use ``Operations`` outside a run."""
+    if context.as_sql or not isinstance(context.dialect, BaseDialect):
+        return nullcontext()
+    if _migrations.has_lease(context.connection):
+        return nullcontext()
+    return _foreign_keys.suspended(context.connection)
 
 
 _private.wrap_run_migrations(_run_migrations)
+_private.wrap_batch(_rebuilding)

@@ -49,6 +49,16 @@ def control_of(driver: Any) -> TransactionControl | None:
     return None if implicit is None else implicit()
 
 
+def fetch(driver: Any, sql: str, parameters: tuple[Any, ...] = ()) -> list[Any]:
+    """Run a statement on a driver's connection and return its rows."""
+    cursor = driver.cursor()
+    try:
+        cursor.execute(sql, parameters)
+        return list(cursor.fetchall()) if cursor.description else []
+    finally:
+        cursor.close()
+
+
 def _unadapted(driver: Any) -> Any:
     return getattr(driver, "driver_connection", driver)
 

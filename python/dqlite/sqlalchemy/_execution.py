@@ -23,14 +23,11 @@ from dqlite.sqlalchemy import (
     _read_committed,
     _transactions,
 )
-from dqlite.sqlalchemy._connection import executor_of
+from dqlite.sqlalchemy._connection import executor_of, fetch
 
 
 class DqliteExecutionContext(SQLiteExecutionContext):
     """Prepares the connection for SELECT ... FOR UPDATE and for DROP TABLE."""
-
-    drops_table = False
-    """Whether the statement is a DROP TABLE from which the dialect protects child rows."""
 
     def create_cursor(self) -> Any:
         """Return the cursor for this statement."""
@@ -67,7 +64,7 @@ class DqliteExecutionContext(SQLiteExecutionContext):
         if getattr(self.compiled, "is_for_update", False):
             self._take_write_lock()
         elif _native.statement_verb(self.statement or "") == "drop":
-            self._protect_child_rows()
+            _foreign_keys.check_drop(self.root_connection, self.statement or "")
 
     def at_level(self) -> AbstractContextManager[None]:
         """Return the block in which the statement runs, with the BEGIN that may precede it."""
@@ -78,12 +75,6 @@ class DqliteExecutionContext(SQLiteExecutionContext):
         core = self._core
         core.is_managed = True
         return confirming(core, self._read_level())
-
-    def post_exec(self) -> None:
-        """Run after each successful statement."""
-        super().post_exec()
-        if self.drops_table and not self._driver.in_transaction:  # in autocommit mode
-            _foreign_keys.resume(self._driver, "transaction")
 
     def handle_dbapi_exception(self, e: BaseException) -> None:
         """Run after a failed statement, even if a listener has hidden the error from ours."""
@@ -108,26 +99,10 @@ class DqliteExecutionContext(SQLiteExecutionContext):
         driver = self._driver
         if not driver.in_transaction:
             if _transactions.begins_at_write(driver):
-                _foreign_keys.fetch(driver, "BEGIN IMMEDIATE")
+                fetch(driver, "BEGIN IMMEDIATE")
                 self._core.fate.is_implied = True
-        elif driver.session_mode == "concurrent" or driver.isolation_level == "CONCURRENT":
-            _foreign_keys.fetch(driver, TAKE_WRITE_LOCK)
-
-    def _protect_child_rows(self) -> None:
-        table = _foreign_keys.dropped_table(self.statement or "")
-        if table is None:
-            return
-
-        dialect: Any = self.dialect
-        self.drops_table = dialect.protects_child_rows
-        if self.drops_table:
-            _migrations.commit_delayed(self.root_connection)
-
-        # In a transaction, SQLite may have ignored the program's own `PRAGMA foreign_keys = OFF`.
-        if self._driver.in_transaction and not _migrations.only_delays(self.root_connection):
-            _foreign_keys.check_drop(self._driver, table)
-        elif self.drops_table:
-            _foreign_keys.suspend(self._driver, "transaction")
+        elif not self._core.holds_write_lock and driver.session_mode != "read_only":
+            fetch(driver, TAKE_WRITE_LOCK)
 
     @memoized_property
     def _driver(self) -> Any:

@@ -1,133 +1,97 @@
-"""Keeps the rows of child tables when a parent table is dropped and created again.
+"""Switches foreign keys off for a block, and guards DROP TABLE on a leader that does not.
 
 With foreign keys enforced, SQLite deletes all rows of a table before it drops the table, and ON
-DELETE CASCADE deletes the rows of child tables as well. Alembic's batch mode, ``DataFrame.to_sql``
-and ``Table.drop`` rebuild tables this way. SQLite cannot switch enforcement inside a transaction.
-So the dialect suspends it before a transaction that begins with DROP TABLE, and on the connections
-that Alembic uses.
+DELETE CASCADE deletes the rows of child tables as well. Our nodes refuse such a drop. Upstream
+nodes and those of version 0.4.0 run it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable
-from contextlib import contextmanager
-from contextvars import ContextVar
-from functools import cache
-from typing import Any, Final, Literal
-
-from sqlalchemy import MetaData, Table
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from typing import Any, Final
 
 from dqlite import _native, exceptions
 from dqlite._core import foreign_keys
+from dqlite._core.executor import RUN, Executor
 from dqlite._sql.text import unquoted, words
-from dqlite.sqlalchemy import _private
+from dqlite.sqlalchemy import _migrations, _orphans
+from dqlite.sqlalchemy._connection import session_state
 
-_CHILD_KEYS: Final = """
-    SELECT child.name, key."from" FROM sqlite_master child, pragma_foreign_key_list(child.name) key
-    WHERE child.type = 'table' AND key."table" = ? COLLATE NOCASE AND child.name <> key."table"
-    AND key.on_delete IN ('CASCADE', 'SET NULL', 'SET DEFAULT')
-"""
-
-_DROPPED_TOGETHER: Final = ContextVar[frozenset[str]]("dqlite_dropped", default=frozenset())
-"""The tables of a running ``drop_all``, in lower case. In a cycle, a parent precedes its child."""
-
-
-@cache
-def install() -> None:
-    """Wrap SQLAlchemy's ``drop_all``; idempotent."""
-    _private.wrap_dropping(_dropping)
+_CHANGING_ACTIONS: Final = frozenset({"CASCADE", "SET NULL", "SET DEFAULT"})
 
 
 @contextmanager
-def _dropping(_connection: Any, item: Any, tables: Iterable[Table] | None) -> Generator[None]:
-    if tables is None:
-        tables = item.tables.values() if isinstance(item, MetaData) else ()
+def suspended(connection: Any) -> Generator[bool]:
+    """Return a block in which a ``Connection`` enforces no keys. Yields whether it did before."""
+    core = session_state(connection)
+    with _migrations.errors_of_sqlalchemy():
+        were_enforced = _migrations.run_unnoticed(connection, are_enforced(core))
 
-    token = _DROPPED_TOGETHER.set(frozenset(table.name.lower() for table in tables))
     try:
-        yield
+        if were_enforced:
+            with _migrations.errors_of_sqlalchemy():
+                _migrations.run_unnoticed(connection, _switch(core, on=False))
+        yield were_enforced
     finally:
-        _DROPPED_TOGETHER.reset(token)
+        _restore(connection, core, on=were_enforced)
 
 
-def dropped_table(statement: str) -> str | None:
-    """Return the name of the table that a statement drops, or None for other statements."""
-    match words(statement, 3):
-        case ["drop", "table", _]:
-            return unquoted(_native.tokens(statement)[-1])
-        case _:
-            return None
+def _restore(connection: Any, core: Executor, *, on: bool) -> None:
+    # The driver sends this before its next statement outside a transaction, on any session. So no
+    # error or failover can leave a connection of the pool without its keys.
+    core.switched_keys = on
+    core.settings_changed()
+
+    # The caller may go on in its transaction. If this fails, that transaction cannot commit.
+    if core.in_transaction and not (core.broken or connection.closed or connection.invalidated):
+        with suppress(exceptions.Error):
+            _migrations.run_unnoticed(connection, _switch(core, on=on))
 
 
-def suspend(connection: Any, until: Literal["transaction", "checkin"]) -> None:
-    """Switch enforcement off, unless a transaction is open or it is off already."""
-    if not connection.in_transaction and is_enforced(connection):
-        fetch(connection, foreign_keys.switch(on=False))
-        _resume_after(connection, until)
+async def are_enforced(core: Executor) -> bool:
+    """Return whether the session enforces foreign keys."""
+    return await _orphans.rows(core, foreign_keys.ARE_ENFORCED) == [(1,)]
 
 
-def keep_for_next_borrower(connection: Any) -> None:
-    """If the keys are enforced now, enforce them at the checkin. A revision may leave them off."""
-    if is_enforced(connection):
-        _resume_after(connection, "checkin")
+async def switch_off(core: Executor) -> None:
+    """Switch the keys off, unless they are off."""
+    if await are_enforced(core):
+        await _switch(core, on=False)
 
 
-def _resume_after(connection: Any, event: str) -> None:
-    connection.enforcement_resumes = {*getattr(connection, "enforcement_resumes", ()), event}
-
-
-def resume(connection: Any, after: Literal["transaction", "checkin"]) -> None:
-    """Switch enforcement on again if `suspend` switched it off until now.
-
-    The transaction has ended, so a failure must not be reported as its failure. The connection is
-    closed instead, and the pool replaces it.
-    """
-    if after not in getattr(connection, "enforcement_resumes", ()):
+async def _switch(core: Executor, *, on: bool) -> None:
+    if not core.in_transaction:
+        await core.perform(RUN, foreign_keys.switch(on=on), ())
         return
-    connection.enforcement_resumes.remove(after)
+
     try:
-        fetch(connection, foreign_keys.switch(on=True))
-    except exceptions.Error:
-        connection.close()
+        await core.perform(RUN, foreign_keys.switch_at_once(on=on), ())
+    except exceptions.OperationalError as error:
+        # An upstream leader cannot switch in a transaction. `check_drop` then keeps the rows.
+        if error.code is not None or core.broken:
+            raise
+    core.switched_keys = on
+    core.settings_changed()
 
 
-def check_drop(connection: Any, table: str) -> None:
-    """Raise IntegrityError if dropping the table would delete or change rows of other tables."""
-    if is_enforced(connection):
-        _check_children(connection, table, _DROPPED_TOGETHER.get())
+def check_drop(connection: Any, statement: str) -> None:
+    """Raise IntegrityError if the leader would let a drop delete or change other tables' rows."""
+    if words(statement, 2) == ["drop", "table"]:
+        table = unquoted(_native.tokens(statement)[-1])
+        _migrations.run_unnoticed(connection, _check_children(session_state(connection), table))
 
 
-def _check_children(
-    connection: Any, table: str, dropped: frozenset[str], seen: frozenset[str] = frozenset()
-) -> None:
-    for child, column in fetch(connection, _CHILD_KEYS, (table,)):
-        # Such a child may lose its rows, but the cascade goes on to its own children.
-        if child.lower() in dropped:
-            if child.lower() not in seen:
-                _check_children(connection, child, dropped, seen | {child.lower()})
-            continue
+async def _check_children(core: Executor, table: str) -> None:
+    if not await are_enforced(core):
+        return
 
-        name, key = (_native.quote_identifier(str(part)) for part in (child, column))
-        rows = f"SELECT 1 FROM {name} WHERE {key} IS NOT NULL LIMIT 1"  # noqa: S608 - quoted
-        if fetch(connection, rows):
+    for key in await _orphans.keys_of(core):
+        is_child = key.parent == _orphans.folded(table) and key.child != key.parent
+        if is_child and key.on_delete in _CHANGING_ACTIONS and await _orphans.is_used(core, key):
             text = (
-                f"DROP TABLE {table} would delete or change rows of {child}, which refers to it. "
-                "To keep these rows, run PRAGMA foreign_keys = OFF before the transaction's first "
-                "write. Otherwise delete the rows of the table before you drop it"
+                f"DROP TABLE {table} would delete or change rows of {key.child}, which refers to "
+                "it. To keep these rows, run PRAGMA foreign_keys = OFF before the transaction's "
+                "first write. Otherwise delete the rows of the table before you drop it"
             )
             raise exceptions.IntegrityError(text, outcome="not_sent", retry="no")
-
-
-def is_enforced(connection: Any) -> bool:
-    """Return whether the session of a driver's connection enforces foreign keys."""
-    return fetch(connection, foreign_keys.ARE_ENFORCED) == [(1,)]
-
-
-def fetch(connection: Any, sql: str, parameters: tuple[Any, ...] = ()) -> list[Any]:
-    """Run a statement on a driver connection and return its rows."""
-    cursor = connection.cursor()
-    try:
-        cursor.execute(sql, parameters)
-        return list(cursor.fetchall()) if cursor.description else []
-    finally:
-        cursor.close()

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import sys
 import weakref
-from collections.abc import Generator
+from collections.abc import Coroutine, Generator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from sqlalchemy import event, exc
 from sqlalchemy.schema import DropTable
@@ -14,6 +14,7 @@ from sqlalchemy.schema import DropTable
 from dqlite import exceptions
 from dqlite._blocking.executor import finish
 from dqlite._core.coordination.migration_lease import (
+    ON_LEADER,
     MigrationLease,
     Wait,
     say_on_stderr,
@@ -22,10 +23,13 @@ from dqlite._core.coordination.migration_lease import (
 from dqlite._core.delayed_commit import DelayedCommit, cannot_notice
 from dqlite._core.enclosing import current_caller
 from dqlite._core.executor import Executor
+from dqlite._core.session.session_state import confirming
 from dqlite._core.transaction_control import TransactionControl, is_transactional_write
 from dqlite.sqlalchemy import _private
 from dqlite.sqlalchemy._connection import control_of, session_state
 from dqlite.sqlalchemy._transactions import begins_at_write
+
+T = TypeVar("T")
 
 _MIGRATING: Final = "dqlite_migrating"
 _ENDING_RUN: Final = "dqlite_ending_run"
@@ -112,10 +116,8 @@ def guarding(context: Any, sql: str) -> AbstractContextManager[None]:
     if context is None or not has_lease(context.root_connection):
         return _NO_GUARD
 
-    # Foreign keys are enforced again after the commit of such a drop, so that must not wait.
-    may_delay = cannot_notice(sql) and not context.drops_table
     connection = context.root_connection
-    return _RUNS[connection].guarding(connection, sql, may_delay=may_delay)
+    return _RUNS[connection].guarding(connection, sql, may_delay=cannot_notice(sql))
 
 
 def commit_delayed(connection: Any) -> None:
@@ -124,9 +126,12 @@ def commit_delayed(connection: Any) -> None:
         _RUNS[connection].commit_delayed()
 
 
-def only_delays(connection: Any) -> bool:
-    """Return whether the open transaction has only DDL that the program takes for committed."""
-    return has_lease(connection) and _RUNS[connection].only_delays
+def run_unnoticed(connection: Any, work: Coroutine[Any, Any, T]) -> T:
+    """Run the dialect's own statements on the leader. They commit nothing that a run delays."""
+    passing = _RUNS[connection].passing() if has_lease(connection) else _NO_GUARD
+    with passing, confirming(session_state(connection), ON_LEADER):
+        result: T = waiting_function(connection)(work)
+    return result
 
 
 def is_caller_migrating() -> bool:
@@ -171,9 +176,8 @@ class _Run:
         """Whether Alembic has returned, and only the transaction of its caller is left."""
         self.caller = current_caller()
 
-    @property
-    def only_delays(self) -> bool:
-        return self._delayed is not None and self._delayed.state == "delayed"
+    def passing(self) -> AbstractContextManager[None]:
+        return _NO_GUARD if self._delayed is None else self._delayed.passing()
 
     @contextmanager
     def guarding(self, connection: Any, sql: str, *, may_delay: bool) -> Generator[None]:

@@ -14,7 +14,7 @@ from typing import Any, Final
 from sqlalchemy import event, exc
 
 from dqlite._core.executor import Executor
-from dqlite.sqlalchemy import _foreign_keys, _migrations
+from dqlite.sqlalchemy import _migrations
 
 _PROCESS: Final = "dqlite_process"
 _LOOP: Final = "dqlite_loop"
@@ -26,7 +26,6 @@ def register(pool: Any, *, is_async: bool) -> None:
     event.listen(pool, "checkout", _check_process)
     event.listen(pool, "checkout", _end_scopes)
     event.listen(pool, "checkin", _migrations.end)
-    event.listen(pool, "checkin", _resume_foreign_keys)
     if is_async:
         event.listen(pool, "connect", _store_loop)
         event.listen(pool, "checkout", _check_loop)
@@ -59,8 +58,3 @@ def _check_loop(_connection: Any, record: Any, _proxy: Any) -> None:
     if loop is not None and loop() is not asyncio.get_running_loop():
         text = "the connection belongs to another event loop"
         raise exc.DisconnectionError(text)
-
-
-def _resume_foreign_keys(connection: Any, _record: Any) -> None:
-    if connection is not None:
-        _foreign_keys.resume(connection, "checkin")

@@ -14,9 +14,9 @@ from __future__ import annotations
 import asyncio
 import importlib
 from collections import deque
-from collections.abc import Callable
-from contextlib import AbstractContextManager
-from functools import cache, wraps
+from collections.abc import Callable, Generator, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from functools import cache, partial, wraps
 from types import SimpleNamespace
 from typing import Any, Final, TypeAlias
 
@@ -30,7 +30,8 @@ from sqlalchemy.util import concurrency
 
 from dqlite import exceptions
 
-DdlBlock: TypeAlias = Callable[[Any, Any, Any], AbstractContextManager[None]]
+Block: TypeAlias = AbstractContextManager[object]
+DdlBlock: TypeAlias = Callable[[Any, Any, Any], Block]
 
 OVERRIDDEN: Final[dict[type, tuple[str, ...]]] = {
     SQLiteDialect_pysqlite: ("_get_server_version_info", "_set_connection_characteristics"),
@@ -199,6 +200,50 @@ def wrap_run_migrations(wrapper: Callable[..., None]) -> None:
         wrapper(original, self, **kw)
 
     MigrationContext.run_migrations = run_migrations  # type: ignore[method-assign]
+
+
+@contextmanager
+def wrapping_revisions(context: Any, block: Callable[[str], Block]) -> Generator[None]:
+    """Run each revision of a run in ``block(name)``, which ends before its version is stored."""
+    _require(context, "_migrations_fn", library="Alembic")
+    original = context._migrations_fn
+
+    def steps(*args: Any) -> Iterator[Any]:
+        for step in original(*args):
+            _require(step, "migration_fn", "short_log", library="Alembic")
+            step.migration_fn = _inside(partial(block, step.short_log), step.migration_fn)
+            yield step
+
+    context._migrations_fn = steps
+    try:
+        yield
+    finally:
+        context._migrations_fn = original
+
+
+def _inside(block: Callable[[], Block], function: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(function)
+    def run(*args: Any, **kw: Any) -> Any:
+        with block():
+            return function(*args, **kw)
+
+    return run
+
+
+def wrap_batch(block: Callable[[Any], Block]) -> None:
+    """Run the statements of ``batch_alter_table`` in ``block(migration_context)``."""
+    from alembic.operations.batch import BatchOperationsImpl  # noqa: PLC0415 - optional
+
+    _require(BatchOperationsImpl, "flush", library="Alembic")
+    original = BatchOperationsImpl.flush
+
+    @wraps(original)
+    def flush(self: BatchOperationsImpl) -> None:
+        _require(self, "operations", library="Alembic")
+        with block(self.operations.get_context()):  # pyright: ignore[reportUnknownMemberType]
+            original(self)
+
+    BatchOperationsImpl.flush = flush  # type: ignore[method-assign]
 
 
 def only_reads(context: Any) -> bool:

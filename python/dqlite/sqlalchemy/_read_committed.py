@@ -9,8 +9,7 @@ from typing import Any
 
 from sqlalchemy import exc
 
-from dqlite._core.read_committed import BUSY_TIMEOUT_S
-from dqlite.sqlalchemy import _foreign_keys, _migrations, _options
+from dqlite.sqlalchemy import _migrations, _options
 from dqlite.sqlalchemy._connection import control_of, executor_of, session_state
 from dqlite.sqlalchemy._transactions import EngineControl
 
@@ -32,15 +31,9 @@ def enter(dialect: Any, driver: Any) -> None:
     control.wants_read_committed = True
     driver.autocommit = dialect.default_autocommit
     if driver.session_mode == dialect.session_mode:
-        driver.session_mode = "auto"  # in place of the default that `data_dir` has chosen
+        driver.session_mode = "auto"  # in place of the default of ``dqlite://``
 
-    core = executor_of(driver)
-    core.belongs_to_thread = not dialect.is_async
-    core.unsent_begin = control.unsent_begin
-
-    # `leave` keeps this setting. A new wait would cost each checkout a round trip.
-    if not (dialect.names_busy_timeout or core.options.sends_busy_timeout):
-        core.set_busy_timeout(BUSY_TIMEOUT_S)
+    executor_of(driver).belongs_to_thread = not dialect.is_async
 
 
 def leave(dialect: Any, driver: Any) -> None:
@@ -93,7 +86,6 @@ def undo_all_writes(connection: Any) -> None:
     driver = connection.connection.dbapi_connection
     with _migrations.errors_of_sqlalchemy():
         driver.rollback()
-    _foreign_keys.resume(driver, "transaction")
 
 
 def forget_transaction(driver: Any) -> None:

@@ -8,6 +8,8 @@ READ COMMITTED has the dialect's default value, and the session mode ``auto``.
 from __future__ import annotations
 
 import enum
+from collections.abc import Generator
+from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 
 from dqlite import _native
@@ -15,6 +17,7 @@ from dqlite._core.transaction_control import (
     TransactionControl,
     begin_statement,
     is_transactional_write,
+    locks_at_begin,
 )
 from dqlite._sql.text import CHANGING
 
@@ -23,7 +26,7 @@ class Autocommit(enum.IntEnum):
     """A value of ``autocommit`` besides those of ``sqlite3``."""
 
     BEGIN_AT_FIRST_WRITE = 0
-    """The default of ``dqlite://``: like False, but reads before the first write run on their own.
+    """That of ``dqlite://``: like False, but in the mode ``auto`` the first write begins.
 
     It is a value of its own, so that a program can save and restore it.
     """
@@ -47,9 +50,9 @@ class EngineControl(TransactionControl):
         """Whether SQLAlchemy's transaction has run a statement."""
 
     def unsent_begin(self) -> TransactionControl | None:
-        """Return these rules if READ COMMITTED has left out a BEGIN that PostgreSQL would get."""
+        """Return these rules if they have left out a BEGIN that PostgreSQL would get."""
         has_begun = self.has_statements or self.early_savepoints
-        return self if self.is_read_committed and has_begun else None
+        return self if has_begun and begins_at_write(self) else None
 
     @property
     def is_read_committed(self) -> bool:
@@ -108,6 +111,21 @@ def begins_at_write(connection: Any) -> bool:
     if connection.autocommit is True:
         return False
     return connection.isolation_level is not None or begins_at_read(connection)
+
+
+@contextmanager
+def without_write_lock(connection: Any) -> Generator[None]:
+    """Return a block for the dialect's own reads, which must not wait for writers."""
+    mode = connection.session_mode
+    if not locks_at_begin(mode):
+        yield
+        return
+
+    connection.session_mode = "auto"
+    try:
+        yield
+    finally:
+        connection.session_mode = mode
 
 
 class ChosenLevel(NamedTuple):

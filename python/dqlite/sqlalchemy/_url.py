@@ -23,6 +23,7 @@ DEFAULT_PORT: Final = 9001
 DEFAULT_DATABASE: Final = "default"
 
 _nodes: Final[dict[str, HasHosts]] = {}
+_names_of_dqlitepy: Final[set[str]] = set()
 
 
 def register_node(node: HasHosts, name: str = "default") -> None:
@@ -31,6 +32,18 @@ def register_node(node: HasHosts, name: str = "default") -> None:
     ``dqlite:///database`` is the node registered as ``"default"``, ``?node=name`` another one.
     """
     _nodes[name] = node
+    _names_of_dqlitepy.discard(name)
+
+
+def register_node_of_dqlitepy(node: HasHosts, name: str) -> None:
+    """Do the same for a program that was written for dqlitepy's dialect."""
+    register_node(node, name)
+    _names_of_dqlitepy.add(name)
+
+
+def is_node_of_dqlitepy(target: object) -> bool:
+    """Return whether such a program has registered the target of a URL."""
+    return any(node is target and name in _names_of_dqlitepy for name, node in _nodes.items())
 
 
 def registered_node(name: str) -> HasHosts | None:

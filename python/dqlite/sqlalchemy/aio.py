@@ -77,8 +77,7 @@ class _AiosqliteAdapter(_private.AdapterWithMutex):
 class AdaptedConnection(_AiosqliteAdapter, AsyncAdapt_terminate):
     """Adapts the asyncio connection to SQLAlchemy's synchronous interface."""
 
-    __slots__ = ("enforcement_resumes",)
-    enforcement_resumes: set[str]
+    __slots__ = ()
 
     def commit(self) -> None:
         """Commit the open transaction, also that of an explicit BEGIN at the level AUTOCOMMIT."""

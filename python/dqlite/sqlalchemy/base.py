@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
-from typing import Any, ClassVar, Final, get_args
+from typing import Any, ClassVar, get_args
 
 from sqlalchemy import exc, pool, types
 from sqlalchemy.dialects.sqlite import base as sqlite
@@ -25,8 +24,8 @@ from dqlite._embedding import Embedding
 from dqlite._sql.text import HAS_BUILT_IN_FUNCTIONS, OWN_PREFIX
 from dqlite.sqlalchemy import (
     _create_all,
+    _drop_all,
     _errors,
-    _foreign_keys,
     _migrations,
     _options,
     _pool_events,
@@ -34,9 +33,9 @@ from dqlite.sqlalchemy import (
     _read_committed,
     _transactions,
 )
-from dqlite.sqlalchemy._connection import EngineConnection, session_state
+from dqlite.sqlalchemy._connection import EngineConnection, control_of, executor_of, session_state
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
-from dqlite.sqlalchemy._url import arguments, target_of
+from dqlite.sqlalchemy._url import arguments, is_node_of_dqlitepy, target_of
 from dqlite.sqlalchemy._watched_commit import watched_commit
 from dqlite.sqlalchemy.compiler import DqliteCompiler, DqliteTypeCompiler
 from dqlite.sqlalchemy.types import Date, DateTime, Time
@@ -48,24 +47,6 @@ _DISCONNECT_ERRORS = (
     exceptions.LeadershipLostError,
     exceptions.AmbiguousCommitError,
 )
-
-_SCHEMES_OF_SQLALCHEMY_DQLITE: Final = frozenset({"dqlite", "dqlite+aio", "dqlite+dqlitedbapi"})
-_LOST_UPDATES: Final = (
-    "This %s:// engine names no session_mode, so a transaction begins with its first write. Two "
-    "transactions that read a row and then update it can overwrite each other without an error; "
-    "sqlalchemy-dqlite prevents that. Add session_mode=immediate to the URL for its behaviour, or "
-    "session_mode=auto to keep this one without the warning."
-)
-_UNNAMED_MODE: Final = (
-    "This engine has data_dir and names no mode, so each session is a concurrent transaction. A "
-    "session sees no later commits, and its own commit fails with 'database is locked' if a row "
-    "has changed that it has read. For code that does not retry, add "
-    "isolation_level=read_committed to the URL. To keep this mode without the warning, add "
-    "session_mode=concurrent."
-)
-
-# The logger "dqlite" has a NullHandler, so a program that configures no logging would see nothing.
-_log: Final = logging.getLogger("sqlalchemy.dialects.dqlite")
 
 
 class _SessionMode(ConnectionCharacteristic):
@@ -96,12 +77,10 @@ class BaseDialect(SQLiteDialect_pysqlite):
     }
     default_autocommit: ClassVar[int]
     """The ``autocommit`` of new connections."""
-    protects_child_rows = False
-    """Whether a DROP TABLE outside a transaction suspends the foreign keys."""
+    default_session_mode: SessionMode = "auto"
+    """The mode of an engine that does not say how its transactions begin."""
     is_embedded = False
     """Whether the URL has ``data_dir``."""
-    names_busy_timeout = False
-    """Whether the program has chosen the wait for the write lock."""
     has_built_in_functions = True
     """Whether the server of the first connection has REGEXP; upstream servers do not."""
 
@@ -109,7 +88,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
         """Accept arguments of ``create_engine``; options in the URL take precedence."""
         _private.check_overrides()
         _create_all.install()
-        _foreign_keys.install()
+        _drop_all.install()
 
         # SQLAlchemy compares the argument with the name that a connection reports.
         self._is_read_committed = is_read_committed(kw.get("isolation_level"))
@@ -117,7 +96,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
             kw["isolation_level"] = READ_COMMITTED
         super().__init__(**kw)
 
-        self.session_mode: SessionMode = "auto"
+        self.session_mode: SessionMode = self.default_session_mode
         self._names_session_mode = False
         self._choose_session_mode(session_mode)
         self.read_level = ReadLevel("leader", None, leader_fallback=False)
@@ -136,12 +115,15 @@ class BaseDialect(SQLiteDialect_pysqlite):
             self._is_read_committed = True
 
         if not self._names_session_mode:
-            self.session_mode = self._default_session_mode()
+            self.session_mode = self.default_session_mode if self._takes_default(opts) else "auto"
         elif self._is_read_committed:
             _read_committed.refuse_other_mode(self.session_mode)
 
-    def _default_session_mode(self) -> SessionMode:
-        return "concurrent" if self.is_embedded and not self._is_read_committed else "auto"
+    def _takes_default(self, opts: dict[str, Any]) -> bool:
+        """Return False if another setting says how transactions begin, or forbids the lock."""
+        has_rules_of_sqlite3 = "autocommit" in opts or "isolation_level" in opts
+        is_local = opts.get("consistency", self.read_level.consistency) == "local"
+        return not (self._is_read_committed or has_rules_of_sqlite3 or is_local)
 
     @classmethod
     def import_dbapi(cls) -> Any:
@@ -186,10 +168,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
             cparams.pop("isolation_level", "IMMEDIATE"),
         )
         is_lazy = self._reads_locally()
-        options = self.driver_options(cparams)
-        self.names_busy_timeout = "busy_timeout" in options
-        if self._is_read_committed:
-            options = {"busy_timeout": BUSY_TIMEOUT_S, **options}
+        options = {"busy_timeout": BUSY_TIMEOUT_S, **self.driver_options(cparams)}
         if self.read_level.consistency == "fresh":
             options = {**options, "consistency": "fresh"}
         return connect(*cargs, control=control, is_lazy=is_lazy, **options)
@@ -205,7 +184,10 @@ class BaseDialect(SQLiteDialect_pysqlite):
         if detect_types is not None:
             self.get_driver_connection(connection).detect_types = detect_types
 
-        prepare(connection, self.session_mode)
+        connection.session_mode = self.session_mode
+        if isinstance(control := control_of(connection), _transactions.EngineControl):
+            executor_of(connection).unsent_begin = control.unsent_begin
+
         self._set_default_level(connection)
         return connection
 
@@ -226,25 +208,11 @@ class BaseDialect(SQLiteDialect_pysqlite):
             _pool_events.register(engine.pool, is_async=cls.is_async)
 
     def initialize(self, connection: Any) -> None:
-        """Learn what the server supports, and warn if only ``data_dir`` has chosen the mode."""
-        super().initialize(connection)
-        found = connection.exec_driver_sql(HAS_BUILT_IN_FUNCTIONS).scalar_one()
+        """Learn what the server supports."""
+        with _transactions.without_write_lock(connection.connection.dbapi_connection):
+            super().initialize(connection)
+            found = connection.exec_driver_sql(HAS_BUILT_IN_FUNCTIONS).scalar_one()
         self.has_built_in_functions = bool(found)
-
-        # The dialect sees ``connect_args`` only with the first connection.
-        if self.is_embedded and not self._has_chosen_begin(connection):
-            _log.warning(_UNNAMED_MODE)
-
-    def _has_chosen_begin(self, connection: Any) -> bool:
-        """Return whether any setting of the engine says when its transactions begin."""
-        if self._names_session_mode or self._is_read_committed:
-            return True
-        options = connection.engine.get_execution_options()
-        if {"dqlite_session_mode", "isolation_level"} & options.keys():
-            return True
-
-        # The arguments `isolation_level` of the engine and `autocommit` of the driver change this.
-        return connection.connection.dbapi_connection.autocommit is not self.default_autocommit
 
     def on_connect(self) -> Any:
         """Return None. The functions that SQLite's dialect registers are built into nodes."""
@@ -303,7 +271,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
             cursor.executemany(statement, parameters)
 
     def do_commit(self, dbapi_connection: Any) -> None:
-        """Commit, and enforce foreign keys again if a DROP TABLE has suspended that."""
+        """Commit, and release the lease of a migration that has left its commit to the caller."""
         _read_committed.forget_transaction(dbapi_connection.dbapi_connection)
         watched = watched_commit(dbapi_connection)
         try:
@@ -318,15 +286,13 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
         if watched is not None:
             watched.has_succeeded = True
-        _foreign_keys.resume(dbapi_connection.dbapi_connection, "transaction")
         _migrations.after_transaction(dbapi_connection)
 
     def do_rollback(self, dbapi_connection: Any) -> None:
-        """Roll back, and enforce foreign keys again if a DROP TABLE has suspended that."""
+        """Roll back, and release the lease of a migration, as `do_commit` does."""
         _read_committed.forget_transaction(dbapi_connection.dbapi_connection)
         if not _migrations.roll_back_after_ddl(self, dbapi_connection):
             super().do_rollback(dbapi_connection)
-        _foreign_keys.resume(dbapi_connection.dbapi_connection, "transaction")
         _migrations.after_transaction(dbapi_connection)
 
     def do_savepoint(self, connection: Any, name: str) -> None:
@@ -393,7 +359,8 @@ class BaseDialect(SQLiteDialect_pysqlite):
         if self._reads_locally():
             return True  # the connection replaces a lost session itself
         try:
-            return bool(dbapi_connection.ping())
+            with _transactions.without_write_lock(dbapi_connection):
+                return bool(dbapi_connection.ping())
         except exceptions.InterfaceError:  # it belongs to another process or event loop
             return False
 
@@ -427,7 +394,7 @@ def _without_own(names: list[str]) -> list[str]:
 
 
 class DqliteDialect(BaseDialect):
-    """A dialect with a name of its own, which enforces foreign keys and stores UTC offsets."""
+    """A dialect with a name of its own, which locks at the first statement and stores offsets."""
 
     name = "dqlite"
     driver = "native"
@@ -450,7 +417,7 @@ class DqliteDialect(BaseDialect):
         "TIMESTAMP_CHAR": types.TIMESTAMP,
     }
     default_autocommit = _transactions.Autocommit.BEGIN_AT_FIRST_WRITE
-    protects_child_rows = True
+    default_session_mode: SessionMode = "immediate"
 
     def __init__(
         self, ddl_types: str = "safe", session_mode: SessionMode | None = None, **kw: Any
@@ -463,23 +430,18 @@ class DqliteDialect(BaseDialect):
         """Return the target and the options of a connection."""
         targets, opts = super().create_connect_args(url)
         self.ddl_types = opts.pop("ddl_types", self.ddl_types)
+
+        # A session of dqlitepy takes no lock to read, so its programs keep several of them open.
+        if is_node_of_dqlitepy(targets[0]):
+            self.default_session_mode = "auto"
         return targets, opts
 
     def connect(self, *cargs: Any, **cparams: Any) -> Any:
         """Open a connection. As in sqlalchemy-dqlite, a variable gives the default session mode."""
         self._take_modes(cparams)
-        if not (self._names_session_mode or self.is_embedded or self._is_read_committed):
+        if not (self._names_session_mode or self._is_read_committed):
             self._choose_session_mode(_session_mode_of_environment())
         return super().connect(*cargs, **cparams)
-
-    def initialize(self, connection: Any) -> None:
-        """Learn what the server supports, and warn a program that may expect another default."""
-        super().initialize(connection)
-
-        scheme = connection.engine.url.drivername
-        has_mode = self.is_embedded or self._has_chosen_begin(connection)
-        if scheme in _SCHEMES_OF_SQLALCHEMY_DQLITE and not has_mode:
-            _log.warning(_LOST_UPDATES, scheme)
 
 
 def _check_security(cluster: Embedding, cparams: dict[str, Any]) -> None:
@@ -503,13 +465,6 @@ def check_session_mode(mode: Any, setting: str = "session_mode") -> SessionMode:
         text = f"{setting} must be one of {list(get_args(SessionMode))}, got {mode!r}"
         raise exc.ArgumentError(text)
     return mode  # type: ignore[no-any-return]
-
-
-def prepare(connection: Any, mode: SessionMode) -> Any:
-    """Apply the settings of the dialect to a new driver connection and return it."""
-    connection.session_mode = mode
-    connection.enforcement_resumes = set()
-    return connection
 
 
 def _open(
@@ -563,7 +518,7 @@ def session_options(
         database=opts.pop("database", None),
         timeout=timeout,
         connect_timeout=opts.pop("connect_timeout", ...),
-        busy_timeout=opts.pop("busy_timeout", 5.0),
+        foreign_keys=opts.pop("foreign_keys", True),
         types="raw",
         reconnect=reconnect,
         name=opts.pop("name", None),

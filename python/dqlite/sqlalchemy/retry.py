@@ -35,9 +35,8 @@ from dqlite._blocking.executor import finish
 from dqlite._core import enclosing
 from dqlite._core.transaction_control import SessionMode, begin_statement, locks_at_begin
 from dqlite._core.transaction_retry import UNSET, TokenUsed, TransactionAttempts, is_commit_of_work
-from dqlite.sqlalchemy._connection import session_state
+from dqlite.sqlalchemy._connection import fetch, session_state
 from dqlite.sqlalchemy._errors import commit_error
-from dqlite.sqlalchemy._foreign_keys import fetch
 from dqlite.sqlalchemy._other_binds import Attempt, OtherBind, listen
 from dqlite.sqlalchemy._transactions import begins_at_write
 from dqlite.sqlalchemy._watched_commit import WatchedCommit, watching

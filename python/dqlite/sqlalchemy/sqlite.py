@@ -27,7 +27,7 @@ class _NativeTimestamp(sqlite.DATETIME):
 
 
 class SQLiteDialect_dqlite(BaseDialect):  # noqa: N801 - SQLAlchemy's naming scheme
-    """The name, types and stored formats of ``sqlite://``, and the defaults of ``sqlite3``."""
+    """The name, types, stored formats and transactions of ``sqlite://``."""
 
     driver = "dqlite"
     supports_statement_cache = True
@@ -45,8 +45,8 @@ class SQLiteDialect_dqlite(BaseDialect):  # noqa: N801 - SQLAlchemy's naming sch
         return SQLiteDialect_dqlite_aio
 
     def driver_options(self, given: dict[str, Any]) -> dict[str, Any]:
-        """Give `timeout` and `foreign_keys` the meaning and the default of SQLite."""
-        options = {"foreign_keys": False, **given}
+        """Give `timeout` the meaning that it has in SQLite."""
+        options = dict(given)
         if options.pop("ddl_types", "native") != "native":
             text = "sqlite+dqlite:// declares the types of SQLite; ddl_types belongs to dqlite://"
             raise exc.ArgumentError(text)
@@ -56,8 +56,6 @@ class SQLiteDialect_dqlite(BaseDialect):  # noqa: N801 - SQLAlchemy's naming sch
         elif "timeout" in given:
             text = f"timeout is the wait for the write lock and must be in seconds, got {wait!r}"
             raise exc.ArgumentError(text)
-        # A program that enforces foreign keys with a PRAGMA also switches them off by itself.
-        self.protects_child_rows = bool(options["foreign_keys"])
         return options
 
     def get_isolation_level_values(self, dbapi_connection: Any) -> Any:

@@ -2,16 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import (
-    AsyncGenerator,
-    AsyncIterator,
-    Awaitable,
-    Callable,
-    Coroutine,
-    Generator,
-    Iterable,
-)
-from contextlib import AbstractContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable
+from contextlib import AbstractContextManager
 from copy import copy
 from functools import cached_property, partial
 from types import EllipsisType, TracebackType
@@ -34,6 +26,7 @@ from dqlite.aio._executemany import perform_many
 from dqlite.aio._executor import Executor
 from dqlite.aio._pending import PendingResult, PendingValue
 from dqlite.aio.connection import Connection as Native
+from dqlite.aio.dbapi._native_view import NativeView
 from dqlite.aio.dbapi.cursor import Cursor
 from dqlite.aio.leases import Lease
 from dqlite.aio.queues import Queue
@@ -80,9 +73,10 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
     def native(self) -> Native:
         """The same connection with the methods of `dqlite.aio`.
 
-        ``(await conn.native.execute(sql)).fetch_arrow()`` returns Arrow data.
+        ``(await conn.native.execute(sql)).fetch_arrow()`` returns Arrow data. Its statements begin
+        the same implicit transaction as those of `execute`, so its writes need a `commit`.
         """
-        return self._native
+        return self._owner
 
     @property
     def closed(self) -> bool:
@@ -126,7 +120,8 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
     @property
     def total_changes(self) -> int:
         """The number of rows that were changed through this connection."""
-        return self._native.total_changes
+        of_native = self._owner.total_changes if "_owner" in vars(self) else 0
+        return self._native.total_changes + of_native
 
     @property
     def session_mode(self) -> SessionMode:
@@ -385,7 +380,7 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
 
     @cached_property
     def _owner(self) -> Native:
-        return _Owner(self._core, self._control, partial(self._in_turn, _nothing))
+        return NativeView(self._core, self._control, partial(self._in_turn, _nothing))
 
     @cached_property
     def _opening(self) -> Coroutine[Any, Any, Connection]:
@@ -424,24 +419,6 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
         if self._core.closed:
             text = "connection is closed"
             raise exceptions.NotConnectedError(text)
-
-
-class _Owner(Native):
-    """The owner of queues and leases. Their writes begin the implicit transaction."""
-
-    def __init__(
-        self, core: Executor, control: TransactionControl, catch_up: Callable[[], Awaitable[None]]
-    ) -> None:
-        super().__init__(core)
-        self._control, self._catch_up = control, catch_up
-
-    def _implicit(self) -> TransactionControl:
-        return self._control
-
-    @asynccontextmanager
-    async def _any_connection(self) -> AsyncGenerator[Native]:
-        await self._catch_up()  # waits for earlier calls, and sends a COMMIT that is owed
-        yield self
 
 
 async def _nothing() -> None:
