@@ -112,7 +112,7 @@ class BlockingExecutor(Executor):
             if self._savepoints() is not None:
                 return finish(self.perform(projection, sql, args, timeout, control))
 
-        if DELAYED_COMMITS:
+        if DELAYED_COMMITS or self._announce is not None:
             return finish(self.perform(projection, sql, args, timeout, control))
 
         seconds, lock, begun = self.seconds(timeout), self.lock, monotonic()
