@@ -74,6 +74,7 @@ def _refusing_new_orphans(connection: Any, revision: str) -> Generator[None]:
         yield
 
     with _migrations.errors_of_sqlalchemy():
+        _migrations.check_nothing_lost(connection)
         _migrations.run_unnoticed(connection, check.finish(revision))
 
 

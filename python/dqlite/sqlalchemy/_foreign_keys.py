@@ -83,7 +83,9 @@ def check_drop(connection: Any, statement: str) -> None:
 
 
 async def _check_children(core: Executor, table: str) -> None:
-    if not await are_enforced(core):
+    # The answer is not kept, because the leader can change in a rolling upgrade.
+    leader_refuses = await _orphans.rows(core, foreign_keys.GUARDS_DROPS) == [(1,)]
+    if leader_refuses or not await are_enforced(core):
         return
 
     for key in await _orphans.keys_of(core):

@@ -126,6 +126,12 @@ def commit_delayed(connection: Any) -> None:
         _RUNS[connection].commit_delayed()
 
 
+def check_nothing_lost(connection: Any) -> None:
+    """Raise if an error that a revision has caught has undone its DDL."""
+    if has_lease(connection):
+        _RUNS[connection].check_nothing_lost()
+
+
 def run_unnoticed(connection: Any, work: Coroutine[Any, Any, T]) -> T:
     """Run the dialect's own statements on the leader. They commit nothing that a run delays."""
     passing = _RUNS[connection].passing() if has_lease(connection) else _NO_GUARD
@@ -181,7 +187,7 @@ class _Run:
 
     @contextmanager
     def guarding(self, connection: Any, sql: str, *, may_delay: bool) -> Generator[None]:
-        self._check_nothing_lost()
+        self.check_nothing_lost()
         if not may_delay:
             self.commit_delayed()
 
@@ -215,7 +221,7 @@ class _Run:
 
     def succeed(self) -> None:
         self._has_returned = True
-        self._check_nothing_lost()
+        self.check_nothing_lost()
         self.commit_delayed()
 
     def fail(self) -> None:
@@ -271,7 +277,7 @@ class _Run:
                 self._wait(delayed.undo_savepoint())
             raise
 
-    def _check_nothing_lost(self) -> None:
+    def check_nothing_lost(self) -> None:
         """Keep a revision that has caught an error from recording its version without its DDL."""
         if self._delayed is not None and self._delayed.state == "lost":
             text = (

@@ -30,21 +30,14 @@ def enter(dialect: Any, driver: Any) -> None:
 
     control.wants_read_committed = True
     driver.autocommit = dialect.default_autocommit
-    if driver.session_mode == dialect.session_mode:
-        driver.session_mode = "auto"  # in place of the default of ``dqlite://``
-
     executor_of(driver).belongs_to_thread = not dialect.is_async
 
 
-def leave(dialect: Any, driver: Any) -> None:
+def leave(driver: Any) -> None:
     """End this level, if the connection has it. The caller restores ``autocommit``."""
     control = control_of(driver)
-    if not isinstance(control, EngineControl) or not control.wants_read_committed:
-        return
-
-    control.wants_read_committed = False
-    if driver.session_mode == "auto":
-        driver.session_mode = dialect.session_mode
+    if isinstance(control, EngineControl):
+        control.wants_read_committed = False
 
 
 def note_statement(driver: Any) -> None:

@@ -14,10 +14,10 @@ from typing import Any, Final, NamedTuple
 
 from dqlite import _native
 from dqlite._core.transaction_control import (
+    SessionMode,
     TransactionControl,
     begin_statement,
     is_transactional_write,
-    locks_at_begin,
 )
 from dqlite._sql.text import CHANGING
 
@@ -26,7 +26,7 @@ class Autocommit(enum.IntEnum):
     """A value of ``autocommit`` besides those of ``sqlite3``."""
 
     BEGIN_AT_FIRST_WRITE = 0
-    """That of ``dqlite://``: like False, but in the mode ``auto`` the first write begins.
+    """The default of ``dqlite://``: like False, but ``auto`` begins only with the first write.
 
     It is a value of its own, so that a program can save and restore it.
     """
@@ -38,16 +38,75 @@ class EngineControl(TransactionControl):
     Each session mode but ``auto`` begins with the first statement, unless ``autocommit`` is True.
     """
 
-    __slots__ = ("_given", "early_savepoints", "has_statements", "wants_read_committed")
+    __slots__ = (
+        "_default_mode",
+        "_given",
+        "_wants_read_committed",
+        "early_savepoints",
+        "has_statements",
+    )
 
     def __init__(self, autocommit: bool | int, isolation_level: str | None) -> None:
         """Start without an isolation level of SQLAlchemy."""
+        self._default_mode: SessionMode | None = None
+        """The dialect's mode, until the program names one."""
+        self._wants_read_committed = False
         super().__init__(autocommit, isolation_level)
-        self.wants_read_committed = False
         self.early_savepoints: tuple[str, ...] = ()
         """The savepoints from before the first write, oldest first. They were never sent."""
         self.has_statements = False
         """Whether SQLAlchemy's transaction has run a statement."""
+
+    def use_default_mode(self, mode: SessionMode) -> None:
+        """Use `mode` while no other setting says how transactions begin, and else ``auto``."""
+        self._default_mode = mode
+        self._follow_settings()
+
+    @contextmanager
+    def without_write_lock(self) -> Generator[None]:
+        """Return a block for the dialect's own reads, which must not wait for writers."""
+        mode, self._session_mode = self._session_mode, "auto"
+        try:
+            yield
+        finally:
+            self._session_mode = mode
+
+    def _choose(self, mode: SessionMode) -> None:
+        super()._choose(mode)
+        self._default_mode = None
+
+    def _follow_settings(self) -> None:
+        if self._default_mode is None:
+            return
+
+        # SERIALIZABLE and the recipes for SQLite change one of these, often in a `connect` event.
+        is_unchanged = (
+            self._given is Autocommit.BEGIN_AT_FIRST_WRITE
+            and self._isolation_level == "IMMEDIATE"
+            and not self._wants_read_committed
+        )
+        self._session_mode = self._default_mode if is_unchanged else "auto"
+
+    @property
+    def wants_read_committed(self) -> bool:
+        """Whether the connection was given that level."""
+        return self._wants_read_committed
+
+    @wants_read_committed.setter
+    def wants_read_committed(self, value: bool) -> None:
+        self._wants_read_committed = value
+        self._follow_settings()
+
+    @property
+    def isolation_level(self) -> str | None:
+        """As in ``sqlite3``."""
+        return self._isolation_level
+
+    @isolation_level.setter
+    def isolation_level(self, value: str | None) -> None:
+        base: Any = TransactionControl.isolation_level
+        base.fset(self, value)
+        self._follow_settings()
 
     def unsent_begin(self) -> TransactionControl | None:
         """Return these rules if they have left out a BEGIN that PostgreSQL would get."""
@@ -69,6 +128,7 @@ class EngineControl(TransactionControl):
         base: Any = TransactionControl.autocommit
         base.fset(self, False if value is Autocommit.BEGIN_AT_FIRST_WRITE else value)
         self._given = value
+        self._follow_settings()
 
     @property
     def is_legacy(self) -> bool:
@@ -111,21 +171,6 @@ def begins_at_write(connection: Any) -> bool:
     if connection.autocommit is True:
         return False
     return connection.isolation_level is not None or begins_at_read(connection)
-
-
-@contextmanager
-def without_write_lock(connection: Any) -> Generator[None]:
-    """Return a block for the dialect's own reads, which must not wait for writers."""
-    mode = connection.session_mode
-    if not locks_at_begin(mode):
-        yield
-        return
-
-    connection.session_mode = "auto"
-    try:
-        yield
-    finally:
-        connection.session_mode = mode
 
 
 class ChosenLevel(NamedTuple):

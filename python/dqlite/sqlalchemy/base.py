@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from contextlib import nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import Any, ClassVar, get_args
 
 from sqlalchemy import exc, pool, types
@@ -55,7 +55,7 @@ class _SessionMode(ConnectionCharacteristic):
     transactional = True
 
     def reset_characteristic(self, dialect: Any, dbapi_conn: Any) -> None:
-        dbapi_conn.session_mode = dialect.session_mode
+        dialect.reset_session_mode(dbapi_conn)
 
     def set_characteristic(self, dialect: Any, dbapi_conn: Any, value: Any) -> None:
         dbapi_conn.session_mode = check_session_mode(value)
@@ -115,15 +115,21 @@ class BaseDialect(SQLiteDialect_pysqlite):
             self._is_read_committed = True
 
         if not self._names_session_mode:
-            self.session_mode = self.default_session_mode if self._takes_default(opts) else "auto"
+            is_local = opts.get("consistency", self.read_level.consistency) == "local"
+            reads_alone = self._is_read_committed or is_local
+            self.session_mode = "auto" if reads_alone else self.default_session_mode
         elif self._is_read_committed:
             _read_committed.refuse_other_mode(self.session_mode)
 
-    def _takes_default(self, opts: dict[str, Any]) -> bool:
-        """Return False if another setting says how transactions begin, or forbids the lock."""
-        has_rules_of_sqlite3 = "autocommit" in opts or "isolation_level" in opts
-        is_local = opts.get("consistency", self.read_level.consistency) == "local"
-        return not (self._is_read_committed or has_rules_of_sqlite3 or is_local)
+    def reset_session_mode(self, driver: Any) -> None:
+        """Give a driver's connection the mode of the engine."""
+        control = control_of(driver)
+        if self._names_session_mode:
+            driver.session_mode = self.session_mode
+        elif isinstance(control, _transactions.EngineControl):
+            control.use_default_mode(self.session_mode)
+        else:
+            driver.session_mode = "auto"  # a `creator` has chosen its own rules
 
     @classmethod
     def import_dbapi(cls) -> Any:
@@ -184,7 +190,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
         if detect_types is not None:
             self.get_driver_connection(connection).detect_types = detect_types
 
-        connection.session_mode = self.session_mode
+        self.reset_session_mode(connection)
         if isinstance(control := control_of(connection), _transactions.EngineControl):
             executor_of(connection).unsent_begin = control.unsent_begin
 
@@ -209,7 +215,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def initialize(self, connection: Any) -> None:
         """Learn what the server supports."""
-        with _transactions.without_write_lock(connection.connection.dbapi_connection):
+        with _without_write_lock(connection.connection.dbapi_connection):
             super().initialize(connection)
             found = connection.exec_driver_sql(HAS_BUILT_IN_FUNCTIONS).scalar_one()
         self.has_built_in_functions = bool(found)
@@ -330,12 +336,12 @@ class BaseDialect(SQLiteDialect_pysqlite):
         if level == READ_COMMITTED:
             _read_committed.enter(self, dbapi_connection)
         else:
-            _read_committed.leave(self, dbapi_connection)
+            _read_committed.leave(dbapi_connection)
 
     def reset_isolation_level(self, dbapi_conn: Any) -> None:
         """Return to the level of the engine, or to none: SERIALIZABLE is not the same as none."""
         _transactions.clear_level(dbapi_conn)
-        _read_committed.leave(self, dbapi_conn)
+        _read_committed.leave(dbapi_conn)
 
         self._set_default_level(dbapi_conn)
         if _private.has_isolation_level(self):
@@ -359,7 +365,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
         if self._reads_locally():
             return True  # the connection replaces a lost session itself
         try:
-            with _transactions.without_write_lock(dbapi_connection):
+            with _without_write_lock(dbapi_connection):
                 return bool(dbapi_connection.ping())
         except exceptions.InterfaceError:  # it belongs to another process or event loop
             return False
@@ -387,6 +393,12 @@ class BaseDialect(SQLiteDialect_pysqlite):
     def _get_server_version_info(self, connection: Any) -> Any:
         version: str = connection.exec_driver_sql("SELECT sqlite_version()").scalar_one()
         return tuple(int(number) for number in version.split("."))
+
+
+def _without_write_lock(driver: Any) -> AbstractContextManager[None]:
+    control = control_of(driver)
+    is_ours = isinstance(control, _transactions.EngineControl)
+    return control.without_write_lock() if is_ours else nullcontext()
 
 
 def _without_own(names: list[str]) -> list[str]:

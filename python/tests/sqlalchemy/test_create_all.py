@@ -65,7 +65,7 @@ def test_listener_fills_the_table_through_another_connection(engines, conn):
 
 def test_call_inside_a_migration_does_not_wait_for_its_lease(engines, conn, embedded):
     conn.execute("CREATE TABLE alembic_version (version_num TEXT)")
-    engine = engines(embedded)
+    engine = engines(f"{embedded}&session_mode=auto")
 
     def migrate(*_arguments):
         new_table().metadata.create_all(engine)

@@ -40,7 +40,9 @@ def is_locked_out(rival) -> bool:
 @pytest.mark.parametrize("has_data_dir", [False, True])
 def test_dialect_alone_chooses_the_mode(engines, embedded, rival, caplog, has_data_dir):
     engine = engines(embedded if has_data_dir else "")
-    engine.connect().execution_options(isolation_level="READ COMMITTED").close()
+    for level in "READ COMMITTED", "SERIALIZABLE", "AUTOCOMMIT":
+        engine.connect().execution_options(isolation_level=level).close()
+    engine.connect().execution_options(dqlite_session_mode="deferred").close()
 
     with engine.connect() as connection:
         assert connection.scalar(READ) == 10

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 
 import pytest
 import sqlalchemy as sa
@@ -253,15 +253,15 @@ def test_other_threads_and_databases_do_not_end_the_delay(upgrade, url, conn):
     assert not has_column(conn)
 
 
-def test_foreign_keys_are_enforced_after_a_drop(upgrade, conn):
+def test_drop_is_undone_with_its_revision(upgrade, conn):
     def revision():
         op.drop_table("junk")
-        op.execute("DELETE FROM parent")
+        raise ZeroDivisionError
 
-    conn.execute("CREATE TABLE junk (a)")
-    conn.execute("CREATE TABLE alembic_version (version_num TEXT PRIMARY KEY)")
-    upgrade(revision, "&foreign_keys=1")
-    assert children(conn) == 0
+    conn.execute("CREATE TABLE junk AS SELECT 7")
+    with pytest.raises(ZeroDivisionError):
+        upgrade(revision)
+    assert conn.fetchval("SELECT * FROM junk") == 7
 
 
 def test_parent_table_can_be_replaced_after_ddl(upgrade, conn):
@@ -355,9 +355,7 @@ def test_revision_that_switches_them_off_after_a_write_keeps_child_rows(upgrade,
         op.execute("PRAGMA foreign_keys = OFF")
         drop_name()
 
-    # Without a mode, the PRAGMA is ignored as with sqlite3.
-    with nullcontext() if options else pytest.raises(sa.exc.DBAPIError, match="first write"):
-        upgrade(revision, options)
+    upgrade(revision, options)
     assert conn.fetchval("SELECT count(*) FROM child") == 1
 
 
@@ -399,6 +397,7 @@ def test_run_in_an_open_transaction_keeps_rows_and_returns_enforced_keys(
         drop_name()
         op.execute("PRAGMA foreign_keys = ON")
         op.execute("DELETE FROM parent")
+        op.execute("INSERT INTO parent VALUES (1)")
 
     engine = sa.create_engine(f"sqlite+{url}?foreign_keys=1{options}", pool_size=1)
     with engine.begin() as connection:
@@ -415,7 +414,7 @@ def test_run_in_an_open_transaction_keeps_rows_and_returns_enforced_keys(
 
 @pytest.mark.usefixtures("enforcing_listener")
 @pytest.mark.parametrize("options", MODES)
-def test_pair_of_pragmas_after_a_write_leaves_keys_enforced(upgrade, conn, options):
+def test_cascade_that_a_late_pragma_does_not_give_fails_the_revision(upgrade, conn, options):
     def revision():
         op.execute(RENAME)
         op.execute("PRAGMA foreign_keys = OFF")
@@ -423,5 +422,6 @@ def test_pair_of_pragmas_after_a_write_leaves_keys_enforced(upgrade, conn, optio
         op.execute("PRAGMA foreign_keys = ON")
         op.execute("DELETE FROM parent")
 
-    upgrade(revision, options)
-    assert children(conn) == 0
+    with pytest.raises(sa.exc.IntegrityError, match="of child without a parent"):
+        upgrade(revision, options)
+    assert (name(conn), children(conn)) == ("old", 1)

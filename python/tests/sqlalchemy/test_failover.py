@@ -98,7 +98,7 @@ def test_lost_transaction_does_not_continue(relayed: Any, relay: Any, first: Any
 
 
 def test_new_session_has_the_pragmas_of_the_old_one(relayed: Any, relay: Any, conn: Any) -> None:
-    engine, enforced = relayed(), int(relayed.is_sqlite)  # the opposite of the default
+    engine, enforced = relayed("session_mode=auto"), 0  # the opposite of the default
 
     @event.listens_for(engine, "connect")
     def set_up(driver: Any, _record: Any) -> None:

@@ -1,4 +1,4 @@
-"""Foreign keys are enforced, and rebuilding a parent table keeps the rows of its children."""
+"""Foreign keys are enforced, and no drop of a parent table deletes the rows of its children."""
 
 from __future__ import annotations
 
@@ -83,13 +83,8 @@ def replace_with_pandas(connection: sa.Connection) -> None:
 
 
 Rebuild = Callable[[sa.Connection], None]
-REBUILDS = [
-    widen_name,
-    update_then_widen_name,
-    drop_and_create,
-    drop_by_text,
-    replace_with_pandas,
-]
+REBUILDS = [widen_name, update_then_widen_name]
+DROPS = [drop_and_create, drop_by_text, replace_with_pandas]
 
 
 def assert_enforced(connection: sa.Connection) -> None:
@@ -100,6 +95,7 @@ def assert_enforced(connection: sa.Connection) -> None:
 def test_rebuilding_a_table_keeps_child_rows(engine: sa.Engine, rebuild: Rebuild) -> None:
     with engine.connect() as c:
         rebuild(c)
+        assert_enforced(c)
         c.commit()
     with engine.connect() as c:
         assert c.execute(sa.select(sa.func.count()).select_from(book)).scalar_one() == 2
@@ -120,31 +116,56 @@ async def test_rebuilding_a_table_keeps_child_rows_with_asyncio(
     await other.dispose()
 
 
-def test_migration_script_suspends_foreign_keys() -> None:
+@pytest.mark.parametrize("scheme", ["dqlite", "sqlite+dqlite"])
+def test_migration_script_suspends_foreign_keys(scheme: str) -> None:
     script = io.StringIO()
     options = {"as_sql": True, "output_buffer": script, "fn": lambda _revision, _context: []}
-    MigrationContext.configure(dialect_name="dqlite", opts=options).run_migrations()
+    MigrationContext.configure(url=f"{scheme}://", opts=options).run_migrations()
     assert "PRAGMA foreign_keys = OFF;" in script.getvalue()
 
 
-def test_pandas_replaces_a_parent_through_the_engine(engine: sa.Engine) -> None:
-    frame = pd.read_csv(io.StringIO("id,name\n1,eve\n"))
-    frame.to_sql("author", engine, if_exists="replace", index=False)
+@pytest.fixture(params=["node", "dialect"])
+def refuser(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
+    """The outcome of a refused drop. The dialect checks if the leader says that it does not."""
+    if request.param == "node":
+        return "refused"
+    monkeypatch.setattr(foreign_keys, "GUARDS_DROPS", "SELECT 0")
+    return "not_sent"
+
+
+@pytest.mark.parametrize("drop", DROPS)
+def test_drop_of_a_parent_needs_the_keys_off(
+    engine: sa.Engine, drop: Rebuild, refuser: str
+) -> None:
     with engine.connect() as c:
+        with pytest.raises(exc.IntegrityError, match="rows of book") as caught:
+            drop(c)
+        assert caught.value.orig.outcome == refuser
+        c.rollback()
+
+        c.exec_driver_sql("PRAGMA foreign_keys = OFF")
+        drop(c)
+        c.commit()
         assert c.execute(sa.select(sa.func.count()).select_from(book)).scalar_one() == 2
-        assert_enforced(c)
 
 
-def test_autocommit_drop_keeps_child_rows(engine: sa.Engine) -> None:
-    with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as c:
-        author.drop(c)
+@pytest.mark.usefixtures("engine")
+def test_delete_cascades_after_the_drop_of_another_table(engines: Any, conn: Any) -> None:
+    conn.execute("CREATE TABLE junk (a)")
+    with engines().begin() as c:
+        c.exec_driver_sql("DROP TABLE junk")
+        c.execute(author.delete())
+    assert conn.fetchval("SELECT count(*) FROM book") == 0
+
+
+@pytest.mark.usefixtures("engine")
+def test_asking_for_the_revision_leaves_the_keys_on(engines: Any) -> None:
+    with engines().connect() as c:
+        assert MigrationContext.configure(c).get_current_revision() is None
         assert_enforced(c)
-        author.create(c)
-        assert c.execute(sa.select(sa.func.count()).select_from(book)).scalar_one() == 2
 
 
 def test_late_drop_of_a_parent_is_rejected(engine: sa.Engine) -> None:
-    """Enforcement cannot be suspended in a transaction that has already written."""
     with engine.connect() as c:
         c.execute(author.insert().values(id=2))
         with pytest.raises(exc.IntegrityError, match="rows of book"):
@@ -160,9 +181,9 @@ def test_late_drop_of_children_first_is_accepted(engine: sa.Engine) -> None:
     assert sa.inspect(engine).get_table_names() == []
 
 
-def test_rolled_back_drop_restores_enforcement(engine: sa.Engine) -> None:
+def test_rolled_back_drop_all_restores_enforcement(engine: sa.Engine) -> None:
     with engine.connect() as c:
-        author.drop(c)
+        metadata.drop_all(c)
         c.rollback()
         assert_enforced(c)
         assert c.execute(sa.select(author.c.name)).scalar_one() == "ann"
@@ -283,15 +304,14 @@ def test_next_session_inherits_a_switch_inside_a_transaction(engines):
         assert "PRAGMA foreign_keys = ON" in session_state(c).leader_session.settings()
 
 
-@pytest.mark.parametrize("query", ["session_mode=concurrent", "isolation_level=read_committed"])
+@pytest.mark.parametrize("query", ["", "session_mode=concurrent", "isolation_level=read_committed"])
 def test_drop_all_removes_tables_that_refer_to_each_other(engines, query):
     tables = sa.MetaData()
     for name, other in ("hen", "egg"), ("egg", "hen"):
         key = sa.ForeignKey(f"{other}.id", ondelete="SET NULL", use_alter=True, name=name)
         sa.Table(name, tables, sa.Column("id", sa.Integer, primary_key=True), sa.Column("of", key))
 
-    with engines(f"{query}&foreign_keys=0").begin() as c:
-        c.exec_driver_sql("PRAGMA foreign_keys = ON")
+    with engines(query).begin() as c:
         tables.create_all(c)
         c.exec_driver_sql("INSERT INTO hen VALUES (1, NULL)")
         c.exec_driver_sql("INSERT INTO egg VALUES (1, 1)")
@@ -310,6 +330,7 @@ def test_drop_all_removes_tables_that_refer_to_each_other(engines, query):
         c.exec_driver_sql("DROP TABLE kept")
         tables.drop_all(c)
         assert not {"hen", "egg"} & set(sa.inspect(c).get_table_names())
+        assert_enforced(c)
 
 
 @pytest.mark.usefixtures("engine")

@@ -114,7 +114,7 @@ def test_pool_restores_the_settings_of_the_driver(engines: Any, way: str, conn: 
 
 @pytest.mark.parametrize("level", ["SERIALIZABLE", "AUTOCOMMIT"])
 def test_pool_restores_the_default(engines: Any, level: str, conn: dqlite.Connection) -> None:
-    engine = engines()
+    engine = engines("session_mode=auto")
     with orm.Session(engine) as session:
         connection = session.connection(execution_options={"isolation_level": level})
         assert connection.get_isolation_level() == level
@@ -127,7 +127,7 @@ def test_pool_restores_the_default(engines: Any, level: str, conn: dqlite.Connec
 
 def test_restored_autocommit_keeps_the_default(engines: Any, conn: dqlite.Connection) -> None:
     """The recipe for foreign keys switches autocommit on for its PRAGMA."""
-    engine = engines()
+    engine = engines("session_mode=auto")
 
     @event.listens_for(engine, "connect")
     def enforce(driver: Any, _record: Any) -> None:

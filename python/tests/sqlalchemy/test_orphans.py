@@ -165,9 +165,7 @@ def test_old_orphans_and_malformed_keys_block_no_revision(engines, upgrade, conn
     assert version(conn) == "first"
 
 
-@pytest.mark.parametrize(
-    "query", ["", "session_mode=concurrent", "isolation_level=read_committed"]
-)
+@pytest.mark.parametrize("query", ["", "session_mode=concurrent", "isolation_level=read_committed"])
 def test_run_in_the_transaction_of_its_caller_gives_the_keys_back(engines, upgrade, conn, query):
     conn.execute("DROP TRIGGER ban")
     with engines(query).begin() as connection:

@@ -94,26 +94,6 @@ def test_named_wait_stays(engines, way):
         assert wait_of(connection) == 5000
 
 
-def test_data_dir_alone_loses_no_update_and_warns_once(engines, embedded, rival, caplog):
-    engine = engines(embedded)
-    engine.connect().execution_options(**LEVEL).close()
-
-    with engine.connect() as connection, engine.connect():
-        seen = connection.scalar(READ)
-        rival.add(10)
-        connection.execute(sa.update(counter).values(n=seen + 1))
-        with pytest.raises(exc.OperationalError, match="is locked"):
-            connection.commit()
-    assert [IN_URL in text for text in caplog.messages] == [True]
-
-
-def test_named_mode_gives_no_warning(engines, embedded, caplog):
-    engines(f"{embedded}&{IN_URL}").connect().close()
-    engines(f"{embedded}&session_mode=concurrent").connect().close()
-    engines(embedded, connect_args={"session_mode": "auto"}).connect().close()
-    assert caplog.messages == []
-
-
 def test_rollback_to_an_early_savepoint_frees_the_lock(engines, rival):
     with Session(engines(IN_URL)) as session, session.begin(), session.begin_nested():
         with suppress(exc.IntegrityError), session.begin_nested():

@@ -17,7 +17,7 @@ LINEARIZABLE = {"dqlite_consistency": "linearizable"}
 
 @pytest.fixture
 def engine(url: str) -> Any:
-    engine = sa.create_engine(sa_url(url))
+    engine = sa.create_engine(sa_url(url), session_mode="auto")
     with engine.begin() as connection:
         connection.execute(sa.text("CREATE TABLE t (a)"))
     yield engine

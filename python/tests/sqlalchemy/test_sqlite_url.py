@@ -118,7 +118,7 @@ def variants_and_triggers(connection: sa.Connection) -> Any:
     )
 
 
-def foreign_keys_are_not_enforced(connection: sa.Connection) -> Any:
+def orphans(connection: sa.Connection) -> Any:
     connection.execute(parent.insert().values(name="ann"))
     connection.execute(child.insert().values(parent=9))
     connection.execute(parent.delete())
@@ -169,7 +169,6 @@ def result(program: Program, engine: sa.Engine) -> Any:
         stored_values,
         values_of_other_programs,
         variants_and_triggers,
-        foreign_keys_are_not_enforced,
         ddl_and_savepoints_commit_themselves,
         isolation_levels,
         migration,
@@ -220,11 +219,14 @@ def test_options_of_the_other_dialect_are_rejected(engines: Any, query: str) -> 
 
 
 @both
-def test_option_foreign_keys_enforces_them_and_protects_child_rows(engines: Any) -> None:
+def test_foreign_keys_are_enforced_unless_the_url_switches_them_off(
+    engines: Any, tmp_path: Path
+) -> None:
     with pytest.raises(exc.IntegrityError, match="FOREIGN KEY"):
-        result(foreign_keys_are_not_enforced, engines("foreign_keys=1"))
-    with pytest.raises(exc.IntegrityError, match="rows of child"):
-        result(migration, engines("foreign_keys=1"))
+        result(orphans, engines())
+
+    file = sa.create_engine(f"sqlite:///{tmp_path}/app.db", poolclass=sa.NullPool)
+    assert result(orphans, engines("foreign_keys=0")) == result(orphans, file)
 
 
 @both

@@ -1,4 +1,4 @@
-"""Programs for sqlalchemy-dqlite: their guards hold, and another default is not silent."""
+"""Programs for sqlalchemy-dqlite: their guards and their variable hold."""
 
 from __future__ import annotations
 
@@ -12,50 +12,13 @@ from sqlalchemy import exc
 THREE_ROWS = "VALUES (1), (2), (3)"
 
 
-def warnings_of(engine: sa.Engine, caplog: pytest.LogCaptureFixture) -> list[str]:
-    """Open two connections, and return what was logged."""
-    caplog.clear()
-    with engine.connect(), engine.connect():
-        pass
-    engine.dispose()
-    return [record.getMessage() for record in caplog.records]
-
-
 def run(engine: sa.Engine, sql: str) -> list[Any]:
     with engine.begin() as connection:
         return list(connection.exec_driver_sql(sql))
 
 
-def test_engine_without_a_mode_warns_once(engines: Any, caplog: pytest.LogCaptureFixture) -> None:
-    logged = warnings_of(engines(), caplog)
-    assert len(logged) == (0 if engines.is_sqlite else 1)
-    assert all("session_mode=immediate" in text and "session_mode=auto" in text for text in logged)
-
-
-@pytest.mark.parametrize(("scheme", "count"), [("dqlite+dqlitedbapi", 1), ("dqlite+native", 0)])
-def test_only_schemes_of_the_package_warn(
-    url: str, caplog: pytest.LogCaptureFixture, scheme: str, count: int
-) -> None:
-    engine = sa.create_engine(sa.make_url(url).set(drivername=scheme))
-    assert len(warnings_of(engine, caplog)) == count
-
-
-def test_engine_that_chooses_how_to_begin_does_not_warn(
-    engines: Any, caplog: pytest.LogCaptureFixture
-) -> None:
-    assert warnings_of(engines("session_mode=auto"), caplog) == []
-    for options in [
-        {"session_mode": "auto"},
-        {"connect_args": {"session_mode": "immediate"}},
-        {"connect_args": {"autocommit": False}},
-        {"isolation_level": "SERIALIZABLE"},
-        {"execution_options": {"dqlite_session_mode": "immediate"}},
-    ]:
-        assert warnings_of(engines(**options), caplog) == [], options
-
-
 def test_variable_gives_the_default_mode(
-    engines: Any, conn: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    engines: Any, conn: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     conn.execute(f"CREATE TABLE t AS {THREE_ROWS}")
     delete = "DELETE FROM t WHERE rowid = (SELECT max(rowid) FROM t) RETURNING 1"
@@ -68,7 +31,6 @@ def test_variable_gives_the_default_mode(
         run(engines(), delete)
     assert run(engines("session_mode=immediate"), delete) == [(1,)]
     assert run(engines(connect_args={"session_mode": "auto"}), delete) == [(1,)]
-    assert not caplog.records
 
     monkeypatch.setenv("DQLITE_SESSION_MODE", "readonly")
     with pytest.raises(exc.ArgumentError, match="DQLITE_SESSION_MODE must be one of"):

@@ -1,4 +1,4 @@
-"""When transactions begin: sessions that read and then write, and readers beside a writer."""
+"""The mode ``auto``: sessions that read and then write, and readers beside a writer."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Account(Base):
 
 @pytest.fixture
 def engine(url: str) -> Any:
-    engine = sa.create_engine(sa_url(url), connect_args={"busy_timeout": 45})
+    engine = sa.create_engine(sa_url(url), session_mode="auto", connect_args={"busy_timeout": 45})
     Base.metadata.create_all(engine)
     with orm.Session(engine) as session:
         session.add_all([Account(id=1, total=0), Account(id=2, total=0)])
@@ -52,7 +52,7 @@ def test_session_writes_after_another_commit(engine: sa.Engine) -> None:
 
 
 async def test_asyncio_session_writes_after_another_commit(engine: sa.Engine, url: str) -> None:
-    other = create_async_engine(sa_url(url, aio=True))
+    other = create_async_engine(sa_url(url, aio=True), session_mode="auto")
     async with AsyncSession(other) as one, AsyncSession(other) as two:
         first, second = await one.get(Account, 1), await two.get(Account, 2)
         second.total += 1
