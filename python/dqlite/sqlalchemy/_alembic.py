@@ -15,7 +15,7 @@ from typing import Any
 from alembic.ddl.sqlite import SQLiteImpl
 from alembic.runtime.migration import MigrationContext
 
-from dqlite.sqlalchemy import _foreign_keys, _migrations, _private
+from dqlite.sqlalchemy import _foreign_keys, _migrations, _private, _transactions
 from dqlite.sqlalchemy._connection import session_state
 from dqlite.sqlalchemy._orphans import OrphanCheck
 from dqlite.sqlalchemy.base import BaseDialect
@@ -39,13 +39,20 @@ class DqliteImpl(SQLiteImpl):
 def _run_migrations(original: Any, context: MigrationContext, /, **kw: Any) -> None:
     if not isinstance(context.dialect, BaseDialect):
         original(context, **kw)
-    elif context.as_sql:
+        return
+    if context.as_sql:
         context.impl.static_output("PRAGMA foreign_keys = OFF;")
         original(context, **kw)
+        return
+
+    connection: Any = context.connection
+    _migrations.begin(connection)
+    if _private.only_reads(context):
+        block = _transactions.without_write_lock(connection.connection.dbapi_connection)
     else:
-        _migrations.begin(context.connection)
-        with nullcontext() if _private.only_reads(context) else _migrating(context):
-            original(context, **kw)
+        block = _migrating(context)
+    with block:
+        original(context, **kw)
 
 
 @contextmanager

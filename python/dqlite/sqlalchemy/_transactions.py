@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, Final, NamedTuple
 
 from dqlite import _native
@@ -18,8 +18,10 @@ from dqlite._core.transaction_control import (
     TransactionControl,
     begin_statement,
     is_transactional_write,
+    locks_at_begin,
 )
 from dqlite._sql.text import CHANGING
+from dqlite.sqlalchemy._connection import control_of
 
 
 class Autocommit(enum.IntEnum):
@@ -65,7 +67,8 @@ class EngineControl(TransactionControl):
     @contextmanager
     def without_write_lock(self) -> Generator[None]:
         """Return a block for the dialect's own reads, which must not wait for writers."""
-        mode, self._session_mode = self._session_mode, "auto"
+        mode = self._session_mode
+        self._session_mode = "auto" if locks_at_begin(mode) else mode
         try:
             yield
         finally:
@@ -82,7 +85,7 @@ class EngineControl(TransactionControl):
         # SERIALIZABLE and the recipes for SQLite change one of these, often in a `connect` event.
         is_unchanged = (
             self._given is Autocommit.BEGIN_AT_FIRST_WRITE
-            and self._isolation_level == "IMMEDIATE"
+            and self.isolation_level == "IMMEDIATE"
             and not self._wants_read_committed
         )
         self._session_mode = self._default_mode if is_unchanged else "auto"
@@ -100,7 +103,7 @@ class EngineControl(TransactionControl):
     @property
     def isolation_level(self) -> str | None:
         """As in ``sqlite3``."""
-        return self._isolation_level
+        return super().isolation_level
 
     @isolation_level.setter
     def isolation_level(self, value: str | None) -> None:
@@ -171,6 +174,12 @@ def begins_at_write(connection: Any) -> bool:
     if connection.autocommit is True:
         return False
     return connection.isolation_level is not None or begins_at_read(connection)
+
+
+def without_write_lock(driver: Any) -> AbstractContextManager[None]:
+    """Return that block of `EngineControl`. A connection of a ``creator`` has other rules."""
+    control = control_of(driver)
+    return control.without_write_lock() if isinstance(control, EngineControl) else nullcontext()
 
 
 class ChosenLevel(NamedTuple):

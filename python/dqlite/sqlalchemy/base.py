@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import nullcontext, suppress
 from typing import Any, ClassVar, get_args
 
 from sqlalchemy import exc, pool, types
@@ -215,7 +215,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def initialize(self, connection: Any) -> None:
         """Learn what the server supports."""
-        with _without_write_lock(connection.connection.dbapi_connection):
+        with _transactions.without_write_lock(connection.connection.dbapi_connection):
             super().initialize(connection)
             found = connection.exec_driver_sql(HAS_BUILT_IN_FUNCTIONS).scalar_one()
         self.has_built_in_functions = bool(found)
@@ -365,7 +365,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
         if self._reads_locally():
             return True  # the connection replaces a lost session itself
         try:
-            with _without_write_lock(dbapi_connection):
+            with _transactions.without_write_lock(dbapi_connection):
                 return bool(dbapi_connection.ping())
         except exceptions.InterfaceError:  # it belongs to another process or event loop
             return False
@@ -393,12 +393,6 @@ class BaseDialect(SQLiteDialect_pysqlite):
     def _get_server_version_info(self, connection: Any) -> Any:
         version: str = connection.exec_driver_sql("SELECT sqlite_version()").scalar_one()
         return tuple(int(number) for number in version.split("."))
-
-
-def _without_write_lock(driver: Any) -> AbstractContextManager[None]:
-    control = control_of(driver)
-    is_ours = isinstance(control, _transactions.EngineControl)
-    return control.without_write_lock() if is_ours else nullcontext()
 
 
 def _without_own(names: list[str]) -> list[str]:

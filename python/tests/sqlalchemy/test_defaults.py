@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 import sqlalchemy as sa
+from alembic.migration import MigrationContext
 from sqlalchemy import exc
 from sqlalchemy.orm import Session
 from sqlalchemy.util import await_only
@@ -88,6 +89,20 @@ def test_connecting_and_pinging_need_no_lock(engines, rival):
             first = connection.connection.dbapi_connection
         with engine.connect() as connection:
             assert connection.connection.dbapi_connection is first
+
+
+def test_command_of_alembic_that_only_reads_needs_no_lock(engines, rival):
+    rival.execute("CREATE TABLE alembic_version AS SELECT 'first' AS version_num")
+    seen = []
+
+    def current(heads, _context):
+        seen.extend(heads)
+        return []
+
+    with rival.transaction(), engines("busy_timeout=0").connect() as connection:
+        options = {"fn": current, "dont_mutate": True}
+        MigrationContext.configure(connection, opts=options).run_migrations()
+    assert seen == ["first"]
 
 
 @sqlite_dialect
