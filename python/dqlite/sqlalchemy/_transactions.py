@@ -8,22 +8,27 @@ READ COMMITTED has the dialect's default value, and the session mode ``auto``.
 from __future__ import annotations
 
 import enum
+from collections.abc import Generator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, Final, NamedTuple
 
 from dqlite import _native
 from dqlite._core.transaction_control import (
+    SessionMode,
     TransactionControl,
     begin_statement,
     is_transactional_write,
+    locks_at_begin,
 )
 from dqlite._sql.text import CHANGING
+from dqlite.sqlalchemy._connection import control_of
 
 
 class Autocommit(enum.IntEnum):
     """A value of ``autocommit`` besides those of ``sqlite3``."""
 
     BEGIN_AT_FIRST_WRITE = 0
-    """The default of ``dqlite://``: like False, but reads before the first write run on their own.
+    """The default of ``dqlite://``: like False, but ``auto`` begins only with the first write.
 
     It is a value of its own, so that a program can save and restore it.
     """
@@ -35,21 +40,81 @@ class EngineControl(TransactionControl):
     Each session mode but ``auto`` begins with the first statement, unless ``autocommit`` is True.
     """
 
-    __slots__ = ("_given", "early_savepoints", "has_statements", "wants_read_committed")
+    __slots__ = (
+        "_default_mode",
+        "_given",
+        "_wants_read_committed",
+        "early_savepoints",
+        "has_statements",
+    )
 
     def __init__(self, autocommit: bool | int, isolation_level: str | None) -> None:
         """Start without an isolation level of SQLAlchemy."""
+        self._default_mode: SessionMode | None = None
+        """The dialect's mode, until the program names one."""
+        self._wants_read_committed = False
         super().__init__(autocommit, isolation_level)
-        self.wants_read_committed = False
         self.early_savepoints: tuple[str, ...] = ()
         """The savepoints from before the first write, oldest first. They were never sent."""
         self.has_statements = False
         """Whether SQLAlchemy's transaction has run a statement."""
 
+    def use_default_mode(self, mode: SessionMode) -> None:
+        """Use `mode` while no other setting says how transactions begin, and else ``auto``."""
+        self._default_mode = mode
+        self._follow_settings()
+
+    @contextmanager
+    def without_write_lock(self) -> Generator[None]:
+        """Return a block for the dialect's own reads, which must not wait for writers."""
+        mode = self._session_mode
+        self._session_mode = "auto" if locks_at_begin(mode) else mode
+        try:
+            yield
+        finally:
+            self._session_mode = mode
+
+    def _choose(self, mode: SessionMode) -> None:
+        super()._choose(mode)
+        self._default_mode = None
+
+    def _follow_settings(self) -> None:
+        if self._default_mode is None:
+            return
+
+        # SERIALIZABLE and the recipes for SQLite change one of these, often in a `connect` event.
+        is_unchanged = (
+            self._given is Autocommit.BEGIN_AT_FIRST_WRITE
+            and self.isolation_level == "IMMEDIATE"
+            and not self._wants_read_committed
+        )
+        self._session_mode = self._default_mode if is_unchanged else "auto"
+
+    @property
+    def wants_read_committed(self) -> bool:
+        """Whether the connection was given that level."""
+        return self._wants_read_committed
+
+    @wants_read_committed.setter
+    def wants_read_committed(self, value: bool) -> None:
+        self._wants_read_committed = value
+        self._follow_settings()
+
+    @property
+    def isolation_level(self) -> str | None:
+        """As in ``sqlite3``."""
+        return super().isolation_level
+
+    @isolation_level.setter
+    def isolation_level(self, value: str | None) -> None:
+        base: Any = TransactionControl.isolation_level
+        base.fset(self, value)
+        self._follow_settings()
+
     def unsent_begin(self) -> TransactionControl | None:
-        """Return these rules if READ COMMITTED has left out a BEGIN that PostgreSQL would get."""
+        """Return these rules if they have left out a BEGIN that PostgreSQL would get."""
         has_begun = self.has_statements or self.early_savepoints
-        return self if self.is_read_committed and has_begun else None
+        return self if has_begun and begins_at_write(self) else None
 
     @property
     def is_read_committed(self) -> bool:
@@ -66,6 +131,7 @@ class EngineControl(TransactionControl):
         base: Any = TransactionControl.autocommit
         base.fset(self, False if value is Autocommit.BEGIN_AT_FIRST_WRITE else value)
         self._given = value
+        self._follow_settings()
 
     @property
     def is_legacy(self) -> bool:
@@ -108,6 +174,12 @@ def begins_at_write(connection: Any) -> bool:
     if connection.autocommit is True:
         return False
     return connection.isolation_level is not None or begins_at_read(connection)
+
+
+def without_write_lock(driver: Any) -> AbstractContextManager[None]:
+    """Return that block of `EngineControl`. A connection of a ``creator`` has other rules."""
+    control = control_of(driver)
+    return control.without_write_lock() if isinstance(control, EngineControl) else nullcontext()
 
 
 class ChosenLevel(NamedTuple):
