@@ -48,6 +48,8 @@ class NewOrder(BaseModel):
 async def lifespan(_app: FastAPI) -> AsyncIterator[None]:
     """Create the tables at the start, and close the connections at the end."""
     async with engine.begin() as connection:
+        # All machines start together, and only one of them must find the tables missing.
+        await connection.exec_driver_sql("BEGIN IMMEDIATE")
         await connection.run_sync(Base.metadata.create_all)
     yield
     await engine.dispose()

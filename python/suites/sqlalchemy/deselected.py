@@ -14,6 +14,9 @@ DESELECTED = {
     r"IsolationLevelTest_dqlite.*::test_dialect_user_setting_is_restored": (
         "needs an isolation level other than the default and AUTOCOMMIT"
     ),
+    r"UnicodeSchemaTest_sqlite": (
+        "declares malformed foreign keys for a dialect named sqlite, and so needs the keys off"
+    ),
 }
 
 

@@ -10,7 +10,8 @@ from sqlalchemy.orm import Session
 from sqlalchemy.util import await_only
 
 import dqlite
-from dqlite.sqlalchemy import driver_connection
+import dqlitepy.sqlalchemy
+from dqlite.sqlalchemy import driver_connection, register_node
 from dqlite.sqlalchemy._connection import session_state
 
 stock = sa.table("stock", sa.column("n"))
@@ -80,6 +81,16 @@ def test_other_setting_replaces_the_default_mode(engines, rival, query, argument
     with engines(query, connect_args=arguments).connect() as connection:
         assert connection.scalar(READ) == 10
         assert not is_locked_out(rival)
+
+
+@own_dialect
+def test_sessions_of_a_program_for_dqlitepy_read_without_the_lock(engines, server, database, rival):
+    engines.target = f"dqlite:///{database}?node=defaults"
+    for register, locks in (dqlitepy.sqlalchemy.register_dqlite_node, False), (register_node, True):
+        register(dqlite.Client(server.address), "defaults")
+        with engines().connect() as connection:
+            assert connection.scalar(READ) == 10
+            assert is_locked_out(rival) == locks
 
 
 def test_connecting_and_pinging_need_no_lock(engines, rival):

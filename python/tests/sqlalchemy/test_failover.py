@@ -36,7 +36,7 @@ def pragma(connection: sa.Connection, name: str) -> Any:
 def test_reads_survive_a_killed_leader(engines: Any, own_trio: Any) -> None:
     engines.target = own_trio.addresses
     plain, pinging = (
-        engines("connect_timeout=45"),
+        engines("connect_timeout=45&session_mode=auto"),
         engines("connect_timeout=45", pool_pre_ping=True),
     )
     with plain.begin() as connection:
