@@ -54,7 +54,7 @@ simulate-cluster: build-tests ## whole clusters under simulated faults, for a mi
 	tools/plant-faults --check
 	DQLITE_SIM_SEED=$(SEED) DQLITE_SIM_SEEDS=$(or $(SEEDS),1000000) DQLITE_SIM_SECONDS=$(if $(SEEDS),,60) \
 	  $(if $(SEED),,$(STAGE) "simulated clusters") $(SIMULATE_CLUSTER)
-	$(if $(SEED),,$(MAKE) --assume-old=build-tests simulate-failovers simulate-pressure simulate-permits)
+	$(if $(SEED),,$(MAKE) --assume-old=build-tests simulate-failovers simulate-pressure simulate-permits simulate-yielding)
 
 .PHONY: simulate-failovers
 simulate-failovers: build-tests ## only the short runs, whose clients ask for lost replies, for 20 s; SEEDS= and SEED= as above
@@ -70,6 +70,11 @@ simulate-pressure: build-tests ## only the runs with slow disks and starved node
 simulate-permits: build-tests ## only the runs whose faults aim at the holders of read permits, for 20 s; SEEDS= and SEED= as above
 	DQLITE_SIM_SEED=$(SEED) DQLITE_SIM_SEEDS=$(or $(SEEDS),1000000) DQLITE_SIM_SECONDS=$(if $(SEEDS),,20) \
 	  $(if $(SEED),,$(STAGE) "simulated permits") $(SIMULATE) read_permits_miss_no_commit
+
+.PHONY: simulate-yielding
+simulate-yielding: build-tests ## only the runs whose transactions yield the write lock, for 10 s; SEEDS= and SEED= as above
+	DQLITE_SIM_SEED=$(SEED) DQLITE_SIM_SEEDS=$(or $(SEEDS),1000000) DQLITE_SIM_SECONDS=$(if $(SEEDS),,10) \
+	  $(if $(SEED),,$(STAGE) "simulated yielding locks") $(SIMULATE) yielding_transactions_stay_serializable
 
 .PHONY: plant-faults
 plant-faults: build-tests ## puts faults into a copy of the source, one at a time, and shows the seed that finds each (slow); NAME= for one

@@ -18,8 +18,6 @@ use super::checks::Effect;
 use super::serializability::{self, Id, Key, Lists, Transaction};
 use super::workloads::{PAUSE, Shared};
 
-/// The yielding clients have their own database, because they keep its write lock for long.
-pub const YIELDING_DATABASE: &str = "yielding";
 /// The number of clients of each mode.
 pub const CLIENTS: usize = 4;
 /// The number of keys of each table that are in use at a time.
@@ -155,6 +153,26 @@ pub fn check(config: &Config, attempts: &[Attempt]) -> Result<(Summary, Option<S
     let summary = Summary::new(attempts, order);
     let verdict = serializability::check(&transactions, &lists).and_then(|()| summary.check());
     Ok((summary, verdict.err()))
+}
+
+impl Mode {
+    /// The modes of a run.
+    pub(super) const fn all(makes_mistakes: bool) -> [Self; 2] {
+        let deferred = if makes_mistakes {
+            Self::Cheating
+        } else {
+            Self::Deferred
+        };
+        [deferred, Self::Yielding]
+    }
+
+    /// Yielding clients have their own database, because they keep its write lock for long.
+    pub fn config(self, usual: &Config) -> Config {
+        match self {
+            Self::Deferred | Self::Cheating => usual.clone(),
+            Self::Yielding => usual.clone().with_database("yielding"),
+        }
+    }
 }
 
 impl Client {

@@ -42,7 +42,7 @@ use dqlite::{Config, LogLevel};
 
 use self::clients::ClientKind;
 use self::coordination::Role;
-use self::deferred::Mode;
+use self::deferred::{Attempt, Mode, Summary};
 use self::disks::Disks;
 use self::faults::{Fault, PastFault, Schedule};
 use self::feed::Follower;
@@ -210,15 +210,14 @@ fn run_clients(
     // Clients that share a configuration also share what they know about the leader.
     let config = || Config::parse(&addresses.join(",")).map(|new| new.with_database(DATABASE));
     let concurrent_config = || config().map(|it| it.with_database(concurrent::DATABASE));
-    let yielding_config = || config().map(|it| it.with_database(deferred::YIELDING_DATABASE));
+    let modes = Mode::all(settings.makes_mistakes);
     create_tables(&config()?, &concurrent_config()?)?;
-    deferred::prepare(&yielding_config()?)?;
     let mut follower = Follower::start(&config()?)?;
     let runtime = tokio::runtime::Runtime::new()?;
     let mut python_clients = start_python_clients(settings, &addresses)?;
     (python_clients.iter_mut()).try_for_each(PythonClient::wait_ready)?;
     let (mut violations, mut past) = (Vec::new(), Past::default());
-    let (journals, readers, attempts, yielding, random) = thread::scope(|scope| {
+    let (journals, readers, attempts, random) = thread::scope(|scope| {
         let mut working = Vec::new();
         for client in ClientKind::RUST {
             for workload in Workload::ALL {
@@ -241,16 +240,11 @@ fn run_clients(
         }
         let reading = Reader::ALL
             .map(|reader| scope.spawn(move || Ok((reader, reader.run(&config()?, shared)))));
-        let mode = if settings.makes_mistakes {
-            Mode::Cheating
-        } else {
-            Mode::Deferred
+        let append = |mode: Mode| {
+            let run = move || Ok(deferred::run(&mode.config(&config()?), shared, mode)?);
+            [(); deferred::CLIENTS].map(|()| scope.spawn(run))
         };
-        let appending = [(); deferred::CLIENTS]
-            .map(|()| scope.spawn(move || Ok(deferred::run(&config()?, shared, mode)?)));
-        let yielding = [(); deferred::CLIENTS].map(|()| {
-            scope.spawn(|| Ok(deferred::run(&yielding_config()?, shared, Mode::Yielding)?))
-        });
+        let appending = modes.map(append);
         let random = [(); concurrent::CLIENTS]
             .map(|()| scope.spawn(|| Ok(concurrent::run(&concurrent_config()?, shared)?)));
         let holding = Role::ALL.map(|role| scope.spawn(move || role.run(&config()?, shared)));
@@ -261,13 +255,8 @@ fn run_clients(
         thread::sleep(SETTLED);
         shared.end();
         violations.extend(join_all(holding).err().map(|it| it.to_string()));
-        (
-            join_all(working),
-            join_all(reading),
-            join_all(appending),
-            join_all(yielding),
-            join_all(random),
-        )
+        let (journals, readers) = (join_all(working), join_all(reading));
+        (journals, readers, appending.map(join_all), join_all(random))
     });
     violations.extend(injector.check_processes().err().map(|it| it.to_string()));
     violations.dedup();
@@ -276,26 +265,37 @@ fn run_clients(
     violations.extend(follower.check(&config()?)?);
     violations.extend(read_levels::check(&readers));
     violations.extend(coordination::check(&config()?)?);
-    let attempts: Vec<_> = attempts?.into_iter().flatten().collect();
-    let (summary, violation) = deferred::check(&config()?, &attempts)?;
-    violations.extend(violation);
-    let yielding: Vec<_> = yielding?.into_iter().flatten().collect();
-    let (yielding, violation) = deferred::check(&yielding_config()?, &yielding)?;
-    violations.extend(violation.map(|it| format!("yielding: {it}")));
+    let summaries = check_lists(&config()?, modes.into_iter().zip(attempts), &mut violations)?;
     let random: Vec<_> = random?.into_iter().flatten().collect();
     violations.extend(concurrent::check(&concurrent_config()?, &random)?);
-    let mut report = Report::new(&past.faults, &journals, summary, violations);
+    let mut report = Report::new(&past.faults, &journals, summaries, violations);
     past.judge_unknown_outcomes(injector.cluster, &journals, &mut report);
-    report.yielding = yielding;
     report.concurrent = concurrent::Summary::of(&random);
     report.calls += readers.iter().map(|(_, seen)| seen.len()).sum::<usize>();
     Ok(report)
+}
+
+/// Checks the transactions that read first, for each of their modes.
+fn check_lists(
+    config: &Config,
+    runs: impl Iterator<Item = (Mode, Result<Vec<Vec<Attempt>>, Error>)>,
+    violations: &mut Vec<String>,
+) -> Result<Vec<(Mode, Summary)>, Error> {
+    let mut summaries = Vec::new();
+    for (mode, clients) in runs {
+        let attempts: Vec<_> = clients?.into_iter().flatten().collect();
+        let (summary, violation) = deferred::check(&mode.config(config), &attempts)?;
+        violations.extend(violation);
+        summaries.push((mode, summary));
+    }
+    Ok(summaries)
 }
 
 fn create_tables(config: &Config, concurrent_config: &Config) -> Result<(), Error> {
     for prepare in [workloads::prepare, deferred::prepare, coordination::prepare] {
         prepare(config)?;
     }
+    deferred::prepare(&Mode::Yielding.config(config))?;
     Ok(concurrent::prepare(concurrent_config)?)
 }
 

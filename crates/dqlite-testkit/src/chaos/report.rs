@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::clients::ClientKind;
-use super::deferred::Summary;
+use super::deferred::{Mode, Summary};
 use super::faults::{Fault, PastFault};
 use super::unknown_outcomes::Verdict;
 use super::workloads::Journal;
@@ -22,10 +22,8 @@ pub struct Report {
     pub calls: usize,
     /// The number of failed calls and the text of one, by kind of client and of error.
     pub errors: BTreeMap<(ClientKind, String), (usize, String)>,
-    /// How the deferred transactions ended.
-    pub deferred: Summary,
-    /// How the yielding transactions ended.
-    pub yielding: Summary,
+    /// How the transactions ended that read first.
+    pub deferred: Vec<(Mode, Summary)>,
     /// How the random concurrent transactions ended.
     pub concurrent: super::concurrent::Summary,
     /// The writes whose outcome has stayed unknown.
@@ -39,7 +37,7 @@ impl Report {
     pub fn new(
         faults: &[PastFault],
         journals: &[Journal],
-        deferred: Summary,
+        deferred: Vec<(Mode, Summary)>,
         mut violations: Vec<String>,
     ) -> Self {
         let mut outages: BTreeMap<_, (usize, BTreeMap<_, Duration>)> = BTreeMap::new();
@@ -73,7 +71,6 @@ impl Report {
             calls: journals.iter().map(|journal| journal.calls).sum(),
             errors,
             deferred,
-            yielding: Summary::default(),
             concurrent: super::concurrent::Summary::default(),
             unknown: Verdict::default(),
             violations,
@@ -124,8 +121,11 @@ impl fmt::Display for Report {
             let text = text.lines().next().unwrap_or_default();
             writeln!(f, "  {client:12}{count:5}  {kind}, such as: {text}")?;
         }
-        write!(f, "{}deferred: {}", self.unknown, self.deferred)?;
-        write!(f, "yielding: {}{}", self.yielding, self.concurrent)?;
+        write!(f, "{}", self.unknown)?;
+        for (mode, summary) in &self.deferred {
+            write!(f, "{mode:?}: {summary}")?;
+        }
+        write!(f, "{}", self.concurrent)?;
         for violation in &self.violations {
             writeln!(f, "VIOLATION: {violation}")?;
         }

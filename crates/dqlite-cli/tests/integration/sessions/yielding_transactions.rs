@@ -16,7 +16,6 @@ fn long_tier_random_yielding_transactions_are_serializable() {
     let cluster = Cluster::start(Path::new(EXECUTABLE), 1).unwrap();
     cluster.wait_for_leader().unwrap();
     let config = Config::parse(&cluster.address(0)).unwrap();
-    let config = config.with_database(deferred::YIELDING_DATABASE);
     deferred::prepare(&config).unwrap();
 
     let shared = Shared::new();
