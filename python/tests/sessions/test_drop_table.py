@@ -290,3 +290,18 @@ def test_refused_drop_leaves_a_full_text_index_as_it_was(conn, begin):
 
     assert column(conn, "SELECT word FROM words('kept')") == ["kept"]
     assert conn.fetchval("PRAGMA integrity_check") == "ok"
+
+
+def test_change_that_a_full_text_table_keeps_in_memory_counts(conn):
+    conn.executescript("""
+        CREATE TABLE post (id INTEGER PRIMARY KEY, up REFERENCES post ON DELETE CASCADE);
+        CREATE VIRTUAL TABLE words USING fts5(word, content='', columnsize=0);
+        CREATE TRIGGER unindex AFTER DELETE ON post BEGIN
+            INSERT INTO words (words, rowid, word) VALUES ('delete', old.id, 'tea');
+        END;
+        INSERT INTO post VALUES (1, NULL), (2, 1);
+        INSERT INTO words (rowid, word) VALUES (1, 'tea'), (2, 'tea')""")
+
+    with conn.transaction():
+        assert_refused(conn, text="would delete or change rows of words")
+    assert column(conn, "SELECT rowid FROM words('tea')") == [1, 2]

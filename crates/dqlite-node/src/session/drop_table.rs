@@ -52,7 +52,15 @@ pub(super) fn guard<T>(
         run("SAVEPOINT dqlite_drop").map_err(of_sqlite)?;
     }
 
-    let (stepped, cascade) = match connection.watch_drop(step) {
+    // The second savepoint makes them write what a trigger of the drop has left there.
+    let step_and_flush = || {
+        let stepped = step()?;
+        if has_savepoint {
+            run("SAVEPOINT dqlite_flush; RELEASE dqlite_flush").map_err(of_sqlite)?;
+        }
+        Ok(stepped)
+    };
+    let (stepped, cascade) = match connection.watch_drop(step_and_flush) {
         Ok(watched) => watched,
         Err(error) => (Err(of_sqlite(error)), None),
     };
@@ -63,9 +71,10 @@ pub(super) fn guard<T>(
             return stepped;
         }
 
-        let ending = match cascade {
-            Some(_) => "ROLLBACK TO dqlite_drop; RELEASE dqlite_drop",
-            None => "RELEASE dqlite_drop",
+        let ending = if stepped.is_ok() && cascade.is_none() {
+            "RELEASE dqlite_drop"
+        } else {
+            "ROLLBACK TO dqlite_drop; RELEASE dqlite_drop"
         };
         // The client must not commit a drop that could not be undone.
         run(ending).map_err(|error| {
