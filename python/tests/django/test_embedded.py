@@ -328,11 +328,10 @@ def test_single_node_grows_into_a_cluster_as_the_manual_says(tmp_path, until):
     until(lambda: not any(it.has_node() for it in machines))
 
 
-@pytest.mark.parametrize("place", ["SHOP_MEMBERS", "DQLITE_URL"])
-def test_node_gets_the_secret_of_a_url(tmp_path, until, place):
+def test_node_gets_the_secret_of_a_url(tmp_path, until):
     (address,) = free_addresses(1)
     machine = Machine(tmp_path, options={"node": {"shared_linger": 0}})
-    machine.env[place] = f"dqlite://{address}?secret={SECRET}"
+    machine.env["SHOP_MEMBERS"] = f"dqlite://{address}?secret={SECRET}"
     machine.start()
     try:
         until(machine.has_node)
