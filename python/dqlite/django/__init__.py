@@ -15,8 +15,9 @@ The ENGINE ``dqlite.django`` is the same backend.
 
 With ``data_dir``, HOST names the members of the cluster, and each of them runs a node. The node
 starts with the server's WSGI or ASGI handler. If the alias is not the default one, add
-``"dqlite.django"`` to INSTALLED_APPS, because Django loads such a backend late. Without HOST the
-hosts come from the environment (``DQLITE_URL``, ``DQLITE_HOSTS``).
+``"dqlite.django"`` to INSTALLED_APPS, because Django loads such a backend late. Without HOST,
+``data_dir`` means a single node. Without both, the hosts come from the environment
+(``DQLITE_URL``, ``DQLITE_HOSTS``).
 
 OPTIONS accepts the options of `dqlite.connect` and either ``isolation_level`` or
 ``transaction_mode``. ``manage.py dbshell`` passes the arguments after ``--`` to the shell.

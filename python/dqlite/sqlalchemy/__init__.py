@@ -26,8 +26,8 @@ on the driver with ``BEGIN`` in a ``begin`` event. `run_transaction` and the exe
 ``dqlite_session_mode`` override the ``session_mode`` of the URL.
 
 ``with_for_update()``, which ``sqlite://`` ignores, takes the write lock. Inside an open deferred
-transaction it fails, as a first write does, if the transaction's reads have changed. A leader
-before version 0.5.0 takes no lock there.
+transaction it fails, as a first write does, if the transaction's reads have changed. An
+upstream leader takes no lock there.
 
 After a failover, a ``Connection`` gets its isolation level and session mode back with its next
 statement. A raw cursor before that lacks them.

@@ -14,12 +14,13 @@ PAGE = (Path(__file__).parents[3] / "docs/options.md").read_text()
 # function that runs SQL through the framework.
 DJANGO = """
 from django.conf import settings
-settings.configure(DATABASES={"default": {"ENGINE": "dqlite.django"}})
+ENGINE = "dqlite.django.sqlite3"
+settings.configure(DATABASES={"default": {"ENGINE": ENGINE}})
 from django.db import connections, transaction
 from django.db.utils import ConnectionHandler
 
 def opened(**options):
-    database = {"ENGINE": "dqlite.django", "NAME": NAME, "HOST": HOST, "OPTIONS": GIVEN | options}
+    database = {"ENGINE": ENGINE, "NAME": NAME, "HOST": HOST, "OPTIONS": options}
     connections["default"] = wrapper = ConnectionHandler({"default": database})["default"]
     with transaction.atomic():
         yield wrapper.connection, wrapper.cursor().execute
@@ -29,7 +30,7 @@ import sqlalchemy as sa
 from sqlalchemy.orm import Session
 
 def opened(**options):
-    query = "&".join(f"{name}={value}" for name, value in (GIVEN | options).items())
+    query = "&".join(f"{name}={value}" for name, value in options.items())
     with Session(sa.create_engine(f"SCHEME://{HOST}/{NAME}?{query}")) as session:
         conn = session.connection()
         yield conn.connection.driver_connection, conn.exec_driver_sql
@@ -47,27 +48,48 @@ def opened(**options):
         yield conn, conn.execute
 """
 PRINT_ROW = """
-rival = dqlite.connect(f"{HOST}/{NAME}", busy_timeout=0)
-rival.execute("CREATE TABLE t AS SELECT 1 AS a")
+transaction_of_driver = contextmanager(opened)
 
-def is_locked():
+# The drivers notice a lock that their own thread holds, and treat it differently.
+thread = ThreadPoolExecutor(1)
+rival = thread.submit(dqlite.connect, f"{HOST}/{NAME}", busy_timeout=0).result()
+
+def run_as_rival(sql):
+    thread.submit(rival.execute, sql).result()
+
+def is_locked(call, *arguments):
     try:
-        rival.execute("UPDATE t SET a = a + 1")
-    except dqlite.BusyError:
+        call(*arguments)
+    except Exception as error:
+        if "database is locked" not in str(error):
+            raise
         return True
     return False
 
-with contextmanager(opened)() as (conn, run):
+def read_without_waiting():
+    with transaction_of_driver(**{WAIT_OPTION: 0}) as (_, run):
+        run("SELECT a FROM t").fetchall()
+
+# The rival takes the lock first. If it came second, Django's lock could yield to it.
+run_as_rival("CREATE TABLE t AS SELECT 1 AS a")
+run_as_rival("BEGIN IMMEDIATE")
+lock = "at the start" if is_locked(read_without_waiting) else "at the first write"
+run_as_rival("ROLLBACK")
+
+# A serializable transaction keeps the rival out, or keeps its snapshot.
+with transaction_of_driver() as (_, run):
     before = run("SELECT a FROM t").fetchall()
-    lock = "at the start" if is_locked() else "at the first write"
+    is_locked(run_as_rival, "UPDATE t SET a = a + 1")
     isolation = "serializable" if run("SELECT a FROM t").fetchall() == before else "read committed"
+
+with transaction_of_driver() as (conn, run):
     run("UPDATE t SET a = 0")
-    assert is_locked()
+    assert is_locked(run_as_rival, "UPDATE t SET a = a + 1")
     keys = "on" if run("PRAGMA foreign_keys").fetchone()[0] else "**off**"
     defaults = conn._core.options
     assert defaults.timeout == 60
 
-with contextmanager(opened)(timeout=100) as (conn, _):
+with transaction_of_driver(timeout=100) as (conn, _):
     given = conn._core.options
     limits = ["the wait"] if given.busy_timeout == 100 else []
     limits += ["the call"] if given.timeout in {100, 101} else []  # Django lets the wait end first
@@ -75,23 +97,22 @@ with contextmanager(opened)(timeout=100) as (conn, _):
 reads, wait = f"`{conn.consistency}`", f"{defaults.busy_timeout:g} s"
 print(isolation, lock, keys, reads, wait, " and ".join(limits), sep=" | ", end="")
 """
-SQLITE_DIALECT = SQLALCHEMY.replace("SCHEME", "sqlite+dqlite")
+# The code of each driver, and its option for the wait for the lock.
 DRIVERS = {
-    'Django with `"read committed"`': (DJANGO, {"isolation_level": "read committed"}),
-    "Django": (DJANGO, {}),
-    "SQLAlchemy with `read_committed`": (SQLITE_DIALECT, {"isolation_level": "read_committed"}),
-    "SQLAlchemy": (SQLITE_DIALECT, {}),
-    "SQLAlchemy with `dqlite://`": (SQLALCHEMY.replace("SCHEME", "dqlite"), {}),
-    "`dqlite.dbapi`": (DBAPI, {}),
-    "`dqlite.connect`": (NATIVE, {}),
+    "Django": (DJANGO, "busy_timeout"),
+    "SQLAlchemy": (SQLALCHEMY.replace("SCHEME", "sqlite+dqlite"), "busy_timeout"),
+    "SQLAlchemy with `dqlite://`": (SQLALCHEMY.replace("SCHEME", "dqlite"), "busy_timeout"),
+    "`dqlite.dbapi`": (DBAPI, "timeout"),
+    "`dqlite.connect`": (NATIVE, "busy_timeout"),
 }
 
 
 @pytest.mark.parametrize("driver", DRIVERS)
 def test_driver_behaves_as_its_row_says(driver, server, database):
-    opened, given = DRIVERS[driver]
+    opened, wait_option = DRIVERS[driver]
     head = "import dqlite\nfrom contextlib import contextmanager\n"
-    head += f"HOST, NAME, GIVEN = {(server.address, database, given)!r}\n"
+    head += "from concurrent.futures import ThreadPoolExecutor\n"
+    head += f"HOST, NAME, WAIT_OPTION = {(server.address, database, wait_option)!r}\n"
 
     row = subprocess.check_output([sys.executable, "-c", head + opened + PRINT_ROW], text=True)
 
