@@ -45,8 +45,8 @@ _IS_OF_PAGE: Final = (
 )
 _CONFLICT: Final = (
     "{error}. {reason}, and what it has read has changed since. The block has written nothing, and "
-    "cannot write any more. To keep other writers out, use select_for_update() in its first query, "
-    "or set OPTIONS['transaction_mode'] to 'IMMEDIATE' in the settings of this worker"
+    "cannot write any more. To keep other writers out, begin it with a select_for_update() that "
+    "fetches rows, or set OPTIONS['transaction_mode'] to 'IMMEDIATE' in the settings of this worker"
 )
 
 
@@ -209,8 +209,21 @@ class TransactionModes:
     def _make_lock_firm(self) -> None:
         try:
             self._run_unlogged(TAKE_WRITE_LOCK)
+            if not self._driver._core.holds_write_lock:  # noqa: SLF001 - of this package
+                self._lock_by_nested_begin()
         except Error as error:
             if not _is_read_only(error):
+                raise
+
+    def _lock_by_nested_begin(self) -> None:
+        """Take the lock on a leader that ignores the request: upstream, or 0.4.0 in an upgrade.
+
+        Inside a transaction, this statement takes the lock and then fails as nested.
+        """
+        try:
+            self._run_unlogged("BEGIN IMMEDIATE")
+        except Error as error:
+            if getattr(error.__cause__, "code", None) != codes.SQLITE_ERROR:
                 raise
 
     def _is_default(self) -> bool:

@@ -80,6 +80,14 @@ def test_writer_outwaits_the_timeout_of_the_node(remote):
     check("writer_outwaits_the_node", **remote)
 
 
+def test_pages_with_a_cache_in_the_database_have_no_conflict(remote):
+    check("pages_with_a_cache_in_the_database_take_turns", **remote)
+
+
+def test_page_locks_for_update_on_a_leader_that_ignores_the_request(remote):
+    check("page_locks_for_update_without_the_request", **remote)
+
+
 def test_named_mode_applies_to_pages(remote):
     check("page_has_the_lock", OPTIONS={"transaction_mode": "IMMEDIATE"}, **remote)
 

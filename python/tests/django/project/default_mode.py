@@ -14,17 +14,20 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from unittest import mock
 
 import django
 import pytest
 from asgiref.testing import ApplicationCommunicator
 from django.conf import settings
 from django.core.asgi import get_asgi_application
+from django.core.cache import cache
+from django.core.management import call_command
 from django.core.wsgi import get_wsgi_application
 from django.db import OperationalError, connection, connections, models, transaction
 from django.http import HttpResponse
 from django.test import Client, RequestFactory
-from django.test.utils import CaptureQueriesContext
+from django.test.utils import CaptureQueriesContext, override_settings
 from django.urls import path
 
 import dqlite
@@ -393,6 +396,27 @@ def page_locks_for_update():
 
     request("GET", page)
     assert value() == 1
+
+
+def pages_with_a_cache_in_the_database_take_turns():
+    backend = {"BACKEND": "django.core.cache.backends.db.DatabaseCache", "LOCATION": "cache"}
+    with override_settings(CACHES={"default": backend}):
+        call_command("createcachetable")
+
+        # Each page finds an expired entry, and deletes it.
+        def page():
+            cache.get_or_set("menu", value, timeout=-1)
+            value()
+
+        with ThreadPoolExecutor(4) as visitors:
+            list(visitors.map(lambda _: request("GET", page), range(40)))
+        assert needs_lock(partial(request, "GET", value))
+
+
+def page_locks_for_update_without_the_request():
+    # Upstream and 0.4.0 ignore the request for the lock, as any node ignores this PRAGMA.
+    with mock.patch("dqlite.django._transaction_modes.TAKE_WRITE_LOCK", "PRAGMA unknown"):
+        page_locks_for_update()
 
 
 def only_the_block_of_a_page_is_deferred():
