@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{io, mem};
 
 use dqlite_log::File;
 
-use crate::commit::yielding::TimedWait;
 use crate::error::Error;
 use crate::state::State;
 
@@ -122,6 +121,15 @@ pub trait Host: Send + Sync + 'static {
     /// Waits while the next piece of a draft would take the room of small commits, or would leave a
     /// follower behind. The wait has a deadline, and ends with the interrupt.
     fn pace_draft(&self, _interrupt: &dyn Interrupt) {}
+}
+
+/// A wait that fails at its end: that of a writer for the lock, or a drain.
+#[derive(Clone, Copy, Debug)]
+pub struct TimedWait {
+    /// When the wait has begun.
+    pub start: Instant,
+    /// How long it may last.
+    pub timeout: Duration,
 }
 
 /// An allocation of disk space, for the pages that have not reached the log yet. It counts in a sum

@@ -83,7 +83,6 @@ pub use crate::commit::receipts::{Lookup, Receipts};
 pub use crate::commit::summary::Subscription;
 pub use crate::commit::transaction::MAX_TRANSACTION_BYTES;
 pub use crate::commit::write_lock::LockProbe;
-pub use crate::commit::yielding::{TimedWait, YIELD_TIMEOUT};
 pub use crate::concurrent::inputs::Inputs;
 pub use crate::connection::Connection;
 pub use crate::connection::rowid_supply::{
@@ -101,7 +100,7 @@ pub use crate::format::entry::{
 };
 pub use crate::format::snapshot::Snapshot;
 pub use crate::format::trailer::{MAX_RECEIPT_REPLY_BYTES, Receipt};
-pub use crate::host::{DiskClaim, Host, Interrupt};
+pub use crate::host::{DiskClaim, Host, Interrupt, TimedWait};
 pub use crate::page::pool::{
     PAGE_BYTES, Page, PageBuffer, prepare_chunks_with, release_free_pages,
 };

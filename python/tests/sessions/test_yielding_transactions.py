@@ -146,6 +146,20 @@ def test_late_waiter_passes_a_queue_of_reports(holder, connect, sessions, until)
     assert (holder.fetchval(FIRST_ROW), connect().fetchval(FIRST_ROW)) == (10, 11)
 
 
+def test_waiter_without_time_takes_no_lock_away_for_another(holder, connect, sessions, until):
+    with ThreadPoolExecutor() as threads:
+        until(lambda: any(it.holds_lock and it.transaction_age > 0.3 for it in sessions()))
+        next_one = threads.submit(connect(HOUR).execute, SAME_ROW)
+        until(lambda: any(it.waits_for for it in sessions()))
+        with pytest.raises(dqlite.BusyError):
+            connect(busy_timeout=0).execute(SAME_PAGE)
+
+        holder.execute(SAME_ROW)
+        holder.execute("COMMIT")
+        next_one.result()
+    assert holder.fetchval(FIRST_ROW) == 12
+
+
 def test_timeout_behind_a_firm_holder_leaves_no_transaction(holder, connect):
     holder.execute(WRITE)
     other = connect(busy_timeout=0)
@@ -190,8 +204,10 @@ class TestHandover:
         with dqlite.Client(trio.addresses) as client:
             yield client
 
-    def test_drain_waits_for_a_holder_that_has_only_read(self, holder, client):
+    @pytest.mark.parametrize("age", [0, 5])
+    def test_drain_waits_for_a_holder_that_has_only_read(self, holder, client, until, age):
         leader = client.leader()
+        until(lambda: any(it.holds_lock and it.transaction_age >= age for it in client.sessions()))
         with ThreadPoolExecutor() as threads:
             transfer = threads.submit(client.transfer, 0)
             # A payment takes longer than a drain waits for a deferred transaction.

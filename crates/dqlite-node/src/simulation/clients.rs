@@ -52,7 +52,6 @@ pub(super) struct Sessions {
     pub(super) bulk_reader: Option<(Connection, u32)>,
     /// The commits whose clients have given up.
     pub(super) orphans: Vec<PendingCommit>,
-    pub(super) yielding: super::yielding::Transactions,
 }
 
 impl Sessions {

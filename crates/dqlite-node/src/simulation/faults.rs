@@ -124,6 +124,7 @@ impl World {
         // No client learns the outcome of its request.
         std::mem::take(&mut self.sessions[number]);
         std::mem::take(&mut self.fresh_sessions[number]);
+        std::mem::take(&mut self.yielding[number]);
         self.end_sessions(number);
         self.plan(time, Event::TurnOn(number));
     }

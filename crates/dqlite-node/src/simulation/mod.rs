@@ -84,9 +84,10 @@ struct World {
     events: BTreeMap<(Duration, u64), Event>,
     planned: u64,
     servers: Vec<Server>,
-    /// These three belong to the process of the server with the same number.
+    /// These four belong to the process of the server with the same number.
     sessions: [Sessions; SERVERS],
     fresh_sessions: [FreshSessions; SERVERS],
+    yielding: [yielding::Transactions; SERVERS],
     memberships: [Option<Membership>; SERVERS],
     network: Network,
     history: History,
@@ -219,6 +220,7 @@ impl World {
             servers: (0..SERVERS).map(server).collect(),
             sessions: Default::default(),
             fresh_sessions: Default::default(),
+            yielding: Default::default(),
             memberships: Default::default(),
             network: Network::new(scenario.latency),
             history: History::default(),

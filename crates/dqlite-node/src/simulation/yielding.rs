@@ -70,7 +70,7 @@ impl World {
 
         // A transaction that has only read goes on after the end of its leadership.
         let is_busy = |server: &usize| {
-            let Transactions { open, ending } = &self.sessions[*server].yielding;
+            let Transactions { open, ending } = &self.yielding[*server];
             self.servers[*server].status().is_elected() || open.len() + ending.len() > 0
         };
         let servers: Vec<usize> = (0..SERVERS).filter(is_busy).collect();
@@ -84,7 +84,7 @@ impl World {
     pub(super) fn step_yielding(&mut self, server: usize) {
         self.end_decided_transactions(server);
 
-        let open = &mut self.sessions[server].yielding.open;
+        let open = &mut self.yielding[server].open;
         let number = self.random.usize(..MAX_TRANSACTIONS);
         if number >= open.len() {
             return self.begin_yielding(server);
@@ -101,7 +101,7 @@ impl World {
                 let mut ending = connection.end_statement(has_succeeded);
                 assert!(ending.poll(), "a query waits for a commit in flight");
                 if connection.wait(ending).is_ok() && has_succeeded {
-                    self.sessions[server].yielding.open.push(transaction);
+                    self.yielding[server].open.push(transaction);
                 }
             }
         }
@@ -120,7 +120,7 @@ impl World {
             return;
         }
 
-        let open_ones = &self.sessions[server].yielding.open;
+        let open_ones = &self.yielding[server].open;
         let is_held = open_ones.iter().any(|it| !it.has_yielded);
         if is_held && self.random.u8(..4) > 0 {
             return;
@@ -146,14 +146,14 @@ impl World {
             written: None,
         };
         if self.history.yielding.exists {
-            return self.sessions[server].yielding.open.push(transaction);
+            return self.yielding[server].open.push(transaction);
         }
         let create = format!("{CREATE}; INSERT OR IGNORE INTO log VALUES (1, 0, 0); COMMIT");
         self.end(server, transaction, &create);
     }
 
     fn make_holder_yield(&mut self, server: usize) {
-        for other in &mut self.sessions[server].yielding.open {
+        for other in &mut self.yielding[server].open {
             other.connection.yield_lock();
             other.has_yielded = true;
         }
@@ -203,13 +203,13 @@ impl World {
         // After a failure, closing the connection rolls back.
         if transaction.connection.sqlite().execute_batch(sql).is_ok() {
             let ending = transaction.connection.end_statement(true);
-            let transactions = &mut self.sessions[server].yielding;
+            let transactions = &mut self.yielding[server];
             transactions.ending.push((transaction, ending));
         }
     }
 
     fn end_decided_transactions(&mut self, server: usize) {
-        let ending = &mut self.sessions[server].yielding.ending;
+        let ending = &mut self.yielding[server].ending;
         let table = &mut self.history.yielding;
         for (transaction, ending) in ending.extract_if(.., |(_, ending)| ending.poll()) {
             if transaction.connection.wait(ending).is_ok() {

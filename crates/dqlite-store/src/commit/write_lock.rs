@@ -19,9 +19,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread, ThreadId};
 use std::time::{Duration, Instant};
 
-use super::yielding::{Holder, TimedWait, yield_time};
+use super::yielding::{Holder, yield_time};
 use crate::concurrent::rowids::Rowids;
-use crate::host::{Host, Interrupt};
+use crate::host::{Host, Interrupt, TimedWait};
 use crate::invariant::invariant;
 use crate::sync::lock;
 
@@ -193,9 +193,11 @@ impl WriteLock {
                 Kind::Firm | Kind::Yielding => {}
             }
 
-            // A learned guard has given up long before a holder must yield.
+            // A learned guard has given up long before a holder must yield. And a waiter without
+            // time would only give the lock to the one ahead of it.
+            let can_gain = !left.is_zero() || lock(&self.queue).position(guard.number) == Some(1);
             let mut until_yield = Duration::MAX;
-            if guard.kind != Kind::Learned {
+            if guard.kind != Kind::Learned && can_gain {
                 until_yield = self.take_yielding_lock(guard.number, waiter, host.drain());
                 if until_yield.is_zero() {
                     continue;

@@ -11,19 +11,12 @@
 
 use std::time::{Duration, Instant};
 
+use crate::host::TimedWait;
+
 /// How long a holder that has not written keeps others waiting.
-pub const YIELD_TIMEOUT: Duration = Duration::from_secs(5);
+const YIELD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Each holder has this time, so a short transaction also succeeds in a long queue.
 const MIN_HOLD_TIME: Duration = Duration::from_millis(250);
-
-/// A wait that fails at its end: that of a writer for the lock, or a drain.
-#[derive(Clone, Copy, Debug)]
-pub struct TimedWait {
-    /// When the wait has begun.
-    pub start: Instant,
-    /// How long it may last.
-    pub timeout: Duration,
-}
 
 /// The holder of a yielding lock, as its waiters see it.
 #[derive(Clone, Copy)]
@@ -33,25 +26,16 @@ pub(super) struct Holder {
     pub(super) first_wait: Instant,
 }
 
-impl TimedWait {
-    /// The earlier of `time` and the start of the last fifth of this wait.
-    fn hasten(self, time: Instant) -> Instant {
-        match self.start.checked_add(self.timeout / 5 * 4) {
-            Some(last_fifth) => time.min(last_fifth),
-            None => time,
-        }
-    }
-}
-
 /// When `waiter` takes the lock away from `holder`.
 pub(super) fn yield_time(holder: Holder, waiter: TimedWait, drain: Option<TimedWait>) -> Instant {
-    // Without the waiter's own timeout, six reports in a row would fail a writer that waits 25 s.
-    let mut time = waiter.hasten(holder.first_wait + YIELD_TIMEOUT);
+    let mut time = holder.first_wait + YIELD_TIMEOUT;
 
-    // The waiter must commit before the handover. And a drain waits for a holder only during its
-    // first seconds, so a waiter must not make it wait for an older one.
-    if let Some(drain) = drain {
-        time = drain.hasten(time.min(holder.held_since + YIELD_TIMEOUT));
+    // Without the waiter's own timeout, six reports in a row would fail a writer that waits 25 s.
+    // And in a drain, the waiter must commit before the handover.
+    for wait in [Some(waiter), drain].into_iter().flatten() {
+        if let Some(last_fifth) = wait.start.checked_add(wait.timeout / 5 * 4) {
+            time = time.min(last_fifth);
+        }
     }
 
     time.max(holder.held_since + MIN_HOLD_TIME)
@@ -81,7 +65,7 @@ mod tests {
             (21_000, 21_000, (0, 25_000), None, 21_250),
             (0, 100, (100, 0), None, 250),
             // A drain.
-            (0, 9_000, (9_000, 25_000), Some((9_500, 5_000)), 5_000),
+            (0, 6_000, (6_000, 25_000), Some((9_500, 5_000)), 11_000),
             (9_000, 9_000, (9_000, 25_000), Some((9_500, 5_000)), 13_500),
             (9_000, 9_000, (9_000, 25_000), Some((9_000, 50)), 9_250),
         ] {

@@ -477,8 +477,8 @@ impl Connection {
     }
 
     /// Waits for the write lock on behalf of the deferred transaction that the next statement
-    /// begins. Its first write makes the lock firm. Until then, the lock yields to writers that have
-    /// waited for [some time](crate::YIELD_TIMEOUT). A connection that only reads takes no lock.
+    /// begins. Its first write makes the lock firm. Until then, the lock yields to writers that
+    /// have waited for long. A connection that only reads takes no lock.
     pub fn lock_yielding(&self) -> Result<(), Error> {
         // The view reports any other reason at the end of the statement.
         lock(&self.view).lock_yielding().map_err(|_| Error::Busy)
@@ -488,12 +488,6 @@ impl Connection {
     /// not the real one.
     pub fn yield_lock(&self) {
         lock(&self.view).yield_lock();
-    }
-
-    /// Returns true if the open transaction has begun with a yielding lock, and has not asked for a
-    /// firm one. It may have yielded.
-    pub fn is_yielding(&self) -> bool {
-        lock(&self.view).is_yielding()
     }
 
     /// Keeps others from committing until the open concurrent transaction ends, or until a writer

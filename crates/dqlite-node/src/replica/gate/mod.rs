@@ -16,7 +16,7 @@ pub(crate) mod state;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use dqlite_store::TimedWait;
+use dqlite_store::{LockProbe, TimedWait};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -172,9 +172,8 @@ impl Gate {
 
 impl Pass<'_> {
     /// Tells that the transaction has just got a yielding write lock.
-    pub(crate) fn note_yielding_lock(&self) {
-        let now = Instant::now();
-        let change = |state: &mut GateState| state.note_yielding_lock(self.number, now);
+    pub(crate) fn note_yielding_lock(&self, probe: LockProbe) {
+        let change = |state: &mut GateState| state.note_yielding_lock(self.number, probe);
         self.gate.change_holder(change);
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use dqlite_store::{TimedWait, YIELD_TIMEOUT};
+use dqlite_store::{LockProbe, TimedWait};
 
 /// The longest drain. A writer may call a payment service before it commits, and a rollback would
 /// not undo the charge.
@@ -35,9 +35,8 @@ struct Holder {
     since: Instant,
     /// True if it has the write lock, or runs a statement that may take the lock.
     may_write: bool,
-    /// With a yielding lock, it counts as a writer until then: it may be calling a payment service.
-    /// After that time it is probably a report, and the handover may take its lock.
-    yields_at: Option<Instant>,
+    /// Present if it has begun with a yielding lock. Its own thread does not notice the yield.
+    yielding_lock: Option<LockProbe>,
 }
 
 /// What happens to a request that would begin a write or a transaction.
@@ -57,6 +56,14 @@ pub(crate) struct Drain {
     pub(crate) deadline: Instant,
 }
 
+impl Holder {
+    /// A yielding transaction counts while it has the lock: it may be calling a payment service.
+    fn is_writer(&self) -> bool {
+        let holds = |probe: &LockProbe| probe.position() == Some(0);
+        self.may_write || self.yielding_lock.as_ref().is_some_and(holds)
+    }
+}
+
 impl GateState {
     pub(crate) const fn is_closed(&self) -> bool {
         self.closers > 0 || self.has_stopped
@@ -74,7 +81,7 @@ impl GateState {
         let holder = Holder {
             since: now,
             may_write: true,
-            yields_at: None,
+            yielding_lock: None,
         };
         self.passes.insert(self.last_pass, holder);
         Admission::Pass(self.last_pass)
@@ -85,9 +92,9 @@ impl GateState {
         holder.may_write = may_write;
     }
 
-    pub(crate) fn note_yielding_lock(&mut self, pass: u64, now: Instant) {
+    pub(crate) fn note_yielding_lock(&mut self, pass: u64, probe: LockProbe) {
         let holder = self.passes.get_mut(&pass).expect("a pass leaves once");
-        holder.yields_at = Some(now + YIELD_TIMEOUT);
+        holder.yielding_lock = Some(probe);
     }
 
     pub(crate) fn leave(&mut self, pass: u64) {
@@ -127,21 +134,16 @@ impl GateState {
     /// leader. A young one may still write.
     pub(crate) fn is_drained(&self, drain: Drain) -> bool {
         let is_old = |since| drain.begun.saturating_duration_since(since) >= READER_TIMEOUT;
-        let is_report = |holder: &Holder| {
-            !holder.may_write && is_old(holder.since) && holder.yields_at <= Some(drain.begun)
-        };
-        self.passes.values().all(is_report)
+        (self.passes.values()).all(|holder| !holder.is_writer() && is_old(holder.since))
     }
 
     /// When the drain gives up on the transactions that are open now.
     pub(crate) fn expiry(&self, drain: Drain) -> Instant {
-        if self.passes.values().any(|holder| holder.may_write) {
-            return drain.deadline;
+        if self.passes.values().any(Holder::is_writer) {
+            drain.deadline
+        } else {
+            drain.deadline.min(drain.begun + READER_TIMEOUT)
         }
-
-        let yields = self.passes.values().filter_map(|holder| holder.yields_at);
-        let last = yields.fold(drain.begun + READER_TIMEOUT, Instant::max);
-        drain.deadline.min(last)
     }
 
     /// Undoes one [`Self::close`]. The wait of its drain has ended at `drained`.
@@ -165,23 +167,6 @@ mod tests {
             Admission::Pass(number) => number,
             other => panic!("{other:?}"),
         }
-    }
-
-    #[test]
-    fn drain_waits_for_a_yielding_lock_during_its_first_seconds() {
-        let (mut gate, start) = (GateState::default(), Instant::now());
-        let at = |ms| start + Duration::from_millis(ms);
-        let holder = pass(&mut gate, at(0));
-        gate.note_yielding_lock(holder, at(1000));
-        gate.set_may_write(holder, false);
-
-        let drain = gate.close(at(3000));
-        assert!(!gate.is_drained(drain));
-        assert_eq!(gate.expiry(drain), at(6000));
-        gate.open(drain, at(3000), at(3000));
-
-        let drain = gate.close(at(6000));
-        assert!(gate.is_drained(drain));
     }
 
     #[test]

@@ -31,10 +31,10 @@ impl Executor<'_> {
         let locked = self.connection.lock_yielding();
         locked.map_err(|error| failures::of_store(error, self.replica))?;
 
-        if self.connection.is_yielding()
+        if let Some(probe) = self.connection.lock_probe()
             && let Some(pass) = &*self.pass.borrow()
         {
-            pass.note_yielding_lock();
+            pass.note_yielding_lock(probe);
         }
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! The write lock as a yielding transaction holds it before its first write.
 //!
-//! For SQLite, the transaction is a deferred one. The lock only keeps its state the tip, so that its
-//! first write needs no upgrade. A waiter can thus take the lock away at any time, also during a
-//! query. [`yielding`](crate::commit::yielding) says when.
+//! For SQLite, the transaction is a deferred one. The lock only keeps its state the tip, so that
+//! its first write needs no upgrade. A waiter can thus take the lock away at any time, also during
+//! a query. [`yielding`](crate::commit::yielding) says when.
 //!
 //! # Invariants
 //!
@@ -36,7 +36,7 @@ impl View {
 
     /// Returns true from [`Self::lock_yielding`] until the first write or the end of the
     /// transaction, also after the lock was taken away.
-    pub(crate) const fn is_yielding(&self) -> bool {
+    pub(super) const fn is_yielding(&self) -> bool {
         self.yielding.is_some()
     }
 
