@@ -105,9 +105,17 @@ def loadable(statements: Statements, *, foreign_keys: bool) -> Statements:
     if not any("references" in sql.lower() for _, sql in statements if _creates_table(sql)):
         return statements
     first, *rest = statements
-    tables = [statement for statement in rest if _creates_table(statement[1])]
-    others = [statement for statement in rest if not _creates_table(statement[1])]
-    return [first, (first[0], _DEFER), *tables, *others]
+    return [first, (first[0], _DEFER), *_tables_first(rest)]
+
+
+def _tables_first(statements: Statements) -> Statements:
+    # `DROP TABLE t; CREATE TABLE IF NOT EXISTS t` would end without the table in another order.
+    if any(words(sql, 1) in (["drop"], ["alter"]) for _, sql in statements):
+        return statements
+
+    tables = [statement for statement in statements if _creates_table(statement[1])]
+    others = [statement for statement in statements if not _creates_table(statement[1])]
+    return [*tables, *others]
 
 
 def _is_dump(statements: Statements) -> bool:

@@ -3,7 +3,8 @@
 ``sqlite3`` commits DDL at once, and Alembic's revisions rely on that. A run of migrations delays
 that commit, so that a revision commits together with its version. The revision must not notice:
 
-- The delay lasts only across the statements that the run lets pass; see `cannot_notice`.
+- The delay lasts only across the statements that the run lets pass; see `cannot_notice`. It also
+  lasts across ``PRAGMA foreign_keys``, which our nodes can apply in a transaction.
 - Any other statement or call on the connection first commits. So does a statement of another
   connection to the database in the same thread or task, which would miss the DDL or wait for it.
 - A transaction that the driver would begin after the DDL is a savepoint. Its rollback keeps the
@@ -18,7 +19,7 @@ from contextlib import contextmanager, suppress
 from typing import Final, Literal
 
 from dqlite import _native
-from dqlite._core import enclosing
+from dqlite._core import enclosing, foreign_keys
 from dqlite._core.coordination.migration_lease import Wait
 from dqlite._core.executor import DELAYED_COMMITS, RUN, Executor
 from dqlite._sql.text import CHANGING, pragma
@@ -103,6 +104,12 @@ class DelayedCommit:
         if self.state == "delayed":
             await self._send("COMMIT")
 
+    async def commit_before(self, sql: str) -> None:
+        """Like `commit`, unless `sql` switches foreign keys and needs no commit for that."""
+        wanted = foreign_keys.requested_enforcement(sql) if self.state == "delayed" else None
+        if wanted is None or not await self._switch_keys(on=wanted):
+            await self.commit()
+
     async def discard(self) -> None:
         """Undo the delayed statements, or leave that to the rollback of the program."""
         self.forget()
@@ -121,7 +128,18 @@ class DelayedCommit:
             await self.commit()
             await self._send("BEGIN")  # for the ROLLBACK to end
         else:
-            await self.commit()
+            await self.commit_before(sql)
+
+    async def _switch_keys(self, *, on: bool) -> bool:
+        """Return whether the keys have this value now. An upstream leader ignores the switch."""
+        core = self.core
+        await self._send(foreign_keys.switch_at_once(on=on))
+        core.switched_keys = on
+        core.settings_changed()
+
+        with self.passing():
+            enforced = await core.perform(core.projections.cell(0), foreign_keys.ARE_ENFORCED, ())
+        return bool(enforced) == on
 
     async def _end_for_other(self, asker: Executor) -> None:
         # Only the name counts: the other connection may have no session yet, or use a follower.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+import re
 from collections import ChainMap
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, cast
@@ -18,6 +19,11 @@ MAX_VARIABLES: Final = 250_000
 _AS_THEY_ARE: Final = frozenset(
     {type(None), bool, int, float, str, bytes, bytearray, memoryview}
 ) | {dt.datetime, dt.date, dt.time}
+
+# The forms that the converters of sqlite3 read. They drop what follows the microseconds, such as
+# an offset. Other forms of ISO 8601 are errors there.
+_DATE: Final = re.compile(rb"(\d+)-(\d+)-(\d+)")
+_TIMESTAMP: Final = re.compile(_DATE.pattern + rb" (\d+):(\d+):(\d+)(?:\.(\d{0,5})|\.(\d{6}).*)?")
 
 adapters: Final[dict[type, Callable[[Any], Any]]] = {}
 _converters: Final[dict[str, Callable[[bytes], Any]]] = {}
@@ -48,15 +54,23 @@ def register_converter(name: str, converter: Callable[[bytes], Any], /) -> None:
 
 
 def _to_date(text: bytes) -> dt.date:
+    if found := _DATE.fullmatch(text):
+        return dt.date(*map(int, found.groups()))
     return dt.date.fromisoformat(_time_text(text)[:10])
 
 
 def _to_datetime(text: bytes) -> dt.datetime:
-    return dt.datetime.fromisoformat(_time_text(text))
+    found = _TIMESTAMP.fullmatch(text)
+    if found is None:
+        return dt.datetime.fromisoformat(_time_text(text))
+
+    year, month, day, hour, minute, second = map(int, found.groups()[:6])
+    micros = int((found[7] or found[8] or b"").ljust(6, b"0"))
+    return dt.datetime(year, month, day, hour, minute, second, micros)  # noqa: DTZ001 - as sqlite3
 
 
 def _to_date_or_datetime(text: bytes) -> dt.date:
-    return _to_date(text) if len(text) == len("2026-03-01") else _to_datetime(text)
+    return _to_date(text) if _DATE.fullmatch(text) else _to_datetime(text)
 
 
 def _time_text(text: bytes) -> str:

@@ -166,8 +166,10 @@ def _converted(
         return text(value.encode(errors="surrogateescape"))
     if converter is None or value is None:
         return value
+    if isinstance(value, str | bytes) and not value:
+        return None  # as in sqlite3
     if isinstance(value, bytes):
-        return converter(value) if value else None  # as in sqlite3
+        return converter(value)
     if isinstance(value, bool):
         value = int(value)
     elif isinstance(value, dt.datetime):

@@ -17,8 +17,9 @@ takes the write lock. An engine survives a fork, and several ``asyncio.run()`` c
 
 .. rubric:: Transactions
 
-With ``isolation_level="READ COMMITTED"``, a transaction has no conflicts, also in
-``begin_nested()``. Its rollback undoes nested blocks and writes that begin with ``WITH``.
+Unlike with ``sqlite://``, a rollback also undoes a first ``begin_nested()``, and a first write that
+begins with ``WITH``. With ``isolation_level="READ COMMITTED"``, a transaction has no conflicts,
+also in ``begin_nested()``.
 
 ``isolation_level`` is set in ``create_engine`` or in execution options. The recipes in SQLAlchemy's
 SQLite documentation work too: ``connect_args={"autocommit": False}``, or ``isolation_level = None``

@@ -16,6 +16,7 @@ from alembic.ddl.sqlite import SQLiteImpl
 from alembic.runtime.migration import MigrationContext
 
 from dqlite.sqlalchemy import _foreign_keys, _migrations, _private, _transactions
+from dqlite.sqlalchemy._broken_keys import BrokenKeyCheck
 from dqlite.sqlalchemy._connection import session_state
 from dqlite.sqlalchemy._orphans import OrphanCheck
 from dqlite.sqlalchemy.base import BaseDialect
@@ -58,24 +59,35 @@ def _run_migrations(original: Any, context: MigrationContext, /, **kw: Any) -> N
 @contextmanager
 def _migrating(context: MigrationContext) -> Generator[None]:
     """Return the block of a run that may apply revisions, which rebuild tables by DROP TABLE."""
-    connection = context.connection
+    connection: Any = context.connection
+    core = session_state(connection)
 
     # The keys return last. Before the run has undone a failed revision, that would commit its DDL.
     with ExitStack() as after_run, _migrations.running_alone(connection):
-        if after_run.enter_context(_foreign_keys.suspended(connection)):
-            checking = partial(_refusing_new_orphans, connection)
+        were_enforced = after_run.enter_context(_foreign_keys.suspended(connection))
+
+        # Many an env.py switches the keys off, and not on again. So the pool replaces its
+        # connection. Switching them on would be wrong if a `connect` event has switched them off.
+        if core.options.foreign_keys and not were_enforced:
+            connection.connection.invalidate(soft=True)
+
+        if were_enforced or core.options.foreign_keys:
+            checking = partial(_checking_revision, connection, BrokenKeyCheck(core))
             after_run.enter_context(_private.wrapping_revisions(context, checking))
         yield
 
 
 @contextmanager
-def _refusing_new_orphans(connection: Any, revision: str) -> Generator[None]:
+def _checking_revision(
+    connection: Any, keys: BrokenKeyCheck, revision: str, *, is_last: bool
+) -> Generator[None]:
     core = session_state(connection)
     check = OrphanCheck(core)
     with _migrations.errors_of_sqlalchemy():
         # An earlier revision may have ended with `PRAGMA foreign_keys = ON`.
         _migrations.run_unnoticed(connection, _foreign_keys.switch_off(core))
         _migrations.run_unnoticed(connection, check.begin())
+        _migrations.run_unnoticed(connection, keys.before_revision())
 
     with core.announcing_to(check.before_statement):
         yield
@@ -83,6 +95,8 @@ def _refusing_new_orphans(connection: Any, revision: str) -> Generator[None]:
     with _migrations.errors_of_sqlalchemy():
         _migrations.check_nothing_lost(connection)
         _migrations.run_unnoticed(connection, check.finish(revision))
+        if is_last:
+            _migrations.run_unnoticed(connection, keys.finish(revision))
 
 
 def _rebuilding(context: MigrationContext) -> _private.Block:

@@ -188,8 +188,8 @@ class _Run:
     @contextmanager
     def guarding(self, connection: Any, sql: str, *, may_delay: bool) -> Generator[None]:
         self.check_nothing_lost()
-        if not may_delay:
-            self.commit_delayed()
+        if not may_delay and self._delayed is not None:
+            self._wait(self._delayed.commit_before(sql))
 
         core = session_state(connection)
         if self._delayed is not None and self._delayed.state == "delayed":

@@ -14,10 +14,11 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from dqlite import _native, exceptions
 from dqlite._core.executor import Executor
-from dqlite._core.unread_rows import is_sql_error
 from dqlite._sql.text import CHANGING, classify, unquoted, words
 
 TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table'"
+
+WAY_OUT: Final = "If you cannot edit the revisions, run them with foreign_keys=0 in the URL"
 
 _KEYS: Final = """
     SELECT child.name, key.id, key."table", key.on_delete, key."from", key."to"
@@ -118,9 +119,13 @@ class OrphanCheck:
             pages = await rows(self._core, _ROOT_PAGES)
             self._tables = {page: folded(name) for page, name in pages}
 
+        program = await self._program(sql)
+        if program is None:
+            return set(self._tables.values()), set(self._tables.values())
+
         written: set[int] = set()
         removes_keys = False
-        for _, opcode, p1, p2, p3, *_ in await self._program(sql):
+        for _, opcode, p1, p2, p3, *_ in program:
             if opcode == "OpenWrite" and p3 == 0:  # in the schema `main`
                 written.add(p2)
             elif (opcode == "Clear" and p2 == 0) or (opcode == "Destroy" and p3 == 0):
@@ -132,14 +137,17 @@ class OrphanCheck:
         tables = {self._tables[page] for page in written if page in self._tables}
         return tables, tables if removes_keys else set()
 
-    async def _program(self, sql: str) -> list[Any]:
+    async def _program(self, sql: str) -> list[Any] | None:
+        """Return SQLite's program, or None. Wrong SQL gets its error from the statement itself."""
         try:
-            nulls = (None,) * len(_native.parameters(sql))
-            return await rows(self._core, f"EXPLAIN {sql}", *nulls)
-        except exceptions.Error as error:
-            if not (is_sql_error(error) or isinstance(error, exceptions.ProgrammingError)):
+            names = _native.parameters(sql)
+            nulls = dict.fromkeys(names) if any(names) else (None,) * len(names)
+            program: list[Any] = await self._core.perform(_ROWS, f"EXPLAIN {sql}", (nulls,))
+        except exceptions.Error:
+            if self._core.broken:
                 raise
-            return []  # the statement fails too, with an error that names it
+            return None
+        return program
 
 
 async def keys_of(core: Executor) -> list[Key]:
@@ -169,20 +177,32 @@ def folded(name: str) -> str:
     return name.encode().lower().decode()
 
 
+async def referred_columns(core: Executor, key: Key) -> tuple[str, ...] | None:
+    """Return the parent's columns of a key: none without that table, None if it is malformed."""
+    parent = await rows(core, _COLUMNS, key.parent)
+    if not parent:
+        return ()
+
+    primary_key = tuple(folded(name) for name, place in parent if place)
+    referred = key.parent_columns or primary_key
+    if len(referred) != len(key.columns):
+        return None
+    if set(referred) != set(primary_key) and not await _is_unique(core, key.parent, referred):
+        return None
+    return referred
+
+
 async def _orphans_of(core: Executor, key: Key) -> Orphans | None:
     """Return the orphans of a key, or None if it is malformed."""
+    referred = await referred_columns(core, key)
+    if referred is None:
+        return None
+
     quoted = _native.quote_identifier
     selected = _rows_with_value(key)
 
     # If the parent table is missing, each row with a value is an orphan.
-    if parent := await rows(core, _COLUMNS, key.parent):
-        primary_key = tuple(folded(name) for name, place in parent if place)
-        referred = key.parent_columns or primary_key
-        if len(referred) != len(key.columns):
-            return None
-        if set(referred) != set(primary_key) and not await _is_unique(core, key.parent, referred):
-            return None
-
+    if referred:
         # With `+`, only the parent's column decides about affinity, as in SQLite's own check.
         pairs = zip(referred, key.columns, strict=True)
         same = " AND ".join(f"parent.{quoted(to)} = +child.{quoted(of)}" for to, of in pairs)
@@ -225,7 +245,7 @@ def _refusal(revision: str, key: Key, new: Orphans) -> exceptions.IntegrityError
         f"FOREIGN KEY constraint failed: the revision '{revision}' leaves {new.total()} row(s) of "
         f"{key.child} without a parent in {key.parent}, such as {shown}. Its version is not "
         "stored. Foreign keys are off in a migration, so a delete does not cascade; let the "
-        "revision delete or change these rows too"
+        f"revision delete or change these rows too. {WAY_OUT}"
     )
     code = _native.code_names()["SQLITE_CONSTRAINT_FOREIGNKEY"]
     return exceptions.IntegrityError(text, code, outcome="not_sent", retry="no")

@@ -203,15 +203,17 @@ def wrap_run_migrations(wrapper: Callable[..., None]) -> None:
 
 
 @contextmanager
-def wrapping_revisions(context: Any, block: Callable[[str], Block]) -> Generator[None]:
-    """Run each revision of a run in ``block(name)``, which ends before its version is stored."""
+def wrapping_revisions(context: Any, block: Callable[..., Block]) -> Generator[None]:
+    """Run each revision in ``block(name, is_last=...)``. That ends before its version is stored."""
     _require(context, "_migrations_fn", library="Alembic")
     original = context._migrations_fn
 
     def steps(*args: Any) -> Iterator[Any]:
-        for step in original(*args):
+        due = list(original(*args))
+        for step in due:
             _require(step, "migration_fn", "short_log", library="Alembic")
-            step.migration_fn = _inside(partial(block, step.short_log), step.migration_fn)
+            around = partial(block, step.short_log, is_last=step is due[-1])
+            step.migration_fn = _inside(around, step.migration_fn)
             yield step
 
     context._migrations_fn = steps

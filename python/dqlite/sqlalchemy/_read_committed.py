@@ -75,7 +75,7 @@ def end_early_savepoint(connection: Any, name: str) -> bool:
 
 
 def undo_all_writes(connection: Any) -> None:
-    """Roll back to an early savepoint. The next write begins a new transaction."""
+    """Roll back to a savepoint before the first write. The next write begins a transaction."""
     driver = connection.connection.dbapi_connection
     with _migrations.errors_of_sqlalchemy():
         driver.rollback()
@@ -85,4 +85,5 @@ def forget_transaction(driver: Any) -> None:
     """Take note that SQLAlchemy's transaction has ended."""
     control = control_of(driver)
     if isinstance(control, EngineControl):
-        control.early_savepoints, control.has_statements = (), False
+        control.early_savepoints, control.first_savepoint = (), None
+        control.has_statements = False

@@ -45,6 +45,7 @@ class EngineControl(TransactionControl):
         "_given",
         "_wants_read_committed",
         "early_savepoints",
+        "first_savepoint",
         "has_statements",
     )
 
@@ -56,6 +57,8 @@ class EngineControl(TransactionControl):
         super().__init__(autocommit, isolation_level)
         self.early_savepoints: tuple[str, ...] = ()
         """The savepoints from before the first write, oldest first. They were never sent."""
+        self.first_savepoint: str | None = None
+        """The savepoint that has begun the open transaction."""
         self.has_statements = False
         """Whether SQLAlchemy's transaction has run a statement."""
 
@@ -144,13 +147,17 @@ class EngineControl(TransactionControl):
         if in_transaction or not self.is_read_committed:
             return begin
 
-        # sqlite3 commits `WITH ... UPDATE` at once, and a first savepoint at its release. It also
-        # commits DDL at once, and programs rely on that. But a savepoint must be able to undo DDL.
+        # sqlite3 commits a first savepoint at its release. It also commits DDL at once, and
+        # programs rely on that. But a savepoint must be able to undo DDL.
         verb = _native.statement_verb(sql)
         is_nested_write = bool(self.early_savepoints) and is_transactional_write(sql)
-        if begin is not None or verb in CHANGING or verb == "savepoint" or is_nested_write:
+        if begin is not None or verb == "savepoint" or is_nested_write:
             return begin_statement("immediate")
         return None
+
+    def begins_before(self, sql: str) -> bool:
+        """Also begin before ``WITH ... UPDATE``, which ``sqlite3`` commits at once."""
+        return super().begins_before(sql) or _native.statement_verb(sql) in CHANGING
 
     def expects_begin(self, sql: str) -> bool:
         """Return whether a program for ``sqlite3`` expects the BEGIN that precedes `sql`."""

@@ -26,6 +26,7 @@ from dqlite.sqlalchemy import (
     _create_all,
     _drop_all,
     _errors,
+    _first_savepoint,
     _migrations,
     _options,
     _pool_events,
@@ -174,7 +175,8 @@ class BaseDialect(SQLiteDialect_pysqlite):
             cparams.pop("isolation_level", "IMMEDIATE"),
         )
         is_lazy = self._reads_locally()
-        options = {"busy_timeout": BUSY_TIMEOUT_S, **self.driver_options(cparams)}
+        options = self.driver_options(cparams)
+        options = {"busy_timeout": _default_wait(options), **options}
         if self.read_level.consistency == "fresh":
             options = {**options, "consistency": "fresh"}
         return connect(*cargs, control=control, is_lazy=is_lazy, **options)
@@ -303,15 +305,19 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     def do_savepoint(self, connection: Any, name: str) -> None:
         """Create a savepoint. At READ COMMITTED, none is sent before the first write."""
-        if connection.invalidated or not _read_committed.begin_early_savepoint(connection, name):
-            super().do_savepoint(connection, name)
+        if not connection.invalidated:
+            if _read_committed.begin_early_savepoint(connection, name):
+                return
+            _first_savepoint.note(connection, name)
+        super().do_savepoint(connection, name)
 
     def do_rollback_to_savepoint(self, connection: Any, name: str) -> None:
         """Roll back to a savepoint. A broken transaction has none left, and its commit raises."""
         if session_state(connection).broken:
             return
 
-        if _read_committed.end_early_savepoint(connection, name):
+        is_early = _read_committed.end_early_savepoint(connection, name)
+        if is_early or _first_savepoint.end(connection, name):
             _read_committed.undo_all_writes(connection)
         else:
             super().do_rollback_to_savepoint(connection, name)
@@ -322,9 +328,11 @@ class BaseDialect(SQLiteDialect_pysqlite):
         if error is not None:
             raise error
 
-        is_intact = not connection.invalidated and not session_state(connection).broken
-        if not (is_intact and _read_committed.end_early_savepoint(connection, name)):
-            super().do_release_savepoint(connection, name)
+        if not connection.invalidated and not session_state(connection).broken:
+            is_early = _read_committed.end_early_savepoint(connection, name)
+            if is_early or _first_savepoint.leave_to_session(connection, name):
+                return
+        super().do_release_savepoint(connection, name)
 
     def get_isolation_level_values(self, dbapi_connection: Any) -> Any:
         """Return the supported isolation levels."""
@@ -393,6 +401,14 @@ class BaseDialect(SQLiteDialect_pysqlite):
     def _get_server_version_info(self, connection: Any) -> Any:
         version: str = connection.exec_driver_sql("SELECT sqlite_version()").scalar_one()
         return tuple(int(number) for number in version.split("."))
+
+
+def _default_wait(options: dict[str, Any]) -> float:
+    """Return the wait for the write lock. It ends first, so that its error names the lock."""
+    timeout = options.get("statement_timeout", options.get("timeout"))
+    if isinstance(timeout, int | float) and timeout > 0:
+        return min(BUSY_TIMEOUT_S, 0.8 * timeout)
+    return BUSY_TIMEOUT_S
 
 
 def _without_own(names: list[str]) -> list[str]:

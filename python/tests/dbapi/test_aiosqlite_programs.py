@@ -225,3 +225,27 @@ async def test_connection_of_a_creator_follows_sqlalchemy(
         await conn.rollback()
     await engine.dispose()
     assert stored(url) == []
+
+
+async def test_native_begins_no_transaction_for_the_feed_leases_and_workers(db: Any) -> None:
+    native = db.native
+    for call, argument in [
+        (native.track_changes, "t"),
+        (native.set_change_retention, 1 << 20),
+        (native.untrack_changes, "t"),
+    ]:
+        await call(argument)
+        assert not db.in_transaction, call
+
+    async with native.lease("a") as lease:
+        await lease.publish(1)
+        async with lease.transaction():
+            await native.queue("q").put(1)
+            await native.queue("q").put(2)
+        assert await lease.holder() is not None
+        assert not db.in_transaction
+
+    await (await native.queue("q").get(0)).complete()
+    async with (await native.queue("q").get(0)).transaction():
+        await native.execute("INSERT INTO t (a) VALUES ('done')")
+    assert not db.in_transaction

@@ -76,9 +76,11 @@ async def test_dump_leaves_foreign_keys_off(connect, url):
     assert await rows(conn, COUNT_ENTRIES) == [(2,)]
 
 
-async def test_script_that_looks_like_a_dump_keeps_its_order(connect, url):
-    again = "DROP TABLE entries; CREATE TABLE IF NOT EXISTS entries (feed REFERENCES feeds);"
-    conn = await connect(url, FEEDS)
+@pytest.mark.parametrize("foreign_keys", [False, True])
+@pytest.mark.parametrize("removal", ["DROP TABLE entries", "ALTER TABLE entries RENAME TO old"])
+async def test_script_that_looks_like_a_dump_keeps_its_order(connect, url, removal, foreign_keys):
+    again = f"{removal}; CREATE TABLE IF NOT EXISTS entries (feed REFERENCES feeds);"
+    conn = await connect(url, FEEDS, foreign_keys=foreign_keys)
     await done(conn.executescript(f"BEGIN TRANSACTION; {again} COMMIT;"))
     assert await rows(conn, COUNT_ENTRIES) == [(0,)]
 
@@ -88,7 +90,9 @@ async def test_script_that_looks_like_a_dump_keeps_its_order(connect, url):
     [({}, "", 2), ({"foreign_keys": True}, "", 0), ({}, "PRAGMA foreign_keys = ON;", 0)],
     ids=["default", "option", "pragma"],
 )
-async def test_new_session_keeps_the_enforcement(relay, connect, database, options, pragma, left):
+async def test_new_session_keeps_the_enforcement(
+    relay, connect, database, *, options, pragma, left
+):
     conn = await connect(relay.url(database), pragma + FEEDS, **options)
     relay.cut()
     await done(conn.execute(SAVE_FEED))
@@ -134,6 +138,15 @@ async def test_detect_types_converts_what_sqlite3_converts(connect, url, detect_
     sql = 'SELECT *, seen AS "named [timestamp]" FROM times'
     found = await rows(await connect(url, TIMES, detect_types=detect_types), sql)
     assert repr(found) == repr(local_rows(TIMES, sql, detect_types=detect_types))
+
+
+async def test_default_converters_read_what_those_of_sqlite3_read(connect, url):
+    script = f"""{TIMES} INSERT INTO times (day, at) VALUES
+        ('', ''), ('2024-1-2', '2024-1-2 3:4:5'), (x'', '2024-01-02 03:04:05.123456789'),
+        (NULL, '2024-01-02 03:04:05.000006+02:00')"""
+    sql, options = "SELECT day, at FROM times", {"detect_types": sqlite3.PARSE_DECLTYPES}
+    found = await rows(await connect(url, script, **options), sql)
+    assert repr(found) == repr(local_rows(script, sql, **options))
 
 
 async def test_converter_applies_to_any_declared_type(connect, url):

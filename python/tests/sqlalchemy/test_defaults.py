@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 import sqlalchemy as sa
 from alembic.migration import MigrationContext
@@ -197,3 +199,72 @@ def test_rollback_undoes_a_transaction_of_the_driver_after_a_read(engines, rival
         )
         session.rollback()
     assert rival.fetchval("SELECT count(*) FROM stock") == 1
+
+
+def write_in_nested_block(session):
+    with session.begin_nested():
+        session.execute(sa.text(ONE))
+
+
+def write_in_second_inner_block(session):
+    with session.begin_nested():
+        with session.begin_nested():
+            session.scalar(READ)
+        write_in_nested_block(session)
+
+
+def write_before_failed_block(session):
+    write_in_nested_block(session)
+    with suppress(KeyError), session.begin_nested():
+        session.execute(sa.text(ONE))
+        raise KeyError
+
+
+def write_with_cte(session):
+    session.execute(sa.text("WITH one AS (SELECT 1) INSERT INTO stock SELECT * FROM one"))
+
+
+@pytest.mark.parametrize(
+    "write",
+    [write_in_nested_block, write_in_second_inner_block, write_before_failed_block, write_with_cte],
+)
+def test_session_ends_a_first_write_that_sqlite3_would_commit(engines, rival, write):
+    engine = engines()
+    for end, expected in ("rollback", 0), ("commit", 1):
+        with Session(engine) as session:
+            write(session)
+            getattr(session, end)()
+        assert rival.execute("DELETE FROM stock WHERE n = 1").rowcount == expected
+
+
+@sqlite_dialect
+@pytest.mark.parametrize(("sql", "end"), [("SELECT * FROM stock", "commit"), (ONE, "rollback")])
+def test_first_nested_block_without_a_write_leaves_no_transaction(engines, rival, sql, end):
+    with engines().connect() as connection:
+        nested = connection.begin_nested()
+        connection.exec_driver_sql(sql).close()
+        getattr(nested, end)()
+
+        rival.execute("UPDATE stock SET n = 9")
+        assert connection.scalars(READ).all() == [9]
+
+
+@sqlite_dialect
+def test_foreign_keys_can_be_switched_after_a_first_nested_block(engines):
+    with engines().connect() as connection:
+        write_in_nested_block(connection)
+        connection.exec_driver_sql("PRAGMA foreign_keys = OFF")
+        assert connection.exec_driver_sql("PRAGMA foreign_keys").scalar_one() == 0
+
+
+@pytest.mark.parametrize("write", [write_in_nested_block, write_with_cte])
+def test_autocommit_commits_such_a_write_at_once(engines, rival, write):
+    with engines(isolation_level="AUTOCOMMIT").connect() as connection:
+        write(connection)
+        assert rival.fetchval("SELECT count(*) FROM stock") == 2
+
+
+def test_default_wait_for_the_lock_ends_before_a_named_timeout(engines):
+    query = "statement_timeout=7" if engines.is_sqlite else "timeout=7"
+    with engines(query).connect() as connection:
+        assert 5000 <= connection.exec_driver_sql("PRAGMA busy_timeout").scalar_one() < 7000

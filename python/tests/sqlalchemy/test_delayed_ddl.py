@@ -266,7 +266,8 @@ def test_drop_is_undone_with_its_revision(upgrade, conn):
 
 def test_parent_table_can_be_replaced_after_ddl(upgrade, conn):
     def revision():
-        op.execute("CREATE TABLE copy AS SELECT * FROM parent")
+        op.execute("CREATE TABLE copy (id INTEGER PRIMARY KEY, name TEXT)")
+        op.execute("INSERT INTO copy SELECT * FROM parent")
         op.drop_table("parent")
         op.rename_table("copy", "parent")
 

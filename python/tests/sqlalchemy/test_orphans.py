@@ -11,6 +11,7 @@ from alembic.config import Config
 from sqlalchemy import exc
 
 import dqlite
+from dqlite import _native
 from dqlite.sqlalchemy._connection import session_state
 
 ENVIRONMENT = """
@@ -98,6 +99,21 @@ def delete_by_cursor():
     op.get_bind().connection.cursor().executemany("DELETE FROM users WHERE id = ?", [(1,)])
 
 
+def delete_by_name():
+    op.get_bind().exec_driver_sql("DELETE FROM users WHERE id = :id", {"id": 1})
+
+
+def delete_in_nested_block():
+    with op.get_bind().begin_nested():
+        DELETE()
+
+
+def switch_by_cursor():
+    op.execute("ALTER TABLE users ADD age")
+    op.get_bind().connection.cursor().execute("PRAGMA foreign_keys = OFF")
+    DELETE()
+
+
 def add_key():
     op.execute("INSERT INTO bans VALUES (9)")
     with op.batch_alter_table("bans") as batch:
@@ -123,6 +139,15 @@ HARMFUL = {
     ),
     "cursor": delete_by_cursor,
     "new key": add_key,
+    "named parameter": delete_by_name,
+    "nested block": delete_in_nested_block,
+    "pragma after DDL": script(
+        "ALTER TABLE users ADD age", "PRAGMA foreign_keys = OFF", "DELETE FROM users WHERE id = 1"
+    ),
+    "pragma of a cursor after DDL": switch_by_cursor,
+    "drop between pragmas": script(
+        "PRAGMA foreign_keys = OFF", "DROP TABLE users", "PRAGMA foreign_keys = ON"
+    ),
 }
 HARMLESS = {
     "rebuild of a parent": rebuild("users", nullable=False),
@@ -243,3 +268,67 @@ def test_check_reads_only_tables_that_may_get_orphans(engines, upgrade):
         sent.clear()
         upgrade(connection, revision)
         assert not [sql for sql in sent if "foreign_key_" in sql or " child WHERE " in sql]
+
+
+@one_dialect
+def test_statement_that_cannot_be_explained_touches_all_keys(engines, upgrade, monkeypatch):
+    monkeypatch.setattr(_native, "parameters", lambda _: [None] * 3)
+    with engines().connect() as connection, pytest.raises(exc.IntegrityError, match="keys=0"):
+        upgrade(connection, DELETE)
+
+
+def test_keys_that_the_environment_switches_off_are_checked_and_return(engines, upgrade):
+    engine = engines(pool_size=1, max_overflow=0)
+    with engine.connect() as connection:
+        connection.exec_driver_sql("PRAGMA foreign_keys = OFF")
+        connection.commit()
+        with pytest.raises(exc.IntegrityError, match="owner = 1"):
+            upgrade(connection, DELETE)
+
+    with engine.connect() as connection:
+        assert enforces(connection)
+
+
+TAGS = [
+    "CREATE TABLE tags (id INTEGER PRIMARY KEY, name VARCHAR(80) UNIQUE, colour TEXT)",
+    "CREATE TABLE uses (tag REFERENCES tags (id), name REFERENCES tags (name))",
+]
+LOSE_UNIQUE = rebuild("tags", "colour", nullable=False)
+BREAKING = {
+    "lost unique": LOSE_UNIQUE,
+    "renamed column": rebuild("tags", "id", new_column_name="number"),
+    "dropped parent": script("DROP TABLE tags"),
+    "renamed and dropped parent": script("ALTER TABLE tags RENAME TO old", "DROP TABLE old"),
+    "renamed child": script("ALTER TABLE uses RENAME TO labels", "DROP TABLE tags"),
+}
+
+
+@pytest.mark.parametrize("engines", ["sqlite", "dqlite-aio"], indirect=True)
+@pytest.mark.parametrize("name", BREAKING)
+def test_revision_that_breaks_a_key_is_rolled_back(engines, upgrade, conn, name):
+    conn.execute_batch(["DROP TRIGGER ban", *TAGS])
+    message = r"break the foreign key from (uses|labels) .*foreign_keys=0"
+    with engines().connect() as connection, pytest.raises(exc.IntegrityError, match=message):
+        upgrade(connection, BREAKING[name])
+
+    assert version(conn) is None
+    conn.execute("INSERT INTO uses VALUES (NULL, NULL)")
+
+
+@one_dialect
+@pytest.mark.parametrize("breaks_first", [False, True])
+def test_run_fails_whichever_revision_breaks_a_key(engines, upgrade, conn, breaks_first):
+    conn.execute_batch(["DROP TRIGGER ban", *(TAGS if breaks_first else [])])
+    revisions = (LOSE_UNIQUE, script()) if breaks_first else (script(*TAGS), LOSE_UNIQUE)
+    with engines().connect() as connection, pytest.raises(exc.IntegrityError, match="second"):
+        upgrade(connection, *revisions)
+    assert version(conn) == "first"
+
+
+@one_dialect
+@pytest.mark.parametrize("mend", ["CREATE UNIQUE INDEX names ON tags (name)", "DROP TABLE uses"])
+def test_later_revision_may_mend_a_key(engines, upgrade, conn, mend):
+    conn.execute_batch(["DROP TRIGGER ban", *TAGS])
+    with engines().connect() as connection:
+        upgrade(connection, LOSE_UNIQUE, script(mend))
+    assert version(conn) == "second"

@@ -125,10 +125,8 @@ def orphans(connection: sa.Connection) -> Any:
     return rows(connection, child.select())
 
 
-def ddl_and_savepoints_commit_themselves(connection: sa.Connection) -> Any:
+def ddl_commits_itself(connection: sa.Connection) -> Any:
     connection.exec_driver_sql("CREATE TABLE kept (x)")
-    with connection.begin_nested():
-        connection.execute(parent.insert().values(name="kept"))
     connection.execute(parent.insert().values(name="undone"))
     connection.rollback()
     return schema(connection), rows(connection, parent.select())
@@ -169,7 +167,7 @@ def result(program: Program, engine: sa.Engine) -> Any:
         stored_values,
         values_of_other_programs,
         variants_and_triggers,
-        ddl_and_savepoints_commit_themselves,
+        ddl_commits_itself,
         isolation_levels,
         migration,
     ],

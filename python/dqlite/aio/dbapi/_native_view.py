@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from dqlite._connect_options import Timeout
+from dqlite._core import changes
 from dqlite._core.script import run_script
 from dqlite._core.transaction_control import TransactionControl
 from dqlite.aio._executor import Executor
@@ -41,6 +42,18 @@ class NativeView(Connection):
         begin = partial(self._core.imply_begin, "INSERT", self._control)
         await self._core.exclusively(begin, options.get("timeout", ...))
         return await super().bulk_load(table, source, **options)
+
+    async def track_changes(self, table: str) -> None:
+        """Track a table. Like DDL, the calls that set up the feed begin no transaction."""
+        await changes.track(self._core, table, None)
+
+    async def untrack_changes(self, table: str) -> None:
+        """Stop tracking a table."""
+        await changes.untrack(self._core, table, None)
+
+    async def set_change_retention(self, size: int) -> None:
+        """Set the retention, in bytes."""
+        await changes.retain(self._core, size, None)
 
     def _implicit(self) -> TransactionControl:
         return self._control
