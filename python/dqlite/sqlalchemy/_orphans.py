@@ -206,7 +206,8 @@ async def _orphans_of(core: Executor, key: Key) -> Orphans | None:
         # With `+`, only the parent's column decides about affinity, as in SQLite's own check.
         pairs = zip(referred, key.columns, strict=True)
         same = " AND ".join(f"parent.{quoted(to)} = +child.{quoted(of)}" for to, of in pairs)
-        match = f"SELECT 1 FROM main.{quoted(key.parent)} parent WHERE {same}"  # noqa: S608 - quoted
+        parent = f"main.{quoted(key.parent)}"
+        match = f"SELECT 1 FROM {parent} parent WHERE {same}"  # noqa: S608 - quoted
         selected += f" AND NOT EXISTS ({match})"
 
     # A rebuild may change the type of a column, so 7 and '7' count as one value.

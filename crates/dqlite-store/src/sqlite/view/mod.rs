@@ -107,7 +107,7 @@ pub(crate) enum Deference {
 /// | --- | --- | --- |
 /// | `guard` | before the view sees the tip | when a statement ends outside a write transaction |
 /// | `staged` | by SQLite's commit | at the end of the same statement |
-/// | `seen` | when the view sees or misses an uncommitted tip | with the lock, and then waited for |
+/// | `seen` | when the view sees or misses an uncommitted tip | with the lock, then waited for |
 /// | `failure` | by a refusal | at the end of the same statement, or by a retry on the tip |
 pub(crate) struct View {
     store: Arc<Shared>,
