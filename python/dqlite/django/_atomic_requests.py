@@ -8,9 +8,7 @@ from contextlib import ExitStack
 from functools import wraps
 from typing import Any, Final
 
-from django.core.cache import caches
-from django.core.cache.backends.db import DatabaseCache
-from django.db import connections, router
+from django.db import connections
 
 from dqlite.django import _private
 from dqlite.django._server import is_ours
@@ -34,19 +32,9 @@ def _make_view_atomic(original: Any, handler: Any, view: Any) -> Callable[..., A
     def announcing_view(request: Any, /, *args: Any, **kwargs: Any) -> Any:
         with ExitStack() as announced:
             if request.method in _READING_METHODS:
-                for alias in set(aliases) - _aliases_of_caches():
+                for alias in aliases:
                     backend: Any = connections[alias]
                     announced.enter_context(backend.announcing_block("page"))
             return atomic_view(request, *args, **kwargs)
 
     return announcing_view
-
-
-def _aliases_of_caches() -> set[str]:
-    """Return the aliases that hold a cache. Their pages need the lock.
-
-    Even ``cache.get()`` deletes an expired entry. Of two visitors who find it at once, the second
-    would fail, and a view cannot prevent that with ``select_for_update()``.
-    """
-    in_tables = [cache for cache in caches.all() if isinstance(cache, DatabaseCache)]
-    return {router.db_for_write(cache.cache_model_class) for cache in in_tables}
