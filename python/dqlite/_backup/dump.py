@@ -12,6 +12,7 @@ import subprocess
 import tempfile
 from collections.abc import Container, Generator, Iterator
 from contextlib import closing
+from itertools import pairwise
 from pathlib import Path
 from typing import Final, TypeAlias
 
@@ -109,13 +110,32 @@ def loadable(statements: Statements, *, foreign_keys: bool) -> Statements:
 
 
 def _tables_first(statements: Statements) -> Statements:
-    # `DROP TABLE t; CREATE TABLE IF NOT EXISTS t` would end without the table in another order.
-    if any(words(sql, 1) in (["drop"], ["alter"]) for _, sql in statements):
-        return statements
+    """Move each CREATE TABLE to the front, unless it depends on a statement before it."""
+    tables: Statements = []
+    others: Statements = []
+    altered: set[str] = set()
+    for statement in statements:
+        sql = statement[1]
+        if words(sql, 1) in (["drop"], ["alter"]):
+            altered.update(unquoted(word) for word in words(sql))
 
-    tables = [statement for statement in statements if _creates_table(statement[1])]
-    others = [statement for statement in statements if not _creates_table(statement[1])]
+        # `DROP TABLE t; CREATE TABLE IF NOT EXISTS t` would end without the table in another order.
+        name = _new_empty_table(sql)
+        if name is not None and name not in altered:
+            tables.append(statement)
+        else:
+            others.append(statement)
     return [*tables, *others]
+
+
+def _new_empty_table(sql: str) -> str | None:
+    """Return the name in a CREATE TABLE; None for one with AS, which copies the present rows."""
+    if not _creates_table(sql):
+        return None
+    for name, following in pairwise(words(sql)):
+        if following in {"(", "as"}:
+            return unquoted(name) if following == "(" else None
+    return None
 
 
 def _is_dump(statements: Statements) -> bool:

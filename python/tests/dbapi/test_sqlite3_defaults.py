@@ -85,6 +85,20 @@ async def test_script_that_looks_like_a_dump_keeps_its_order(connect, url, remov
     assert await rows(conn, COUNT_ENTRIES) == [(0,)]
 
 
+async def test_script_copies_the_rows_that_it_has_inserted(connect, url):
+    conn = await connect(url, FEEDS, foreign_keys=True)
+    script = """BEGIN TRANSACTION;
+        DROP VIEW IF EXISTS unrelated;
+        CREATE TABLE child (parent REFERENCES parent);
+        INSERT INTO child VALUES (1);
+        CREATE TABLE copy AS SELECT * FROM child;
+        CREATE TABLE parent (id INTEGER PRIMARY KEY);
+        INSERT INTO parent VALUES (1);
+        COMMIT;"""
+    await done(conn.executescript(script))
+    assert await rows(conn, "SELECT * FROM copy") == [(1,)]
+
+
 @pytest.mark.parametrize(
     ("options", "pragma", "left"),
     [({}, "", 2), ({"foreign_keys": True}, "", 0), ({}, "PRAGMA foreign_keys = ON;", 0)],
