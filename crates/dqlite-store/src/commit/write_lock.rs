@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use super::yielding::{Holder, yield_time};
 use crate::concurrent::rowids::Rowids;
-use crate::host::{Host, Interrupt, TimedWait};
+use crate::host::{Interrupt, TimedWait};
 use crate::invariant::invariant;
 use crate::sync::lock;
 
@@ -35,6 +35,9 @@ const MAX_INTERRUPT_INTERVAL: Duration = Duration::from_millis(150);
 const PREEMPTION_TIMEOUT: Duration = Duration::from_millis(250);
 /// Writers that have given up count as blocked for this time, because they will come again.
 const RETRY_TIME: Duration = Duration::from_secs(30);
+
+/// Returns the running drain, if the waiter must commit before its end.
+pub(crate) type Drain<'a> = &'a dyn Fn() -> Option<TimedWait>;
 
 #[derive(Default)]
 pub(crate) struct WriteLock {
@@ -93,9 +96,9 @@ impl WriteLock {
         self: &Arc<Self>,
         timeout: Duration,
         interrupt: &dyn Interrupt,
-        host: &dyn Host,
+        drain: Drain<'_>,
     ) -> Option<WriteGuard> {
-        self.acquire_as(Kind::Firm, timeout, interrupt, host)
+        self.acquire_as(Kind::Firm, timeout, interrupt, drain)
     }
 
     /// Like [`Self::acquire`], but the guard yields to waiters until it is made firm.
@@ -103,9 +106,8 @@ impl WriteLock {
         self: &Arc<Self>,
         timeout: Duration,
         interrupt: &dyn Interrupt,
-        host: &dyn Host,
     ) -> Option<PreemptibleGuard> {
-        let guard = self.acquire_as(Kind::Yielding, timeout, interrupt, host)?;
+        let guard = self.acquire_as(Kind::Yielding, timeout, interrupt, &|| None)?;
         Some(PreemptibleGuard(guard))
     }
 
@@ -115,9 +117,8 @@ impl WriteLock {
         self: &Arc<Self>,
         timeout: Duration,
         interrupt: &dyn Interrupt,
-        host: &dyn Host,
     ) -> Option<PreemptibleGuard> {
-        let guard = self.acquire_as(Kind::Learned, timeout, interrupt, host)?;
+        let guard = self.acquire_as(Kind::Learned, timeout, interrupt, &|| None)?;
         Some(PreemptibleGuard(guard))
     }
 
@@ -126,7 +127,7 @@ impl WriteLock {
         kind: Kind,
         timeout: Duration,
         interrupt: &dyn Interrupt,
-        host: &dyn Host,
+        drain: Drain<'_>,
     ) -> Option<WriteGuard> {
         // A writer that finds the lock free reports no wait.
         let guard = self.enqueue(kind);
@@ -135,7 +136,7 @@ impl WriteLock {
         }
 
         let start = Instant::now();
-        let acquired = self.wait(guard, start, timeout, interrupt, host);
+        let acquired = self.wait(guard, start, timeout, interrupt, drain);
         interrupt.waited_for_lock(start.elapsed());
         acquired
     }
@@ -147,7 +148,7 @@ impl WriteLock {
         start: Instant,
         timeout: Duration,
         interrupt: &dyn Interrupt,
-        host: &dyn Host,
+        drain: Drain<'_>,
     ) -> Option<WriteGuard> {
         // Most of the timeout must stay for the writers that are queued before this one.
         let limit = timeout.min(interrupt.time_limit().unwrap_or(Duration::MAX));
@@ -198,7 +199,7 @@ impl WriteLock {
             let can_gain = !left.is_zero() || lock(&self.queue).position(guard.number) == Some(1);
             let mut until_yield = Duration::MAX;
             if guard.kind != Kind::Learned && can_gain {
-                until_yield = self.take_yielding_lock(guard.number, waiter, host.drain());
+                until_yield = self.take_yielding_lock(guard.number, waiter, drain());
                 if until_yield.is_zero() {
                     continue;
                 }

@@ -185,7 +185,7 @@ impl Exclusive {
         interrupt: &dyn Interrupt,
     ) -> Result<Self, Error> {
         let (database, write_lock) = store.open_whole(name)?;
-        let guard = write_lock.acquire(timeout, interrupt, &*store.host);
+        let guard = write_lock.acquire(timeout, interrupt, &|| store.host.drain());
         Self::with_guard(store, database, write_lock, guard)
     }
 

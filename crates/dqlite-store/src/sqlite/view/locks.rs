@@ -203,8 +203,10 @@ impl View {
             self.guard = self.yielding.take().and_then(PreemptibleGuard::into_firm);
         }
         if self.guard.is_none() && self.deference != Deference::Deferred {
-            let host = &*self.store.host;
-            let guard = write_lock.acquire(self.busy_timeout, &*self.interrupt, host);
+            // A statement that will defer to a drain need not take a yielding lock away for it.
+            let stays = self.deference == Deference::None;
+            let drain = || self.store.host.drain().filter(|_| stays);
+            let guard = write_lock.acquire(self.busy_timeout, &*self.interrupt, &drain);
             let must_defer = self.defer_to_drain();
             self.guard = guard.filter(|_| !must_defer);
         }

@@ -68,8 +68,7 @@ impl View {
             return false;
         };
         let timeout = timeout.min(self.busy_timeout);
-        let host = &*self.store.host;
-        let Some(guard) = write_lock.acquire_learned(timeout, &*self.interrupt, host) else {
+        let Some(guard) = write_lock.acquire_learned(timeout, &*self.interrupt) else {
             return false;
         };
 

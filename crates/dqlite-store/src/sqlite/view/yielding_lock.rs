@@ -27,8 +27,7 @@ impl View {
             _ => return Ok(()),
         };
 
-        let host = &*self.store.host;
-        let guard = write_lock.acquire_yielding(self.busy_timeout, &*self.interrupt, host);
+        let guard = write_lock.acquire_yielding(self.busy_timeout, &*self.interrupt);
         let must_defer = self.defer_to_drain();
         self.yielding = guard.filter(|_| !must_defer);
         self.check_wait(self.yielding.is_some())
