@@ -5,6 +5,8 @@ from __future__ import annotations
 import datetime as dt
 import inspect
 import sqlite3
+import subprocess
+import sys
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -55,12 +57,13 @@ async def connect(request: pytest.FixtureRequest) -> AsyncIterator[Any]:
         await done(conn.close())
 
 
-def local_rows(script: str, sql: str, **options: Any) -> list[Any]:
-    conn = sqlite3.connect(":memory:", **options)
-    try:
-        return conn.executescript(script).execute(sql).fetchall()
-    finally:
-        conn.close()
+def local_repr(script: str, sql: str, **options: Any) -> str:
+    """Ask a new process. Django may have registered its converters with ``sqlite3`` in this one."""
+    program = f"""
+import sqlite3
+conn = sqlite3.connect(":memory:", **{options!r})
+print(conn.executescript({script!r}).execute({sql!r}).fetchall())"""
+    return subprocess.check_output([sys.executable, "-c", program], text=True).strip()
 
 
 async def test_replaced_parent_keeps_its_children(connect, url):
@@ -144,14 +147,14 @@ async def test_transaction_of_the_near_node_has_the_defaults(connect, trio, data
 async def test_values_are_returned_as_they_are_stored(connect, url):
     script = TIMES + "INSERT INTO times VALUES (20260301, '', 1772375000, 0)"
     found = await rows(await connect(url, script), "SELECT * FROM times")
-    assert repr(found) == repr(local_rows(script, "SELECT * FROM times"))
+    assert repr(found) == local_repr(script, "SELECT * FROM times")
 
 
 @pytest.mark.parametrize("detect_types", [1, 2, 3], ids=["declared", "named", "both"])
 async def test_detect_types_converts_what_sqlite3_converts(connect, url, detect_types):
     sql = 'SELECT *, seen AS "named [timestamp]" FROM times'
     found = await rows(await connect(url, TIMES, detect_types=detect_types), sql)
-    assert repr(found) == repr(local_rows(TIMES, sql, detect_types=detect_types))
+    assert repr(found) == local_repr(TIMES, sql, detect_types=detect_types)
 
 
 async def test_default_converters_read_what_those_of_sqlite3_read(connect, url):
@@ -160,7 +163,7 @@ async def test_default_converters_read_what_those_of_sqlite3_read(connect, url):
         (NULL, '2024-01-02 03:04:05.000006+02:00')"""
     sql, options = "SELECT day, at FROM times", {"detect_types": sqlite3.PARSE_DECLTYPES}
     found = await rows(await connect(url, script, **options), sql)
-    assert repr(found) == repr(local_rows(script, sql, **options))
+    assert repr(found) == local_repr(script, sql, **options)
 
 
 async def test_converter_applies_to_any_declared_type(connect, url):
