@@ -45,4 +45,7 @@ def leave_to_session(connection: Any, name: str) -> bool:
     # A program for sqlite3 expects no transaction here, so it may switch foreign keys next.
     core.fate.is_implied = True
     core.settings_changed()
+
+    # A revision has no commit of its own, and may run VACUUM next.
+    _migrations.delay_commit(connection)
     return True

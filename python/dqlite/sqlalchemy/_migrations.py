@@ -120,6 +120,12 @@ def guarding(context: Any, sql: str) -> AbstractContextManager[None]:
     return _RUNS[connection].guarding(connection, sql, may_delay=cannot_notice(sql))
 
 
+def delay_commit(connection: Any) -> None:
+    """Tell a run that its revision takes the open transaction for committed."""
+    if has_lease(connection):
+        _RUNS[connection].delay_commit(session_state(connection))
+
+
 def commit_delayed(connection: Any) -> None:
     """Commit what a run has delayed, before the dialect asks whether a transaction is open."""
     if has_lease(connection):
@@ -201,6 +207,11 @@ class _Run:
         with block:
             yield
 
+    def delay_commit(self, core: Executor) -> None:
+        self._forget_delayed()
+        self._delayed = DelayedCommit(core, self._wait)
+        _DELAYING_RUNS[core] = self
+
     def commit_delayed(self) -> None:
         if self._delayed is not None:
             self._wait(self._delayed.commit())
@@ -256,9 +267,7 @@ class _Run:
                 raise
 
         if is_delayed:
-            self._forget_delayed()
-            self._delayed = DelayedCommit(core, self._wait)
-            _DELAYING_RUNS[core] = self
+            self.delay_commit(core)
 
     @contextmanager
     def _continuing_delay(
