@@ -105,23 +105,30 @@ def loadable(statements: Statements, *, foreign_keys: bool) -> Statements:
         return [*statements, (statements[-1][0], "PRAGMA foreign_keys=ON")]
     if not any("references" in sql.lower() for _, sql in statements if _creates_table(sql)):
         return statements
-    first, *rest = statements
-    return [first, (first[0], _DEFER), *_tables_first(rest)]
+
+    # A table before the BEGIN would outlast a rollback.
+    start = 1 if words(statements[0][1], 1) == ["begin"] else 2
+    begin_line = statements[start - 1][0]
+    return [*statements[:start], (begin_line, _DEFER), *_tables_first(statements[start:])]
 
 
 def _tables_first(statements: Statements) -> Statements:
     """Move each CREATE TABLE to the front, unless it depends on a statement before it."""
+    # No dump has ALTER. A rename would rewrite the REFERENCES of a table that had passed it.
+    if any(words(sql, 1) == ["alter"] for _, sql in statements):
+        return statements
+
     tables: Statements = []
     others: Statements = []
-    altered: set[str] = set()
+    dropped: set[str] = set()
     for statement in statements:
         sql = statement[1]
-        if words(sql, 1) in (["drop"], ["alter"]):
-            altered.update(unquoted(word) for word in words(sql))
+        if words(sql, 1) == ["drop"]:
+            dropped.update(unquoted(word) for word in words(sql))
 
         # `DROP TABLE t; CREATE TABLE IF NOT EXISTS t` would end without the table in another order.
         name = _new_empty_table(sql)
-        if name is not None and name not in altered:
+        if name is not None and name not in dropped:
             tables.append(statement)
         else:
             others.append(statement)

@@ -88,6 +88,29 @@ async def test_script_that_looks_like_a_dump_keeps_its_order(connect, url, remov
     assert await rows(conn, COUNT_ENTRIES) == [(0,)]
 
 
+async def test_script_that_renames_a_parent_keeps_its_order(connect, url):
+    conn = await connect(url, "CREATE TABLE users (id INTEGER PRIMARY KEY)", foreign_keys=True)
+    script = """BEGIN TRANSACTION;
+        ALTER TABLE users RENAME TO old;
+        CREATE TABLE users (id INTEGER PRIMARY KEY);
+        CREATE TABLE orders (user REFERENCES users);
+        COMMIT;"""
+    await done(conn.executescript(script))
+    assert await rows(conn, "SELECT `table` FROM pragma_foreign_key_list('orders')") == [("users",)]
+
+
+async def test_failed_script_with_a_pragma_leaves_no_table(connect, url):
+    conn = await connect(url, FEEDS, foreign_keys=True)
+    script = """PRAGMA foreign_keys=ON; BEGIN TRANSACTION;
+        CREATE TABLE tags (feed REFERENCES feeds);
+        INSERT INTO missing VALUES (1);
+        COMMIT;"""
+    with pytest.raises(dqlite.OperationalError, match="missing"):
+        await done(conn.executescript(script))
+    await done(conn.rollback())
+    assert await rows(conn, "SELECT 1 FROM sqlite_schema WHERE name = 'tags'") == []
+
+
 async def test_script_copies_the_rows_that_it_has_inserted(connect, url):
     conn = await connect(url, FEEDS, foreign_keys=True)
     script = """BEGIN TRANSACTION;
