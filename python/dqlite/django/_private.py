@@ -19,7 +19,6 @@ from types import FrameType
 from typing import Any, Final
 
 import django
-from django.core.cache.backends.db import DatabaseCache
 from django.core.exceptions import ImproperlyConfigured
 from django.core.handlers.asgi import ASGIHandler
 from django.core.handlers.base import BaseHandler
@@ -180,13 +179,6 @@ def wrap_atomic_views(wrapper: Wrapper) -> None:
     _require(BaseHandler, "make_view_atomic")
     _require(non_atomic_requests(view), "_non_atomic_requests")
     _wrap(BaseHandler, "make_view_atomic", wrapper)
-
-
-def wrap_database_cache(wrapper: Wrapper) -> None:
-    """Wrap each method by which a `DatabaseCache` reaches its table. Call this once."""
-    for name in "get_many", "has_key", "set", "add", "touch", "delete", "delete_many", "clear":
-        _require(DatabaseCache, name)
-        _wrap(DatabaseCache, name, wrapper)
 
 
 def atomic_aliases_of(view: object) -> list[str]:

@@ -92,10 +92,6 @@ class TransactionModes:
         """Return whether transactions write without the write lock."""
         return self._backend.transaction_mode == _CONCURRENT
 
-    def is_page_without_lock(self) -> bool:
-        """Return whether the open transaction is that of a page, and has no write lock yet."""
-        return self._conflict_reason is _IS_OF_PAGE and not self._has_firm_lock()
-
     @contextmanager
     def announcing(self, purpose: Purpose) -> Generator[None]:
         """Apply a purpose to the first transaction that `atomic` begins in the block."""

@@ -30,7 +30,6 @@ from dqlite._sql.parameters import converted, is_repeatable
 from dqlite.django import (
     _atomic_requests,
     _checks,
-    _database_cache,
     _migrate,
     _private,
     _requests,
@@ -54,7 +53,6 @@ _private.check_overrides()
 _migrate.install()
 _server.install()
 _atomic_requests.install()
-_database_cache.install()
 _checks.install()
 
 
@@ -86,7 +84,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
 
     Each has the exception that the program was handling when it created the savepoint.
     """
-    _for_cache: DatabaseWrapper | None = None
     _needs_rollback = False
     _requested_rollback: int | None = None
     """The depth of the block that the program has marked by ``set_rollback(True)``, from 0."""
@@ -163,26 +160,6 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
     def has_open_transaction(self) -> bool:
         """Return whether a transaction is open, with or without `atomic`."""
         return self.connection is not None and self._driver.in_transaction
-
-    def is_page_without_lock(self) -> bool:
-        """Return whether the deferred block of a GET, HEAD or OPTIONS request has only read."""
-        return self.has_open_transaction() and self._modes.is_page_without_lock()
-
-    @property
-    def connection_for_cache(self) -> DatabaseWrapper:
-        """A second connection for such a block; see `_database_cache`. It closes with this one."""
-        if self._for_cache is None:
-            self._for_cache = cast("DatabaseWrapper", self.copy())
-            # Django's tests and ASGI may hand the first connection to another thread.
-            self._for_cache.inc_thread_sharing()
-        return self._for_cache
-
-    @async_unsafe
-    def close(self) -> None:
-        """Close the connection, and that of its cache."""
-        super().close()
-        if self._for_cache is not None:
-            self._for_cache.close()
 
     def commit(self) -> None:
         """Commit the transaction, and forget its savepoints."""

@@ -20,7 +20,6 @@ OF_REQUESTS = (
     "report_yields_and_keeps_its_snapshot",
     "page_takes_no_lock",
     "page_may_write",
-    "pages_with_a_cache_in_the_database_have_no_conflict",
     "page_explains_its_conflict",
     "page_locks_for_update",
     "only_the_block_of_a_page_is_deferred",
@@ -79,6 +78,10 @@ def test_only_named_modes_wait_five_seconds(remote):
 @pytest.mark.long
 def test_writer_outwaits_the_timeout_of_the_node(remote):
     check("writer_outwaits_the_node", **remote)
+
+
+def test_pages_with_a_cache_in_the_database_have_no_conflict(remote):
+    check("pages_with_a_cache_in_the_database_take_turns", **remote)
 
 
 def test_page_locks_for_update_on_a_leader_that_ignores_the_request(remote):

@@ -398,7 +398,7 @@ def page_locks_for_update():
     assert value() == 1
 
 
-def pages_with_a_cache_in_the_database_have_no_conflict():
+def pages_with_a_cache_in_the_database_take_turns():
     backend = {"BACKEND": "django.core.cache.backends.db.DatabaseCache", "LOCATION": "cache"}
     with override_settings(CACHES={"default": backend}):
         call_command("createcachetable")
@@ -410,18 +410,7 @@ def pages_with_a_cache_in_the_database_have_no_conflict():
 
         with ThreadPoolExecutor(4) as visitors:
             list(visitors.map(lambda _: request("GET", page), range(40)))
-
-        def page_that_writes():
-            value()
-            cache.set("before", 1)
-            assert cache.get("before") == 1
-            add_one()
-            cache.set("after", 2)
-            assert cache.get_many(["before", "after"]) == {"before": 1, "after": 2}
-
-        request("GET", page_that_writes)
-        assert value() == 1
-        assert not needs_lock(partial(request, "GET", partial(cache.get, "after")))
+        assert needs_lock(partial(request, "GET", value))
 
 
 def page_locks_for_update_without_the_request():
