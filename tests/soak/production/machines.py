@@ -42,8 +42,10 @@ LOGGING = {{
 }}
 OUTSIDE = Path("{outside}")
 """
-# With data_dir and no mode, the released commit has concurrent transactions, which would fail.
-RELEASED_MODE = """
+# The released commit lacks the advised ENGINE. With data_dir and no mode, it has concurrent
+# transactions, which would fail.
+RELEASED_SETTINGS = """
+DATABASES["default"]["ENGINE"] = "dqlite.django"
 DATABASES["default"]["OPTIONS"]["transaction_mode"] = "IMMEDIATE"
 """
 # The insert shows a migration that has run twice.
@@ -150,8 +152,8 @@ class Machine:
             .replace("s3://my-bucket", f"{directory}/bucket")
         )
         settings = SETTINGS.format(outside=self.site.outside)
-        mode = "" if is_upgraded else RELEASED_MODE
-        (self.root / "settings.py").write_text(settings + databases + mode)
+        changes = "" if is_upgraded else RELEASED_SETTINGS
+        (self.root / "settings.py").write_text(settings + databases + changes)
 
     def add_migration(self, number):
         text = MIGRATION.format(former=number - 1, number=number)
