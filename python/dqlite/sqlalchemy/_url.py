@@ -22,6 +22,9 @@ if TYPE_CHECKING:
 DEFAULT_PORT: Final = 9001
 DEFAULT_DATABASE: Final = "default"
 
+# `node.env` can have the keys for S3.
+_SECRETS: Final = frozenset({"secret", "node.secret", "node.admin_token", "node.env"})
+
 _nodes: Final[dict[str, HasHosts]] = {}
 _names_of_dqlitepy: Final[set[str]] = set()
 
@@ -67,21 +70,23 @@ def url(target: str | Sequence[str], *, aio: bool = False, sqlite: bool = False)
     parts = urlsplit(f"//{rest}")
     hosts = parts.netloc.split(",")
     query = [*parse_qsl(parts.query), *(("host", host) for host in hosts[1:])]
-    if scheme == "dqlites":
+    if scheme == "dqlites" and not dict(query).keys() & {"secret", "secret_file"}:
         query.append(("tls", "1"))
     driver = "dqlite+aio" if aio else "dqlite"
     if sqlite or scheme == "sqlite+dqlite":
         driver = "sqlite+dqlite"
+
+    secret = dict(query).get("secret")
+    if secret:
+        query = [(name, value) for name, value in query if name != "secret"]
     tail = f"?{urlencode(query)}" if query else ""
-    return make_url(f"{driver}://{hosts[0]}{parts.path}{tail}")
+    made = make_url(f"{driver}://{hosts[0]}{parts.path}{tail}")
+    return made.set(username="", password=secret) if secret else made
 
 
 def target_of(address: URL) -> tuple[Any, dict[str, Any]]:
     """Return the target and the options of a URL; ArgumentError for an invalid URL."""
-    if address.username is not None or address.password is not None:
-        text = "a dqlite URL has no user name or password"
-        raise exc.ArgumentError(text)
-    query = dict(address.query)
+    query = _query_with_secret(address)
     hosts = [*_texts(query.pop("host", ())), *",".join(_texts(query.pop("hosts", ()))).split(",")]
     hosts = [host for host in hosts if host]
     hosts = [*_first_hosts(address), *hosts]
@@ -129,6 +134,34 @@ def arguments(given: Mapping[str, Any]) -> dict[str, Any]:
         del options["max_frame_bytes"]
     _gather_tls(options)
     return options
+
+
+def with_hidden_secrets(address: URL) -> URL:
+    """Return a URL whose text hides the secrets among its parameters, like a password."""
+    return _URLWithSecrets(*address) if address.query.keys() & _SECRETS else address
+
+
+class _URLWithSecrets(URL):
+    __slots__ = ()
+
+    def render_as_string(self, hide_password: bool = True) -> str:  # noqa: FBT001, FBT002
+        hidden = {name: "hidden" for name in _SECRETS if hide_password and name in self.query}
+        return URL.render_as_string(self.update_query_dict(hidden), hide_password)
+
+
+def _query_with_secret(address: URL) -> dict[str, Any]:
+    """Return the parameters of a URL, with its password as `secret`."""
+    if address.username:
+        text = "a dqlite URL has no user name. Its password is the secret, as in ://:SECRET@host"
+        raise exc.ArgumentError(text)
+
+    query: dict[str, Any] = dict(address.query)
+    if address.password is not None:
+        if query.keys() & {"secret", "secret_file"}:
+            text = "the password of a dqlite URL is its secret, so remove secret and secret_file"
+            raise exc.ArgumentError(text)
+        query["secret"] = str(address.password)
+    return query
 
 
 def _embedded(

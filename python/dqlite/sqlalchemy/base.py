@@ -36,7 +36,7 @@ from dqlite.sqlalchemy import (
 )
 from dqlite.sqlalchemy._connection import EngineConnection, control_of, executor_of, session_state
 from dqlite.sqlalchemy._execution import DqliteExecutionContext
-from dqlite.sqlalchemy._url import arguments, is_node_of_dqlitepy, target_of
+from dqlite.sqlalchemy._url import arguments, is_node_of_dqlitepy, target_of, with_hidden_secrets
 from dqlite.sqlalchemy._watched_commit import watched_commit
 from dqlite.sqlalchemy.compiler import DqliteCompiler, DqliteTypeCompiler
 from dqlite.sqlalchemy.types import Date, DateTime, Time
@@ -210,8 +210,9 @@ class BaseDialect(SQLiteDialect_pysqlite):
 
     @classmethod
     def engine_created(cls, engine: Any) -> None:
-        """Register the event handlers of the engine and its pool."""
+        """Hide the secrets of the URL, and register the event handlers of engine and pool."""
         if cls.is_async == engine.dialect.is_async:  # SQLAlchemy also calls the class of the URL
+            engine.url = with_hidden_secrets(engine.url)
             _errors.register(engine)
             _pool_events.register(engine.pool, is_async=cls.is_async)
 

@@ -195,7 +195,8 @@ def test_regexp_runs_on_the_node_unless_it_lacks_the_function(engine: sa.Engine)
 @pytest.mark.parametrize(
     ("address", "message"),
     [
-        ("dqlite://u:p@h/db", "user name or password"),
+        ("dqlite://u:p@h/db", "has no user name"),
+        ("dqlite://:p@h/db?secret_file=f", "remove secret and secret_file"),
         ("dqlite://h/db?colour=red", "unknown option 'colour'"),
         ("dqlite://h/db?timeout=soon", "timeout='soon'"),
         ("dqlite://h/db?session_mode=lazy", "session_mode='lazy'"),
