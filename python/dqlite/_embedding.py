@@ -68,6 +68,7 @@ class Embedding:
         self._data_dir = data_dir
         self._members = list(members)
         self._address: str | None = self._options.pop("address", None)
+        self._has_port = bool(members or self._address or self._options.get("bind_address"))
         if not members:
             self._address = self._address or _native.single_address(data_dir)
 
@@ -84,12 +85,6 @@ class Embedding:
         """The number of members."""
         return max(len(self._members), 1)
 
-    @property
-    def is_open(self) -> bool:
-        """Whether other machines could connect without a secret or a certificate."""
-        has_secret = os.environ.get("DQLITE_SECRET") or os.environ.get("DQLITE_SECRET_FILE")
-        return not (self._tls or has_secret or all(map(_native.is_loopback, self._members)))
-
     def connection_targets(self) -> list[Host]:
         """Return the socket of this machine's node, and the members."""
         own = self._behind_socket
@@ -98,9 +93,18 @@ class Embedding:
 
         # A client has not checked whose socket that is. Root's `flush` with the settings for
         # development would reach the member of production that runs in the same data_dir.
-        if not self._members and self._node is None:
-            return [own]
-        return [(self._socket, own), *dict.fromkeys([own, *self._members])]
+        is_unchecked = not self._members and self._node is None
+        if self._has_port:
+            every: list[Host] = [(self._socket, own), *dict.fromkeys([own, *self._members])]
+            return [own] if is_unchecked else every
+
+        if is_unchecked and _native.stored_address(self._data_dir) != own:
+            text = (
+                f"connect to the single node in {self._data_dir}: that directory has no such "
+                "node, or belongs to another user. Run this program as the user of the node"
+            )
+            raise exceptions.OperationalError(text, outcome="not_sent")
+        return [(self._socket, own)]
 
     def connection_tls(self) -> Security:
         """Return the secret or the certificates."""

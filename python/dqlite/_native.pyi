@@ -74,7 +74,6 @@ __all__ = [
     "dial",
     "find_place",
     "is_complete",
-    "is_loopback",
     "millis",
     "needs_fence",
     "parameters",
@@ -95,6 +94,7 @@ __all__ = [
     "statement_kind",
     "statement_verb",
     "stop_nodes",
+    "stored_address",
     "strip_comments",
     "token_finding",
     "token_pruning",
@@ -972,11 +972,11 @@ def find_place(
 ) -> tuple[str | None, str | None]:
     """The address of this machine's node, and why this program does not run that node."""
 
-def is_loopback(member: str) -> bool:
-    """Whether no other machine can reach a node at this address."""
-
 def single_address(data_dir: str | os.PathLike[str]) -> str:
     """The address of a node without a list of members."""
+
+def stored_address(data_dir: str | os.PathLike[str]) -> str | None:
+    """The address of the node whose data is in this directory, if this user can read it."""
 
 def stop_nodes(nodes: Sequence[Node], timeout: float) -> None:
     """Stop nodes side by side, without a Python thread."""

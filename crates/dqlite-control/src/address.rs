@@ -1,5 +1,7 @@
 //! Checks addresses, `HOST:PORT`, and brings them into the form in which they are compared.
 
+use std::path::Path;
+
 use dqlite_client::Address;
 use dqlite_client::secrets::redacted;
 
@@ -30,6 +32,30 @@ pub fn host(text: &str) -> String {
     host.unwrap_or_else(|| text.to_owned())
 }
 
+/// Returns an address on which all programs of a single node agree, and which no other project has.
+/// It is only a name, because a node with this address opens no port.
+pub fn of_single_node(data_dir: &Path) -> String {
+    const PORT: u16 = 19001;
+
+    // The directory may not exist yet, and its address must not change when it does.
+    let mut path = data_dir.to_owned();
+    for known in data_dir.ancestors() {
+        if let (Ok(mut real), Ok(rest)) = (known.canonicalize(), data_dir.strip_prefix(known)) {
+            real.extend(rest);
+            path = real;
+            break;
+        }
+    }
+
+    let bytes = hmac_sha256::Hash::hash(path.as_os_str().as_encoded_bytes());
+    format!(
+        "127.{}.{}.{}:{PORT}",
+        bytes[0] % 250 + 1,
+        bytes[1],
+        bytes[2] % 250 + 1
+    )
+}
+
 /// Returns the message of `error` without the address, which the caller's message contains.
 fn reason(text: &str, error: &dqlite_client::Error) -> String {
     let message = error.to_string();
@@ -44,6 +70,14 @@ fn reason(text: &str, error: &dqlite_client::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn single_node_has_the_address_that_earlier_releases_give_it() {
+        assert_eq!(
+            of_single_node(Path::new("/no-such-folder/app")),
+            "127.141.194.145:19001"
+        );
+    }
 
     #[test]
     fn malformed_addresses_are_rejected() {

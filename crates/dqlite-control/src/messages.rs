@@ -214,7 +214,7 @@ pub enum FromNode {
     Serving {
         /// The advertised address.
         address: String,
-        /// The address that the TCP listener is bound to.
+        /// The address that the TCP listener is bound to; empty if the node has no port.
         bind: String,
         /// The Unix socket, if there is one.
         #[serde(default)]

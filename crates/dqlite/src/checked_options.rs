@@ -147,11 +147,13 @@ impl CheckedOptions {
         let own = Address::advertised(&self.node.address)?;
         let socket = self.node.unix_socket_path();
         let socket = socket.map(|path| Address::unix(path, Some(own.clone())));
-        let mut hosts: Vec<Address> = socket.into_iter().chain([own]).collect();
+        let port = self.node.has_port().then(|| own.clone());
+        let mut hosts: Vec<Address> = socket.into_iter().chain(port).collect();
 
         for other in self.node.cluster.iter().chain(members) {
             // A member with an invalid address cannot be reached.
             if let Ok(other) = Address::advertised(other)
+                && other != own
                 && !hosts.contains(&other)
             {
                 hosts.push(other);

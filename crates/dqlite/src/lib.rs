@@ -149,13 +149,15 @@ pub mod control {
 }
 
 pub use crash_report::CrashReport;
+#[doc(hidden)]
+pub use dqlite_control::address::of_single_node as single_address;
 pub use dqlite_control::options::{
     Complaint, InitialState, LogLevel, OnDamage, TlsVersion, TrailingStrategy, TwoNode,
 };
 #[cfg(all(feature = "embedded", target_os = "linux"))]
 pub use embedded::embedded_executable;
 #[doc(hidden)]
-pub use embedding::place::{Place, is_loopback, single_address};
+pub use embedding::place::{Place, stored_address};
 pub use embedding::{Embedded, Embedding};
 pub use log_line::LogLine;
 pub use node::Node;

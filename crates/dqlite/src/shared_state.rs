@@ -501,7 +501,7 @@ impl NodeSnapshot {
             }
             FromNode::Serving { bind, unix, .. } => {
                 self.reach(StartProgress::Serving);
-                self.bind = Some(bind);
+                self.bind = Some(bind).filter(|it| !it.is_empty());
                 self.unix = unix;
             }
             FromNode::State {

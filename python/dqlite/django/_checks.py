@@ -53,10 +53,3 @@ def _check_database(settings: Settings, alias: str) -> Iterator[checks.CheckMess
             hint="List three machines in HOST. The manual's page Django says how to keep the data.",
             id="dqlite.W005",
         )
-
-    if cluster is not None and cluster.is_open:
-        yield checks.Warning(
-            f"{place} has no secret, so everybody who reaches a node can read and write all data.",
-            hint="Run `dqlite secret new FILE`, and set OPTIONS['secret_file'].",
-            id="dqlite.W006",
-        )

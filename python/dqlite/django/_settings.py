@@ -125,16 +125,10 @@ def embedding_of(settings: Settings, alias: str) -> Embedding | None:
         data_dir = options["data_dir"]
         if isinstance(data_dir, os.PathLike):  # django-environ has a class of its own
             data_dir = os.fspath(data_dir)
-        cluster = embedding(members, data_dir, security_in(options), options.get("node", {}))
+        return embedding(members, data_dir, security_in(options), options.get("node", {}))
     except exceptions.ProgrammingError as error:
         text = f"settings.DATABASES[{alias!r}]: {error}"
         raise ImproperlyConfigured(text) from None
-
-    # `os.environ.get("APP_SECRET")` gives None if a deployment has forgotten the variable.
-    if options.keys() & {"secret", "secret_file"} and cluster.is_open:
-        text = f"settings.DATABASES[{alias!r}]: the secret is None, so everybody could connect"
-        raise ImproperlyConfigured(text)
-    return cluster
 
 
 def check_login(settings: Settings, alias: str) -> None:

@@ -13,7 +13,7 @@ from django.db import DEFAULT_DB_ALIAS
 from django.db.backends.base.client import BaseDatabaseClient
 
 from dqlite import _native
-from dqlite._connect_options import HasTLS, SecretTLS, Security, hosts
+from dqlite._connect_options import HasTLS, Host, SecretTLS, Security, hosts
 from dqlite.django import _server
 from dqlite.django._settings import embedding_of, is_socket, security_in, target_in
 
@@ -41,7 +41,7 @@ class DatabaseClient(BaseDatabaseClient):
             args.append(url)
             tls = tls or (None if secret is None else SecretTLS.of(secret))
         elif given:
-            args.append(_url([it if isinstance(it, str) else it[0] for it in given], tls))
+            args.append(_url(given, tls))
         args.append(str(settings_dict["NAME"]))
 
         if isinstance(tls, SecretTLS):
@@ -57,11 +57,14 @@ class DatabaseClient(BaseDatabaseClient):
         super().runshell(parameters)
 
 
-def _url(listed: list[str], tls: Security) -> str:
-    if addresses := ",".join(host for host in listed if not is_socket(host)):
+def _url(given: list[Host], tls: Security) -> str:
+    if addresses := ",".join(it for it in given if isinstance(it, str) and not is_socket(it)):
         # With `True`, the certificates come from the environment or the system.
         return f"{'dqlites' if tls is True else 'dqlite'}://{addresses}"
-    return f"dqlite+unix://{quote(listed[0])}"
+    if isinstance(given[0], str):
+        return f"dqlite+unix://{quote(given[0])}"
+    socket, address = given[0]
+    return f"dqlite+unix://{quote(socket)}?address={quote(address)}"
 
 
 def _tls(tls: Any) -> list[str]:

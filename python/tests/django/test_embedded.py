@@ -345,7 +345,7 @@ def test_node_gets_the_secret_of_a_url(tmp_path, until):
     ("members", "text"),
     [
         (["127.0.0.1:1", "127.0.0.1:2"], "several members"),
-        (["no-such-host.invalid"], "the secret is None"),
+        (["no-such-host.invalid"], "DQLITE_TRUSTED_NETWORKS"),
         ([f"dqlite://no-such-host.invalid?secret={SECRET}"], "no member"),
         (["dqlites://127.0.0.1:1"], "TLS needs a secret"),
     ],
@@ -383,7 +383,6 @@ IMMEDIATE = {"transaction_mode": "IMMEDIATE"}
         ({"default": CLIENT}, ["W004"]),
         ({"default": {"OPTIONS": {"data_dir": "data", "secret": SECRET, **IMMEDIATE}}}, []),
         ({"default": {"HOST": ""}}, ["W005"]),
-        ({"default": {"OPTIONS": {"data_dir": "data"}}}, ["W006"]),
     ],
 )
 def test_check_names_what_will_hurt(tmp_path, changes, warnings):

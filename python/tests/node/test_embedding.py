@@ -323,7 +323,7 @@ def test_single_node_is_not_the_member_that_another_user_runs_in_its_directory(
 @pytest.mark.namespaces
 def test_machine_that_is_no_member_is_a_client(tmp_path):
     script = 'ip link set lo up; exec "$@"'
-    url = url_of(["192.0.2.1:9001"], tmp_path / "data")
+    url = url_of(["192.0.2.1:9001"], tmp_path / "data") + "&secret=" + os.urandom(16).hex()
     command = ["unshare", "--map-root-user", "--net", "sh", "-ec", script, "sh"]
     command += [sys.executable, "-c", PROGRAM, url]
     done = subprocess.run(command, input="", capture_output=True, text=True, check=True)

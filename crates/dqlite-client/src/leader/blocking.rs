@@ -39,6 +39,7 @@ pub(crate) fn connect(
     deadline: Instant,
     interrupt: Interrupt<'_>,
 ) -> Result<Link> {
+    let address = config.way_to(address);
     let (mut attempts, started) = (Attempts::new(interrupt), Instant::now());
     let probe = Probe::single(address.clone(), deadline);
     let mut ended = attempts.start(config, probe, HandshakeGoal::ANY_SERVER);

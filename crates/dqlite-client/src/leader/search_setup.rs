@@ -47,6 +47,13 @@ impl Config {
         addresses
     }
 
+    /// Returns the configured Unix socket of this server, or else its address. A single node may
+    /// have no port, and another user of the machine could then listen at its address.
+    pub(crate) fn way_to<'a>(&'a self, server: &'a Address) -> &'a Address {
+        let mut sockets = self.hosts.iter().filter(|host| host.path().is_some());
+        sockets.find(|it| it.is_named(server)).unwrap_or(server)
+    }
+
     /// Forgets the known leader if a search ended while it waited for that leader alone, so that
     /// the next search asks all servers at once.
     pub(crate) fn forget_silent_leader(&self, search: &SharedSearch, leader: Option<&Address>) {

@@ -40,6 +40,7 @@ pub(crate) async fn search(config: &Config, deadline: Instant) -> Result<TokioLi
 
 /// Connects to one server, leader or not.
 pub(crate) async fn connect(config: &Config, node: &Address, until: Instant) -> Result<TokioLink> {
+    let node = config.way_to(node);
     let (probe, started) = (Probe::single(node.clone(), until), Instant::now());
     let result = attempt(config, &probe, HandshakeGoal::ANY_SERVER).await;
     result.map_err(|error| connect_error(error, node, started))

@@ -419,6 +419,15 @@ impl NodeConfig {
         address::to_listen_on(text).unwrap_or_else(|_| text.to_owned())
     }
 
+    /// Returns false for the single node of a framework's settings, which has only its Unix socket.
+    /// A port would let each user of the machine in.
+    pub fn has_port(&self) -> bool {
+        self.bind_address.is_some()
+            || !self.cluster.is_empty()
+            || self.unix_socket_path().is_none()
+            || self.address != address::of_single_node(&self.data_dir)
+    }
+
     /// Returns the path of the Unix socket, if there is one.
     pub fn unix_socket_path(&self) -> Option<PathBuf> {
         match &self.unix_socket {

@@ -30,8 +30,8 @@ const USUAL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn run(shared: Arc<Shared>, listeners: Listeners, options: TcpOptions) {
     let tcp = async {
         let mut handshakes = JoinSet::new();
-        loop {
-            let started = accept_tcp(&shared, &listeners.tcp, &options, &mut handshakes).await;
+        while let Some(tcp) = &listeners.tcp {
+            let started = accept_tcp(&shared, tcp, &options, &mut handshakes).await;
             pause_after_error(started).await;
             while handshakes.try_join_next().is_some() {}
         }

@@ -28,7 +28,7 @@ const MAX_UNIX_PATH: usize = 107;
 /// The bound sockets of a node. They do not accept connections yet.
 #[derive(Debug)]
 pub(super) struct Listeners {
-    pub(super) tcp: TcpListener,
+    pub(super) tcp: Option<TcpListener>,
     pub(super) unix: Option<Unix>,
 }
 
@@ -42,18 +42,12 @@ pub(super) struct Unix {
 impl Listeners {
     /// Binds the configured addresses. `members` are those that the directory knows.
     pub(super) async fn bind(config: &NodeConfig, members: &[NodeInfo]) -> Result<Self, HostError> {
-        let place = config.listen_address();
-        let tcp = if let Some(port) = hidden_port(config, members).await {
-            tracing::info!(
-                "this machine gives {place} a loopback address, so the node listens on all \
-                 addresses; bind_address chooses one"
-            );
-            listen_everywhere(port)
+        // Members that somebody has added to a single node must reach it.
+        let tcp = if config.has_port() || members.len() > 1 {
+            Some(open_port(config, members).await?)
         } else {
-            bind_tcp(&place).await
+            None
         };
-        let tcp = tcp.map_err(|reason| HostError::bind(&place, &reason))?;
-
         let unix = config
             .unix_socket_path()
             .map(|path| Unix::bind(&path))
@@ -63,13 +57,27 @@ impl Listeners {
 
     /// The address of the TCP listener.
     pub(super) fn bound(&self) -> Option<SocketAddr> {
-        self.tcp.local_addr().ok()
+        self.tcp.as_ref()?.local_addr().ok()
     }
 
     /// The path of the Unix listener.
     pub(super) fn unix_path(&self) -> Option<&Path> {
         self.unix.as_ref().map(|unix| unix.path.as_path())
     }
+}
+
+async fn open_port(config: &NodeConfig, members: &[NodeInfo]) -> Result<TcpListener, HostError> {
+    let place = config.listen_address();
+    let listener = if let Some(port) = hidden_port(config, members).await {
+        tracing::info!(
+            "this machine gives {place} a loopback address, so the node listens on all \
+             addresses; bind_address chooses one"
+        );
+        listen_everywhere(port)
+    } else {
+        bind_tcp(&place).await
+    };
+    listener.map_err(|reason| HostError::bind(&place, &reason))
 }
 
 /// Returns the node's port if its name leads to loopback here, where other members cannot reach it.
@@ -210,7 +218,7 @@ mod tests {
         let client = TcpStream::connect(listeners.bound().unwrap())
             .await
             .unwrap();
-        let (accepted, _) = listeners.tcp.accept().await.unwrap();
+        let (accepted, _) = listeners.tcp.unwrap().accept().await.unwrap();
         TcpOptions::new(&config).set(&accepted).unwrap();
         let socket = SockRef::from(&accepted);
         assert!(socket.tcp_nodelay().unwrap() && socket.keepalive().unwrap());

@@ -251,9 +251,10 @@ impl NodeState {
     /// Records that the node accepts connections, with the addresses in `serving`.
     pub(crate) fn set_serving(&self, serving: FromNode) {
         if let FromNode::Serving { bind, unix, .. } = &serving {
-            tracing::info!("listening on {bind}");
+            let port = Some(bind).filter(|it| !it.is_empty());
+            tracing::info!("listening on {}", port.or(unix.as_ref()).unwrap_or(bind));
             let mut fields = self.fields.lock();
-            fields.bind = Some(bind.clone());
+            fields.bind = port.cloned();
             fields.unix.clone_from(unix);
         }
         self.emit(serving);

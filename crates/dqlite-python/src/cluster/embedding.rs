@@ -11,7 +11,7 @@ use crate::interpreter::detach::detach;
 
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(find_place, module)?)?;
-    module.add_function(wrap_pyfunction!(is_loopback, module)?)?;
+    module.add_function(wrap_pyfunction!(stored_address, module)?)?;
     module.add_function(wrap_pyfunction!(single_address, module)?)
 }
 
@@ -41,12 +41,13 @@ fn find_place(
 }
 
 #[pyfunction]
-fn is_loopback(py: Python<'_>, member: &str) -> bool {
-    detach(py, || dqlite::is_loopback(member))
+#[expect(clippy::needless_pass_by_value, reason = "pyo3 converts the path")]
+fn single_address(data_dir: PathBuf) -> String {
+    dqlite::single_address(&data_dir)
 }
 
 #[pyfunction]
 #[expect(clippy::needless_pass_by_value, reason = "pyo3 converts the path")]
-fn single_address(data_dir: PathBuf) -> String {
-    dqlite::single_address(&data_dir)
+fn stored_address(data_dir: PathBuf) -> Option<String> {
+    dqlite::stored_address(&data_dir)
 }

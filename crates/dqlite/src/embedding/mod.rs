@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use dqlite_client::{Config, Consistency};
 use dqlite_control::Options;
-use dqlite_control::options::{Complaint, UnixSocket};
+use dqlite_control::options::{Complaint, UnixSocket, is_given};
 use serde_json::Value;
 
-use self::place::{Place, find_place};
+use self::place::{Place, find_place, is_loopback, stored_address};
 use crate::node::Node;
 use crate::node::builder::path_value;
 use crate::node_error::NodeError;
@@ -24,6 +24,8 @@ const CLUSTER_TIMEOUT: Duration = Duration::from_mins(1);
 ///
 /// All programs of a machine share its node, which runs for as long as any of them. On a machine
 /// that is no member, or as another user than the node's, a program is only a client.
+///
+/// Members on other machines need a secret, certificates or the option `trusted_networks`.
 ///
 /// ```no_run
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -56,7 +58,8 @@ pub struct Embedded {
 
 impl Embedding {
     /// Describes a cluster of `members`, such as `h1,h2,h3` or `h1:9001,h2:9001,h3:9001`, whose
-    /// nodes keep their data in `data_dir`. Without members, it is a single node for development.
+    /// nodes keep their data in `data_dir`. Without members, it is a single node that opens no
+    /// port.
     pub fn new(members: &str, data_dir: impl AsRef<Path>) -> Self {
         let data_dir = data_dir.as_ref();
         Self {
@@ -90,7 +93,7 @@ impl Embedding {
             }
             Place::Client { address, reason } => {
                 tracing::warn!(target: "dqlite::node", "this program runs no node: {reason}");
-                (None, self.config_of_client(address)?)
+                (None, self.config_of_client(address, &reason)?)
             }
         };
 
@@ -104,6 +107,7 @@ impl Embedding {
     /// `is_command` is true for a command of Django, which is never the server.
     #[doc(hidden)]
     pub fn place(&self, is_command: bool) -> Result<Place, NodeError> {
+        self.check_protection()?;
         let named = self.options.get("address").and_then(Value::as_str);
         let place = find_place(&self.member_addresses()?, &self.data_dir, named, is_command);
         let place = place.map_err(unclear_members)?;
@@ -123,6 +127,39 @@ impl Embedding {
         Ok(place)
     }
 
+    /// Fails if the members would talk across the network without TLS, and nobody has chosen that.
+    /// A node's list of addresses stops neither listening nor forgery.
+    fn check_protection(&self) -> Result<(), NodeError> {
+        let members = self.member_addresses()?;
+        let Some(first) = members.first() else {
+            return Ok(());
+        };
+        let node = &self.node(first)?.options.node;
+        let has_tls =
+            node.secret.is_some() || node.secret_file.is_some() || node.tls_cert.is_some();
+        if has_tls
+            || is_given(&self.options, "trusted_networks")
+            || std::env::var_os("DQLITE_TRUSTED_NETWORKS").is_some_and(|it| !it.is_empty())
+        {
+            return Ok(());
+        }
+
+        let Some(remote) = members.iter().find(|it| !is_loopback(it)) else {
+            return Ok(());
+        };
+        let reason = format!(
+            "is needed, because others could read and change the traffic to {remote}. Run `dqlite \
+             secret new FILE`, copy that file to each machine, and name it in secret_file or \
+             DQLITE_SECRET_FILE. If you trust the network, or the cluster already runs without a \
+             secret, set DQLITE_TRUSTED_NETWORKS instead, as in 10.0.0.0/24"
+        );
+        Err(NodeError::Config(vec![Complaint {
+            option: "secret_file".to_owned(),
+            value: String::new(),
+            reason,
+        }]))
+    }
+
     /// Returns a node that is not started.
     fn node(&self, address: &str) -> Result<Node, NodeError> {
         let members = self.member_addresses()?;
@@ -133,15 +170,21 @@ impl Embedding {
         builder.embedded().build()
     }
 
-    /// `own` is the address of this machine's node.
-    fn config_of_client(&self, own: Option<String>) -> Result<Config, NodeError> {
+    /// `own` is the address of this machine's node, and `reason` says why another program runs it.
+    fn config_of_client(&self, own: Option<String>, reason: &str) -> Result<Config, NodeError> {
         let mut members = self.member_addresses()?.into_iter();
         let first = own.or_else(|| members.next());
         let first = first.expect("a machine without a list of members is the only member");
 
-        // The socket in the data directory is missing, or closed to this user.
         let mut options = self.node(&first)?.options.clone();
-        options.node.unix_socket = UnixSocket::Enabled(false);
+        if options.node.has_port() {
+            // The socket in the data directory is missing, or closed to this user.
+            options.node.unix_socket = UnixSocket::Enabled(false);
+        } else if stored_address(&self.data_dir) != Some(first) {
+            // Root can use the socket, but a member of production may run behind it.
+            let complaint = Complaint::new("data_dir", &path_value(&self.data_dir), reason);
+            return Err(NodeError::Config(vec![complaint]));
+        }
         options.client(&[])
     }
 

@@ -4,7 +4,7 @@ use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::Path;
 
 use dqlite_client::internal::is_own_address;
-use dqlite_control::address::canonical;
+use dqlite_control::address::{canonical, of_single_node};
 
 use crate::checked_options::stored_field;
 use crate::ownership::is_of_another_user;
@@ -39,10 +39,10 @@ pub(super) fn find_place(
 ) -> Result<Place, String> {
     let own = match address {
         Some(address) => Some(address.to_owned()),
-        None if members.is_empty() => Some(single_address(data_dir)),
+        None if members.is_empty() => Some(of_single_node(data_dir)),
         None => {
             let resolved: Vec<_> = members.iter().map(|it| (&**it, resolve(it))).collect();
-            own_member(&resolved, stored_field(data_dir, "Address").as_deref())?
+            own_member(&resolved, stored_address(data_dir).as_deref())?
         }
     };
 
@@ -71,8 +71,13 @@ pub(super) fn find_place(
     Ok(Place::Member(own))
 }
 
+/// Returns the address of the node whose data is in this directory.
+pub fn stored_address(data_dir: &Path) -> Option<String> {
+    stored_field(data_dir, "Address")
+}
+
 /// Returns true if no other machine can reach a node at this address.
-pub fn is_loopback(member: &str) -> bool {
+pub(super) fn is_loopback(member: &str) -> bool {
     let resolved = resolve(member);
     !resolved.is_empty() && resolved.iter().all(|it| it.ip.is_loopback())
 }
@@ -142,29 +147,6 @@ fn resolve(member: &str) -> Vec<Resolved> {
     resolved.collect()
 }
 
-/// Returns an address on which all programs of a single node agree, and which no other project has.
-pub fn single_address(data_dir: &Path) -> String {
-    const PORT: u16 = 19001;
-
-    // The directory may not exist yet, and its address must not change when it does.
-    let mut path = data_dir.to_owned();
-    for known in data_dir.ancestors() {
-        if let (Ok(mut real), Ok(rest)) = (known.canonicalize(), data_dir.strip_prefix(known)) {
-            real.extend(rest);
-            path = real;
-            break;
-        }
-    }
-
-    let bytes = hmac_sha256::Hash::hash(path.as_os_str().as_encoded_bytes());
-    format!(
-        "127.{}.{}.{}:{PORT}",
-        bytes[0] % 250 + 1,
-        bytes[1],
-        bytes[2] % 250 + 1
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -193,14 +175,6 @@ mod tests {
             balancer
                 .unwrap_err()
                 .contains("also stands for other machines")
-        );
-    }
-
-    #[test]
-    fn single_node_has_the_address_that_earlier_releases_give_it() {
-        assert_eq!(
-            single_address(Path::new("/no-such-folder/app")),
-            "127.141.194.145:19001"
         );
     }
 }
