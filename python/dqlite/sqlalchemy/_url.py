@@ -144,7 +144,7 @@ def with_hidden_secrets(address: URL) -> URL:
 class _URLWithSecrets(URL):
     __slots__ = ()
 
-    def render_as_string(self, hide_password: bool = True) -> str:  # noqa: FBT001, FBT002
+    def render_as_string(self, hide_password: bool = True) -> str:
         hidden = {name: "hidden" for name in _SECRETS if hide_password and name in self.query}
         return URL.render_as_string(self.update_query_dict(hidden), hide_password)
 
