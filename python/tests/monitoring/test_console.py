@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 from selenium.webdriver.common.by import By
+from selenium.webdriver.common.keys import Keys
 
 import dqlite
 from dqlite.testing import free_addresses
@@ -62,9 +63,29 @@ def text_of(browser: Any, selector: str) -> str:
     return "\n".join(browser.execute_script(script, selector))
 
 
-def activity(url: str, token: str | None = None) -> dict[str, Any]:
+def key_of(directory: Path) -> str:
+    return (directory / "console.key").read_text().strip()
+
+
+def log_in(browser: Any, directory: Path) -> None:
+    """Enter a wrong key, and then that of the directory."""
+    request = f"Enter the key from {directory}/console.key"
+    eventually(lambda: request in text_of(browser, "#login"), "request for the key")
+
+    field = browser.find_element(By.ID, "credential")
+    field.send_keys("ünknown")
+    eventually(lambda: "That key is wrong" in text_of(browser, "#login"), "refusal")
+    assert not browser.find_element(By.ID, "sessions").is_displayed()
+
+    field.clear()
+    field.send_keys(key_of(directory), Keys.ENTER)
+    eventually(lambda: not field.is_displayed(), "admission")
+
+
+def activity(url: str, token: str | None = None, key: str = "") -> dict[str, Any]:
     """Return the page `/activity`, once it lists a failed job."""
     headers = {"Authorization": f"Bearer {token}"} if token else {}
+    headers["Dqlite-Credential"] = key
     request = urllib.request.Request(f"{url}/activity", headers=headers)
     page: dict[str, Any] = {}
 
@@ -134,6 +155,7 @@ def test_page_shows_what_the_commands_know(browser: Any, tmp_path: Path) -> None
         nodes, admins = start_cluster(stack, tmp_path)
         shown, other = (node for node in nodes if not node.is_leader)
         browser.get(f"http://{admins[nodes.index(shown)]}/")
+        log_in(browser, tmp_path / str(nodes.index(shown)))
         shows("#sessions", "No client has opened a database")
         assert not browser.find_element(By.ID, "schedules").is_displayed()
 
@@ -180,7 +202,7 @@ def test_page_shows_what_the_commands_know(browser: Any, tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("has_secret", [False, True])
-def test_token_opens_no_data_that_a_secret_protects(tmp_path: Path, has_secret: bool) -> None:
+def test_token_opens_no_data(tmp_path: Path, has_secret: bool) -> None:
     address, admin = free_addresses(2)
     token, secret = "correct horse battery", secrets.token_hex(32) if has_secret else None
     options: dict[str, Any] = {"admin_address": admin, "admin_token": token, "secret": secret}
@@ -195,11 +217,15 @@ def test_token_opens_no_data_that_a_secret_protects(tmp_path: Path, has_secret: 
             conn.queue("q").get().fail(KeyError("ada"))
             page = activity(f"http://{admin}", token)
 
+        if not has_secret:
+            with_key = activity(f"http://{admin}", token, key_of(tmp_path))
+            assert with_key["databases"]["failed_jobs"][0]["error"] == "KeyError: 'ada'"
+
         with pytest.raises(urllib.error.HTTPError, match="401"):
             activity(f"http://{admin}")
 
     (job,) = page["databases"]["failed_jobs"]
-    assert job["error"] == ("KeyError" if has_secret else "KeyError: 'ada'")
+    assert job["error"] == "KeyError"
     assert [it["name"] for it in page["databases"]["leases"]["rows"]] == ["held"]
     assert "private" not in json.dumps(page)
     assert {bool(it["credential"]) for it in page["members"]["sessions"]} == {has_secret}
@@ -215,7 +241,7 @@ def test_failure_with_the_text_of_a_cancellation_is_listed(tmp_path: Path) -> No
         running = queue.get()
         assert (running.id, queue.cancel(cancelled)) == (cancelled, True)
         assert (queue.cancel(retried), queue.retry(retried)) == (True, True)
-        page = activity(f"http://{admin}")
+        page = activity(f"http://{admin}", key=key_of(tmp_path))
     assert {job["id"] for job in page["databases"]["failed_jobs"]} == {rejected, retrying}
 
 

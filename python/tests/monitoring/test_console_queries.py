@@ -11,6 +11,7 @@ import re
 import subprocess
 import sys
 import threading
+from pathlib import Path
 
 import httpx
 import pytest
@@ -33,6 +34,20 @@ class Page:
         self.browser, self.until, self.admin = browser, until, admin
         browser.get(f"http://{admin}/query")
         until(lambda: self.text("#tables"))
+
+    def enter(self, credential):
+        script = "arguments[0].value = arguments[1]; arguments[0].dispatchEvent(new Event('input'))"
+        self.browser.execute_script(script, self.find("#credential"), credential)
+
+    def log_in(self):
+        """Enter the key from the file that the page names."""
+        pattern = "Enter the key from (.*) to see"
+        named = self.until(lambda: re.match(pattern, self.text("#tables")))
+        self.enter(Path(named[1]).read_text())
+
+    def refresh(self):
+        self.browser.refresh()
+        self.log_in()
 
     def find(self, selector):
         return self.browser.find_element(By.CSS_SELECTOR, selector)
@@ -101,7 +116,9 @@ def open_page(browser, until):
 
 @pytest.fixture
 def page(cluster, open_page):
-    return open_page(cluster[1])
+    page = open_page(cluster[1])
+    page.log_in()
+    return page
 
 
 def post(admin, headers):
@@ -123,10 +140,22 @@ def literal(text):
     return f"CAST(x'{text.encode().hex()}' AS TEXT)"
 
 
+def test_page_runs_nothing_without_the_key(open_page, cluster, until):
+    page = open_page(cluster[1])
+    assert page.find("#login").text == "Key"
+    for wrong in "", SECRET:
+        page.enter(wrong)
+        assert re.search(r"wrong\. It is in the file /.*/n2/console\.key", page.run("SELECT 1"))
+
+    page.refresh()
+    until(lambda: "post" in page.texts("#tables button"))
+    assert page.run("SELECT 1").startswith("1 row in")
+
+
 def test_page_shows_the_columns_indexes_and_rows_of_a_table(page, cluster, until):
     name = HOSTILE.replace('"', '""')
     cluster[0].execute(f'CREATE VIEW "{name}" AS SELECT NULL AS "{name}", x\'00ff\', 2.0')
-    page.browser.refresh()
+    page.refresh()
     until(lambda: page.texts("#tables button") == [f"{HOSTILE}view", "post"])
 
     page.find("#tables button:last-of-type").click()
@@ -245,6 +274,7 @@ def test_page_asks_again_for_a_status_that_has_failed(page, until):
         until(lambda: "has not answered" in page.text("#tables"))
     finally:
         block()
+    page.log_in()
     until(lambda: "post" in page.texts("#tables button"))
 
 
@@ -259,6 +289,7 @@ def test_pages_say_that_databases_are_not_listed(open_page, tmp_path, until):
         url = f"http://{admin}/status"
         until(lambda: httpx.get(url, trust_env=False).json().get("database_count") == 260)
         page = open_page(admin)
+        page.log_in()
         assert "256 of 260 databases" in page.find("#unlisted").text
         page.browser.execute_script("window.prompt = () => 'tenant258'")
         Select(page.find("#database")).select_by_visible_text("Another…")
@@ -270,19 +301,19 @@ def test_pages_say_that_databases_are_not_listed(open_page, tmp_path, until):
 
 def test_another_site_cannot_run_a_statement(page, cluster):
     conn, admin = cluster
-    own = {"Dqlite-Credential": ""}
+    key = page.find("#credential").get_property("value").strip()
+    own = {"Dqlite-Credential": key}
     for headers in [
         {},
         own | {"Origin": "http://evil.example"},
         own | {"Sec-Fetch-Site": "same-site"},
-        own | {"X-Forwarded-For": "192.0.2.1"},
     ]:
         assert post(admin, headers) == 403, headers
     assert post(admin, own | {"Host": "evil.example", "Origin": "http://evil.example"}) == 421
 
     script = """
-        const [url, body, done] = arguments;
-        const ways = [{mode: "no-cors"}, {headers: {"Dqlite-Credential": ""}}];
+        const [url, body, key, done] = arguments;
+        const ways = [{mode: "no-cors"}, {headers: {"Dqlite-Credential": key}}];
         const sent = ways.map(way => fetch(url, {method: "POST", body, ...way}));
         Promise.allSettled(sent).then(all => done(all.map(it => it.status)));
     """
@@ -291,7 +322,7 @@ def test_another_site_cannot_run_a_statement(page, cluster):
         threading.Thread(target=site.serve_forever).start()
         try:
             page.browser.get(f"http://127.0.0.1:{site.server_port}/")
-            ends = page.browser.execute_async_script(script, url, WRITE)
+            ends = page.browser.execute_async_script(script, url, WRITE, key)
         finally:
             site.shutdown()
     assert ends == ["fulfilled", "rejected"]
@@ -306,8 +337,7 @@ def test_page_has_the_rights_of_the_entered_credential(open_page, tmp_path, unti
     def enter(*rights):
         words = [sys.executable, "-m", "dqlite", "secret", "issue", file, "--name", "ada", *rights]
         token = subprocess.run(words, capture_output=True, text=True, check=True).stdout
-        script = "arguments[0].value = arguments[1]; arguments[0].dispatchEvent(new Event('input'))"
-        page.browser.execute_script(script, page.find("#credential"), token.strip())
+        page.enter(token.strip())
         assert page.find("#readonly").is_selected()
         page.find("#readonly").click()
 

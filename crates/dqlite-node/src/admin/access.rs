@@ -5,13 +5,23 @@
 //! | loopback | HTTP | the token if there is one |
 //! | other, node with TLS | HTTPS | the token if there is one, else a certificate of `tls_admin` |
 //! | other, node without TLS | HTTP | the token |
+//!
+//! On loopback, a node without TLS also has a [`Key`]. SQL needs it. So do statements, jobs and
+//! leases, unless there is a token.
+
+use std::sync::Arc;
 
 use dqlite_http::is_own_host;
 use dqlite_tls::{Peer, Tls};
+use hyper::HeaderMap;
 
+use super::activity::Sight;
+use super::console::guard::Users;
+use super::console::key::Key;
 use super::token::Token;
 use crate::config::{Complaint, ExtraConfig, NodeConfig, address};
 use crate::error::HostError;
+use crate::storage::data_dir::DataDir;
 use crate::tls::{Security, is_loopback};
 
 /// The rules for one listener.
@@ -21,6 +31,7 @@ pub(super) struct Access {
     tls: Option<Tls>,
     security: Security,
     pub(super) token: Option<Token>,
+    pub(super) users: Users,
     /// The names under which the node may be asked.
     hosts: Vec<String>,
 }
@@ -53,6 +64,7 @@ impl Access {
         config: &NodeConfig,
         extra: &ExtraConfig,
         security: &Security,
+        directory: &DataDir,
     ) -> Result<Option<Self>, HostError> {
         let Some(given) = &config.admin_address else {
             return Ok(None);
@@ -66,12 +78,21 @@ impl Access {
             let complaint = Complaint::new("admin_address", &given.as_str().into(), reason);
             return Err(HostError::Config(vec![complaint]));
         }
+
+        let users = if security.tls().is_some() {
+            Users::WithCredential
+        } else if is_loopback(&host) {
+            Users::WithKey(Arc::new(Key::open(directory)?))
+        } else {
+            Users::Nobody
+        };
         let hosts = vec![host, address::host(&config.address)];
         Ok(Some(Self {
             address,
             tls,
             security: security.clone(),
             token,
+            users,
             hosts,
         }))
     }
@@ -119,6 +140,17 @@ impl Access {
             ),
         }
     }
+
+    /// What a request may see that has passed [`check`](Self::check).
+    pub(super) fn sight(&self, transport: Transport, headers: &HeaderMap) -> Sight {
+        match self.users.key() {
+            Some(key) if key.is_in(headers) => Sight::Data,
+            Some(_) if self.token.is_none() => Sight::Health,
+            // A certificate that this listener accepts also opens all databases.
+            None if transport == Transport::MutualTls => Sight::Data,
+            Some(_) | None => Sight::Names,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -136,10 +168,12 @@ mod tests {
             "address": "db1:9001", "data_dir": "/n", "admin_address": address, "admin_token": token,
         });
         let config = NodeConfig::from_options(options.as_object().unwrap()).unwrap();
+        let folder = tempfile::tempdir().unwrap();
         Access::new(
             &config,
             &ExtraConfig::read_checked(options.as_object().unwrap()),
             &Security::default(),
+            &DataDir::open(folder.path(), &config.address).unwrap(),
         )
         .map(Option::unwrap)
     }
@@ -205,10 +239,12 @@ mod tests {
                 "admin_token": token, "secret": "7f3c1be09a5d4e2288c46f0b1d9e3a57",
             });
             let config = NodeConfig::from_options(options.as_object().unwrap()).unwrap();
+            let folder = tempfile::tempdir().unwrap();
             let access = Access::new(
                 &config,
                 &ExtraConfig::read_checked(options.as_object().unwrap()),
                 &Security::load(&config).unwrap(),
+                &DataDir::open(folder.path(), &config.address).unwrap(),
             );
             let checked = access.unwrap().unwrap().check(transport, header, None);
             assert_eq!(checked, verdict, "{token:?} {transport:?} {header:?}");

@@ -33,17 +33,17 @@ use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 
 use self::access::Access;
-use self::activity::{Activity, Sight};
-use self::console::guard::Users;
+use self::activity::Activity;
 use self::observations::Observations;
 use self::pages::Pages;
 use self::sql::Sql;
 use crate::config::runtime::RuntimeOptions;
-use crate::config::{ExtraConfig, NodeConfig, address};
+use crate::config::{ExtraConfig, NodeConfig};
 use crate::error::HostError;
 use crate::node_context::NodeContext;
 use crate::status::node_state::NodeState;
-use crate::tls::{Security, is_loopback};
+use crate::storage::data_dir::DataDir;
+use crate::tls::Security;
 
 /// The running listener. It ends when this is dropped.
 #[derive(Debug)]
@@ -58,11 +58,12 @@ impl AdminListener {
     /// Starts to listen if the options contain an address for it.
     pub(crate) fn start(
         (config, extra): (&NodeConfig, &ExtraConfig),
+        directory: &DataDir,
         state: &Arc<NodeState>,
         security: &Security,
         live: &Arc<RuntimeOptions>,
     ) -> Result<Option<Self>, HostError> {
-        let Some(access) = Access::new(config, extra, security)? else {
+        let Some(access) = Access::new(config, extra, security, directory)? else {
             return Ok(None);
         };
         let address = access.address().to_owned();
@@ -77,10 +78,10 @@ impl AdminListener {
             Arc::clone(live),
             Arc::clone(&observations),
             Arc::clone(&activity),
-            sight_without_certificate(&address, security),
+            access.users.key().map(|key| key.file().to_owned()),
         );
         let (running, stopped) = oneshot::channel();
-        let sql = Sql::new(users_of_sql(&address, security));
+        let sql = Sql::new(access.users.clone());
         let (state, served) = (Arc::clone(state), (pages, sql.clone()));
         let started = thread::Builder::new()
             .name("dqlite-admin".to_owned())
@@ -106,27 +107,6 @@ impl AdminListener {
         tokio::spawn(observations::count_jobs(Arc::clone(&node), observations()));
         tokio::spawn(Arc::clone(&self.activity).run(Arc::clone(&node), observations()));
         tokio::spawn(observations::run(node, observations()));
-    }
-}
-
-/// Without TLS, whoever reaches the node's port reads all data. But other machines may reach only
-/// this listener.
-fn sight_without_certificate(listener: &str, security: &Security) -> Sight {
-    let reaches_node = security.is_exposed() || is_loopback(&address::host(listener));
-    if security.tls().is_none() && reaches_node {
-        Sight::Data
-    } else {
-        Sight::Names
-    }
-}
-
-fn users_of_sql(listener: &str, security: &Security) -> Users {
-    if security.tls().is_some() {
-        Users::WithCredential
-    } else if is_loopback(&address::host(listener)) {
-        Users::OfThisMachine
-    } else {
-        Users::Nobody
     }
 }
 

@@ -1,5 +1,6 @@
 //! The answer to each path. No answer waits for raft, the disk or another node.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Response, StatusCode};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::activity::{Activity, Sight};
 use super::observations::Observations;
@@ -38,8 +39,8 @@ pub(super) struct Pages {
     pub(super) live: Arc<RuntimeOptions>,
     observations: Arc<Observations>,
     activity: Arc<Activity>,
-    /// What a caller without a client certificate may see.
-    sight: Sight,
+    /// The file with the key of the console, if there is one.
+    key_file: Option<PathBuf>,
 }
 
 impl Pages {
@@ -49,7 +50,7 @@ impl Pages {
         live: Arc<RuntimeOptions>,
         observations: Arc<Observations>,
         activity: Arc<Activity>,
-        sight: Sight,
+        key_file: Option<PathBuf>,
     ) -> Self {
         Self {
             state,
@@ -57,12 +58,12 @@ impl Pages {
             live,
             observations,
             activity,
-            sight,
+            key_file,
         }
     }
 
     /// Returns the page at a path.
-    pub(super) fn get(&self, path: &str, query: Option<&str>) -> Page {
+    pub(super) fn get(&self, path: &str, query: Option<&str>, sight: Sight) -> Page {
         let has = |name: &str| query.is_some_and(|query| query.split('&').any(|one| one == name));
         match path {
             "/" => html(&console::CLUSTER),
@@ -70,8 +71,8 @@ impl Pages {
             "/livez" => self.live(),
             "/readyz" => self.ready(has("noleader"), has("replicating")),
             "/leader" => self.leader(),
-            "/status" => json(&self.document()),
-            "/activity" => self.activity(self.sight),
+            "/status" => json(&self.status(sight)),
+            "/activity" => json(&self.activity.document(sight)),
             "/metrics" => {
                 let kind = "text/plain; version=0.0.4; charset=utf-8";
                 with_type(metrics::render(&self.document()), kind, None)
@@ -88,9 +89,19 @@ impl Pages {
         }
     }
 
-    /// Returns the page `/activity`.
-    pub(super) fn activity(&self, sight: Sight) -> Page {
-        json(&self.activity.document(sight))
+    /// The status document, with what the console must know to ask for its key.
+    fn status(&self, sight: Sight) -> Value {
+        let mut document = self.document();
+        if sight == Sight::Health {
+            hide_statements(&mut document);
+        }
+
+        document["console"] = json!({
+            "key_file": self.key_file.as_ref().map(|file| file.to_string_lossy()),
+            "shows_activity": sight != Sight::Health,
+            "shows_data": sight == Sight::Data,
+        });
+        document
     }
 
     /// Fails if a restart would help.
@@ -213,6 +224,16 @@ impl Pages {
         }
         all.insert("settings".to_owned(), self.live.to_json());
         Value::Object(all)
+    }
+}
+
+/// Removes the statements of the sessions from the status document. PURE.
+fn hide_statements(document: &mut Value) {
+    for session in document["sessions"].as_array_mut().into_iter().flatten() {
+        session["statement"] = Value::Null;
+    }
+    for blocker in document["blocked"].as_array_mut().into_iter().flatten() {
+        blocker["holder"]["statement"] = Value::Null;
     }
 }
 

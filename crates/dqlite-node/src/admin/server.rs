@@ -276,11 +276,13 @@ impl Server {
             page.headers_mut().insert(ALLOW, allowed);
             return page;
         }
-        // A certificate that this listener accepts also opens all databases.
-        if transport == Transport::MutualTls && request.uri().path() == "/activity" {
-            return self.pages.activity(Sight::Data);
+
+        let (path, query) = (request.uri().path(), request.uri().query());
+        let sight = self.access.sight(transport, request.headers());
+        if let (Sight::Health, "/activity", Some(key)) = (sight, path, self.access.users.key()) {
+            return text(StatusCode::FORBIDDEN, key.refusal());
         }
-        self.pages.get(request.uri().path(), request.uri().query())
+        self.pages.get(path, query, sight)
     }
 }
 

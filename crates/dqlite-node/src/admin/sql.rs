@@ -37,8 +37,8 @@ impl Sql {
         from: &str,
     ) -> Result<Response<ReplyBody>, Box<Page>> {
         let refuse = |status, why: String| Box::new(text(status, why));
-        let checked = guard::check(self.users, request.headers());
-        checked.map_err(|why| refuse(StatusCode::FORBIDDEN, why.to_owned()))?;
+        let checked = guard::check(&self.users, request.headers());
+        checked.map_err(|why| refuse(StatusCode::FORBIDDEN, why))?;
 
         let unavailable = |why| refuse(StatusCode::SERVICE_UNAVAILABLE, why);
         let Some(node) = self.node.get() else {

@@ -1,4 +1,4 @@
-//! The token of the admin listener, from the options or from a file.
+//! A token of the admin listener, from the options or from a file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -37,10 +37,23 @@ impl Token {
         }))
     }
 
+    /// A token that never changes.
+    pub(super) fn fixed(text: String) -> Self {
+        Self {
+            text: Mutex::new(text),
+            file: None,
+            reload_interval: Duration::MAX,
+        }
+    }
+
     /// Returns true if the header `Authorization` contains the token.
     pub(super) fn is_in(&self, authorization: Option<&str>) -> bool {
         let given = authorization.and_then(token_of).unwrap_or_default();
-        is_equal(given.as_bytes(), self.text.lock().as_bytes())
+        self.is(given.as_bytes())
+    }
+
+    pub(super) fn is(&self, given: &[u8]) -> bool {
+        is_equal(given, self.text.lock().as_bytes())
     }
 
     /// Reads the file again and again, if there is one. After an error the last token stays valid.
@@ -60,7 +73,7 @@ impl Token {
     }
 }
 
-fn read(path: &Path) -> Result<String, String> {
+pub(super) fn read(path: &Path) -> Result<String, String> {
     let text = fs::read_to_string(path).map_err(|reason| format!("cannot be read: {reason}"))?;
     let token = text.trim();
     if token.len() < MIN_TOKEN_BYTES || token.contains(char::is_control) {

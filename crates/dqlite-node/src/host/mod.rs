@@ -97,7 +97,7 @@ pub async fn run(
         sessions,
     )
     .await?;
-    let admin = AdminListener::start((&config, &extra), &state, &security, &handler.live)?;
+    let admin = AdminListener::start((&config, &extra), &dir, &state, &security, &handler.live)?;
     warn_if_exposed(&security, &state);
     let (identity, joining) = match plan {
         StartPlan::Restart {

@@ -12,6 +12,7 @@ use super::sessions::Blocker;
 use crate::time::until_next;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+const MAX_LOGGED_CHARS: usize = 100;
 
 pub(crate) fn describe(state: &NodeState) -> Value {
     let describe = |it: &Blocker| {
@@ -29,11 +30,17 @@ pub(crate) async fn warn(state: Arc<NodeState>) {
         let blockers = state.sessions.blockers();
         for blocker in blockers.iter().filter(|it| !known.contains(&it.holder.id)) {
             state.warn("writers_blocked", text(blocker));
+            if let Some(statement) = &blocker.holder.statement {
+                let start: String = statement.chars().take(MAX_LOGGED_CHARS).collect();
+                let id = blocker.holder.id;
+                tracing::warn!("the last statement of session {id} is {start:?}");
+            }
         }
         known = blockers.iter().map(|it| it.holder.id).collect();
     }
 }
 
+/// Quotes no statement, because `/readyz` and `/events` may show this text to any user.
 fn text(Blocker { holder, waited }: &Blocker) -> String {
     let (id, node, peer, state) = (holder.id, &holder.node, &holder.peer, &holder.state);
     let name = holder
@@ -42,18 +49,13 @@ fn text(Blocker { holder, waited }: &Blocker) -> String {
         .map(|it| format!("{it:?} at "))
         .unwrap_or_default();
     // An operator must see that a kill would throw away the work of a migration.
-    let progress = describe_progress(holder).map(|it| format!("{it}, "));
+    let progress = describe_progress(holder).map(|it| format!(", {it}"));
     let progress = progress.unwrap_or_default();
 
     format!(
-        "writers of the database {:?} have waited {} s for session {id} ({name}{peer}, {state}, \
-         {progress}last statement {:?}); `dqlite kill {node} {id}` ends that session",
+        "writers of the database {:?} have waited {} s for session {id} ({name}{peer}, \
+         {state}{progress}); `dqlite kill {node} {id}` ends that session",
         holder.database,
         waited.as_secs(),
-        holder
-            .statement
-            .iter()
-            .flat_map(|it| it.chars().take(100))
-            .collect::<String>(),
     )
 }

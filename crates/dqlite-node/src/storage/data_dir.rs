@@ -26,6 +26,7 @@ use crate::storage::lock::NodeLock;
 use crate::time::unix_ms;
 
 pub(crate) const CLUSTER_ID_FILE: &str = "cluster-id";
+pub(crate) const CONSOLE_KEY_FILE: &str = "console.key";
 /// libdqlite silently cuts longer paths when it appends file names.
 const MAX_PATH_BYTES: usize = 894;
 /// Much more than any list of members needs.

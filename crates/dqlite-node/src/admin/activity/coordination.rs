@@ -38,7 +38,7 @@ pub(super) async fn gather(replica: &Replica, databases: Vec<String>) -> Option<
 impl Lists {
     pub(super) fn describe(&self, sight: Sight) -> Value {
         let mut failed_jobs = self.failed_jobs.clone();
-        if sight == Sight::Names {
+        if sight != Sight::Data {
             for job in &mut failed_jobs {
                 job["error"] = job["error"].as_str().and_then(without_data).into();
             }

@@ -30,11 +30,14 @@ const MAX_ROWS: usize = 100;
 /// The number of characters after which a statement or an error is cut.
 const MAX_TEXT_CHARS: usize = 1000;
 
-/// Whether a caller could read the databases through the node's own port.
+/// How much a caller may see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sight {
+    /// The caller may be any user of the machine. It gets no statement, and not this page.
+    Health,
     /// The caller gets no error texts of jobs, because these often quote data.
     Names,
+    /// The caller could read the databases anyway.
     Data,
 }
 

@@ -283,6 +283,12 @@ function showActivity(status, { members: latest, databases }) {
   if (databases) showJobs(status, databases);
 }
 
+function showLogin({ key_file, shows_activity, shows_data }) {
+  $("#login").hidden = !key_file || shows_data;
+  $("#login span").textContent = plain(`${key() ? "That key is wrong. " : ""}Enter the key from ${key_file} to see ${shows_activity ? "the errors of jobs" : "sessions, statements, jobs and leases"}.`);
+  if (!shows_activity) for (const list of document.querySelectorAll(".list, #unread")) list.hidden = true;
+}
+
 const TEXTS = {
   state: e => [`${e.to}${e.why ? `: ${e.why}` : ""}`, { ready: "good", "no-leader": "bad", detached: "bad", removed: "bad" }[e.to]],
   leader: e => e.address ? [`${e.address} leads`, "good"] : ["there is no leader", "bad"],
@@ -313,21 +319,27 @@ function showEvents({ events, last: number }) {
   }));
 }
 
-async function get(path) {
-  const answer = await fetch(path, { signal: AbortSignal.timeout(5000) });
+// The key stays in its field. It enters no URL and no storage.
+const key = () => encodeURI($("#credential").value.trim());
+
+async function get(path, credential) {
+  const answer = await fetch(path, { headers: { "Dqlite-Credential": credential ?? "" }, signal: AbortSignal.timeout(5000) });
   if (!answer.ok) throw new Error(answer.status);
   return answer.json();
 }
 async function refresh() {
   if (!document.hidden) {
     try {
-      const [status, events, activity] = await Promise.all([get("status"), get(`events?after=${last}`), get("activity")]);
+      const given = key();
+      const [status, events] = await Promise.all([get("status", given), get(`events?after=${last}`)]);
+      const activity = status.console.shows_activity && await get("activity", given);
       if (started && started !== status.node.started_s) { samples.length = news.length = last = 0; }
       else showEvents(events);
       started = status.node.started_s;
       sample(status);
       showVerdict(status); showRates(); showMembers(status); showNode(status); showDatabases(status);
-      showActivity(status, activity);
+      if (given === key()) showLogin(status.console);
+      if (activity) showActivity(status, activity);
       if ($("#raw details").open) $("#raw pre").textContent = JSON.stringify(status, null, 2);
       $("#own").textContent = plain(status.node.address);
       document.title = `${status.diagnosis.verdict} · ${plain(status.node.address)}`;

@@ -2,6 +2,7 @@
 //! hashes.
 
 pub(super) mod guard;
+pub(super) mod key;
 
 use std::sync::LazyLock;
 

@@ -18,6 +18,8 @@ const NO_SETTINGS = "This has no lasting effect: each statement of the console h
 let running = null, listing = null;
 // The result that the download contains.
 let shown = null;
+// The file with the key, if that takes the place of a credential.
+let keyFile = null;
 
 // ---- Talking to the node
 
@@ -26,7 +28,7 @@ const currentTarget = () => ({ database: $("#database").value, credential: $("#c
 
 async function post(endpoint, { database, credential }, body, signal) {
   if (!database) throw new NodeError("Choose a database first.");
-  if (/[^\x20-\x7e]/.test(credential)) throw new NodeError("A credential has only ASCII characters.");
+  if (/[^\x20-\x7e]/.test(credential)) throw new NodeError("A credential or a key has only ASCII characters.");
   const url = new URL(`sql/${endpoint}?${encodeURIComponent(database)}`, location.origin + location.pathname);
   const response = await fetch(url, { method: "POST", headers: { "Dqlite-Credential": credential }, body: JSON.stringify(body), signal });
   if (response.ok) return response;
@@ -282,7 +284,7 @@ async function listTables() {
   const own = listing = new AbortController(), target = currentTarget();
   const say = (text, kind = "") => $("#tables").replaceChildren(el("p", `none ${kind}`, text.trim()));
   if (!target.database) return say("This node has no database yet.");
-  if (!$("#login").hidden && !target.credential) return say("Enter a credential to see the tables.");
+  if (!$("#login").hidden && !target.credential) return say(`Enter ${keyFile ? `the key from ${keyFile}` : "a credential"} to see the tables.`);
 
   try {
     const { rows, isCut } = await run(target, TABLES, { signal: own.signal });
@@ -338,13 +340,18 @@ async function listDatabases() {
   if (!$("#database").value) setTimeout(listDatabases, STATUS_PAUSE_MS);
 }
 
-function showDatabases({ databases, database_count, tls }) {
+function showDatabases({ databases, database_count, tls, console: { key_file } }) {
   const names = (databases ?? []).map(({ name }) => new Option(plain(name), name));
   $("#database").replaceChildren(...names.length ? names : [new Option("none", "")], new Option("Another…", ""));
 
   $("#unlisted").hidden = !(database_count > names.length);
   $("#unlisted").textContent = `The list has ${names.length} of ${count(database_count ?? 0, "database")}. Choose “Another…” at its end to name one.`;
-  $("#login").hidden = !tls;
+  keyFile = key_file;
+  $("#login").hidden = !tls && !keyFile;
+  if (keyFile) {
+    $("#login b").textContent = "Key";
+    $("#credential").placeholder = "from the data directory";
+  }
   listTables();
 }
 

@@ -20,7 +20,7 @@ use super::{exchange, trial};
 use crate::error::HostError;
 use crate::membership::discovery::random_id;
 use crate::storage::damaged_data::LOST_TABLE;
-use crate::storage::data_dir::{DataDir, is_bootstrap};
+use crate::storage::data_dir::{CONSOLE_KEY_FILE, DataDir, is_bootstrap};
 use crate::storage::format_mark::{self, Mark};
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::inspection::{Inspection, free, give_to_owner, lock_directory};
@@ -351,6 +351,7 @@ fn is_transient(name: &str) -> bool {
         "node.lock",
         "dqlite-lock",
         "node.sock",
+        CONSOLE_KEY_FILE,
         LOST_TABLE,
         PageFile::FAILED_SLOTS,
     ];
