@@ -12,12 +12,14 @@
 //! | `wire` | messages as dictionaries, for tools |
 //! | `values` | parameters, rows and results, also in Arrow's format |
 //! | `statement` | parsed statements |
-//! | `interpreter` | the GIL, threads, signals and futures |
+//! | `interpreter` | threads, signals and futures |
 //! | `errors` | exceptions |
+//! | `gil` | releasing and taking the GIL, also while the interpreter exits |
 
 mod cluster;
 mod drivers;
 mod errors;
+mod gil;
 mod interpreter;
 mod random;
 mod rules;
@@ -31,7 +33,7 @@ use pyo3::types::PyBytes;
 
 use crate::cluster::{admin, cluster_yaml, embedding, node};
 use crate::drivers::statement_lock;
-use crate::interpreter::{detach, future};
+use crate::interpreter::future;
 use crate::rules::{changes, coordination, pool, retry, sql_text};
 use crate::session::{
     commit_wait, config, connect, connection, functions, lost_request, row_stream, statement_batch,
@@ -41,7 +43,7 @@ use crate::values::{arrow, encode, record, result, result_shape};
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     coordination::register(module)?;
-    detach::register(module)?;
+    gil::register(module)?;
     embedding::register(module)?;
     retry::register(module)?;
     sql_text::register(module)?;

@@ -21,8 +21,8 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 
 use crate::errors::{self, ExceptionBuilder};
+use crate::gil::detach;
 use crate::interpreter::affinity::Affinity;
-use crate::interpreter::detach::detach;
 use crate::interpreter::gevent;
 use crate::interpreter::wait::duration;
 use crate::session::config::Config;

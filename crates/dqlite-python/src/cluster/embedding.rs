@@ -7,7 +7,7 @@ use pyo3::prelude::*;
 
 use super::node::{parse_options, raise};
 use crate::errors::ExceptionBuilder;
-use crate::interpreter::detach::detach;
+use crate::gil::detach;
 
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(find_place, module)?)?;

@@ -12,7 +12,7 @@ use pyo3::exceptions::{PyEOFError, PyValueError};
 use pyo3::prelude::*;
 
 use crate::errors::ExceptionBuilder;
-use crate::interpreter::detach::detach;
+use crate::gil::detach;
 use crate::interpreter::gevent;
 use crate::interpreter::wait::{duration, signalled};
 

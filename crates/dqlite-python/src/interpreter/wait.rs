@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 
-use crate::interpreter::detach::attach;
-use crate::interpreter::main_thread;
+use crate::gil::attach;
+use crate::gil::main_thread;
 
 /// Converts seconds from Python. A negative number or NaN is zero.
 pub(crate) fn duration(seconds: f64) -> Duration {

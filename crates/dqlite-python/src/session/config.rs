@@ -12,7 +12,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyList, PyString};
 
 use crate::errors;
-use crate::interpreter::detach::attach;
+use crate::gil::attach;
 use crate::session::circuit_breaker::CircuitBreaker;
 
 /// The default of `max_buffered_bytes`.

@@ -10,8 +10,8 @@ use dqlite_client::platform::{AsFd as _, AsRawFd as _, RawFd, Wakeup};
 use pyo3::prelude::*;
 
 use crate::errors;
+use crate::gil::{attach, detach};
 use crate::interpreter::affinity::Affinity;
-use crate::interpreter::detach::{attach, detach};
 use crate::interpreter::gevent;
 use crate::interpreter::wait::{duration, signalled};
 use crate::session::config::Config;

@@ -7,7 +7,7 @@ use dqlite_client::platform::{AsFd as _, AsRawFd as _};
 use pyo3::prelude::*;
 
 use crate::errors::Loss;
-use crate::interpreter::detach::detach;
+use crate::gil::detach;
 use crate::interpreter::gevent;
 use crate::interpreter::interrupt::{InterruptFlag, Waker};
 use crate::interpreter::wait::{duration, signalled};

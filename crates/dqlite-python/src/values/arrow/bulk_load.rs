@@ -12,7 +12,7 @@ use pyo3::types::{PyByteArray, PyBytes, PyDict, PyIterator, PyList, PyString, Py
 use super::column_reader::{BindError, Column};
 use super::import;
 use crate::errors;
-use crate::interpreter::detach::detach;
+use crate::gil::detach;
 use crate::values::encode::{self, Encoded};
 
 /// The rows of a bulk load; the stub has the documentation.

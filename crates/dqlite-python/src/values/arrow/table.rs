@@ -11,7 +11,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyCapsule, PyList};
 
 use crate::errors;
-use crate::interpreter::detach::attach;
+use crate::gil::attach;
 
 /// Record batches in memory; the stub has the documentation.
 #[pyclass(frozen, module = "dqlite.arrow")]

@@ -7,14 +7,16 @@
 
 #![expect(clippy::disallowed_methods, reason = "this module guards those calls")]
 
+#[cfg_attr(target_os = "linux", path = "main_thread/linux.rs")]
+#[cfg_attr(not(target_os = "linux"), path = "main_thread/portable.rs")]
+pub(crate) mod main_thread;
+
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use pyo3::prelude::*;
 use pyo3::types::IntoPyDict as _;
-
-use crate::interpreter::main_thread;
 
 /// Longest wait for threads that have already asked for the GIL.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
