@@ -9,6 +9,8 @@ use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyDict, PyModule};
 
+use crate::gil::enter;
+
 static EXCEPTIONS: PyOnceLock<Py<PyModule>> = PyOnceLock::new();
 
 /// The class, text and attributes of an exception.
@@ -47,6 +49,7 @@ impl<'py> ExceptionBuilder<'py> {
 
     /// Creates the exception.
     pub(crate) fn error(self) -> PyErr {
+        let _permit = enter(self.py);
         let made = class(self.py, self.class)
             .and_then(|class| class.call((self.message,), Some(&self.attributes)));
         made.map_or_else(|error| error, PyErr::from_value)

@@ -1,7 +1,9 @@
 """The interpreter exits cleanly with open connections, and while threads wait for a node."""
 
+import runpy
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -82,6 +84,40 @@ def test_exit_while_a_thread_runs_the_redirect_policy(server):
     # The node reports another name for itself, so the client asks the policy.
     other_name = server.address.replace("127.0.0.1", "localhost")
     assert end_slowly(RUNS_A_POLICY, other_name) == (0, "")
+
+
+INSIDE_CALLBACK = Path(__file__).with_name("exit_inside_callback.py")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("place", runpy.run_path(str(INSIDE_CALLBACK))["PLACES"])
+def test_exit_while_a_thread_runs_code_that_dqlite_has_called(url, place):
+    program = [sys.executable, INSIDE_CALLBACK, url, place]
+    ended = subprocess.run(program, capture_output=True, text=True, timeout=50, check=False)
+    assert (ended.returncode, ended.stderr) == (0, "")
+
+
+NEVER_RETURNS = """
+import sys, threading
+import dqlite
+
+def wait_forever():
+    started.set()
+    threading.Event().wait()
+
+started = threading.Event()
+connection = dqlite.connect(sys.argv[1])
+connection.create_function("f", 0, wait_forever)
+threading.Thread(target=connection.execute, args=["SELECT f()"], daemon=True).start()
+assert started.wait(30)
+"""
+
+
+@pytest.mark.long
+def test_function_that_never_returns_does_not_prevent_the_exit(url):
+    program = [sys.executable, "-c", NEVER_RETURNS, url]
+    ended = subprocess.run(program, capture_output=True, text=True, timeout=50, check=False)
+    assert (ended.returncode, ended.stderr) == (0, "")
 
 
 JOINS_AT_EXIT = """

@@ -21,7 +21,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 
 use crate::errors::{self, ExceptionBuilder};
-use crate::gil::detach;
+use crate::gil::{detach, enter};
 use crate::interpreter::affinity::Affinity;
 use crate::interpreter::gevent;
 use crate::interpreter::wait::duration;
@@ -325,6 +325,7 @@ fn interruptible<T: Send + 'static>(
     given_up: Option<&Py<PyAny>>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> PyResult<T> {
+    let _permit = enter(py);
     let check = || {
         py.check_signals()?;
         match given_up {

@@ -13,6 +13,7 @@ use pyo3::types::{PyString, PyTuple};
 use crate::drivers::blocking;
 use crate::drivers::event_loop::{self, backpressure, cancellation, executemany};
 use crate::errors;
+use crate::gil::{enter, release};
 use crate::session::connection::{Connection, NearTransaction, SocketState};
 use crate::session::functions::Definitions;
 use crate::session::pending_statement::{PendingStatement, SendOptions};
@@ -159,7 +160,7 @@ impl Connection {
         }
         let old = state.callee.replace(callee);
         drop(state);
-        drop(old);
+        release(old);
     }
 
     #[getter]
@@ -188,6 +189,7 @@ impl Connection {
         event_loop: &Bound<'_, PyAny>,
         selector: &Bound<'_, PyAny>,
     ) -> PyResult<()> {
+        let _permit = enter(slf.py());
         event_loop::attach(slf, event_loop, selector)
     }
 
@@ -200,6 +202,7 @@ impl Connection {
         timeout: Option<f64>,
         barrier: bool,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let _permit = enter(slf.py());
         let statement = Statement::parse(slf.py(), statement::text(sql)?)?;
         let options = SendOptions { timeout, barrier };
         event_loop::submit(slf, *projection, statement, args, options, None, None)
@@ -212,6 +215,7 @@ impl Connection {
         sets: &Bound<'py, PyAny>,
         timeout: Option<f64>,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let _permit = enter(slf.py());
         let statement = Statement::parse(slf.py(), statement::text(sql)?)?;
         executemany::submit(slf, *projection, statement, sets, timeout)
     }
@@ -223,6 +227,7 @@ impl Connection {
         sets: &Bound<'_, PyAny>,
         timeout: Option<f64>,
     ) -> PyResult<Py<PyAny>> {
+        let _permit = enter(sql.py());
         let statement = Statement::parse(sql.py(), statement::text(sql)?)?;
         blocking::run_many(self, *projection, statement, sets, timeout)
     }
@@ -235,6 +240,7 @@ impl Connection {
     }
 
     fn forget(slf: &Bound<'_, Self>, future: &Bound<'_, PyAny>) -> PyResult<bool> {
+        let _permit = enter(slf.py());
         cancellation::forget(slf, future)
     }
 
@@ -242,6 +248,7 @@ impl Connection {
         slf: &Bound<'py, Self>,
         stream: &Bound<'py, Stream>,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let _permit = enter(slf.py());
         backpressure::more(slf, stream)
     }
 
@@ -251,14 +258,17 @@ impl Connection {
         stream: &Bound<'_, Stream>,
         timeout: Option<f64>,
     ) -> PyResult<()> {
+        let _permit = enter(py);
         blocking::wait_more(self, py, stream, timeout)
     }
 
     fn leave(slf: &Bound<'_, Self>, stream: &Bound<'_, Stream>) -> PyResult<()> {
+        let _permit = enter(slf.py());
         backpressure::leave(slf, stream)
     }
 
     fn leave_all(slf: &Bound<'_, Self>) -> PyResult<()> {
+        let _permit = enter(slf.py());
         let py = slf.py();
         let streams: Vec<_> = {
             let state = slf.get().state();
@@ -272,6 +282,7 @@ impl Connection {
     }
 
     fn drained<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
+        let _permit = enter(slf.py());
         cancellation::drained(slf)
     }
 
@@ -285,11 +296,13 @@ impl Connection {
         timeout: Option<f64>,
         barrier: bool,
     ) -> PyResult<Py<PyAny>> {
+        let _permit = enter(py);
         let options = SendOptions { timeout, barrier };
         blocking::run(self, py, *projection, statement::text(sql)?, args, options)
     }
 
     fn staleness(&self, py: Python<'_>, timeout: Option<f64>) -> PyResult<Option<f64>> {
+        let _permit = enter(py);
         blocking::staleness(self, py, timeout)
     }
 
@@ -304,6 +317,7 @@ impl Connection {
     }
 
     fn terminate(slf: &Bound<'_, Self>) -> PyResult<()> {
+        let _permit = enter(slf.py());
         let py = slf.py();
         let affinity = &slf.get().affinity;
         let elsewhere = !affinity.is_foreign() && !affinity.is_inside(py);
@@ -323,21 +337,25 @@ impl Connection {
 
     /// Called by the event loop when the socket is readable.
     fn _on_readable(slf: &Bound<'_, Self>) {
+        let _permit = enter(slf.py());
         event_loop::on_readable(slf);
     }
 
     /// Called in the next round of the event loop, to continue with data that was read.
     fn _on_resume(slf: &Bound<'_, Self>) {
+        let _permit = enter(slf.py());
         event_loop::on_resume(slf);
     }
 
     /// Called by the event loop when the socket is writable.
     fn _on_writable(slf: &Bound<'_, Self>) {
+        let _permit = enter(slf.py());
         event_loop::on_writable(slf);
     }
 
     /// Called by the event loop when the earliest deadline may have passed.
     fn _on_timer(slf: &Bound<'_, Self>) -> PyResult<()> {
+        let _permit = enter(slf.py());
         cancellation::on_timer(slf)
     }
 
@@ -381,7 +399,7 @@ impl Connection {
                 state.timer.take(),
             )
         };
-        drop(taken);
+        release(taken);
     }
 }
 

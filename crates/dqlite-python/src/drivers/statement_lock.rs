@@ -15,6 +15,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyEllipsis, PyList, PyString, PyTuple};
 
 use crate::drivers::event_loop;
+use crate::gil::{Guarded, enter, release};
 use crate::interpreter::future::StatementFuture;
 use crate::session::connection::Connection;
 use crate::session::decider::Decider;
@@ -36,7 +37,7 @@ pub(crate) struct StatementLock {
     delayed_commits: Py<PyList>,
     decider: Py<Decider>,
     queue: Arc<StatementQueue>,
-    state: Mutex<LockState>,
+    state: Guarded<Mutex<LockState>>,
 }
 
 #[derive(Default)]
@@ -100,7 +101,7 @@ impl StatementLock {
             delayed_commits,
             decider,
             queue: Arc::default(),
-            state: Mutex::new(state),
+            state: Guarded::new(Mutex::new(state)),
         }
     }
 
@@ -125,7 +126,7 @@ impl StatementLock {
     /// Sets the current transaction block.
     fn set_block(&self, block: Option<Py<PyAny>>) {
         let old = std::mem::replace(&mut self.state().block, block);
-        drop(old);
+        release(old);
     }
 
     /// Returns true if the running task is inside the block.
@@ -161,6 +162,7 @@ impl StatementLock {
 
     /// Releases the lock.
     fn give(&self, py: Python<'_>, inside: bool) {
+        let _permit = enter(py);
         self.queue.release(py, inside);
     }
 
@@ -175,6 +177,7 @@ impl StatementLock {
         timeout: &Bound<'py, PyAny>,
         answer: Option<Bound<'py, StatementFuture>>,
     ) -> PyResult<Option<Bound<'py, PyAny>>> {
+        let _permit = enter(slf.py());
         let (py, lock) = (slf.py(), slf.get());
 
         // Python must first end a delayed commit that this statement could notice.
@@ -257,7 +260,7 @@ impl StatementLock {
 
     fn __clear__(&self) {
         let taken = std::mem::take(&mut *self.state());
-        drop(taken);
+        release(taken);
         self.queue.clear();
     }
 }

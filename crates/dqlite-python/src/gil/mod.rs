@@ -2,8 +2,15 @@
 //!
 //! When the interpreter exits, Python before 3.14 ends each other thread that asks for the GIL. It
 //! unwinds the thread's stack, which crashes in compiled code that is not Python's. Later, Python
-//! itself crashes on such a request. So [`detach`] and [`attach`] give the GIL only to the main
-//! thread once the `atexit` functions have run. Clippy refuses the unguarded calls of PyO3.
+//! itself crashes on such a request. So no other thread may ask while our frames are on its stack.
+//!
+//! A thread asks at the end of [`detach`], in [`attach`], and at any time in Python code that we
+//! have called. It holds a [`Permit`] for each of these. After the `atexit` functions, the exit
+//! gives out no more permits, and waits for those that are held. A thread without one sleeps.
+//!
+//! So a method begins with [`enter`] if it can run Python code, also through a parameter's methods
+//! or a finalizer. A field that can own objects of the program is [`Guarded`]. Clippy refuses the
+//! unguarded `attach` and `detach` of PyO3.
 
 #![expect(clippy::disallowed_methods, reason = "this module guards those calls")]
 
@@ -11,66 +18,137 @@
 #[cfg_attr(not(target_os = "linux"), path = "main_thread/portable.rs")]
 pub(crate) mod main_thread;
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::thread;
+use std::cell::Cell;
+use std::ops::Deref;
+use std::sync::atomic::{AtomicBool, AtomicIsize, Ordering};
 use std::time::{Duration, Instant};
+use std::{mem, thread};
 
 use pyo3::prelude::*;
 use pyo3::types::IntoPyDict as _;
 
-/// Longest wait for threads that have already asked for the GIL.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest wait for the permits of other threads. A generator may wait for its next row forever.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 static EXITING: AtomicBool = AtomicBool::new(false);
-/// Number of threads that are about to take the GIL again, or that are inside [`attach`].
-static RETURNING: AtomicUsize = AtomicUsize::new(0);
+/// The sum of `OWN_PERMITS` over all threads.
+static PERMITS: AtomicIsize = AtomicIsize::new(0);
+
+thread_local! {
+    /// The permits of this thread, without the suspended ones. Greenlets return theirs in any
+    /// order, so the number has a sign.
+    static OWN_PERMITS: Cell<isize> = const { Cell::new(0) };
+    static RUNS_THE_EXIT: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Lets its thread ask for the GIL. The exit of the interpreter waits until it is dropped.
+#[must_use = "the permit ends when it is dropped"]
+pub(crate) struct Permit(());
+
+impl Permit {
+    /// Returns `None` if another thread has begun the exit.
+    fn try_take() -> Option<Self> {
+        // The count comes first. Otherwise `exit` could run between the check and the count.
+        count(1);
+        let permit = Self(());
+        let is_refused = EXITING.load(Ordering::SeqCst) && !RUNS_THE_EXIT.get();
+        (!is_refused).then_some(permit)
+    }
+
+    /// For the work of [`detach`]. A thread that gets no permit sleeps until the process ends.
+    pub(crate) fn take_detached() -> Self {
+        Self::try_take().unwrap_or_else(|| sleep_forever())
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        count(-1);
+    }
+}
+
+/// Call this before Python code may run, and without a lock. A thread that gets no permit releases
+/// the GIL, and sleeps until the process ends.
+pub(crate) fn enter(py: Python<'_>) -> Permit {
+    Permit::try_take().unwrap_or_else(|| detach(py, Permit::take_detached))
+}
 
 /// Runs `work` with the GIL released. A thread that may not take the GIL again sleeps until the
 /// process ends.
 pub(crate) fn detach<T: Send>(py: Python<'_>, work: impl FnOnce() -> T + Send) -> T {
     main_thread::identify(py);
-    let result = py.detach(|| {
+    let (result, _permit) = py.detach(|| {
+        // The exit need not wait for a thread that waits for a node.
+        let _suspended = SuspendedPermits::begin();
         let result = work();
-        if !begin_return() {
-            loop {
-                thread::park();
-            }
-        }
-        result
+        (result, Permit::take_detached())
     });
-    end_return();
     result
 }
 
 /// Runs `work` with the GIL. Returns `None` if this thread may not take the GIL any more.
 pub(crate) fn attach<T>(work: impl FnOnce(Python<'_>) -> T) -> Option<T> {
-    // The main thread runs the exit, so it needs no count. It may also fork in a signal handler.
-    if main_thread::is_current() {
-        return Python::try_attach(work);
-    }
-
-    if !begin_return() {
-        return None;
-    }
-    // The thread counts until `work` ends, because Python code releases the GIL now and then.
-    let result = Python::try_attach(work);
-    end_return();
-    result
+    let _permit = Permit::try_take()?;
+    Python::try_attach(work)
 }
 
-/// Returns true if this thread may take the GIL. [`exit`] then waits for [`end_return`].
-fn begin_return() -> bool {
-    // The count comes first. Otherwise `exit` could run between the check and the count.
-    RETURNING.fetch_add(1, Ordering::SeqCst);
-    if EXITING.load(Ordering::SeqCst) && !main_thread::is_current() {
-        end_return();
-        return false;
+/// A value that can run finalizers of Python when it is dropped. Without a permit it is leaked.
+pub(crate) struct Guarded<T>(Option<T>);
+
+impl<T> Guarded<T> {
+    pub(crate) const fn new(value: T) -> Self {
+        Self(Some(value))
     }
-    true
 }
 
-fn end_return() {
-    RETURNING.fetch_sub(1, Ordering::SeqCst);
+impl<T> Deref for Guarded<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.0.as_ref().expect("only `drop` takes the value")
+    }
+}
+
+impl<T> Drop for Guarded<T> {
+    fn drop(&mut self) {
+        release(self.0.take());
+    }
+}
+
+/// Drops a value as [`Guarded`] does.
+pub(crate) fn release<T>(value: T) {
+    match Permit::try_take() {
+        Some(_permit) => drop(value),
+        None => mem::forget(value),
+    }
+}
+
+/// The permits of this thread do not count while this exists.
+struct SuspendedPermits(isize);
+
+impl SuspendedPermits {
+    fn begin() -> Self {
+        let held = OWN_PERMITS.get();
+        count(-held);
+        Self(held)
+    }
+}
+
+impl Drop for SuspendedPermits {
+    fn drop(&mut self) {
+        count(self.0);
+    }
+}
+
+fn count(change: isize) {
+    OWN_PERMITS.set(OWN_PERMITS.get() + change);
+    PERMITS.fetch_add(change, Ordering::SeqCst);
+}
+
+fn sleep_forever() -> ! {
+    loop {
+        thread::park();
+    }
 }
 
 /// Calls [`exit`] after all `atexit` functions.
@@ -112,12 +190,14 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     main_thread::prepare(py)
 }
 
-/// Keeps all other threads from taking the GIL again, and lets those take it that already wait.
+/// Refuses permits to all other threads, and waits for those that they hold.
 fn exit(py: Python<'_>) {
+    RUNS_THE_EXIT.set(true);
     EXITING.store(true, Ordering::SeqCst);
+
     let deadline = Instant::now() + EXIT_TIMEOUT;
     py.detach(|| {
-        while RETURNING.load(Ordering::SeqCst) > 0 && Instant::now() < deadline {
+        while PERMITS.load(Ordering::SeqCst) > OWN_PERMITS.get() && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(1));
         }
     });
@@ -126,5 +206,5 @@ fn exit(py: Python<'_>) {
 /// A forked process has none of the other threads.
 #[pyfunction]
 fn reset() {
-    RETURNING.store(0, Ordering::SeqCst);
+    PERMITS.store(OWN_PERMITS.get(), Ordering::SeqCst);
 }

@@ -8,18 +8,19 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::PyDict;
 
 use crate::errors;
+use crate::gil::Guarded;
 
 /// The process and the event loop that an object belongs to.
 pub(crate) struct Affinity {
     what: &'static str,
     pid: u32,
-    event_loop: PyOnceLock<Py<PyAny>>,
+    event_loop: Guarded<PyOnceLock<Py<PyAny>>>,
     /// Watches sockets for the event loop. Most loops do that themselves.
-    selector: PyOnceLock<Py<PyAny>>,
+    selector: Guarded<PyOnceLock<Py<PyAny>>>,
     /// True if the event loop is an adapter for trio.
     trio: OnceLock<bool>,
     /// Creates futures of the event loop, if possible without a Python frame.
-    futures: PyOnceLock<Py<PyAny>>,
+    futures: Guarded<PyOnceLock<Py<PyAny>>>,
 }
 
 impl Affinity {
@@ -28,10 +29,10 @@ impl Affinity {
         Self {
             what,
             pid: std::process::id(),
-            event_loop: PyOnceLock::new(),
-            selector: PyOnceLock::new(),
+            event_loop: Guarded::new(PyOnceLock::new()),
+            selector: Guarded::new(PyOnceLock::new()),
             trio: OnceLock::new(),
-            futures: PyOnceLock::new(),
+            futures: Guarded::new(PyOnceLock::new()),
         }
     }
 

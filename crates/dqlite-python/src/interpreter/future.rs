@@ -17,6 +17,7 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::PyDict;
 
 use crate::errors;
+use crate::gil::{Guarded, enter, release};
 
 thread_local! {
     /// True while a callback of the event loop runs in this thread, and no user code within it.
@@ -34,10 +35,10 @@ pub(crate) fn in_callback<T>(work: impl FnOnce() -> T) -> T {
 /// The future of one statement; the stub has the documentation.
 #[pyclass(frozen, name = "Answer", module = "dqlite._native")]
 pub(crate) struct StatementFuture {
-    event_loop: Py<PyAny>,
+    event_loop: Guarded<Py<PyAny>>,
     /// True if its task belongs to trio.
     trio: bool,
-    state: Mutex<FutureState>,
+    state: Guarded<Mutex<FutureState>>,
 }
 
 struct FutureState {
@@ -59,13 +60,13 @@ impl StatementFuture {
     /// Creates a pending future.
     pub(crate) fn new(event_loop: Py<PyAny>, trio: bool) -> Self {
         Self {
-            event_loop,
+            event_loop: Guarded::new(event_loop),
             trio,
-            state: Mutex::new(FutureState {
+            state: Guarded::new(Mutex::new(FutureState {
                 result: FutureResult::Pending,
                 blocking: false,
                 callbacks: Vec::new(),
-            }),
+            })),
         }
     }
 
@@ -163,14 +164,17 @@ impl StatementFuture {
     }
 
     fn set_result(slf: &Bound<'_, Self>, value: Py<PyAny>) -> bool {
+        let _permit = enter(slf.py());
         Self::settle(slf, Ok(value))
     }
 
     fn set_exception(slf: &Bound<'_, Self>, error: Bound<'_, PyAny>) -> bool {
+        let _permit = enter(slf.py());
         Self::settle(slf, Err(PyErr::from_value(error)))
     }
 
     fn __await__(slf: Bound<'_, Self>) -> PyResult<Bound<'_, PyAny>> {
+        let _permit = enter(slf.py());
         if !slf.get().trio {
             return Ok(slf.into_any());
         }
@@ -214,6 +218,7 @@ impl StatementFuture {
 
     #[pyo3(signature = (callback, *, context = None))]
     fn add_done_callback(slf: &Bound<'_, Self>, callback: Py<PyAny>, context: Option<Py<PyAny>>) {
+        let _permit = enter(slf.py());
         let mut state = slf.get().state();
         if matches!(state.result, FutureResult::Pending) {
             state.callbacks.push((callback, context));
@@ -224,6 +229,7 @@ impl StatementFuture {
     }
 
     fn remove_done_callback(&self, callback: &Bound<'_, PyAny>) -> PyResult<usize> {
+        let _permit = enter(callback.py());
         let before = std::mem::take(&mut self.state().callbacks);
         let (mut kept, mut removed) = (Vec::new(), 0);
         for (own, context) in before {
@@ -239,6 +245,7 @@ impl StatementFuture {
 
     #[pyo3(signature = (msg = None))]
     fn cancel(slf: &Bound<'_, Self>, msg: Option<Py<PyAny>>) -> bool {
+        let _permit = enter(slf.py());
         let callbacks = {
             let mut state = slf.get().state();
             if !matches!(state.result, FutureResult::Pending) {
@@ -274,7 +281,7 @@ impl StatementFuture {
     }
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
-        visit.call(&self.event_loop)?;
+        visit.call(&*self.event_loop)?;
         let Ok(state) = self.state.try_lock() else {
             return Ok(());
         };
@@ -295,7 +302,7 @@ impl StatementFuture {
             let result = std::mem::replace(&mut state.result, FutureResult::Cancelled(None));
             (std::mem::take(&mut state.callbacks), result)
         };
-        drop(taken);
+        release(taken);
     }
 }
 
@@ -320,6 +327,7 @@ fn throw(error: &Bound<'_, PyAny>) -> PyResult<()> {
 }
 
 fn cancelled(py: Python<'_>, message: Option<Py<PyAny>>) -> PyErr {
+    let _permit = enter(py);
     static CANCELLED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let class = CANCELLED.get_or_try_init(py, || {
         py.import("asyncio")?

@@ -13,6 +13,7 @@ use pyo3::prelude::*;
 use pyo3::types::{IntoPyDict as _, PyBytes, PyInt, PyTuple};
 
 use crate::errors;
+use crate::gil::enter;
 use crate::interpreter::wait::duration;
 use crate::session::config::Config;
 
@@ -227,6 +228,7 @@ impl Holder {
 
 /// Converts a column, or the stored form of a job's result.
 fn value(object: &Bound<'_, PyAny>) -> PyResult<Value> {
+    let _permit = enter(object.py());
     Ok(match object.cast::<PyBytes>() {
         Ok(bytes) => Value::Blob(bytes.as_bytes().to_vec()),
         Err(_) if object.is_none() => Value::Null,

@@ -12,7 +12,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyList, PyString};
 
 use crate::errors;
-use crate::gil::attach;
+use crate::gil::{Guarded, attach, enter};
 use crate::session::circuit_breaker::CircuitBreaker;
 
 /// The default of `max_buffered_bytes`.
@@ -68,6 +68,7 @@ impl Config {
         leader_fallback: bool,
         name: Option<&Bound<'_, PyAny>>,
     ) -> PyResult<Self> {
+        let _permit = enter(target.py());
         let py = target.py();
         let parsed = if target.is_none() {
             ClientConfig::from_env()
@@ -104,7 +105,7 @@ impl Config {
             let limits = &mut client.limits;
             (limits.reply_bytes_max, limits.request_bytes_max) = (bytes, bytes);
         }
-        if let Some(policy) = redirect_policy {
+        if let Some(policy) = redirect_policy.map(Guarded::new) {
             client =
                 client.with_redirect_policy(Arc::new(move |address| accepts(&policy, address)));
         }

@@ -10,7 +10,7 @@ use dqlite_client::platform::{AsFd as _, AsRawFd as _, RawFd, Wakeup};
 use pyo3::prelude::*;
 
 use crate::errors;
-use crate::gil::{attach, detach};
+use crate::gil::{attach, detach, enter};
 use crate::interpreter::affinity::Affinity;
 use crate::interpreter::gevent;
 use crate::interpreter::wait::{duration, signalled};
@@ -26,6 +26,7 @@ pub(crate) fn dial_blocking(
     timeout: f64,
     given_up: Option<&Bound<'_, PyAny>>,
 ) -> PyResult<Connection> {
+    let _permit = enter(py);
     warn_of_expiry(py, &config.client)?;
     let deadline = Instant::now() + duration(timeout);
     let given_up = given_up.map(|asked| asked.clone().unbind());
@@ -95,6 +96,7 @@ struct Shared {
 impl Dial {
     #[new]
     fn new(py: Python<'_>, config: &Config, timeout: f64) -> PyResult<Self> {
+        let _permit = enter(py);
         warn_of_expiry(py, &config.client)?;
         let deadline = Instant::now() + duration(timeout);
 

@@ -17,6 +17,7 @@ use pyo3::types::PyString;
 use pyo3::{IntoPyObjectExt, intern};
 
 use crate::errors;
+use crate::gil::enter;
 use crate::random::random;
 use crate::session::config::Config;
 use crate::session::connection::{Connection, NearTransaction};
@@ -273,6 +274,7 @@ impl Decider {
         is_broken: bool,
         reconnect: bool,
     ) -> PyResult<PyStep> {
+        let _permit = enter(call.py());
         let py = call.py();
         let facts = Facts::of(error)?;
         let mut setback = facts.setback();
@@ -331,6 +333,7 @@ impl Decider {
         mut call: PyRefMut<'_, Call>,
         error: &Bound<'_, PyAny>,
     ) -> PyResult<PyStep> {
+        let _permit = enter(call.py());
         let facts = Facts::of(error)?;
         let setback = facts.setback();
         let step = (self.core()).step_failed(&mut call.core, setback, Instant::now());

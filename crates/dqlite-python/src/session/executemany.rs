@@ -8,6 +8,7 @@ use pyo3::types::PyIterator;
 use pyo3::{IntoPyObjectExt as _, intern};
 
 use crate::errors;
+use crate::gil::enter;
 use crate::session::pending_statement::PendingStatement;
 use crate::values::encode;
 use crate::values::result::Result as StatementResult;
@@ -62,6 +63,8 @@ impl ExecuteMany {
         let mut has_room = self.executions.has_room();
         while has_room {
             while self.executions.needs_set() {
+                // At the exit, the thread stops here. A slow iterator fills no request in time.
+                let _permit = enter(py);
                 let encode = |set: PyResult<_>| encode::set(&self.call.statement, &set?, strict);
                 match sets.next().map(encode).transpose() {
                     Ok(set) => self.executions.push(set),

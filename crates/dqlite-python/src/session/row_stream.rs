@@ -18,6 +18,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyList, PyString};
 
 use crate::errors;
+use crate::gil::{Guarded, enter, release};
 use crate::interpreter::future::resolve;
 use crate::session::backlog::{Backlog, count_rows};
 use crate::session::pending_statement::PendingStatement;
@@ -30,7 +31,7 @@ const MAX_WAITING_ROWS: usize = 1000;
 /// An unfinished result; the stub has the documentation.
 #[pyclass(frozen, module = "dqlite._native")]
 pub(crate) struct Stream {
-    state: Mutex<StreamState>,
+    state: Guarded<Mutex<StreamState>>,
 }
 
 struct StreamState {
@@ -96,7 +97,7 @@ impl Stream {
         Py::new(
             py,
             Self {
-                state: Mutex::new(state),
+                state: Guarded::new(Mutex::new(state)),
             },
         )
     }
@@ -288,6 +289,7 @@ impl Stream {
 
     /// Takes the waiting rows. If there are none, raises the error that ended the result.
     fn take(&self, py: Python<'_>) -> PyResult<Py<PyList>> {
+        let _permit = enter(py);
         self.catch_up(py);
         let fresh = PyList::empty(py).unbind();
         let (rows, failed) = {
@@ -330,6 +332,7 @@ impl Stream {
         types: Vec<(String, String)>,
         whole: bool,
     ) -> PyResult<()> {
+        let _permit = enter(py);
         let options = ArrowOptions::of(py, batch_rows, types, whole)?;
         let waiting = self.waiting(py);
         let mut state = self.state();
@@ -370,6 +373,7 @@ impl Stream {
     ///
     /// Raises the error that ended the result after the batches that arrived before it.
     fn take_arrow(&self, py: Python<'_>) -> PyResult<Option<ArrowTable>> {
+        let _permit = enter(py);
         self.catch_up(py);
         let mut state = self.state();
         if state.is_cut_short && !state.builder.as_ref().is_some_and(BatchBuilder::is_ready) {
@@ -419,7 +423,7 @@ impl Stream {
             let mut state = self.state();
             (state.collector.take(), state.waiter.take())
         };
-        drop(taken);
+        release(taken);
     }
 }
 

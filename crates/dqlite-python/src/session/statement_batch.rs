@@ -10,6 +10,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyString, PyTuple};
 
 use crate::errors;
+use crate::gil::enter;
 use crate::session::commit_wait::CommitWait;
 use crate::session::connection::Connection;
 use crate::session::lost_request::LostRequest;
@@ -98,6 +99,7 @@ impl StatementBatch {
         statements: Vec<(Bound<'_, PyString>, Bound<'_, PyTuple>)>,
         strict: bool,
     ) -> PyResult<Self> {
+        let _permit = enter(py);
         let (mut parsed, mut all) = (Vec::new(), Vec::new());
         for (index, (sql, args)) in statements.into_iter().enumerate() {
             let mut add = || {
@@ -145,6 +147,7 @@ impl StatementBatch {
         projection: &ResultShape,
         reply: Vec<(i64, i64, Option<Bound<'_, PyBytes>>)>,
     ) -> PyResult<Vec<StatementResult>> {
+        let _permit = enter(py);
         let malformed = |_| errors::data(py, "the rows of a batch are malformed");
         let (mut known, mut results) = (None, Vec::new());
 

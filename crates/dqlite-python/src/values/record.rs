@@ -7,12 +7,17 @@ use pyo3::exceptions::{PyIndexError, PyKeyError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyInt, PyList, PySlice, PyString, PyTuple};
 
+use crate::gil::{Guarded, enter};
+
 /// The column names of a result, as received and as Python strings.
 pub(crate) type CachedHeader = (Arc<Columns>, Arc<Header>);
 
 /// The column names of one result, shared by its records.
 pub(crate) struct Header {
     names: Vec<Py<PyString>>,
+    /// A record that Python has made can hold any object. Its own header keeps the last reference
+    /// to the values, so the rows of a result cost no permit.
+    _values: Option<Guarded<Py<PyTuple>>>,
 }
 
 impl Header {
@@ -21,7 +26,10 @@ impl Header {
     /// keeps the space of a former one in the arena of each thread that has built one.
     pub(crate) fn new<'a>(py: Python<'_>, names: impl Iterator<Item = &'a str>) -> Arc<Self> {
         let names = names.map(|name| PyString::new(py, name).unbind()).collect();
-        Arc::new(Self { names })
+        Arc::new(Self {
+            names,
+            _values: None,
+        })
     }
 
     /// Creates the header of a result.
@@ -69,6 +77,7 @@ impl Header {
 
 /// The error for a missing column. It is an `IndexError` and a `KeyError`.
 fn missing_column(py: Python<'_>, name: &Bound<'_, PyString>) -> PyErr {
+    let _permit = enter(py);
     let class = py
         .import("dqlite.exceptions")
         .and_then(|module| module.getattr("MissingColumnError"));
@@ -87,16 +96,17 @@ fn missing_column(py: Python<'_>, name: &Bound<'_, PyString>) -> PyErr {
 /// name can hide a method.
 #[pyclass(frozen, sequence, module = "dqlite")]
 pub(crate) struct Record {
-    header: Arc<Header>,
     values: Py<PyTuple>,
+    /// It is dropped after `values`, because it may guard them.
+    header: Arc<Header>,
 }
 
 impl Record {
     /// Creates a row for the result with this header.
     pub(crate) fn of(header: &Arc<Header>, values: Bound<'_, PyTuple>) -> Self {
         Self {
-            header: Arc::clone(header),
             values: values.unbind(),
+            header: Arc::clone(header),
         }
     }
 
@@ -106,11 +116,16 @@ impl Record {
             let text = format!("{} names for {} values", names.len(), values.len());
             return Err(PyTypeError::new_err(text));
         }
-        let header = Header::new(py, names.iter().map(String::as_str));
-        Ok(Self {
-            header,
-            values: PyTuple::new(py, values)?.unbind(),
-        })
+
+        let values = PyTuple::new(py, values)?;
+        let header = Header {
+            names: names
+                .iter()
+                .map(|name| PyString::new(py, name).unbind())
+                .collect(),
+            _values: Some(Guarded::new(values.clone().unbind())),
+        };
+        Ok(Self::of(&Arc::new(header), values))
     }
 
     fn at<'py>(&self, py: Python<'py>, name: &Bound<'py, PyString>) -> PyResult<Option<usize>> {
@@ -123,6 +138,7 @@ impl Record {
     /// Create a row from a cursor, whose `description` has the names, and a sequence of values.
     #[new]
     fn new(cursor: &Bound<'_, PyAny>, values: &Bound<'_, PyAny>) -> PyResult<Self> {
+        let _permit = enter(cursor.py());
         let py = cursor.py();
         let mut names = Vec::new();
         for column in cursor.getattr("description")?.try_iter()? {
@@ -134,6 +150,7 @@ impl Record {
     #[staticmethod]
     #[pyo3(name = "_restore")]
     fn restore(names: &Bound<'_, PyList>, values: &Bound<'_, PyAny>) -> PyResult<Self> {
+        let _permit = enter(names.py());
         Self::of_names(names.py(), &names.extract::<Vec<String>>()?, values)
     }
 
@@ -176,10 +193,12 @@ impl Record {
     }
 
     fn __contains__(&self, value: &Bound<'_, PyAny>) -> PyResult<bool> {
+        let _permit = enter(value.py());
         self.values.bind(value.py()).contains(value)
     }
 
     fn __eq__(&self, other: &Bound<'_, PyAny>) -> PyResult<Py<PyAny>> {
+        let _permit = enter(other.py());
         let py = other.py();
         let values = self.values.bind(py);
         let equal = if let Ok(record) = other.cast::<Self>() {
@@ -193,10 +212,12 @@ impl Record {
     }
 
     fn __hash__(&self, py: Python<'_>) -> PyResult<isize> {
+        let _permit = enter(py);
         self.values.bind(py).hash()
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
+        let _permit = enter(py);
         let mut words = vec!["<Record".to_owned()];
         for (name, value) in self.header.names.iter().zip(self.values.bind(py)) {
             words.push(format!("{}={}", name.to_str(py)?, value.repr()?));

@@ -17,6 +17,7 @@ use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::{PyBytes, PyDict};
 
 use crate::errors;
+use crate::gil::enter;
 use fields::Fields;
 
 /// The first bytes that a client sends.
@@ -32,6 +33,7 @@ pub(crate) fn wire_decode<'py>(
     capture: PyBackedBytes,
     direction: &str,
 ) -> PyResult<Vec<Message<'py>>> {
+    let _permit = enter(py);
     let direction = direction_of(py, direction, &capture)?;
     let capture = Bytes::from_owner(capture);
     let mut reader = CaptureReader::new(direction);
@@ -52,6 +54,7 @@ pub(crate) fn wire_encode<'py>(
     schema: Option<u8>,
     fields: &Bound<'py, PyDict>,
 ) -> PyResult<Bound<'py, PyBytes>> {
+    let _permit = enter(py);
     let mut fields = Fields::new(message, fields);
     if let Some(bytes) = requests::encode(message, schema, &mut fields)? {
         return Ok(PyBytes::new(py, &bytes));

@@ -22,6 +22,7 @@ use dqlite_proto::{Abandoned, Event, Progress, Session, Successor, Ticket, Trans
 use pyo3::prelude::*;
 
 use crate::errors::{self, Loss};
+use crate::gil::Guarded;
 use crate::interpreter::affinity::Affinity;
 use crate::interpreter::interrupt::InterruptFlag;
 use crate::session::circuit_breaker::{CancelledStatements, CircuitBreaker};
@@ -55,7 +56,7 @@ pub(crate) struct Connection {
     pub(crate) limits: ConnectionLimits,
     pub(crate) interrupt_flag: InterruptFlag,
     opened: Instant,
-    state: Mutex<ConnectionState>,
+    state: Guarded<Mutex<ConnectionState>>,
 }
 
 /// Which of the two sessions of the level `fresh` this is.
@@ -264,7 +265,7 @@ impl Connection {
             limits: config.limits,
             interrupt_flag: InterruptFlag::default(),
             opened: Instant::now(),
-            state: Mutex::new(state),
+            state: Guarded::new(Mutex::new(state)),
         }
     }
 

@@ -12,7 +12,7 @@ use pyo3::types::{PyByteArray, PyBytes, PyDict, PyIterator, PyList, PyString, Py
 use super::column_reader::{BindError, Column};
 use super::import;
 use crate::errors;
-use crate::gil::detach;
+use crate::gil::{Guarded, Permit, detach, enter};
 use crate::values::encode::{self, Encoded};
 
 /// The rows of a bulk load; the stub has the documentation.
@@ -21,7 +21,7 @@ pub(crate) struct Loader {
     columns: Option<Vec<String>>,
     width: usize,
     /// `None` while rows are fetched, which runs foreign code.
-    state: Mutex<Option<LoaderState>>,
+    state: Guarded<Mutex<Option<LoaderState>>>,
 }
 
 struct LoaderState {
@@ -65,6 +65,7 @@ enum RowSource {
 impl Loader {
     #[new]
     fn new(source: &Bound<'_, PyAny>, strict: bool) -> PyResult<Self> {
+        let _permit = enter(source.py());
         let (source_rows, columns, width) = match import::reader(source)? {
             Some(reader) => arrow_source(source.py(), reader)?,
             None => rows_source(source)?,
@@ -82,7 +83,7 @@ impl Loader {
         Ok(Self {
             columns,
             width,
-            state: Mutex::new(Some(state)),
+            state: Guarded::new(Mutex::new(Some(state))),
         })
     }
 
@@ -146,6 +147,7 @@ impl Loader {
         py: Python<'_>,
         work: impl FnOnce(&mut LoaderState) -> PyResult<T>,
     ) -> PyResult<T> {
+        let _permit = enter(py);
         let lock = || self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let taken = lock().take();
         let Some(mut state) = taken else {
@@ -163,6 +165,8 @@ impl LoaderState {
         let mut params = Params::new();
         let mut rows = 0;
         while rows < self.chunk.rows_per_set {
+            // At the exit, the thread stops here. A slow iterator fills no set in time.
+            let _permit = enter(py);
             let bytes = params.as_ref().size(1);
             let full = rows == 0 && self.chunk.is_full() || bytes >= self.chunk.bytes_max;
             if self.ended || full || !self.row(py, &mut params)? {
@@ -317,7 +321,11 @@ fn next_batch(
     reader: &mut RecordBatchStreamReader,
     number: usize,
 ) -> PyResult<Option<(Vec<Column>, usize)>> {
-    let batch = detach(py, || reader.next()).transpose().map_err(|error| {
+    let next = detach(py, || {
+        let _permit = Permit::take_detached();
+        reader.next()
+    });
+    let batch = next.transpose().map_err(|error| {
         let text = format!("Arrow stream, behind row {number}: {error}");
         errors::data(py, text)
     })?;
