@@ -325,8 +325,7 @@ impl<'a> RunningNode<'a> {
         handover::run(node, true, limit)
             .await
             .unwrap_or_else(|reason| {
-                let text = format!("leadership stays here: {reason}");
-                node.state.warn("not_handed_over", text);
+                reason.log(&node.state);
                 HandoverResult::default()
             })
     }

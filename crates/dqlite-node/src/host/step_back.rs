@@ -39,10 +39,7 @@ pub(super) async fn answer(node: Arc<NodeContext>, n: u32, limit: Duration) {
 
         match handover::run(&node, with_role, timeout).await {
             Ok(_) => sleep(plan.time_as_follower(node.replica.times.heartbeat)).await,
-            Err(reason) => node.state.warn(
-                "not_handed_over",
-                format!("leadership stays here: {reason}"),
-            ),
+            Err(reason) => reason.log(&node.state),
         }
     }
 

@@ -15,6 +15,7 @@ use crate::node_context::NodeContext;
 use crate::peer::client::{PeerClient, PeerError};
 use crate::peer::leader_search::{LeaderClient, REQUEST_TIMEOUT};
 use crate::replica::gate::state::DRAIN_TIMEOUT;
+use crate::status::node_state::NodeState;
 
 /// Members that do not answer in this time are not considered.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -29,11 +30,40 @@ pub(crate) struct HandoverResult {
     pub(crate) leader: Option<String>,
 }
 
+/// Why a handover has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HandoverError {
+    #[error("no leader found")]
+    NoLeader,
+    #[error("the leader is unreachable")]
+    LeaderUnreachable,
+    #[error("no other voter is online")]
+    NoSuccessor,
+    #[error("{0}")]
+    Unfinished(String),
+}
+
+impl HandoverError {
+    /// Logs the failure of a node that stops. The last nodes of a cluster have nobody to hand over
+    /// to, and that needs no action.
+    pub(crate) fn log(&self, state: &NodeState) {
+        match self {
+            Self::NoLeader | Self::LeaderUnreachable | Self::NoSuccessor => {
+                tracing::info!("no handover: {self}");
+            }
+            Self::Unfinished(reason) => {
+                let text = format!("leadership stays here: {reason}");
+                state.warn("not_handed_over", text);
+            }
+        }
+    }
+}
+
 /// Answers command `n`.
 pub(crate) async fn answer(node: Arc<NodeContext>, n: u32, with_role: bool, limit: Duration) {
     let answer = match run(&node, with_role, limit).await {
         Ok(given) => Ok(json!({ "moved": given.leadership, "leader": given.leader })),
-        Err(reason) => Err(("not_handed_over", reason)),
+        Err(reason) => Err(("not_handed_over", reason.to_string())),
     };
     node.state.reply(n, answer);
 }
@@ -41,29 +71,34 @@ pub(crate) async fn answer(node: Arc<NodeContext>, n: u32, with_role: bool, limi
 /// Transfers leadership if this node leads, and with `with_role` also its role if another member
 /// can take it.
 ///
-/// Takes at most `limit`. The error is the reason why this node still leads.
+/// Takes at most `limit`.
 pub(crate) async fn run(
     node: &NodeContext,
     with_role: bool,
     limit: Duration,
-) -> Result<HandoverResult, String> {
+) -> Result<HandoverResult, HandoverError> {
     let given = tokio::time::timeout(limit, give(node, with_role, Instant::now() + limit)).await;
-    given.unwrap_or_else(|_| Err(format!("not done within {} ms", limit.as_millis())))
+    given.unwrap_or_else(|_| {
+        let reason = format!("not done within {} ms", limit.as_millis());
+        Err(HandoverError::Unfinished(reason))
+    })
 }
 
 async fn give(
     node: &NodeContext,
     with_role: bool,
     deadline: Instant,
-) -> Result<HandoverResult, String> {
-    let mut leader = find_leader(node).await.ok_or("no leader found")?;
+) -> Result<HandoverResult, HandoverError> {
+    let mut leader = find_leader(node).await.ok_or(HandoverError::NoLeader)?;
     if leader.id != node.id && !with_role {
         return Ok(HandoverResult {
             leadership: false,
             leader: Some(leader.address),
         });
     }
-    let members = leader.members().await.ok_or("the leader is unreachable")?;
+    let Some(members) = leader.members().await else {
+        return Err(HandoverError::LeaderUnreachable);
+    };
     let (mut plan, others) = tokio::join!(plan(node, &members), ask_others(node, &members));
     caught_up_first(&mut plan.leadership, &others.followers);
     if let Some((_, candidates)) = &mut plan.role {
@@ -221,9 +256,9 @@ async fn give_leadership(
     targets: &[u64],
     members: &[NodeInfo],
     deadline: Instant,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, HandoverError> {
     if targets.is_empty() {
-        return Err("no other voter is online".to_owned());
+        return Err(HandoverError::NoSuccessor);
     }
     let begun = Instant::now();
     let latest = begun + deadline.saturating_duration_since(begun) * 4 / 5;
@@ -241,15 +276,15 @@ async fn give_leadership(
             Err(PeerError::Refused(failure)) if has_lost_leadership(&failure) => return Ok(None),
             Err(reason) if Instant::now() >= latest => {
                 let tried = begun.elapsed().as_millis();
-                return Err(format!(
+                return Err(HandoverError::Unfinished(format!(
                     "no other voter has caught up with this node within {tried} ms ({reason})"
-                ));
+                )));
             }
             Err(_) if id == 0 => tokio::time::sleep(RETRY).await,
             Err(_) => {}
         }
     }
-    Err("no other voter is online".to_owned())
+    Err(HandoverError::NoSuccessor)
 }
 
 /// The leader drains before it transfers.

@@ -179,8 +179,10 @@ async fn advance(node: &NodeContext, tried: &mut bool, left: Duration) -> Result
 
             // A follower may leave after a failed handover. A leader cannot, and must drain.
             let limit = if leader.id == node.id { left } else { left / 2 };
-            let given = handover::run(node, true, limit).await;
-            given.map(|_| false).map_err(LeaveError::Temporary)
+            match handover::run(node, true, limit).await {
+                Ok(_) => Ok(false),
+                Err(reason) => Err(LeaveError::Temporary(reason.to_string())),
+            }
         }
         // The leader answers after the commit, so the list is not read again. That could fail for
         // ever: if two of three voters leave at once, `false_leader` rejects the third.

@@ -149,9 +149,7 @@ impl Dialer {
                 };
                 let connected = dialer.open(introduction, &address).await;
                 if let Err(reason) = &connected {
-                    if dialer.network.security.tls().is_some() && dialer.logged.is_due(&address) {
-                        tracing::warn!("no stream to {address}: {reason}");
-                    }
+                    dialer.log_failure(&address, reason);
                     let is_numeric = address.parse::<SocketAddr>().is_ok();
                     sleep(if is_numeric {
                         RETRY_DELAY
@@ -162,6 +160,20 @@ impl Dialer {
                 }
                 done(connected);
             });
+    }
+
+    /// A member is down in each deployment, so only a refusal is a warning. Waiting does not repair
+    /// a wrong secret or certificate.
+    fn log_failure(&self, address: &str, reason: &io::Error) {
+        let text = format!("no stream to {address}: {reason}");
+        if !self.logged.is_due(&text) {
+            return;
+        }
+        if reason.kind() == io::ErrorKind::PermissionDenied {
+            tracing::warn!("{text}");
+        } else {
+            tracing::info!("{text}");
+        }
     }
 
     /// The introduction is made last, so it is never older than the process that gets it.
@@ -191,7 +203,14 @@ impl Dialer {
         };
         let (identity, host) = (tls.identity(), address::host(address));
         let shaken = timeout(limit * 2, stream::connect(&identity, &host, socket)).await?;
-        let mut stream = shaken.map_err(|reason| io::Error::other(format!("tls: {reason}")))?;
+        let mut stream = shaken.map_err(|reason| {
+            let kind = if reason.is_passing() {
+                io::ErrorKind::ConnectionAborted
+            } else {
+                io::ErrorKind::PermissionDenied
+            };
+            io::Error::new(kind, format!("tls: {reason}"))
+        })?;
         stream.write_all(&hello).await?;
         let (ours, rafts) = UnixStream::pair()?;
         // With 10 % jitter, streams that were opened together are not closed together.
