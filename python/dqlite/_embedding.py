@@ -18,7 +18,7 @@ from urllib.parse import parse_qsl
 
 from dqlite import _native, _platform, exceptions
 from dqlite._connect_options import Host, SecretTLS, Security
-from dqlite._node.event_thread import logger, show_warnings
+from dqlite._node.event_thread import logger
 from dqlite._node_options import own_tls, present
 from dqlite._node_types import options_json
 from dqlite.connection import connect
@@ -218,8 +218,6 @@ class Embedding:
 
     def _start(self, address: str, **defaults: Any) -> Node:
         if self._node is None:
-            # Django configures only its own loggers, so nobody would hear of a full disk.
-            show_warnings()
             node = self._new_node(address, **defaults)
             node.start()
             self._node, self._behind_socket = node, address
@@ -233,7 +231,6 @@ class Embedding:
 
 
 def _warn_of_no_node(reason: object) -> None:
-    show_warnings()
     logger.warning("this program runs no node, and is only a client: %s", reason)
 
 

@@ -10,7 +10,6 @@ Use `dqlite.dbapi` in new code.
 
 from __future__ import annotations
 
-import logging
 from typing import Any, Final
 
 from dqliteclient import DEFAULT_CLOSE_TIMEOUT_SECONDS, DEFAULT_TIMEOUT_SECONDS, DialFunc
@@ -24,8 +23,6 @@ __dqlite_face__: Final = True
 
 __all__ = ["Connection", "Cursor", "connect"]
 __all__ += _module.__all__
-
-logging.getLogger(__name__).addHandler(logging.NullHandler())
 
 
 def connect(

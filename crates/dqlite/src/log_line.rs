@@ -1,6 +1,10 @@
-//! Reads the level of a log line.
+//! Reads the level of a log line, and passes the line on.
+
+use std::io::{self, Write as _};
 
 use dqlite_control::options::LogLevel;
+use tracing::Dispatch;
+use tracing::subscriber::NoSubscriber;
 
 /// A line of a node's log; see [`Event::Log`](crate::Event::Log).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +40,14 @@ impl<'a> LogLine<'a> {
             .then_some(Self { level, text })
     }
 
+    /// Logs a warning that belongs to no running node.
+    pub(crate) fn warn(text: &'a str) {
+        let level = LogLevel::Warn;
+        let line = Self { level, text };
+        line.trace();
+        line.print_if_not_traced();
+    }
+
     /// Sends the line to the subscriber of this process, at its own level.
     pub(crate) fn trace(self) {
         let text = self.text;
@@ -45,6 +57,16 @@ impl<'a> LogLine<'a> {
             LogLevel::Info => tracing::info!(target: "dqlite::node", "{text}"),
             LogLevel::Debug => tracing::debug!(target: "dqlite::node", "{text}"),
             LogLevel::Trace => tracing::trace!(target: "dqlite::node", "{text}"),
+        }
+    }
+
+    /// Prints a warning or an error on stderr, unless this process has a subscriber. Otherwise
+    /// nobody would learn of a full disk.
+    pub(crate) fn print_if_not_traced(self) {
+        let is_serious = matches!(self.level, LogLevel::Error | LogLevel::Warn);
+        if is_serious && tracing::dispatcher::get_default(Dispatch::is::<NoSubscriber>) {
+            // A closed stderr must not end the supervisor, as the panic of `eprintln!` would.
+            let _ = writeln!(io::stderr(), "dqlite: {}", self.text);
         }
     }
 }

@@ -313,7 +313,12 @@ impl SharedState {
 
     /// Logs a line of the supervisor like one of the node, so that Python's log gets it too.
     pub(crate) fn log(&self, line: String) {
-        LogLine::parse(&line).trace();
+        let parsed = LogLine::parse(&line);
+        parsed.trace();
+        if !self.lock().has_log_reader() {
+            parsed.print_if_not_traced();
+        }
+
         self.lock().publish(&Event::Log(line));
     }
 
@@ -527,6 +532,11 @@ impl NodeSnapshot {
             }
             _ => {}
         }
+    }
+
+    /// Returns true if the program gets the lines of the log from this node, as Python does.
+    const fn has_log_reader(&self) -> bool {
+        self.log_subscriber.is_some() || !self.subscribers.is_empty()
     }
 
     /// Sends an event to the subscribers. A subscriber with a full queue misses it.

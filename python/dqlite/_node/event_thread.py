@@ -21,14 +21,6 @@ _ENDS: Final = frozenset({"stopped", "failed", "removed"})
 _LEVELS: Final = {"error": 40, "warn": 30, "info": 20, "debug": 10, "trace": 5}
 
 logger: Final = logging.getLogger("dqlite.node")
-# Without this, warnings would go to stderr in programs that do not configure logging.
-_SILENCE: Final = logging.NullHandler()
-logging.getLogger("dqlite").addHandler(_SILENCE)
-
-
-def show_warnings() -> None:
-    """Let warnings go to stderr if the program has no handler for them."""
-    logging.getLogger("dqlite").removeHandler(_SILENCE)
 
 
 class _Delivery(threading.Thread):

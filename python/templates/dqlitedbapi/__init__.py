@@ -9,7 +9,6 @@ Use `dqlite.aio.dbapi` in new code.
 
 from __future__ import annotations
 
-import logging
 from typing import Any, Final
 
 from dqliteclient import DEFAULT_CLOSE_TIMEOUT_SECONDS, DEFAULT_TIMEOUT_SECONDS, DialFunc
@@ -26,8 +25,6 @@ __all__ = ["AsyncConnection", "AsyncCursor", "connect"]
 if ASYNC:
     __all__ += ["aconnect"]
 __all__ += _module.__all__
-
-logging.getLogger(__name__).addHandler(logging.NullHandler())
 
 
 def connect(

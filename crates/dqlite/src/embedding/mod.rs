@@ -12,6 +12,7 @@ use dqlite_control::options::{Complaint, UnixSocket, is_given};
 use serde_json::Value;
 
 use self::place::{Place, find_place, is_loopback, stored_address};
+use crate::log_line::LogLine;
 use crate::node::Node;
 use crate::node::builder::path_value;
 use crate::node_error::NodeError;
@@ -92,7 +93,7 @@ impl Embedding {
                 (Some(node), config)
             }
             Place::Client { address, reason } => {
-                tracing::warn!(target: "dqlite::node", "this program runs no node: {reason}");
+                LogLine::warn(&format!("this program runs no node: {reason}"));
                 (None, self.config_of_client(address, &reason)?)
             }
         };
