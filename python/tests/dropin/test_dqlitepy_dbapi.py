@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 import sqlalchemy as sa
+from sqlalchemy import orm
+from sqlalchemy.dialects import sqlite
 
 import dqlite
 import dqlitepy
@@ -84,3 +86,51 @@ def test_cursor_takes_the_published_arguments(server: dqlite.Node, database: str
         cursor.executemany(operation="INSERT INTO t VALUES (?)", seq_of_parameters=[(1,), (2,)])
         cursor.execute(operation="SELECT a FROM t WHERE a > ?", parameters=(1,))
         assert cursor.fetchall() == [(2,)]
+
+
+def test_subclass_of_json_converts_between_values_and_text(url: str) -> None:
+    class Reversed(dqlitepy.sqlalchemy.JSON):
+        cache_ok = True
+
+        def process_bind_param(self, value: Any, dialect: Any) -> Any:
+            return super().process_bind_param(value, dialect)[::-1]
+
+        def process_result_value(self, value: Any, dialect: Any) -> Any:
+            return super().process_result_value(value[::-1], dialect)
+
+    table = sa.Table("t", sa.MetaData(), sa.Column("j", Reversed))
+    engine = sa.create_engine(url)
+    with engine.begin() as conn:
+        table.create(conn)
+        conn.execute(table.insert(), {"j": {"a": 1}})
+        assert conn.scalar(sa.text("SELECT j FROM t")) == '}1 :"a"{'
+        assert conn.scalar(sa.select(table.c.j)) == {"a": 1}
+    engine.dispose()
+
+
+@pytest.mark.parametrize("options", [{}, {"none_as_null": False}])
+def test_json_stores_none_as_null_and_is_otherwise_that_of_sqlite(url: str, options: Any) -> None:
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Pair(Base):
+        __tablename__ = "pairs"
+        id = sa.Column(sa.Integer, primary_key=True)
+        ours = sa.Column(dqlitepy.sqlalchemy.JSON(**options))
+        plain = sa.Column(sqlite.JSON(**{"none_as_null": True, **options}))
+
+    values = [{"a": [1, "b"]}, "5", 5, 1.5, True, None, dqlitepy.sqlalchemy.JSON.NULL]
+    engine = sa.create_engine(url)
+    Base.metadata.create_all(engine)
+    with orm.Session(engine) as session:
+        session.add_all(Pair(ours=value, plain=value) for value in values)
+        session.commit()
+
+        assert session.scalar(sa.text("SELECT count(*) FROM pairs WHERE ours IS NOT plain")) == 0
+        rows = session.execute(sa.select(Pair.ours, Pair.plain)).all()
+        assert [repr(row.ours) for row in rows] == [repr(row.plain) for row in rows]
+
+        found = sa.select(Pair.ours["a"]).where(Pair.ours[("a", 1)].as_string() == "b")
+        assert session.scalars(found).all() == [[1, "b"]]
+        assert session.scalar(sa.select(Pair.id).where(Pair.ours == values[0])) == 1
+    engine.dispose()
