@@ -6,17 +6,15 @@
     INSTALLED_APPS = [..., "dqlite.django"]  # for ``manage.py dqlite_worker``
     TASKS = {"default": {"BACKEND": "dqlite.django.tasks.TaskBackend"}}
 
-With the option ``schedules``, a worker stores the schedules of its queues at its start and every
-5 s:
+A worker stores the ``schedules`` of its queues at its start and every 5 s:
 
 - A schedule stays while a running worker has it in its settings. A stopped or killed worker counts
-  as running for 35 to 50 s, so a shorter restart loses no run. But a starting worker does not wait
-  for stopped ones, and waits only 8 s for one that has been silent for 20 s. If that worker lacks a
-  schedule, it removes the schedule with its next job.
+  as running for 35 to 50 s, so a shorter restart loses no run.
 - Workers remove a schedule when no running worker has it any more, and log a warning to
-  ``django.tasks``. A starting worker also removes those that no worker has had. To end a schedule,
-  remove it from the settings. After the last one, keep ``"schedules": {}``: a worker without that
-  option removes nothing.
+  ``django.tasks``. So to end a schedule, remove it from the settings.
+- A worker that starts with the option ``schedules`` does not wait for stopped workers, and waits
+  only 8 s for one that has been silent for 20 s. It removes the schedules that only these have,
+  with their next jobs, and those that no worker has had.
 - If running workers define a schedule differently, the one that started last decides.
 - A schedule with another name or queue is another schedule. Both fire while workers of both
   releases run, so remove the old one in an earlier deployment.
@@ -155,7 +153,7 @@ class TaskBackend(BaseTaskBackend):
     def store_schedules(self, queue_name: str, database: Any) -> None:
         """Store the schedules of the settings for a queue, and remove those that no worker has.
 
-        Settings without the option `schedules` change nothing. For workers that start.
+        For workers that start. Without the option `schedules`, the program may have made its own.
         """
         if "schedules" not in self.options:
             return

@@ -11,6 +11,7 @@ import django
 from django.conf import settings
 
 BACKEND = "dqlite.django.tasks.TaskBackend"
+SCHEDULES = json.loads(os.environ.get("SCHEDULES", "{}"))
 settings.configure(
     DATABASES={
         "default": {
@@ -21,14 +22,12 @@ settings.configure(
             "OPTIONS": json.loads(os.environ.get("OPTIONS", "{}")),
         }
     },
+    LOGGING=json.loads(os.environ.get("LOGGING", "{}")),
     INSTALLED_APPS=["dqlite.django"],
     TASKS={
         "default": {"BACKEND": BACKEND, "QUEUES": ["default", "mail"]},
         "atomic": {"BACKEND": BACKEND, "OPTIONS": {"atomic": True, "ttl": 2, "backoff": 0}},
-        "released": {
-            "BACKEND": BACKEND,
-            "OPTIONS": {"schedules": json.loads(os.environ.get("SCHEDULES", "{}"))},
-        },
+        "released": {"BACKEND": BACKEND, "OPTIONS": {"schedules": SCHEDULES} if SCHEDULES else {}},
         "timed": {
             "BACKEND": BACKEND,
             "OPTIONS": {

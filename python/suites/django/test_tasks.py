@@ -86,6 +86,14 @@ class Deployments(unittest.TestCase):
             self.wait_for(NEW_RELEASE, while_listings_age=True)
             self.assertEqual(self.stored("id")["invoices"], before)
 
+    def test_worker_without_the_option_removes_only_the_schedules_of_former_settings(self):
+        with worker_of(OLD_RELEASE):
+            self.wait_for(OLD_RELEASE)
+        self.queue.schedule("by hand", cron="0 5 1 1 *")
+
+        with worker_of({}):
+            self.wait_for({"by hand": "0 5 1 1 *"}, while_listings_age=True)
+
     def test_running_worker_restores_what_a_worker_of_a7e9b047_removes(self):
         with worker_of(NEW_RELEASE):
             self.wait_for(NEW_RELEASE)
@@ -296,6 +304,18 @@ class Tasks(unittest.TestCase):
         subprocess.run([*WORKER, "--burst"], check=True, capture_output=True)
         self.assertEqual((queue.find(fresh).state, queue.find(fresh).attempt), ("waiting", 0))
         self.assertEqual(queue.find(stale).state, "dead")
+
+    def test_worker_prints_a_failed_task_once(self):
+        stream = {"class": "logging.StreamHandler"}
+        unrelated = {"version": 1, "disable_existing_loggers": False, "handlers": {"own": stream}}
+        with_handler = {**unrelated, "root": {"handlers": ["own"]}}
+        for log_settings in {}, unrelated, with_handler:
+            add.enqueue(1, "two")
+            environment = {**os.environ, "LOGGING": json.dumps(log_settings)}
+            done = subprocess.run(
+                [*WORKER, "--burst"], env=environment, check=True, capture_output=True, text=True
+            )
+            self.assertEqual(done.stderr.count("TypeError: unsupported operand"), 1, log_settings)
 
     def test_worker_whose_clock_is_ahead_leaves_an_unknown_task_to_another(self):
         backend = task_backends["default"]

@@ -117,6 +117,9 @@ def renew(conn: Connection, queue: Queue, wanted: Wanted) -> None:
     `conn` is in autocommit mode, and a transaction begins only if there is a change. A task may
     keep the GIL for seconds, and this thread would hold the write lock meanwhile.
     """
+    if not wanted and not _has_listings(conn, queue):
+        return
+
     _renew_listing(conn, queue, wanted)
     tombstones.install(conn)
 
@@ -216,6 +219,10 @@ def _columns(arguments: dict[str, Any]) -> tuple[Any, ...]:
     """Return a definition as `_stored_definitions` would."""
     times = {key: value for key, value in arguments.items() if key not in {"payload", "priority"}}
     return encoded(arguments["payload"]), arguments.get("priority", 0), *schedule_times(**times)
+
+
+def _has_listings(conn: Connection, queue: Queue) -> bool:
+    return _has_table(conn, _TABLE) and conn.fetchval(_LISTINGS, [queue.name]) is not None
 
 
 def _has_table(conn: Connection, name: str) -> bool:

@@ -5,13 +5,16 @@ from __future__ import annotations
 
 import logging
 import threading
-from contextlib import closing, suppress
+from collections.abc import Generator, Iterator
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from importlib.util import find_spec
 from typing import Any, Final
 
+from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError
 from django.db import Error, OperationalError, close_old_connections, connections
+from django.utils.log import AdminEmailHandler, RequireDebugTrue
 
 from dqlite import exceptions
 from dqlite._blocking.worker import Source, run_threads
@@ -52,8 +55,33 @@ class Command(BaseCommand):
         if options["verbosity"] > 0:
             self.stdout.write(f"Running the tasks of {', '.join(names)}.")
         sources = [partial(_Tasks, backend, name) for name in names] * options["threads"]
-        with closing(_ScheduleKeeper(backend, names)):
+        with _showing_failures(), closing(_ScheduleKeeper(backend, names)):
             run_threads(sources, _log, burst=options["burst"])
+
+
+@contextmanager
+def _showing_failures() -> Generator[None]:
+    """Print warnings and failed tasks on stderr, unless the project's ``LOGGING`` takes them."""
+    handler = logging.StreamHandler()
+    handler.setLevel(logging.WARNING)
+    if not any(map(_keeps_warnings, _handlers_of(_log))):
+        _log.addHandler(handler)
+    try:
+        yield
+    finally:
+        _log.removeHandler(handler)
+
+
+def _handlers_of(logger: logging.Logger | None) -> Iterator[logging.Handler]:
+    while logger is not None:
+        yield from logger.handlers
+        logger = logger.parent if logger.propagate else None
+
+
+def _keeps_warnings(handler: logging.Handler) -> bool:
+    """Return False for Django's default handlers, which print nothing without ``DEBUG``."""
+    needs_debug = any(isinstance(it, RequireDebugTrue) for it in handler.filters)
+    return not isinstance(handler, AdminEmailHandler) and (settings.DEBUG or not needs_debug)
 
 
 def _backend(alias: str) -> Any:
@@ -114,9 +142,6 @@ class _ScheduleKeeper(threading.Thread):
         self.start()
 
     def run(self) -> None:
-        if "schedules" not in self._backend.options:
-            return
-
         with closing(connections.create_connection(self._backend.database)) as database:
             # The threads of the tasks store the schedules for the first time.
             while not self._closed.wait(_schedules.RENEWAL_INTERVAL_S):
@@ -125,8 +150,8 @@ class _ScheduleKeeper(threading.Thread):
 
             # Without the mark, the listing only expires later.
             with suppress(Error, exceptions.Error):
-                database.set_autocommit(True)
-                for name in self._names:
+                for name in self._backend.schedules().keys() & self._names:
+                    database.set_autocommit(True)
                     queue = self._backend.queue(name, database)
                     _schedules.mark_stopped(database.connection, queue)
 
