@@ -38,8 +38,8 @@ class ChangeSet:
     """The feed's tables that it has altered, dropped, created, tracked or untracked. Their rows may
     have changed in ways that the feed does not show.
 
-    It also names the tables of a statement whose rows exceed a limit, whether or not the database
-    has grown. Rows count with their size in the feed, and for a transaction also if they were
-    rolled back to a savepoint. In a failed statement, each old or new row counts 32 bytes more, and
-    its tables are named whether or not SQLite has kept its changes.
+    With ``accept_altered``, it also names the tables of a statement whose rows exceed a limit,
+    whether or not the database has grown. Rows count with their size in the feed, and for a
+    transaction also if they were rolled back to a savepoint. In a failed statement, each old or new
+    row counts 32 bytes more, and its tables are named whether or not SQLite has kept its changes.
     """

@@ -29,9 +29,7 @@ from dqlite._sql.parameters import Params
 from dqlite.cursor import Cursor
 
 TRANSACTION_BYTES: Final = 4 << 20
-"""Bytes of values per transaction. A commit is one raft entry; far larger ones take longer than an
-election timeout.
-"""
+"""Bytes of values per transaction of a load that is not atomic."""
 LOT_BYTES: Final = 1 << 20
 """Bytes of values between two calls of the progress callback, and per batch of statements."""
 LOT_ROWS: Final = 65_536
@@ -166,9 +164,9 @@ def quoted(name: str) -> str:
 
 
 def bulk_load(
-    connection: _Connection, plan: Plan, *, commits: bool, atomic: bool, timeout: Timeout
+    connection: _Connection, plan: Plan, *, has_blocks: bool, atomic: bool, timeout: Timeout
 ) -> int:
-    """Implement `Connection.bulk_load`; without `commits`, a transaction stays open."""
+    """Implement `Connection.bulk_load`; without `has_blocks`, the statements run as they are."""
     try:
         with connection.allowing("nothing") as outer:
             # The caller's code may use the connection. A signal handler can run inside that code,
@@ -177,8 +175,8 @@ def bulk_load(
             plan.around_progress = partial(connection.allowing, "statements" if atomic else outer)
 
             while plan.more():
-                with connection.transaction_of_call(timeout) if commits else nullcontext():
-                    for sql, sets in plan.statements(atomic=atomic or not commits):
+                with connection.transaction_of_call(timeout) if has_blocks else nullcontext():
+                    for sql, sets in plan.statements(atomic=atomic or not has_blocks):
                         connection.run_each(sql, sets, "tuple", timeout)
                 if not connection.in_transaction:
                     plan.committed = plan.done

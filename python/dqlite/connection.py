@@ -323,7 +323,7 @@ class Connection(SharedConnection[BlockingExecutor]):
         *,
         columns: Sequence[str] | None = None,
         progress: bulk.Progress | None = None,
-        atomic: bool = False,
+        atomic: bool = True,
         timeout: Timeout = ...,
     ) -> int:
         """Insert many rows as fast as possible, and return their number::
@@ -336,22 +336,28 @@ class Connection(SharedConnection[BlockingExecutor]):
         names the columns of the table in the order of the source. The default is the keys or the
         schema of the source, or else all columns.
 
-        Rows are committed in transactions of 4 to 8 MiB, as much larger ones take longer than an
-        election timeout. After an error, earlier transactions stay: ``.rows_loaded`` is the number
-        of committed rows, and ``.index`` is close to the failed row. With `atomic` there is one
-        transaction; inside an open transaction, the rows become part of it. `progress` is called
-        after about each MiB with the number of inserted rows; an exception of it ends the load.
-        It may use the connection, but cannot end the transaction of an atomic load. `timeout`
-        limits each MiB.
+        All rows are inserted, or none; inside an open transaction, they become part of it. The
+        ``.index`` of an error is close to the failed row. Other writers wait for the whole load.
+        With ``atomic=False`` they take turns with it: rows are committed every 4 to 8 MiB, and the
+        ``.rows_loaded`` of an error counts those that stay.
+
+        `progress` is called after about each MiB with the number of inserted rows; an exception of
+        it ends the load. It may use the connection, but cannot end the transaction of an atomic
+        load. `timeout` limits each MiB, and each commit.
         """
         from dqlite import bulk  # noqa: PLC0415 - few programs need it
 
         self._core.check_outside_call()
         strict = self._core.options.types == "strict"
         plan = bulk.Plan(table, source, columns, strict=strict, progress=progress)
-        commits = not self._control.manual
         with self._core.one_call():
-            return bulk.bulk_load(self, plan, commits=commits, atomic=atomic, timeout=timeout)
+            # The block of the load must be a savepoint of the implicit transaction, or it commits.
+            if atomic and self._control.manual:
+                begin_implicitly = partial(self._core.imply_begin, "INSERT", self._control)
+                finish(self._core.exclusively(begin_implicitly, timeout))
+
+            has_blocks = atomic or not self._control.manual
+            return bulk.bulk_load(self, plan, has_blocks=has_blocks, atomic=atomic, timeout=timeout)
 
     def cursor(self) -> Cursor:
         """Return a new cursor without a result."""
@@ -535,7 +541,9 @@ class Connection(SharedConnection[BlockingExecutor]):
         """Return the end of the change feed, as this connection or its transaction sees it."""
         return finish(changes.cursor(self._core))
 
-    def changes(self, after: str | None = None, *, follow: bool = False) -> ChangeFeed:
+    def changes(
+        self, after: str | None = None, *, follow: bool = False, accept_altered: bool = False
+    ) -> ChangeFeed:
         """Return the transactions after a cursor, or all that are retained::
 
             for transaction in conn.changes(after=cursor):
@@ -545,8 +553,11 @@ class Connection(SharedConnection[BlockingExecutor]):
 
         The loop ends when it has caught up; with `follow` it waits for more. The feed opens a
         connection of its own at the same consistency level, and outlives this one.
+
+        It raises ChangeCursorError at a transaction that has changed too many rows to record. Pass
+        `accept_altered` to get that transaction, if you read each table in its ``altered`` again.
         """
-        return ChangeFeed(self._core, after, follow=follow)
+        return ChangeFeed(self._core, after, follow=follow, accept_altered=accept_altered)
 
     def lease(self, name: str, ttl: float = 10.0, *, timeout: float | None = None) -> Lease:
         """Return a block that waits until this caller is the only holder of a lease::
@@ -569,7 +580,7 @@ class Connection(SharedConnection[BlockingExecutor]):
         attempts: int = 5,
         backoff: float = 1.0,
         history: int = 1000,
-        max_dead: int = 10_000,
+        max_dead: int | None = None,
         timeout: float | None = None,
     ) -> Queue:
         """Return the job queue with this name; nothing is sent.
@@ -577,8 +588,8 @@ class Connection(SharedConnection[BlockingExecutor]):
         The options apply to the jobs that `Queue.get` returns. A job goes to another worker after
         `ttl` seconds without a renewal. After a failed attempt it waits for `backoff` seconds,
         which double each time; after `attempts` attempts it is a dead letter. The queue keeps
-        `history` completed jobs and `max_dead` dead letters. An attempt fails after `timeout`
-        seconds.
+        `history` completed jobs, and all dead letters unless `max_dead` limits them. An attempt
+        fails after `timeout` seconds.
         """
         holder = _native.Holder.of_job(name, (ttl, backoff, timeout), (attempts, history, max_dead))
         return Queue(self, QueueCore(self._companions(), name, holder))

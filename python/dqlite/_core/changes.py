@@ -58,11 +58,14 @@ async def _query(
 class FeedReader(OwnConnection):
     """The part of a `ChangeFeed` that does not depend on the way of waiting."""
 
-    def __init__(self, like: Executor, after: str | None, *, follow: bool) -> None:
+    def __init__(
+        self, like: Executor, after: str | None, *, follow: bool, accept_altered: bool
+    ) -> None:
         """Made by `Connection.changes`; nothing is sent."""
         _LOG.page_arguments(after)  # checks the cursor
         super().__init__(like)
         self._follow = follow
+        self._accepts_altered = accept_altered
         self._ready: deque[ChangeSet] = deque()
         self._end = after
         """The place after `_ready`."""
@@ -91,7 +94,7 @@ class FeedReader(OwnConnection):
     async def _catch_up(self) -> ChangeSet | None:
         while not self._ready and not self._is_at_end:
             rows = await _query(self._core, _LOG.PAGE, _LOG.page_arguments(self._end), self._end)
-            sets, self._end, has_more = _LOG.page(self._end, rows)
+            sets, self._end, has_more = _LOG.page(self._end, rows, self._accepts_altered)
             self._ready.extend(_change_set(*one) for one in sets)
             self._is_at_end = not has_more
         return self._ready.popleft() if self._ready else None

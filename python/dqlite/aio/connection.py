@@ -314,7 +314,7 @@ class Connection(SharedConnection[Executor]):
         *,
         columns: Sequence[str] | None = None,
         progress: bulk.Progress | None = None,
-        atomic: bool = False,
+        atomic: bool = True,
         timeout: Timeout = ...,
     ) -> int:
         """Insert many rows, and return their number; see `dqlite.Connection.bulk_load`::
@@ -531,7 +531,9 @@ class Connection(SharedConnection[Executor]):
         """Return the end of the change feed, as this connection or its transaction sees it."""
         return await changes.cursor(self._core)
 
-    def changes(self, after: str | None = None, *, follow: bool = False) -> ChangeFeed:
+    def changes(
+        self, after: str | None = None, *, follow: bool = False, accept_altered: bool = False
+    ) -> ChangeFeed:
         """Return the transactions after a cursor, or all that are retained::
 
             async for transaction in conn.changes(after=cursor):
@@ -541,8 +543,11 @@ class Connection(SharedConnection[Executor]):
 
         The loop ends when it has caught up; with `follow` it waits for more. The feed opens a
         connection of its own at the same consistency level, and outlives this one.
+
+        It raises ChangeCursorError at a transaction that has changed too many rows to record. Pass
+        `accept_altered` to get that transaction, if you read each table in its ``altered`` again.
         """
-        return ChangeFeed(self._core, after, follow=follow)
+        return ChangeFeed(self._core, after, follow=follow, accept_altered=accept_altered)
 
     def lease(self, name: str, ttl: float = 10.0, *, timeout: float | None = None) -> Lease:
         """Return a block that waits until this caller is the only holder of a lease::
@@ -565,7 +570,7 @@ class Connection(SharedConnection[Executor]):
         attempts: int = 5,
         backoff: float = 1.0,
         history: int = 1000,
-        max_dead: int = 10_000,
+        max_dead: int | None = None,
         timeout: float | None = None,
     ) -> Queue:
         """Return the job queue with this name; nothing is sent.
@@ -573,8 +578,8 @@ class Connection(SharedConnection[Executor]):
         The options apply to the jobs that `Queue.get` returns. A job goes to another worker after
         `ttl` seconds without a renewal. After a failed attempt it waits for `backoff` seconds,
         which double each time; after `attempts` attempts it is a dead letter. The queue keeps
-        `history` completed jobs and `max_dead` dead letters. An attempt fails after `timeout`
-        seconds.
+        `history` completed jobs, and all dead letters unless `max_dead` limits them. An attempt
+        fails after `timeout` seconds.
         """
         holder = _native.Holder.of_job(name, (ttl, backoff, timeout), (attempts, history, max_dead))
         return Queue(self, QueueCore(self._companions(), name, holder))

@@ -415,10 +415,12 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
         async with self.acquire() as connection:
             return await connection.change_cursor()
 
-    def changes(self, after: str | None = None, *, follow: bool = False) -> ChangeFeed:
+    def changes(
+        self, after: str | None = None, *, follow: bool = False, accept_altered: bool = False
+    ) -> ChangeFeed:
         """Call `Connection.changes`. Its connection gets `init`, but is not one of the pool."""
         self._lender.check_open()
-        return self._unpooled().changes(after, follow=follow)
+        return self._unpooled().changes(after, follow=follow, accept_altered=accept_altered)
 
     def lease(self, name: str, ttl: float = 10.0, *, timeout: float | None = None) -> Lease:
         """Return a lease that borrows connections of the pool; see `Connection.lease`."""
@@ -432,7 +434,7 @@ class Pool(SharedPool[ExecutorPool if ASYNC else Lender]):
         attempts: int = 5,
         backoff: float = 1.0,
         history: int = 1000,
-        max_dead: int = 10_000,
+        max_dead: int | None = None,
         timeout: float | None = None,
     ) -> Queue:
         """Return a job queue that borrows connections of the pool; see `Connection.queue`."""

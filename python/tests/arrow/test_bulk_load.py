@@ -170,15 +170,49 @@ def test_error_has_rows_loaded(table: dqlite.Connection) -> None:
     with pytest.raises(
         dqlite.IntegrityError, match=r"UNIQUE .* \(\d+ rows are surely in\)"
     ) as caught:
-        table.bulk_load("k", rows)
+        table.bulk_load("k", rows, atomic=False)
     error = caught.value
     assert error.rows_loaded == count(table)
     assert 2000 < error.rows_loaded < 4900
     assert 4900 - 512 < error.index <= 4900
     with pytest.raises(dqlite.IntegrityError) as caught:
-        table.bulk_load("k", rows[error.rows_loaded :], atomic=True)
+        table.bulk_load("k", rows[error.rows_loaded :])
     assert caught.value.rows_loaded == 0
     assert count(table) == error.rows_loaded
+
+
+def with_late_duplicate() -> list[tuple[int, bytes]]:
+    return [*wide(3000, 4000), (7, b"")]
+
+
+@pytest.mark.parametrize("as_frame", [False, True])
+def test_failed_load_leaves_no_row(table: dqlite.Connection, as_frame: bool) -> None:
+    rows = with_late_duplicate()
+    source = pl.DataFrame(rows, schema=["a", "b"], orient="row") if as_frame else rows
+    with pytest.raises(dqlite.IntegrityError) as caught:
+        table.bulk_load("k", source)
+    assert (caught.value.rows_loaded, count(table)) == (0, 0)
+
+
+async def test_failed_load_of_a_task_leaves_no_row(url: str, table: dqlite.Connection) -> None:
+    async with await aio.connect(url) as conn:
+        with pytest.raises(dqlite.IntegrityError):
+            await conn.bulk_load("k", with_late_duplicate())
+    assert count(table) == 0
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_commit_after_a_failed_load_keeps_none_of_its_rows(
+    url: str, table: dqlite.Connection, has_begun: bool
+) -> None:
+    door = dbapi.connect(url)
+    if has_begun:
+        door.execute("INSERT INTO k VALUES (-1, 0)")
+    with pytest.raises(dqlite.IntegrityError):
+        door.bulk_load("k", with_late_duplicate())
+    door.commit()
+    door.close()
+    assert count(table) == has_begun
 
 
 def test_load_inside_transaction(table: dqlite.Connection) -> None:
@@ -194,7 +228,7 @@ def test_progress_callback_that_raises(table: dqlite.Connection) -> None:
             raise KeyError(rows)
 
     with pytest.raises(KeyError):
-        table.bulk_load("k", wide(10_000, 4000), progress=stop)
+        table.bulk_load("k", wide(10_000, 4000), progress=stop, atomic=False)
     assert count(table) in range(1, 5000)
     assert table.in_transaction is False
 
@@ -266,12 +300,12 @@ async def test_async_iterable_as_source(url: str, table: dqlite.Connection) -> N
         assert seen[-1] == count(table) == 150_000
         await conn.execute("DELETE FROM k")
         with pytest.raises(dqlite.IntegrityError) as caught:
-            await conn.bulk_load("k", rows(150_000, clash=100_000))
+            await conn.bulk_load("k", rows(150_000, clash=100_000), atomic=False)
         assert caught.value.rows_loaded == count(table) >= bulk.LOT_ROWS
         assert caught.value.index is not None
         await conn.execute("DELETE FROM k")
         with pytest.raises(dqlite.IntegrityError, match="0 rows are surely in"):
-            await conn.bulk_load("k", rows(150_000, clash=100_000), atomic=True)
+            await conn.bulk_load("k", rows(150_000, clash=100_000))
         assert count(table) == 0
         assert await conn.bulk_load("k", rows(0)) == 0
         assert not conn.is_in_transaction()

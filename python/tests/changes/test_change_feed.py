@@ -200,7 +200,8 @@ def test_statement_over_400_mib_reports_its_table_as_altered(db):
 
     # The old and the new rows count.
     assert db.execute("UPDATE t SET v = zeroblob(length(v) + 3)").rowcount == 3
-    assert [(len(one.changes), one.altered) for one in db.changes(cursor)] == [(0, ["t"])]
+    feed = db.changes(cursor, accept_altered=True)
+    assert [(len(one.changes), one.altered) for one in feed] == [(0, ["t"])]
 
 
 def test_retention_is_bounded_and_keeps_whole_transactions(db):

@@ -1,10 +1,16 @@
-"""The change feed reports a table as altered if its changed rows need too much memory."""
+"""The change feed fails, or reports an altered table, if changed rows need too much memory."""
 
 from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
 
 import pytest
 
 import dqlite
+import dqlite.aio
 from dqlite.testing import free_addresses
 
 # An update that changes no value writes no page, but has an old and a new row of 1 MiB each.
@@ -33,7 +39,56 @@ def db(node):
 
 def reports(db, cursor):
     """The tables of the changes, and the altered tables, by transaction."""
-    return [([it.table for it in one.changes], list(one.altered)) for one in db.changes(cursor)]
+    feed = db.changes(cursor, accept_altered=True)
+    return [([it.table for it in one.changes], list(one.altered)) for one in feed]
+
+
+@pytest.fixture
+def before_gap(db):
+    """The cursor before a small transaction, a large one, and another small one."""
+    cursor = db.change_cursor()
+    db.execute("INSERT INTO other VALUES ('before')")
+    db.execute(TOUCH, 14)
+    db.execute("INSERT INTO other VALUES ('after')")
+    return cursor
+
+
+def advised_cursor(message):
+    return re.search(r"continue after the cursor ([\da-f-]+)", message)[1]
+
+
+def test_reader_stops_at_a_large_statement_until_it_follows_the_advice(db, before_gap):
+    with db.changes(before_gap) as feed:
+        assert feed.next().changes[0].new == {"n": "before"}
+        for _ in range(2):
+            with pytest.raises(dqlite.ChangeCursorError, match=r'rows of \["t"\]') as caught:
+                feed.next()
+
+    (rest,) = db.changes(advised_cursor(str(caught.value)))
+    assert rest.changes[0].new == {"n": "after"}
+
+
+async def test_task_of_a_pool_stops_at_a_large_statement(node, before_gap):
+    async with dqlite.aio.create_pool(f"{node.address}/app") as pool:
+        async with pool.changes(before_gap) as feed:
+            assert (await feed.next()).changes
+            with pytest.raises(dqlite.ChangeCursorError):
+                await feed.next()
+
+        async with pool.changes(before_gap, accept_altered=True) as feed:
+            assert [one.altered async for one in feed] == [[], ["t"], []]
+
+
+def test_command_stops_at_a_large_statement(node, before_gap):
+    def changes(*arguments):
+        command = [sys.executable, "-m", "dqlite", "changes", node.address, "app", *arguments]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        return done, [json.loads(line)["altered"] for line in done.stdout.splitlines()]
+
+    stopped, altered = changes("--after", before_gap)
+    assert (stopped.returncode, altered) == (1, [[]])
+    assert changes("--after", advised_cursor(stopped.stderr))[1] == [[]]
+    assert changes("--after", before_gap, "--accept-altered")[1] == [[], ["t"], []]
 
 
 def test_only_the_large_statement_loses_its_rows(db):

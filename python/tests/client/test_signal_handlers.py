@@ -811,7 +811,7 @@ def test_source_and_progress_of_a_load_use_its_connection(url):
             conn.commit()
 
         rows = (row for row in conn.execute(LARGE))
-        assert conn.bulk_load("t", rows, progress=progress) == ROWS
+        assert conn.bulk_load("t", rows, progress=progress, atomic=False) == ROWS
         assert not conn.in_transaction
         assert conn.fetchval("select max(rows) from log") == ROWS
 
@@ -874,9 +874,10 @@ def test_atomic_load_stops_if_a_conflict_of_its_callback_rolls_back(url):
         conn.executescript("create table t(a); create table u(a not null)")
         progress = outcome_of(lambda: conn.execute("insert or rollback into u values (null)"), [])
 
-        with pytest.raises(dqlite.OperationalError, match="has ended while a callback"):
+        with pytest.raises(dqlite.OperationalError, match="must be rolled back"):
             conn.bulk_load("t", [(bytes(1000),)] * 3000, atomic=True, progress=progress)
-        conn.commit()
+        with pytest.raises(dqlite.IntegrityError, match="NOT NULL"):
+            conn.commit()
         assert conn.fetchval("select count(*) from t") == 0
 
 

@@ -221,6 +221,24 @@ def test_history_is_bounded(conn):
     assert [number for number in range(10) if queue.find(ids[number])] == [5, 6, 7, 8, 9]
 
 
+@pytest.mark.parametrize("end", ["reject", "cancel"])
+def test_dead_letter_stays_until_it_is_deleted(conn, end):
+    queue = conn.queue("q")
+    first, second = queue.put("first"), queue.put("second")
+    for _ in range(2):
+        queue.get().reject("refused")
+
+    # The second one stands for the last of 20,000 dead letters of an older version.
+    conn.execute("UPDATE _dqlite_jobs SET history = 10000")
+    conn.execute("UPDATE _dqlite_jobs SET position = 20000 WHERE id = ?", second)
+    third = queue.put("third")
+    queue.get().reject("refused") if end == "reject" else queue.cancel(third)
+
+    assert [job.id for job in queue.dead_letters()] == [third, second, first]
+    assert queue.delete(first)
+    assert queue.find(first) is None
+
+
 def test_schedule_fires_once_for_all_who_define_it(conn, url):
     with dqlite.connect(url) as other:
         queues = [conn.queue("q"), other.queue("q")]

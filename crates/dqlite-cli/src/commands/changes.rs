@@ -27,6 +27,10 @@ pub(crate) struct Changes {
     /// Wait for further changes.
     #[arg(long, short)]
     follow: bool,
+    /// Go on after a statement that has changed too many rows. The reader of the output must read
+    /// each table in `altered` again.
+    #[arg(long)]
+    accept_altered: bool,
     /// First start tracking this table. It stays tracked.
     #[arg(long, value_name = "TABLE")]
     track: Vec<String>,
@@ -51,6 +55,10 @@ impl Changes {
         }
         let mut feed = connection.changes(self.after)?;
         drop(connection);
+        if self.accept_altered {
+            feed.accept_altered();
+        }
+
         let mut out = BufWriter::new(io::stdout().lock());
         while let Some(set) = feed.next_stored()? {
             print(&set, &mut out)?;

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! An update has two rows, the old one first. A run without operations says that its table was
-//! altered.
+//! altered. In place of the rows, it may say that a statement has changed too many of them.
 
 use std::sync::Arc;
 
@@ -16,6 +16,9 @@ use dqlite_proto::{Bytes, Columns, RowsFrame, ValueRef, rows};
 
 use super::{Change, ChangeSet, Operation};
 use crate::types::row::{Pages, Row};
+
+/// Readers that do not know this word take its run for any other altered table.
+const TOO_MANY_ROWS: &str = "rows";
 
 /// Appends a row, unless one of its values is an error.
 pub fn put_row<'v, E>(
@@ -71,6 +74,13 @@ pub fn put_altered(data: &mut Vec<u8>, table: &str) {
     }
 }
 
+/// Appends the note that the log lacks changed rows of a table.
+pub fn put_unrecorded(data: &mut Vec<u8>, table: &str) {
+    for part in [table, "", TOO_MANY_ROWS] {
+        put_blob(data, part.as_bytes());
+    }
+}
+
 /// Decodes a row from [`put_row`].
 pub fn row(columns: &Columns, row: &[u8]) -> Option<Row> {
     let mut body = Vec::new();
@@ -85,8 +95,9 @@ pub(super) fn decode(data: &Bytes, set: &mut ChangeSet) -> Option<()> {
         let table = str::from_utf8(reader.blob().ok()?).ok()?;
         let (letters, body) = (reader.blob().ok()?, reader.blob().ok()?);
         if letters.is_empty() {
-            if !set.altered.iter().any(|known| known == table) {
-                set.altered.push(table.to_owned());
+            add_once(&mut set.altered, table);
+            if body == TOO_MANY_ROWS.as_bytes() {
+                add_once(&mut set.unrecorded, table);
             }
             continue;
         }
@@ -111,6 +122,12 @@ pub(super) fn decode(data: &Bytes, set: &mut ChangeSet) -> Option<()> {
         }
     }
     Some(())
+}
+
+fn add_once(tables: &mut Vec<String>, table: &str) {
+    if !tables.iter().any(|known| known == table) {
+        tables.push(table.to_owned());
+    }
 }
 
 /// Appends whole words.

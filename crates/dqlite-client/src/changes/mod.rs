@@ -43,7 +43,11 @@ pub struct ChangeSet {
     pub changes: Vec<Change>,
     /// The feed's tables that it has altered, dropped, created, tracked or untracked. Their rows
     /// may have changed in ways that the feed does not show.
+    ///
+    /// For a feed that accepts it, this also names the tables of a statement with too many rows.
     pub altered: Vec<String>,
+    /// The tables of such statements.
+    unrecorded: Vec<String>,
 }
 
 /// The change of one row.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use super::sql::{LOG, PAGE_BYTES, unknown_cursor};
+use super::sql::{LOG, PAGE_BYTES, unknown_cursor, unrecorded_rows};
 use super::{ChangeSet, Cursor, format};
 use crate::error::{Error, Result};
 
@@ -40,6 +40,23 @@ impl Page {
             has_more: span > Some(PAGE_BYTES),
         })
     }
+
+    /// Ends the page before the first transaction that lacks rows, and fails if that is the next
+    /// one. So a reader gets all earlier transactions, and never passes this one.
+    pub fn until_missing_rows(mut self) -> Result<Self> {
+        let Some(at) = self.sets.iter().position(|it| !it.unrecorded.is_empty()) else {
+            return Ok(self);
+        };
+        if at == 0 {
+            let set = &self.sets[0];
+            return Err(unrecorded_rows(set.cursor, &set.unrecorded));
+        }
+
+        self.sets.truncate(at);
+        self.end = self.sets.last().map(|it| it.cursor);
+        self.has_more = true;
+        Ok(self)
+    }
 }
 
 fn transactions(rows: &[LogRow]) -> impl Iterator<Item = &[LogRow]> {
@@ -54,6 +71,7 @@ fn set(rows: &[LogRow]) -> Result<ChangeSet> {
         time: time.unwrap_or(UNIX_EPOCH),
         changes: Vec::new(),
         altered: Vec::new(),
+        unrecorded: Vec::new(),
     };
 
     let data = rows

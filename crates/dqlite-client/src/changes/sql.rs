@@ -99,6 +99,16 @@ pub(super) fn unknown_cursor(cursor: Cursor) -> Error {
     Error::new(ErrorKind::ChangeCursor, text)
 }
 
+/// The error for a transaction whose changes of these tables are not in the log.
+pub(super) fn unrecorded_rows(cursor: Cursor, tables: &[String]) -> Error {
+    let text = format!(
+        "the change feed lacks rows of {tables:?}: a transaction has changed too many. Read all \
+         tracked tables again, and continue after the cursor {cursor}. A reader that reads each \
+         table in `altered` again can use `accept_altered` (`--accept-altered`) instead"
+    );
+    Error::new(ErrorKind::ChangeCursor, text)
+}
+
 fn view_of(table: &str) -> String {
     let name = quote_identifier(&format!("{TRACKED_PREFIX}{table}"));
     format!("main.{name}")

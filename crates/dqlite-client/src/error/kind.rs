@@ -37,7 +37,8 @@ pub enum ErrorKind {
     Pool,
     /// A lease, or the claim of a job, has another holder. Nothing was committed.
     LeaseLost,
-    /// The change feed cannot continue at a cursor: it is too old, or from another history.
+    /// The change feed cannot continue at a cursor: it is too old or from another history, or the
+    /// next transaction has changed too many rows.
     ChangeCursor,
     /// The server lacks this feature: it is an upstream or older node.
     Unsupported,

@@ -61,9 +61,14 @@ impl ChangeLog {
         py: Python<'py>,
         after: Option<&str>,
         rows: Vec<(i64, i64, i64, PyBackedBytes)>,
+        accepts_altered: bool,
     ) -> PyResult<(Vec<PyChangeSet<'py>>, Option<String>, bool)> {
         let rows = rows.into_iter().map(|it| (it.0, it.1, it.2, it.3.to_vec()));
-        let page = Page::decode(parse(py, after)?, &rows.collect::<Vec<_>>());
+        let mut page = Page::decode(parse(py, after)?, &rows.collect::<Vec<_>>());
+        if !accepts_altered {
+            page = page.and_then(Page::until_missing_rows);
+        }
+
         let page = page.map_err(|error| exception(py, &error))?;
         let sets = page.sets.into_iter().map(|set| change_set(py, set));
         let end = page.end.map(|end| end.to_string());

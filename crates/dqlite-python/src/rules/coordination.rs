@@ -90,7 +90,7 @@ impl Holder {
         py: Python<'_>,
         name: &str,
         times: (f64, f64, Option<f64>),
-        counts: (i64, i64, i64),
+        counts: (i64, i64, Option<i64>),
     ) -> PyResult<Self> {
         let count = |name: &str, number: i64| {
             let text = || format!("{name} must be from 0 to {}, not {number}", u32::MAX);
@@ -101,8 +101,10 @@ impl Holder {
             .with_ttl(duration(ttl))
             .with_attempts(count("attempts", attempts)?)
             .with_backoff(duration(backoff))
-            .with_history(count("history", history)?)
-            .with_max_dead(count("max_dead", max_dead)?);
+            .with_history(count("history", history)?);
+        if let Some(max_dead) = max_dead {
+            options.max_dead = count("max_dead", max_dead)?;
+        }
         options.timeout = timeout.map(duration);
         let holder = holder::Holder::of_job(name, options, 0, Instant::now());
         checked(py, holder.check()).map(|()| Self(holder))

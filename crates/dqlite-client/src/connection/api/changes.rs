@@ -69,6 +69,7 @@ pub struct ChangeFeed {
     /// The place after `ready`.
     end: Option<Cursor>,
     progress: Progress,
+    accepts_altered: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +80,12 @@ enum Progress {
 }
 
 impl ChangeFeed {
+    /// Declares that the caller reads each table in [`ChangeSet::altered`] again. The feed then
+    /// gives a transaction that has changed too many rows, instead of an error.
+    pub const fn accept_altered(&mut self) {
+        self.accepts_altered = true;
+    }
+
     calls!(
         /// Returns the next transaction, and waits for it if necessary.
         pub async fn recv(&mut self) -> Result<ChangeSet> {
@@ -115,6 +122,7 @@ impl ChangeFeed {
             ready: vec::IntoIter::default(),
             end: after,
             progress: Progress::Behind,
+            accepts_altered: false,
         })
     }
 
@@ -140,7 +148,11 @@ impl ChangeFeed {
 
     async fn catch_up(&mut self) -> Result<Option<ChangeSet>> {
         while self.ready.len() == 0 && self.progress == Progress::Behind {
-            let page = self.core.change_page(self.end).await?;
+            let mut page = self.core.change_page(self.end).await?;
+            if !self.accepts_altered {
+                page = page.until_missing_rows()?;
+            }
+
             (self.ready, self.end) = (page.sets.into_iter(), page.end);
             if !page.has_more {
                 self.progress = Progress::AtEnd;

@@ -112,7 +112,7 @@ pub struct QueueOptions {
     pub backoff: Duration,
     /// The number of completed jobs that are kept; default 1,000.
     pub history: u32,
-    /// The number of dead letters that are kept; default 10,000.
+    /// The number of dead letters that are kept; by default `u32::MAX`, which keeps all.
     pub max_dead: u32,
     /// The time after which an attempt fails; by default there is none.
     pub timeout: Option<Duration>,
@@ -125,7 +125,7 @@ impl Default for QueueOptions {
             attempts: 5,
             backoff: Duration::from_secs(1),
             history: 1000,
-            max_dead: 10_000,
+            max_dead: u32::MAX,
             timeout: None,
         }
     }

@@ -62,7 +62,8 @@ pub const DELETE: &[&str] = &[
     "DELETE FROM _dqlite_jobs WHERE queue = ?1 AND id = ?2",
 ];
 /// Makes the job with an id a dead letter, unless it has ended. The caller may not know the
-/// workers' `max_dead`, so the statement takes that of the last dead letter.
+/// workers' `max_dead`, so the statement takes that of the last dead letter, or else keeps all.
+/// Older versions have stored 10,000 there, although no program has asked for it.
 pub const CANCEL: &[&str] = &[
     adopt_schedule!("id"),
     concat!(
@@ -70,8 +71,8 @@ pub const CANCEL: &[&str] = &[
          key = coalesce(key, next_key), next_key = NULL, ",
         end!(
             "'dead'",
-            "coalesce((SELECT history FROM _dqlite_jobs WHERE queue = ?1 AND state = 'dead' \
-             AND position IS NOT NULL ORDER BY position DESC), 10000)"
+            "coalesce((SELECT nullif(history, 10000) FROM _dqlite_jobs WHERE queue = ?1 \
+             AND state = 'dead' AND position IS NOT NULL ORDER BY position DESC), 4294967295)"
         ),
         " WHERE queue = ?1 AND id = ?2 AND ended_at IS NULL"
     ),

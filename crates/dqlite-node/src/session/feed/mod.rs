@@ -219,7 +219,7 @@ impl<'a> Feed<'a> {
                     data = rows.encode();
                 }
             }
-            // Nothing shows whether a failed statement was kept, and a needless report is harmless.
+            // Nothing shows whether a failed statement was kept, so readers must assume it.
             Collected::Rows(rows) => self.report_unrecorded(rows.table_names(), &mut data),
             Collected::Tables(names) => self.report_unrecorded(names, &mut data),
         }
@@ -238,7 +238,7 @@ impl<'a> Feed<'a> {
         let mut reported = self.unrecorded.borrow_mut();
         for name in names {
             if !reported.contains(&name) {
-                format::put_altered(data, &name);
+                format::put_unrecorded(data, &name);
                 reported.insert(name);
             }
         }
