@@ -100,6 +100,7 @@ if TYPE_CHECKING:
         ProgrammingError,
         ProtocolError,
         ReadOnlyError,
+        SessionKilledError,
         StatementTimeoutError,
         Warning,  # noqa: A004 - PEP 249 demands the name
     )
@@ -188,6 +189,7 @@ __all__ = [
     "Role",
     "Row",
     "SessionInfo",
+    "SessionKilledError",
     "StatementResult",
     "StatementTimeoutError",
     "Time",

@@ -8,6 +8,7 @@ from types import EllipsisType
 from typing import Any, ClassVar, Literal, Protocol, SupportsIndex, TypeAlias, final, overload
 
 from dqlite.aio import _event_loop as _loop
+from dqlite.exceptions import SessionKilledError
 
 __all__ = [
     "BEGIN_CONCURRENT",
@@ -296,7 +297,7 @@ class ChangeLog:
     def page_arguments(after: str | None) -> tuple[int | None, int]: ...
     @staticmethod
     def page(
-        after: str | None, rows: list[tuple[int, int, int, bytes]]
+        after: str | None, rows: list[tuple[int, int, int, bytes]], accepts_altered: bool
     ) -> tuple[list[tuple[str, float, list[Any], list[str]]], str | None, bool]:
         """Decode the rows of `PAGE`: transactions, the next cursor, and whether there is more."""
     @staticmethod
@@ -376,7 +377,7 @@ class Holder:
     def of_lease(name: str, ttl: float) -> Holder: ...
     @staticmethod
     def of_job(
-        name: str, times: tuple[float, float, float | None], counts: tuple[int, int, int]
+        name: str, times: tuple[float, float, float | None], counts: tuple[int, int, int | None]
     ) -> Holder:
         """`times` are ttl, backoff and timeout; `counts` are attempts, history and max_dead."""
     def acquired(self) -> tuple[int, int, int]:
@@ -758,6 +759,8 @@ class Connection:
     @property
     def close_reason(self) -> str | None:
         """The reason that the server sent before it closed the connection."""
+    def kill_error(self) -> SessionKilledError | None:
+        """Return a new error if an administrator has ended the session during a transaction."""
     @property
     def foreign(self) -> bool:
         """This process was forked from the one that dialled."""

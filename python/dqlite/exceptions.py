@@ -28,6 +28,7 @@
             ├── BusyError                       the database is locked, or a read was stale
             ├── LeaseLostError                  a lease or a job has another holder
             ├── PoisonStatementError            sessions died under this statement; not sent
+            ├── SessionKilledError              an administrator has ended the session
             ├── OutcomeUnknownError             sent, and no answer that can be trusted
             │   ├── ConnectionLostError         also a ConnectionFailedError
             │   ├── LeadershipLostError
@@ -119,6 +120,7 @@ __all__ = [
     "ProgrammingError",
     "ProtocolError",
     "ReadOnlyError",
+    "SessionKilledError",
     "StatementTimeoutError",
     "Warning",
 ]
@@ -261,7 +263,10 @@ class DataError(DatabaseError, sqlite3.DataError):
 
 
 class ChangeCursorError(DataError):
-    """The change feed cannot continue at a cursor: it is too old, or from another history."""
+    """The change feed cannot continue at a cursor without missing changes.
+
+    The cursor is too old or from another history, or the next transaction has too many rows.
+    """
 
 
 class IntegrityError(DatabaseError, sqlite3.IntegrityError):
@@ -402,6 +407,15 @@ class PoisonStatementError(OperationalError):
     """
 
     outcome = Outcome.NOT_SENT
+
+
+class SessionKilledError(OperationalError):
+    """An administrator has ended the session, with its statement or its transaction.
+
+    That work was rolled back, and nothing repeats it. The connection goes on after a rollback.
+    """
+
+    outcome = Outcome.REFUSED
 
 
 class OutcomeUnknownError(OperationalError):

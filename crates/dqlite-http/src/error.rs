@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde_json::json;
 
 const OUTCOME_UNKNOWN: &str = "DQLITE_OUTCOME_UNKNOWN";
+const SESSION_KILLED: &str = "DQLITE_SESSION_KILLED";
 const SESSION_LOST: &str = "DQLITE_SESSION_LOST";
 const UNAVAILABLE: &str = "DQLITE_UNAVAILABLE";
 const REQUEST_HAD_NO_EFFECT: &str = "this request had no effect: ";
@@ -83,15 +84,21 @@ impl Error {
         Self::new(SESSION_LOST, text)
     }
 
+    pub(crate) fn killed() -> Self {
+        let text = "this statement had no effect: an administrator has ended the session, with all \
+                    that it had not committed; send ROLLBACK, and do not repeat the work";
+        Self::new(SESSION_KILLED, text)
+    }
+
     pub(crate) fn unavailable(why: impl Display) -> Self {
         Self::new(UNAVAILABLE, format!("this statement had no effect: {why}"))
     }
 
     /// The error of a script that has stopped with this error, after it may have committed.
     ///
-    /// `None` if this error can stay, because it does not tell the client to start again.
+    /// `None` if this error can stay, because it does not say that the script had no effect.
     pub(crate) fn after_commit(&self, statements: usize) -> Option<Self> {
-        if ![SESSION_LOST, UNAVAILABLE].contains(&self.code) {
+        if ![SESSION_KILLED, SESSION_LOST, UNAVAILABLE].contains(&self.code) {
             return None;
         }
         let text = format!(
@@ -104,7 +111,7 @@ impl Error {
     }
 
     pub(crate) fn is_session_lost(&self) -> bool {
-        self.code == SESSION_LOST
+        [SESSION_KILLED, SESSION_LOST].contains(&self.code)
     }
 
     pub(crate) fn message(&self) -> &str {

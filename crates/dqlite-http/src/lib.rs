@@ -35,8 +35,8 @@
 //! - In a transaction, a malformed or oversized body gets its error with status 200, and its baton
 //!   stays valid.
 //! - `dqlite sessions` shows the address and the credential of a stream's client, and
-//!   `dqlite statements` counts its statements. `dqlite kill` also ends the rest of the request. A
-//!   running statement fails with `SQLITE_INTERRUPT`, and what a script has committed before stays.
+//!   `dqlite statements` counts its statements. `dqlite kill` also ends the rest of the request,
+//!   with `DQLITE_SESSION_KILLED`. What a script has committed before stays.
 //!
 //! A cursor with more than 64 KiB of results sends its baton before its batch has ended. If the
 //! batch leaves no state, that baton does not expire. A new leader does not know it, though, nor

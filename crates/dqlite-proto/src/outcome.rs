@@ -35,6 +35,20 @@ impl Failure {
     pub fn has_ended_session(&self) -> bool {
         matches!(self.code, Code::ERROR | Code::CANTOPEN) && self.message.ends_with(SESSION_ENDED)
     }
+
+    /// The failure of a statement whose session an administrator has ended.
+    pub fn killed() -> Self {
+        Self {
+            code: Code::INTERRUPT,
+            message: KILLED.to_owned(),
+        }
+    }
+
+    /// Returns true for the last message of a killed session. Its node has run no request since its
+    /// last reply.
+    pub(crate) fn closes_killed_session(&self) -> bool {
+        self.code == Code::NOT_LEADER && self.message.strip_prefix(CLOSED) == Some(KILL_REASON)
+    }
 }
 
 impl fmt::Display for Failure {
@@ -160,6 +174,8 @@ pub enum FailureKind {
     Sql,
     /// This server has not applied what a local read needs.
     Stale,
+    /// An administrator has ended the session, with its statement or transaction.
+    Killed,
 }
 
 impl FailureKind {
@@ -188,6 +204,7 @@ impl FailureKind {
             Code::BUSY | Code::LOCKED => Self::Busy,
             Code::NOMEM => Self::NoMemory,
             Code::READONLY | Code::PERM => Self::ReadOnly,
+            Code::INTERRUPT if text == KILLED => Self::Killed,
             Code::INTERRUPT => Self::Interrupted,
             Code::IOERR if REFUSED_PRAGMAS.contains(&text) => Self::Denied,
             Code::IOERR if text == EXEC_FAILED => Self::Raft,
@@ -222,10 +239,15 @@ pub const TOO_MANY_CONNECTIONS: &str = "too many connections";
 pub const CLOSED: &str = "closed by the node: ";
 /// How the reason after [`CLOSED`] begins if the node stops.
 pub const STOPPED: &str = "the node was stopped";
+/// The reason after [`CLOSED`] if an administrator has ended the session.
+pub const KILL_REASON: &str = "an administrator has ended the session";
 /// How the failure of a statement begins that has exceeded the timeout of its node.
 pub const STATEMENT_TIMEOUT: &str = "interrupted: over statement_timeout";
 /// The failure of a statement that an administrator has ended.
 pub const CANCELLED: &str = "the statement was cancelled by an administrator";
+/// It begins with [`CANCELLED`], so a client that knows only that text does not retry either.
+const KILLED: &str = "the statement was cancelled by an administrator, who has ended the session; \
+                      its transaction was rolled back";
 /// Code 5: the wait for the write lock has ended. A colon and the holder of the lock may follow.
 pub const LOCKED: &str = "database is locked";
 const EXEC_FAILED: &str = "leader exec failed";
@@ -336,6 +358,7 @@ fn after(kind: FailureKind, call: RequestContext) -> SessionAfter {
         FailureKind::NotLeader
         | FailureKind::LeadershipLost
         | FailureKind::Interrupted
+        | FailureKind::Killed
         | FailureKind::Aborted
         | FailureKind::NoStatement
         | FailureKind::Protocol => SessionAfter::Lost,

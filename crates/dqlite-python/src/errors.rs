@@ -144,6 +144,7 @@ pub(crate) fn failure(
         FailureKind::Denied | FailureKind::Corrupt => "DatabaseError",
         FailureKind::Protocol => "ProtocolError",
         FailureKind::ReadOnly => "ReadOnlyError",
+        FailureKind::Killed => "SessionKilledError",
         _ => "OperationalError",
     };
 
@@ -161,6 +162,18 @@ pub(crate) fn failure(
         let _ = error.value(py).setattr("__notes__", vec![escape(holder)]);
     }
     error
+}
+
+/// The error for a transaction whose session an administrator has ended.
+pub(crate) fn killed(py: Python<'_>, address: &str) -> PyErr {
+    let context = RequestContext {
+        effect: Effect::Write,
+        in_transaction: true,
+        one_query: false,
+    };
+    let killed = Failure::killed();
+    let verdict = outcome::of_failure(&killed, context);
+    failure(py, &killed, verdict, context, address)
 }
 
 /// Splits the holder of the write lock from the message. Programs for `sqlite3` compare that

@@ -79,6 +79,10 @@ def test_deferred_atomic_refuses_the_write_after_a_stale_read(check: Check) -> N
     check(*RACES, transaction_mode="DEFERRED")
 
 
+def test_run_atomic_does_not_repeat_a_killed_transaction(check: Check) -> None:
+    check("killed_work_runs_once")
+
+
 def test_atomic_cannot_continue_after_a_conflict_has_rolled_it_back(check: Check) -> None:
     check("ignored_rollback")
 

@@ -18,6 +18,7 @@ import dqlite
 pytestmark = pytest.mark.cluster
 
 LOST, UNKNOWN = "DQLITE_SESSION_LOST", "DQLITE_OUTCOME_UNKNOWN"
+KILLED = "DQLITE_SESSION_KILLED"
 ONE, TWO, THREE = (f"INSERT INTO t VALUES ({number})" for number in (1, 2, 3))
 ENDLESS = "WITH RECURSIVE n(i) AS (VALUES (1) UNION ALL SELECT i + 1 FROM n) SELECT {} FROM n"
 
@@ -57,9 +58,9 @@ def test_killed_transaction_refuses_statements_until_it_is_ended(stream, cluster
     kill_sessions(cluster, stream.database)
 
     for sql in TWO, "RELEASE a", "ROLLBACK TO a", "SELECT 1":
-        assert stream.codes(sql) == [LOST]
+        assert stream.codes(sql) == [KILLED]
         assert not stream.is_autocommit()
-    assert stream.codes("COMMIT") == [LOST]
+    assert stream.codes("COMMIT") == [KILLED]
     assert stream.codes("ROLLBACK", THREE) == ["ok", "ok"]
     assert stream.column("SELECT x FROM t") == ["3"]
 
@@ -102,7 +103,7 @@ def test_rowid_outlasts_the_session_of_its_stream(stream, cluster):
 def test_rowid_outlasts_a_lost_transaction(stream, cluster):
     stream.send(ONE, TWO, "BEGIN")
     kill_sessions(cluster, stream.database)
-    assert stream.codes("SELECT 1", "ROLLBACK") == [LOST, "ok"]
+    assert stream.codes("SELECT 1", "ROLLBACK") == [KILLED, "ok"]
     assert stream.column("SELECT last_insert_rowid()") == ["2"]
 
 
@@ -181,7 +182,7 @@ def test_stream_that_closes_after_a_failed_commit_has_no_transaction(stream):
 def test_foreign_keys_can_be_switched_on_after_a_lost_session(stream, cluster):
     stream.send("PRAGMA foreign_keys = off", "BEGIN")
     kill_sessions(cluster, stream.database)
-    assert stream.codes(ONE, "ROLLBACK", "PRAGMA foreign_keys = on") == [LOST, "ok", "ok"]
+    assert stream.codes(ONE, "ROLLBACK", "PRAGMA foreign_keys = on") == [KILLED, "ok", "ok"]
     assert stream.column("PRAGMA foreign_keys") == ["1"]
 
 
@@ -214,7 +215,7 @@ def test_kill_ends_the_rest_of_a_request(stream, cluster, threads, until):
     codes = threads.submit(stream.codes, ENDLESS.format("max(i)"), "SELECT 1", ONE)
     until(lambda: sessions(cluster, stream.database, "active"))
     kill_sessions(cluster, stream.database)
-    assert "ok" not in codes.result()
+    assert codes.result() == [KILLED] * 3
     assert stream.column("SELECT x FROM t") == []
 
 

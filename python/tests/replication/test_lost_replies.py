@@ -313,6 +313,10 @@ def test_absent_write_does_not_run_on_the_emptied_table_of_on_connect(relay, url
         relay.lose(b"DELETE", arrives=False)
         with pytest.raises(dqlite.OperationalError):
             conn.executemany(delete, [[0]]) if is_many else conn.execute(delete, [0])
+
+        # That error has only said that nothing was committed, so the program may try again.
+        with pytest.raises(dqlite.ConnectionFailedError, match="rows written"):
+            conn.execute(delete, [0])
         assert conn.fetchval("SELECT count(*) FROM t") == 1
 
 

@@ -122,7 +122,7 @@ def test_kill_ends_a_session_whose_client_reads_no_rows(node, session, run):
         cursor.execute(rows)
         active = session("report", state="active")
         assert run("kill", node.address, str(active.id)).returncode == 0
-        with pytest.raises(dqlite.Error):
+        with pytest.raises(dqlite.SessionKilledError):
             cursor.fetchall()
 
 

@@ -109,7 +109,7 @@ impl OneSession {
         let id = self.id;
         if !sessions::end(&self.cluster.config_of(self.node.as_deref())?, id, true)? {
             let text = format!(
-                "session {id} is disconnected, but its commit or its function is still running; \
+                "session {id} is killed, but its commit or its function is still running; \
                  `dqlite sessions` shows when it has ended"
             );
             return Err(Failure::failed(text));

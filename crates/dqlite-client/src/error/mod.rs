@@ -332,6 +332,7 @@ impl Error {
     /// The error of a later commit, if this error has ended the transaction.
     pub(crate) fn for_commit(&self, is_session_lost: bool) -> Self {
         let (outcome, retry) = match self.retry() {
+            _ if self.is_from_administrator() => (Outcome::Refused, Retry::No),
             _ if is_session_lost => (Outcome::NotSent, Retry::Transaction),
             Retry::No => (Outcome::Refused, Retry::No),
             _ => (Outcome::Refused, Retry::Transaction),
@@ -420,6 +421,24 @@ impl Error {
         let reason = reason.map_or_else(String::new, |reason| format!(": {reason}"));
         let text = format!("the session on {address} has ended{reason}; connect again");
         Self::new(ErrorKind::Lost, text).with_address(address)
+    }
+
+    /// An administrator has ended the session during a transaction.
+    pub(crate) fn killed(address: &str) -> Self {
+        let call = RequestContext {
+            effect: Effect::Write,
+            in_transaction: true,
+            one_query: false,
+        };
+        let failure = Failure::killed();
+        let verdict = outcome::of_failure(&failure, call);
+        Self::rejected(address, failure, verdict, call)
+    }
+
+    /// Returns true if an administrator has cancelled the statement, or has killed its session.
+    pub(crate) fn is_from_administrator(&self) -> bool {
+        let failure = self.failure().filter(|it| it.code == Code::INTERRUPT);
+        failure.is_some_and(|it| it.message.starts_with(outcome::CANCELLED))
     }
 
     /// Adds outcome and retry advice for a request that had progressed this far when its reply was

@@ -118,6 +118,8 @@ impl TransactionState {
             one_query: false,
         };
         match (outcome::of_failure(failure, call).after, reported) {
+            // The errors of this state give no advice to run the transaction again.
+            _ if failure.kind() == FailureKind::Killed => Self::Aborted,
             (SessionAfter::Lost, _) | (SessionAfter::TransactionUnknown, None) => {
                 Self::MustRollBack
             }

@@ -37,6 +37,7 @@ pub struct Control {
     waker: Waker,
     is_ending: AtomicBool,
     is_aborted: AtomicBool,
+    is_killed: AtomicBool,
     client: Mutex<Client>,
     lock: OnceLock<Box<dyn LockProbe>>,
 }
@@ -60,6 +61,7 @@ impl Control {
             wakeup,
             is_ending: AtomicBool::new(false),
             is_aborted: AtomicBool::new(false),
+            is_killed: AtomicBool::new(false),
             client: Mutex::new(client),
             lock: OnceLock::new(),
         })
@@ -75,6 +77,11 @@ impl Control {
     pub fn abort(&self) {
         self.is_aborted.store(true, Ordering::SeqCst);
         self.end();
+    }
+
+    /// Records that an administrator is about to end the session.
+    pub fn note_kill(&self) {
+        self.is_killed.store(true, Ordering::SeqCst);
     }
 
     /// Returns true if the running statement must end: the session is aborted, its client has left,
@@ -98,6 +105,10 @@ impl Control {
 
     pub(crate) fn is_aborted(&self) -> bool {
         self.is_aborted.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn is_killed(&self) -> bool {
+        self.is_killed.load(Ordering::SeqCst)
     }
 
     pub(crate) fn begin_request(&self, from: &str, presence: Arc<dyn Presence>, deadline: Instant) {

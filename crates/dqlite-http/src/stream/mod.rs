@@ -57,6 +57,8 @@ enum Transaction {
         is_read_only: bool,
     },
     Lost,
+    /// It is lost because an administrator has ended its session.
+    Killed,
     NotBegun,
 }
 
@@ -157,6 +159,12 @@ impl Stream {
         worker.is_some_and(|it| it.control().holds_lock())
     }
 
+    /// Returns true if an administrator has ended its session or its transaction.
+    fn is_killed(&self) -> bool {
+        let worker = self.worker.as_ref();
+        self.transaction == Transaction::Killed || worker.is_some_and(|it| it.control().is_killed())
+    }
+
     pub(crate) const fn counters(&self) -> Counters {
         self.counters
     }
@@ -168,7 +176,11 @@ impl Stream {
         }
 
         if self.has_open_transaction() {
-            self.transaction = Transaction::Lost;
+            self.transaction = if self.is_killed() {
+                Transaction::Killed
+            } else {
+                Transaction::Lost
+            };
         }
         if self.has_state_beyond_transaction() {
             self.settings = Settings::Lost;
@@ -190,7 +202,7 @@ impl Stream {
 
     /// Returns true if the baton alone describes the stream.
     pub(crate) fn is_empty(&self) -> bool {
-        self.worker.is_none() && self.texts.is_empty()
+        self.worker.is_none() && self.texts.is_empty() && self.transaction != Transaction::Killed
     }
 
     /// What its next baton says; `None` if the stream has only counters, and so cannot expire.
@@ -251,7 +263,10 @@ impl Stream {
 
         self.transaction = match (state.transaction, self.transaction) {
             // A BEGIN has failed. The writes after it must not commit one by one.
-            (TransactionStatus::Idle, ended @ (Transaction::Lost | Transaction::NotBegun)) => ended,
+            (
+                TransactionStatus::Idle,
+                ended @ (Transaction::Lost | Transaction::Killed | Transaction::NotBegun),
+            ) => ended,
             (TransactionStatus::Idle, _) => Transaction::None,
             (_, open @ Transaction::Open { .. }) => open,
             _ => Transaction::Open {

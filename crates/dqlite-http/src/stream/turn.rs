@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dqlite_proto::outcome::{self, RequestContext};
 use dqlite_proto::sql::StatementKind;
-use dqlite_proto::{Code, Failure, Outcome, Params};
+use dqlite_proto::{Code, Failure, FailureKind, Outcome, Params};
 
 use super::{Settings, Stream, Transaction};
 use crate::error::{Error, Refusal};
@@ -262,14 +262,19 @@ impl<'a> Turn<'a> {
             return Err(error.clone());
         }
         if self.stream.settings == Settings::Lost {
-            return Err(self.halt(Error::session_lost(GONE)));
+            let error = match self.stream.transaction {
+                Transaction::Killed => Error::killed(),
+                _ => Error::session_lost(GONE),
+            };
+            return Err(self.halt(error));
         }
         let checked = self.out.check_limits_of_statement();
         checked.map_err(|why| self.give_up(why))?;
 
         match self.stream.transaction {
-            Transaction::Lost | Transaction::NotBegun if effect == Effect::Begin => Ok(()),
+            _ if effect == Effect::Begin => Ok(()),
             Transaction::Lost => Err(Error::session_lost(GONE)),
+            Transaction::Killed => Err(Error::killed()),
             Transaction::NotBegun => Err(Error::new(
                 "SQLITE_ABORT",
                 "this statement had no effect: its transaction has failed to begin",
@@ -335,6 +340,10 @@ impl<'a> Turn<'a> {
             return Error::unknown_outcome(failure.message);
         }
 
+        if failure.kind() == FailureKind::Killed {
+            return self.halt(Error::killed());
+        }
+
         // A limit of the request interrupts the statement, which then commits nothing.
         if failure.code == Code::INTERRUPT
             && let Some(why) = self.out.cause_of_failure()
@@ -360,7 +369,9 @@ impl<'a> Turn<'a> {
 
     /// Halts the request. Returns the error for a statement that has had no effect.
     fn give_up(&mut self, why: &str) -> Error {
-        if self.stream.needs_session() {
+        if self.stream.is_killed() {
+            self.halt(Error::killed())
+        } else if self.stream.needs_session() {
             self.halt(Error::session_lost(why))
         } else {
             self.halt(Error::unavailable(why))

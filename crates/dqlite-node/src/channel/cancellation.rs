@@ -30,6 +30,11 @@ impl Channel {
         self.state.lock().cancellation
     }
 
+    /// Returns true if an administrator has ended the session.
+    pub(crate) fn is_killed(&self) -> bool {
+        self.state.lock().orders.is_killed()
+    }
+
     /// The time that a request may take.
     pub(crate) fn statement_timeout(&self) -> Option<Duration> {
         self.state.lock().statement_timeout()

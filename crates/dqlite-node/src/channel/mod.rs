@@ -35,6 +35,7 @@ use self::keepalive::{Guard, Holders};
 use self::line::Line;
 use self::reader::{CHECK_INTERVAL, LARGE_REPLY_BYTES, SlowReader};
 use self::slots::{Computing, Slots};
+use self::socket::Patience;
 use self::tcp_options::Probing;
 use crate::config::NodeConfig;
 use crate::config::runtime::RuntimeOptions;
@@ -55,6 +56,8 @@ const MAX_UNSENT_TIME: Duration = Duration::from_millis(1);
 /// A running statement reads at most this far ahead. The end of a connection arrives only after all
 /// its data.
 const MAX_READ_AHEAD_BYTES: usize = 4 << 20;
+/// A killed client that has paused in the middle of a result can learn the reason within this time.
+const KILLED_READER_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// What all channels of a node share. A timeout of `None` is no limit.
 #[derive(Debug)]
@@ -318,7 +321,13 @@ impl Channel {
             return Ok(());
         }
         state.flush()?;
-        state.write(bytes)
+        state.write(bytes)?;
+
+        // Further rows would only fill the node's memory.
+        if state.line.socket().is_ok_and(|it| it.has_postponed()) {
+            return Err(Closed);
+        }
+        Ok(())
     }
 
     pub(crate) fn reply(&self, response: &Response) {
@@ -351,6 +360,15 @@ impl Channel {
 
     pub(crate) fn flush(&self) -> Result<(), Closed> {
         self.state.lock().flush()
+    }
+
+    /// Sends what a killed session has left for a slow reader. Call this after the end of the
+    /// session, whose locks must not wait for that reader.
+    pub(crate) fn send_postponed(&self) {
+        if let Ok(socket) = self.state.lock().line.socket() {
+            // The connection ends in any case.
+            let _ = socket.send_postponed(KILLED_READER_TIMEOUT);
+        }
     }
 
     /// The socket of a channel that has received nothing but its first request.
@@ -432,17 +450,26 @@ impl State {
         }
 
         let progress = self.settings.progress;
-        let mut may_wait = |stalled: Duration| {
+        let mut patience = |stalled: Duration| {
             if self.reader.as_mut().is_some_and(|it| it.observe().is_dead) {
-                return false;
+                return Patience::Fail;
             }
+            // After a cut message, the client could not read that it was killed, and would retry.
+            if self.orders.is_killed() {
+                return Patience::Postpone;
+            }
+
             let is_in_the_way = blocks_writers(self.lock.as_ref())
                 || limit.is_some_and(|it| self.request_begun.elapsed() >= it)
                 || self.orders.cancel.load(Ordering::Relaxed);
-            !is_in_the_way || progress.is_none_or(|it| stalled < it)
+            if is_in_the_way && progress.is_some_and(|it| stalled >= it) {
+                Patience::Fail
+            } else {
+                Patience::Wait
+            }
         };
         let interval = progress.map_or(CHECK_INTERVAL, |it| it.min(CHECK_INTERVAL));
-        socket.write_patiently(bytes, interval, &mut may_wait)
+        socket.write_patiently(bytes, interval, &mut patience)
     }
 
     /// Ends the connection because the node stops. Clients without a database only ask for the

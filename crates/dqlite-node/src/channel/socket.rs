@@ -42,12 +42,23 @@ struct RawSocket {
     wait: Wait,
     /// The timeout that the system has for reads.
     read_timeout: Option<Duration>,
+    /// What was written since [`Patience::Postpone`], and is not sent yet.
+    postponed: Vec<u8>,
+}
+
+/// What a write does while the other side reads nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Patience {
+    Wait,
+    Fail,
+    /// It succeeds, like all later writes. [`Socket::send_postponed`] sends their bytes.
+    Postpone,
 }
 
 struct Patient<'a> {
-    socket: &'a socket2::Socket,
+    raw: &'a mut RawSocket,
     interval: Duration,
-    may_wait: &'a mut dyn FnMut(Duration) -> bool,
+    patience: &'a mut dyn FnMut(Duration) -> Patience,
 }
 
 impl Socket {
@@ -59,6 +70,7 @@ impl Socket {
             received: io::Cursor::default(),
             wait: Wait::Forever,
             read_timeout: None,
+            postponed: Vec::new(),
         };
         Ok(Self { raw, tls: None })
     }
@@ -117,20 +129,36 @@ impl Socket {
         write_all(self.tls.as_deref_mut(), &mut self.raw, bytes)
     }
 
-    /// Ignores the timeout of the socket. After each `interval` without progress, `may_wait` gets
+    /// Ignores the timeout of the socket. After each `interval` without progress, `patience` gets
     /// the time since the last progress.
     pub(super) fn write_patiently(
         &mut self,
         bytes: &[u8],
         interval: Duration,
-        may_wait: &mut dyn FnMut(Duration) -> bool,
+        patience: &mut dyn FnMut(Duration) -> Patience,
     ) -> io::Result<()> {
         let mut writer = Patient {
-            socket: &self.raw.socket,
+            raw: &mut self.raw,
             interval,
-            may_wait,
+            patience,
         };
         write_all(self.tls.as_deref_mut(), &mut writer, bytes)
+    }
+
+    pub(super) const fn has_postponed(&self) -> bool {
+        !self.raw.postponed.is_empty()
+    }
+
+    /// Fails after `timeout` without progress.
+    pub(super) fn send_postponed(&mut self, timeout: Duration) -> io::Result<()> {
+        // These bytes are encrypted already.
+        let bytes = std::mem::take(&mut self.raw.postponed);
+        let mut writer = Patient {
+            raw: &mut self.raw,
+            interval: timeout,
+            patience: &mut |_| Patience::Fail,
+        };
+        writer.write_all(&bytes)
     }
 }
 
@@ -172,6 +200,11 @@ impl Drop for Socket {
 }
 
 impl RawSocket {
+    fn postpone(&mut self, bytes: &[u8]) -> usize {
+        self.postponed.extend_from_slice(bytes);
+        bytes.len()
+    }
+
     fn receive(&self, into: &mut [u8], flags: MsgFlags) -> io::Result<usize> {
         Ok(recv(self.socket.as_raw_fd(), into, flags)?)
     }
@@ -213,6 +246,9 @@ impl Read for RawSocket {
 
 impl Write for RawSocket {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !self.postponed.is_empty() {
+            return Ok(self.postpone(bytes));
+        }
         loop {
             match send(self.socket.as_raw_fd(), bytes, MsgFlags::MSG_NOSIGNAL) {
                 Err(nix::Error::EINTR) => {}
@@ -228,19 +264,28 @@ impl Write for RawSocket {
 
 impl Write for Patient<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !self.raw.postponed.is_empty() {
+            return Ok(self.raw.postpone(bytes));
+        }
+
         let flags = MsgFlags::MSG_NOSIGNAL | MsgFlags::MSG_DONTWAIT;
         let mut since = None;
         loop {
-            match send(self.socket.as_raw_fd(), bytes, flags) {
+            match send(self.raw.socket.as_raw_fd(), bytes, flags) {
                 Err(nix::Error::EAGAIN | nix::Error::EINTR) => {}
                 sent => return Ok(sent?),
             }
 
             let since = since.get_or_insert_with(Instant::now);
-            let mut asked = [PollFd::new(self.socket.as_fd(), PollFlags::POLLOUT)];
+            let mut asked = [PollFd::new(self.raw.socket.as_fd(), PollFlags::POLLOUT)];
             let timeout = PollTimeout::try_from(self.interval).unwrap_or(PollTimeout::MAX);
-            if poll(&mut asked, timeout) == Ok(0) && !(self.may_wait)(since.elapsed()) {
-                return Err(io::ErrorKind::WouldBlock.into());
+            if poll(&mut asked, timeout) != Ok(0) {
+                continue;
+            }
+            match (self.patience)(since.elapsed()) {
+                Patience::Wait => {}
+                Patience::Fail => return Err(io::ErrorKind::WouldBlock.into()),
+                Patience::Postpone => return Ok(self.raw.postpone(bytes)),
             }
         }
     }

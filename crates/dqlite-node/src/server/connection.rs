@@ -85,7 +85,9 @@ fn serve(
         let reason = format!("{}{}", outcome::CLOSED, too_many_connections(shared));
         client.fail(failure(Code::NOT_LEADER, reason));
     }
-    let introduced = client.channel.flush().and(introduced).ok()?;
+    let flushed = client.channel.flush();
+    client.channel.send_postponed();
+    let introduced = flushed.and(introduced).ok()?;
     let socket = Arc::into_inner(client.channel)?.into_socket()?;
     peer_streams::serve(shared, socket, place, (introduced, certificate));
     Some(())

@@ -3,11 +3,11 @@
 use std::io;
 
 use dqlite_log::is_lack_of_space;
-use dqlite_proto::{Code, DecodeError, Failure, outcome};
+use dqlite_proto::{Code, DecodeError, Failure, FailureKind, outcome};
 use dqlite_store::{Error, MAX_TRANSACTION_BYTES, Violation, rusqlite};
 
 use super::statement_log::shown;
-use crate::channel::Cancellation;
+use crate::channel::{Cancellation, Channel};
 use crate::replica::Replica;
 use crate::resources::disk_health::assessment::Problem;
 
@@ -40,6 +40,19 @@ pub(super) fn blame_disk(mut failure: Failure, replica: &Replica) -> Failure {
         failure.message = format!("{message}: the disk of {address} {problem}");
     }
     failure
+}
+
+/// Names the kill of the session in place of a refusal that a client might retry. A failure with an
+/// unknown outcome stays.
+pub(super) fn blame_kill(failure: Failure, channel: &Channel) -> Failure {
+    use FailureKind::{Busy, BusySnapshot, Interrupted, NotLeader, Stale};
+
+    let may_pass = [Busy, BusySnapshot, Interrupted, NotLeader, Stale].contains(&failure.kind());
+    if may_pass && channel.is_killed() {
+        Failure::killed()
+    } else {
+        failure
+    }
 }
 
 pub(super) fn ends_session(failure: &Failure) -> bool {
@@ -301,7 +314,7 @@ pub(crate) fn of_store(error: Error, replica: &Replica) -> Failure {
             Code::FULL,
             format!(
                 "refused: a transaction may write {} MiB at most; \
-                 use several smaller transactions, or bulk_load",
+                 use several smaller transactions, or bulk_load with atomic=False",
                 MAX_TRANSACTION_BYTES >> 20
             ),
         ),

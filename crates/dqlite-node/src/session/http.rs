@@ -126,7 +126,10 @@ impl Session<'_> {
         self.executor.channel.end_statement();
 
         self.record_statistics(result.is_err(), self.executor.transaction_status());
-        result.map_err(|failure| failures::blame_disk(failure, self.executor.replica))
+        result.map_err(|failure| {
+            let failure = failures::blame_kill(failure, self.executor.channel);
+            failures::blame_disk(failure, self.executor.replica)
+        })
     }
 
     /// Gives a stream the schema that a new connection would read.

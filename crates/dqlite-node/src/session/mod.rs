@@ -214,7 +214,8 @@ impl<'a> Session<'a> {
     // `tools/count-instructions` finds this function by its name.
     #[inline(never)]
     pub(crate) fn answer(&mut self, request: &Request) -> bool {
-        if request.kind().effect() == Some(RequestEffect::Statement) {
+        let is_statement = request.kind().effect() == Some(RequestEffect::Statement);
+        if is_statement {
             self.executor.begin_request();
         }
 
@@ -233,6 +234,11 @@ impl<'a> Session<'a> {
         // A request that succeeds has sent its own reply.
         let Err(failure) = result else { return true };
         let is_over = failures::ends_session(&failure);
+        let failure = if is_statement || request.kind() == RequestKind::PREPARE {
+            failures::blame_kill(failure, self.executor.channel)
+        } else {
+            failure
+        };
         let failure = failures::blame_disk(self.name_lock_holder(failure), self.executor.replica);
 
         // The counters of a lost session may be those of a write that never commits.

@@ -1,10 +1,10 @@
 //! Answers the requests by which a connection follows the leader: RESUME and OUTCOME.
 
-use dqlite_proto::session_state::{ABSENT, COMMITTED, Counters, Question, UNKNOWN};
+use dqlite_proto::session_state::{ABSENT, COMMITTED, Counters, ENDS_SET_UP, Question, UNKNOWN};
 use dqlite_proto::{AnyRequest, Code, Failure};
 
 use super::Session;
-use super::failures::{failure, refused};
+use super::failures::{failure, of_sqlite, refused};
 use crate::channel::Request;
 use crate::replica::outcomes::Fate;
 use crate::status::counters::add;
@@ -21,6 +21,11 @@ impl Session<'_> {
                 changes,
                 total_changes,
             }) => {
+                if present & ENDS_SET_UP != 0 || !self.executor.keeps_receipts() {
+                    let connection = self.executor.connection;
+                    connection.forget_written_tables().map_err(of_sqlite)?;
+                }
+
                 let words = [present, last_insert_id, changes, total_changes];
                 self.executor.resume(Counters::from_words(words));
                 Ok(())

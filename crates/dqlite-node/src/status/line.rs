@@ -40,6 +40,15 @@ impl LineHandle {
         process.map_or_else(|_| "unknown".to_owned(), |it| format!("pid {}", it.pid()))
     }
 
+    /// Returns true if this is a socket that takes more bytes without a wait.
+    pub(crate) fn has_room(&self) -> bool {
+        let Self::Socket(socket) = self else {
+            return false;
+        };
+        let mut writable = [PollFd::new(socket.as_fd(), PollFlags::POLLOUT)];
+        poll(&mut writable, PollTimeout::ZERO) == Ok(1)
+    }
+
     /// Returns true if a TCP socket has bytes for which the client has no room yet.
     pub(crate) fn has_unsent_bytes(&self) -> bool {
         let Self::Socket(socket) = self else {

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use dqlite_proto::activity::SessionInfo;
+use dqlite_proto::outcome::KILL_REASON;
 use dqlite_store::{LockProbe, ProgressProbe};
 use parking_lot::{Condvar, Mutex};
 
@@ -25,6 +26,8 @@ const LONG_WAIT: Duration = Duration::from_secs(3);
 const READER_PAUSE: Duration = Duration::from_secs(1);
 /// A killed session has this time to tell its client why.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for one that runs a statement. If it waits for a slow reader, it looks every 2 s.
+const STATEMENT_KILL_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
@@ -176,8 +179,7 @@ impl Sessions {
         let session = Arc::clone(self.all.lock().get(&id)?);
         // The lock keeps the order from reaching a later statement.
         let work = session.work.lock();
-        // A copy is active without a statement, and only `kill` ends it.
-        let runs_statement = work.is_active && work.statement.is_some();
+        let runs_statement = work.runs_statement();
         session
             .handles
             .orders
@@ -188,19 +190,39 @@ impl Sessions {
 
     /// Ends a session, and waits a moment for that. Returns false if the session still runs then.
     pub(crate) fn kill(&self, id: u64) -> Option<bool> {
+        let session = Arc::clone(self.all.lock().get(&id)?);
+        let Handles { orders, line, .. } = &session.handles;
+        if let LineHandle::Http(control) = line {
+            control.note_kill();
+        }
+        orders.kill(KILL_REASON);
+
+        // The end of the input wakes an idle session.
+        line.shut_down(Shutdown::Read);
+        let runs_statement = session.work.lock().runs_statement();
+        let timeout = if runs_statement {
+            STATEMENT_KILL_TIMEOUT
+        } else {
+            KILL_TIMEOUT
+        };
+        if self.wait_for_end(id, timeout) {
+            return Some(true);
+        }
+
+        // A slow statement or commit keeps its way to the client. Without the reply, the client
+        // would send a query again, and would not know the outcome of a commit.
+        if runs_statement && line.has_room() {
+            return Some(false);
+        }
+        line.shut_down(Shutdown::Both);
+        Some(self.wait_for_end(id, KILL_TIMEOUT))
+    }
+
+    fn wait_for_end(&self, id: u64, timeout: Duration) -> bool {
         let mut all = self.all.lock();
-        let session = Arc::clone(all.get(&id)?);
-        session
-            .handles
-            .orders
-            .kill("an administrator has ended the session");
-        // The end of the input wakes an idle session. One that sends needs the other end, too.
-        Some([Shutdown::Read, Shutdown::Both].into_iter().any(|how| {
-            session.handles.line.shut_down(how);
-            self.ended
-                .wait_while_for(&mut all, |all| all.contains_key(&id), KILL_TIMEOUT);
-            !all.contains_key(&id)
-        }))
+        self.ended
+            .wait_while_for(&mut all, |all| all.contains_key(&id), timeout);
+        !all.contains_key(&id)
     }
 
     fn snapshot(&self) -> Vec<Arc<Session>> {
@@ -212,6 +234,18 @@ impl Orders {
     /// The caller must wake the thread of the session.
     pub(crate) fn kill(&self, reason: &'static str) {
         self.kill.get_or_init(|| reason);
+    }
+
+    /// Returns true if an administrator has ended the session.
+    pub(crate) fn is_killed(&self) -> bool {
+        self.kill.get() == Some(&KILL_REASON)
+    }
+}
+
+impl Work {
+    /// A copy is active without a statement, and only `kill` ends it.
+    const fn runs_statement(&self) -> bool {
+        self.is_active && self.statement.is_some()
     }
 }
 

@@ -77,7 +77,10 @@ impl Refusal {
     pub fn of(failure: &Failure) -> Option<Self> {
         match failure.kind() {
             FailureKind::Sql if failure.code == Code::ERROR && !failure.has_ended_session() => None,
-            FailureKind::Interrupted | FailureKind::Mismatch | FailureKind::TooBig => None,
+            FailureKind::Interrupted
+            | FailureKind::Killed
+            | FailureKind::Mismatch
+            | FailureKind::TooBig => None,
             FailureKind::ReadOnly | FailureKind::Denied => Some(Self::Statement),
             _ => Some(Self::Node),
         }

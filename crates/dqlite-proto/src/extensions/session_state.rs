@@ -35,6 +35,11 @@ pub fn is_committed(failure: &Failure) -> bool {
 const HAS_COUNTERS: u64 = 1;
 const HAS_LAST_INSERT_ID: u64 = 2;
 const HAS_CHANGES: u64 = 4;
+/// In the same word of a [`SessionState`]: see [`SessionState::has_temporary_rows`].
+pub const HAS_TEMPORARY_ROWS: u64 = 8;
+/// In the same word of a RESUME: the client's set-up has ended, and would write the same temporary
+/// rows again on another session. The first RESUME of a session always means that.
+pub const ENDS_SET_UP: u64 = 16;
 
 /// The results of `last_insert_rowid()`, `changes()` and `total_changes()`.
 ///
@@ -74,6 +79,8 @@ pub struct SessionState {
     pub position: u64,
     /// The number of temporary objects and attached databases.
     pub temporary_objects: u64,
+    /// True if a table among them was written after the [set-up](ENDS_SET_UP).
+    pub has_temporary_rows: bool,
     /// The counters after that request.
     pub counters: Counters,
 }
@@ -141,7 +148,11 @@ impl Counters {
 impl SessionState {
     /// The fields with their names, in the order of the protocol.
     pub fn fields(&self) -> [(&'static str, u64); 11] {
-        let [present, last_insert_id, changes, total_changes] = self.counters.to_words();
+        let [mut present, last_insert_id, changes, total_changes] = self.counters.to_words();
+        if self.has_temporary_rows {
+            present |= HAS_TEMPORARY_ROWS;
+        }
+
         [
             ("cluster", self.leadership.cluster),
             ("term", self.leadership.term),
@@ -170,17 +181,22 @@ impl SessionState {
                 .u64()
                 .map_err(|error| ProtocolError::Malformed { kind, error })
         };
+        let leadership = Leadership {
+            cluster: number()?,
+            term: number()?,
+            process: number()?,
+        };
+        let (session, request, position) = (number()?, number()?, number()?);
+        let (temporary_objects, present) = (number()?, number()?);
+
         Ok(Self {
-            leadership: Leadership {
-                cluster: number()?,
-                term: number()?,
-                process: number()?,
-            },
-            session: number()?,
-            request: number()?,
-            position: number()?,
-            temporary_objects: number()?,
-            counters: Counters::from_words([number()?, number()?, number()?, number()?])
+            leadership,
+            session,
+            request,
+            position,
+            temporary_objects,
+            has_temporary_rows: present & HAS_TEMPORARY_ROWS != 0,
+            counters: Counters::from_words([present, number()?, number()?, number()?])
                 .unwrap_or(Counters::NEW.after_unknown_write()),
         })
     }

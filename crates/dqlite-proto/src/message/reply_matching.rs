@@ -76,14 +76,18 @@ pub fn failure(body: &[u8], text_max: usize) -> Result<Failure, DecodeError> {
 /// Returns the reason that a server sent before it closed an idle connection: a FAILURE without a
 /// request, at the beginning of the unread `input`.
 pub fn closing_reason(input: &[u8]) -> Option<String> {
+    closing_failure(input).map(|failure| failure.message)
+}
+
+/// The whole failure of [`closing_reason`].
+pub(crate) fn closing_failure(input: &[u8]) -> Option<Failure> {
     const TEXT_LIMIT: usize = 4096;
     let (header, body) = input.split_first_chunk()?;
     let header = Header::decode(*header);
     let bytes = usize::try_from(header.body_bytes()).ok()?;
     let body = body.get(..bytes)?;
     let is_failure = ResponseKind(header.kind) == ResponseKind::FAILURE;
-    let failure = is_failure.then(|| failure(body, TEXT_LIMIT).ok())??;
-    Some(failure.message)
+    is_failure.then(|| failure(body, TEXT_LIMIT).ok())?
 }
 
 /// Appends the body of a plain FAILURE.

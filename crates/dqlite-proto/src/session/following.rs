@@ -4,15 +4,18 @@ use std::mem;
 use std::time::Instant;
 
 use super::statement_class::Class;
-use super::succession::{Owner, Succession};
+use super::succession::{Owner, SetUp, Succession};
 use super::successor::{Doubt, Successor};
 use super::{Pending, Progress, Purpose, Session, Ticket};
 use crate::error::{DecodeError, Failure, ProtocolError, Violation};
-use crate::extensions::session_state::{Counters, SessionState};
+use crate::extensions::session_state::{Counters, ENDS_SET_UP, SessionState};
 use crate::message::{AnyRequest, RequestKind, Response, ResponseKind};
 use crate::outcome::{CLOSED, FailureKind, STOPPED};
 use crate::reply_matching::closing_reason;
 use crate::sql::Tokens;
+
+/// Stands for a statement in [`Successor::temporary_objects`].
+const TEMPORARY_ROWS: &str = "the rows written to them since the connection was set up";
 
 impl Session {
     /// Continues the session of `successor`, and keeps from now on what the next one needs.
@@ -34,12 +37,13 @@ impl Session {
         self.lose();
 
         let mut transaction = self.transaction.clone();
+        let was_killed = self.has_killed_transaction();
         let Some(succession) = &self.succession else {
-            if let Some(transaction) = self.near_transaction() {
+            if !was_killed && let Some(transaction) = self.near_transaction() {
                 return Successor::of_near(transaction);
             }
             transaction.bind_to_session();
-            return Successor::default().with_transaction(transaction);
+            return Successor::default().with_transaction(transaction, was_killed);
         };
 
         // A driver repeats one statement after the BEGIN. Of several, some may have been sent for
@@ -50,11 +54,15 @@ impl Session {
         let was_closed = closing_reason(&self.inbox).is_some_and(|it| is_on_purpose(&it));
         let is_ended = was_closed && succession.successor.near_transaction.is_none();
 
-        if has_lost_several || is_ended {
+        if has_lost_several || is_ended || was_killed {
             transaction.bind_to_session();
         }
 
-        let mut successor = succession.successor.clone().with_transaction(transaction);
+        let mut successor =
+            (succession.successor.clone()).with_transaction(transaction, was_killed);
+        if succession.has_temporary_rows() && successor.temporary_objects.is_empty() {
+            successor.temporary_objects.push(TEMPORARY_ROWS.into());
+        }
         if succession.owner == Owner::FormerBorrower {
             successor.forget_borrower();
         }
@@ -104,6 +112,12 @@ impl Session {
         if let Some(succession) = &mut self.succession {
             succession.successor.temporary_objects.clear();
             succession.own_temporary_objects = succession.state.map(|(it, _)| it.temporary_objects);
+
+            if let Some((state, _)) = &mut succession.state
+                && mem::take(&mut state.has_temporary_rows)
+            {
+                succession.set_up = SetUp::Unannounced;
+            }
         }
     }
 
@@ -183,12 +197,13 @@ impl Session {
         let needs_state = needs_position || succession.state.is_none();
         let counters = succession.successor.counters;
         let counters = counters.filter(|_| succession.must_send_counters);
+        let ends_set_up = succession.set_up == SetUp::Unannounced;
 
-        if counters.is_some() || (needs_state && self.first_resume().is_none()) {
+        if counters.is_some() || ends_set_up || (needs_state && self.first_resume().is_none()) {
             let [present, last_insert_id, changes, total_changes] =
                 counters.map(Counters::to_words).unwrap_or_default();
             let resume = AnyRequest::Resume {
-                present,
+                present: present | if ends_set_up { ENDS_SET_UP } else { 0 },
                 last_insert_id,
                 changes,
                 total_changes,
@@ -201,6 +216,7 @@ impl Session {
         let holds = needs_position && !self.queue.iter().any(|it| it.class.is_statement());
         if let Some(succession) = &mut self.succession {
             succession.must_send_counters = false;
+            succession.set_up = SetUp::Known;
             succession.is_holding |= holds;
         }
         Ok(())

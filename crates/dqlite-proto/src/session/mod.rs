@@ -145,6 +145,8 @@ pub struct Session {
     drained: u64,
     columns: Option<Arc<Columns>>,
     state: SessionState,
+    /// True once a reply has said that an administrator has ended the session.
+    was_killed: bool,
     /// The prepared statements that may write, even when they run as a query.
     writing_statements: BTreeSet<u32>,
     /// True if a write is under way without a request for its position.
@@ -242,6 +244,7 @@ impl Session {
             drained: 0,
             columns: None,
             state: SessionState::Live,
+            was_killed: false,
             writing_statements: BTreeSet::new(),
             lacks_position: false,
             positions: Arc::default(),
@@ -345,6 +348,12 @@ impl Session {
     /// The transaction after the last complete reply. The loss of the session does not change it.
     pub const fn transaction(&self) -> &Transaction {
         &self.transaction
+    }
+
+    /// Returns true if an administrator has ended the session during a transaction. Nothing may
+    /// repeat that transaction.
+    pub fn has_killed_transaction(&self) -> bool {
+        self.transaction.is_open() && (self.was_killed || self.is_kill_next())
     }
 
     /// Returns true if this statement is known to need the write lock, which the session lacks.

@@ -67,10 +67,24 @@ impl Session {
         if self.inbox.len() < whole {
             return Ok(None);
         }
-        let mut frame = self.inbox.split_to(whole).freeze();
+
+        // The message of a kill answers all outstanding requests. A COMMIT behind a RESUME would
+        // otherwise look lost, and its transaction would run again.
+        let answers_more =
+            self.queue.len() > 1 && self.transaction.is_open() && self.is_kill_next();
+        let mut frame = if answers_more {
+            self.inbox.clone().split_to(whole).freeze()
+        } else {
+            self.inbox.split_to(whole).freeze()
+        };
         frame.advance(WORD);
         self.record_status(ResponseKind(header.kind), word);
         Ok(Some((header, frame)))
+    }
+
+    /// Returns true if the unread input begins with the last message of a killed session.
+    pub(super) fn is_kill_next(&self) -> bool {
+        reply_matching::closing_failure(&self.inbox).is_some_and(|it| it.closes_killed_session())
     }
 
     fn record_status(&mut self, kind: ResponseKind, header: [u8; WORD]) {
@@ -215,6 +229,11 @@ impl Session {
             return None;
         }
         Some(match response {
+            // Outside a transaction the kill has hit nothing, so a new session may run the request.
+            Response::Failure(it) if it.closes_killed_session() && self.transaction.is_open() => {
+                let failure = Failure::killed();
+                Event::Failed { ticket, failure }
+            }
             Response::Failure(failure) => Event::Failed { ticket, failure },
             response => Event::Reply { ticket, response },
         })
@@ -312,8 +331,13 @@ impl Session {
         if head.kind == RequestKind::OPEN && kind != FailureKind::AlreadyOpen {
             self.database = Database::Closed;
         }
+        self.was_killed |= kind == FailureKind::Killed || failure.closes_killed_session();
+
         let over = match kind {
-            FailureKind::NotLeader | FailureKind::LeadershipLost | FailureKind::NoStatement => true,
+            FailureKind::NotLeader
+            | FailureKind::LeadershipLost
+            | FailureKind::NoStatement
+            | FailureKind::Killed => true,
             // Another server may have what this one lacks.
             FailureKind::Stale => self.is_local(),
             // Our INTERRUPT ends one statement. Any other interruption ends the session.

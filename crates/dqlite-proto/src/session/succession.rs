@@ -33,6 +33,7 @@ pub(super) struct Succession {
     pub(super) announced: Option<SessionState>,
     /// The number of temporary objects that `on_connect` has made. The next session has them, too.
     pub(super) own_temporary_objects: Option<u64>,
+    pub(super) set_up: SetUp,
     pub(super) answered_statements: u64,
     /// The number of statements that the end of the session has hit.
     pub(super) lost_statements: usize,
@@ -41,6 +42,14 @@ pub(super) struct Succession {
     /// True while a write waits in the output for the reply to a RESUME.
     pub(super) is_holding: bool,
     pub(super) owner: Owner,
+}
+
+/// What the node knows of the set-up, whose temporary rows the next session has, too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SetUp {
+    Known,
+    /// A pool has written temporary tables after the first RESUME. The next RESUME must say so.
+    Unannounced,
 }
 
 /// Who has made the settings and the temporary objects of a session.
@@ -64,6 +73,7 @@ impl Succession {
             state: None,
             announced: None,
             own_temporary_objects: None,
+            set_up: SetUp::Known,
             answered_statements: 0,
             lost_statements: 0,
             doubts: Vec::new(),
@@ -77,6 +87,12 @@ impl Succession {
             Some((_, time)) => (self.clock)().saturating_duration_since(time) > MAX_POSITION_AGE,
             None => true,
         }
+    }
+
+    /// Returns true if the next session would lack rows in the temporary tables of the set-up.
+    pub(super) fn has_temporary_rows(&self) -> bool {
+        let is_reported = self.state.is_some_and(|(it, _)| it.has_temporary_rows);
+        is_reported && self.set_up == SetUp::Known
     }
 
     /// The doubt of the `nth` statement without a reply, counted from 1.

@@ -35,6 +35,7 @@ pub struct Successor {
     pub(super) counters: Option<Counters>,
     pub(super) temporary_objects: Vec<Box<str>>,
     pub(super) transaction: Transaction,
+    had_killed_transaction: bool,
     /// What belongs to the BEGIN of a transaction that has run nothing else on the leader.
     pub(super) near_transaction: Option<Arc<NearTransaction>>,
 }
@@ -93,6 +94,11 @@ impl Successor {
         self.transaction.is_open()
     }
 
+    /// Returns true if an administrator has ended that transaction, with its session.
+    pub const fn had_killed_transaction(&self) -> bool {
+        self.had_killed_transaction
+    }
+
     /// The BEGIN of a transaction that has run nothing else and has no lock. It can begin again.
     pub fn begin(&self) -> Option<&str> {
         let begin = self.transaction.only_begin();
@@ -131,9 +137,10 @@ impl Successor {
         }
     }
 
-    pub(super) fn with_transaction(self, transaction: Transaction) -> Self {
+    pub(super) fn with_transaction(self, transaction: Transaction, was_killed: bool) -> Self {
         Self {
             transaction,
+            had_killed_transaction: was_killed,
             ..self
         }
     }

@@ -9,7 +9,7 @@ use std::cell::Cell;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use dqlite_proto::outcome::{Effect, RequestContext};
+use dqlite_proto::outcome::{CLOSED, Effect, KILL_REASON, RequestContext};
 use dqlite_proto::session_state::{ABSENT, Counters, Leadership, SessionState, UNKNOWN};
 use dqlite_proto::{
     Answer, AnyRequest, Capabilities, Code, Columns, Event, Failure, Header, Limits, Outcome,
@@ -57,6 +57,7 @@ impl Story {
                 request: 0,
                 position: 100,
                 temporary_objects: 0,
+                has_temporary_rows: false,
                 counters: Counters::NEW,
             },
         };
@@ -406,6 +407,21 @@ fn older_server_gets_no_new_request_and_its_counters_are_known_from_results() {
     assert_eq!(story.send().0, [RequestKind::EXEC_SQL]);
     assert_eq!(story.session.doubt(ticket), None);
     assert_eq!(story.session.successor().counters().last_insert_id, None);
+}
+
+#[test]
+fn kill_also_answers_a_commit_that_waits_for_its_position() {
+    let mut story = Story::new();
+    story.run(&["BEGIN", INSERT]);
+    SECONDS.set(SECONDS.get() + 60);
+    let ticket = story.queue("COMMIT");
+    assert_eq!(story.send().0, [RequestKind::RESUME]);
+
+    let closed = failure(Code::NOT_LEADER, &format!("{CLOSED}{KILL_REASON}"));
+    let event = story.reply(&Response::Failure(closed));
+    let failure = Failure::killed();
+    assert_eq!(event, Event::Failed { ticket, failure });
+    assert!(story.session.successor().had_killed_transaction());
 }
 
 #[test]

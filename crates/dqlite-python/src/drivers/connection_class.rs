@@ -6,6 +6,7 @@ use std::sync::Arc;
 use dqlite_proto::Violation;
 use dqlite_proto::transaction_status::WriteLock;
 use pyo3::PyTraverseError;
+use pyo3::exceptions::PyBaseException;
 use pyo3::gc::PyVisit;
 use pyo3::prelude::*;
 use pyo3::types::{PyString, PyTuple};
@@ -40,6 +41,11 @@ impl Connection {
     #[getter]
     fn close_reason(&self) -> Option<String> {
         self.state().close_reason.clone()
+    }
+
+    fn kill_error(&self, py: Python<'_>) -> Option<Py<PyBaseException>> {
+        let was_killed = self.state().has_killed_transaction();
+        was_killed.then(|| errors::killed(py, &self.address).into_value(py))
     }
 
     #[getter]

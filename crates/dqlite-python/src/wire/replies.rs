@@ -2,7 +2,7 @@
 
 use dqlite_proto::encoding::WORD;
 use dqlite_proto::function::{Call, Method};
-use dqlite_proto::session_state::{Counters, Leadership, SessionState};
+use dqlite_proto::session_state::{Counters, HAS_TEMPORARY_ROWS, Leadership, SessionState};
 use dqlite_proto::{
     Code, Columns, Failure, File, LogPosition, Metadata, NodeInfo, Params, Response, ResponseKind,
     Role, RowsFrame,
@@ -93,6 +93,7 @@ fn session_state(fields: &mut Fields<'_, '_>) -> PyResult<Vec<u8>> {
         request: fields.take("request", None)?,
         position: fields.take("position", None)?,
         temporary_objects: fields.take("temporary_objects", None)?,
+        has_temporary_rows: words[0] & HAS_TEMPORARY_ROWS != 0,
         counters: counters.ok_or_else(|| fields.path("present").refuse("its lowest bit is 0"))?,
     };
     fields.finish()?;

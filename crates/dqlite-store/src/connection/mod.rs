@@ -41,6 +41,7 @@ use crate::sqlite::view::pending::PendingCommit;
 use crate::sqlite::view::preemptible_lock::LockOutcome;
 use crate::sqlite::view::schema_guard::SchemaGuard;
 use crate::sqlite::view::{Deference, View, Writes};
+use crate::sqlite::written_tables::WrittenTables;
 use crate::state::fingerprint::Fingerprint;
 use crate::store::{Access, PragmaRule, Store};
 use crate::sync::lock;
@@ -69,6 +70,8 @@ pub struct Connection {
     has_seen_change: Arc<AtomicBool>,
     /// Shared with the authorizer. See [`Self::has_read_own_table`].
     has_read_own_table: Arc<AtomicBool>,
+    /// Shared with the authorizer. See [`Self::has_written_tables_outside_main`].
+    written_tables: Arc<WrittenTables>,
     client: Arc<Client>,
     change_counts: ChangeCounts,
     /// `None` if the connection only reads.
@@ -147,6 +150,7 @@ impl Connection {
             client_authorizer: Mutex::default(),
             has_seen_change: Arc::default(),
             has_read_own_table: Arc::default(),
+            written_tables: Arc::default(),
             client,
         };
 
@@ -394,6 +398,30 @@ impl Connection {
     /// transaction may have dropped them.
     pub fn may_have_written_outside_main(&self) -> bool {
         self.uses_more_than_main("PRAGMA temp.schema_version")
+    }
+
+    /// Returns true if a statement was prepared that writes a temporary or an attached table.
+    pub fn has_written_tables_outside_main(&self) -> bool {
+        !self.written_tables.is_empty()
+    }
+
+    /// Lets [`Self::has_written_tables_outside_main`] ignore the earlier statements, unless they
+    /// run again.
+    pub fn forget_written_tables(&self) -> rusqlite::Result<()> {
+        if self.written_tables.is_empty() {
+            return Ok(());
+        }
+        self.written_tables.clear();
+
+        // SQLite must prepare all statements again, or a cached one would write unseen.
+        self.authorize()
+    }
+
+    /// Lets it ignore dropped tables. Nothing happens in a transaction, which may undo its DROP.
+    pub fn forget_dropped_tables(&self) {
+        if self.sqlite.is_autocommit() {
+            self.written_tables.remove_dropped(&self.sqlite);
+        }
     }
 
     /// The query gives 0 for an unused temporary database. A failure counts as use.
@@ -653,6 +681,7 @@ impl Connection {
             client: lock(&self.client_authorizer).clone(),
             has_seen_change: Arc::clone(&self.has_seen_change),
             has_read_own_table: Arc::clone(&self.has_read_own_table),
+            written_tables: Arc::clone(&self.written_tables),
         };
         vfs::authorize(&self.sqlite, Some(rules))
     }

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use rusqlite::ffi;
 
 use super::limits::{self, Violation};
+use super::written_tables::WrittenTables;
 use crate::store::{Access, PragmaKind, PragmaRule};
 
 /// Decides about the actions that the store allows, and returns a verdict of SQLite's authorizer.
@@ -25,6 +26,7 @@ pub(crate) struct Rules {
     pub(crate) has_seen_change: Arc<AtomicBool>,
     /// Set when a statement is allowed to read one of dqlite's own tables.
     pub(crate) has_read_own_table: Arc<AtomicBool>,
+    pub(crate) written_tables: Arc<WrittenTables>,
 }
 
 /// What SQLite asks. Names need not be UTF-8.
@@ -62,6 +64,9 @@ impl Rules {
         }
         if action.reads_own_table() {
             self.has_read_own_table.store(true, Relaxed);
+        }
+        if let Some((database, table)) = action.written_table_outside_main() {
+            self.written_tables.add(database, table);
         }
 
         // The client comes last, so it can only forbid more.
@@ -101,6 +106,25 @@ impl Action<'_> {
     fn reads_own_table(&self) -> bool {
         let is_own = |table: &[u8]| table.starts_with(b"_dqlite_");
         self.code == ffi::SQLITE_READ && self.first.is_some_and(is_own)
+    }
+
+    /// The database and the name of a temporary or attached table whose rows the action may change.
+    fn written_table_outside_main(&self) -> Option<(&[u8], &[u8])> {
+        let writes = matches!(
+            self.code,
+            ffi::SQLITE_INSERT
+                | ffi::SQLITE_UPDATE
+                | ffi::SQLITE_DELETE
+                | ffi::SQLITE_CREATE_TABLE
+                | ffi::SQLITE_CREATE_TEMP_TABLE
+        );
+        if !writes || is_named(self.database, "main") {
+            return None;
+        }
+
+        // The rename of any table also updates the temporary schema.
+        let table = self.first.filter(|it| !it.starts_with(b"sqlite_"))?;
+        Some((self.database?, table))
     }
 
     fn only_reads(&self, pragmas: PragmaRule) -> bool {

@@ -15,3 +15,4 @@ pub(crate) mod limits;
 pub(crate) mod uses;
 pub(crate) mod vfs;
 pub(crate) mod view;
+pub(crate) mod written_tables;

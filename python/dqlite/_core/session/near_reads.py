@@ -114,7 +114,8 @@ class NearReads(Recovery):
         transaction = near.near_transaction() if self._is_moving else None
         if self._is_moving:
             await self._run_near(near, "ROLLBACK", deadline)
-            if transaction is None:
+            # Only that ROLLBACK may have shown that an administrator has ended the transaction.
+            if transaction is None or near.kill_error() is not None:
                 raise self._must_roll_back()
         self.swap_sessions()
 

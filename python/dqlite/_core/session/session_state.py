@@ -325,11 +325,16 @@ class SessionState:
         vars(error)[_REPEATED] = True
         error.args = (error.message,)
         error.outcome = exceptions.Outcome.NOT_SENT
-        if error.retry != "no" or self._is_lost():
+        if self._kill_error() is not None:
+            error.retry = "no"
+        elif error.retry != "no" or self._is_lost():
             error.retry = "transaction"
         return error
 
     def _must_roll_back(self) -> exceptions.OperationalError:
+        if (killed := self._kill_error()) is not None:
+            return killed
+
         if self._is_lost():
             reason = "its session was lost"
         else:
@@ -342,6 +347,10 @@ class SessionState:
 
         text = f"the transaction must be rolled back: {reason}"
         return exceptions.OperationalError(text, outcome="not_sent", retry="transaction")
+
+    def _kill_error(self) -> exceptions.SessionKilledError | None:
+        """Return the error of a broken transaction, if an administrator has ended it."""
+        return self.session.kill_error() if self.session is not None and self.broken else None
 
     def _is_lost(self) -> bool:
         return self.session is not None and self.session.closed
@@ -459,6 +468,9 @@ class SessionState:
         self._report_lost_leader()
         if session.in_transaction and session.doubtful and not session.closed:
             self.mark(broken=True)
+        # The statements of other tasks only see that the session was closed.
+        if self._kill_error() is not None:
+            error.retry = "no"
         self._keep_if_first(error)
 
     def _report_lost_leader(self) -> None:

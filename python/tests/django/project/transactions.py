@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import subprocess
 import sys
 import time
 import uuid
@@ -606,6 +607,24 @@ def token_has_its_time() -> None:
     with connection.cursor() as cursor:
         cursor.execute("SELECT unixepoch() - at FROM _dqlite_tokens")
         assert 0 <= cursor.fetchone()[0] < 86400
+
+
+def killed_work_runs_once() -> None:
+    """`run_atomic` does not undo the order of an administrator."""
+    from dqlite.django.retry import run_atomic  # noqa: PLC0415 - needs the settings
+
+    runs = []
+
+    def work() -> None:
+        runs.append(Item.objects.all().delete())
+        if len(runs) == 1:
+            with dqlite.Client(HOST) as client:
+                (own,) = (it for it in client.sessions() if it.database == NAME and it.holds_lock)
+            subprocess.run([sys.executable, "-m", "dqlite", "kill", HOST, str(own.id)], check=True)
+
+    with pytest.raises(OperationalError, match="administrator"):
+        run_atomic(work)
+    assert (len(runs), Item.objects.count()) == (1, 1)
 
 
 if __name__ == "__main__":

@@ -8,6 +8,7 @@ mod deferred_transactions;
 mod failed_transactions;
 mod functions;
 mod interrupt;
+mod killed_transactions;
 mod queries;
 mod server;
 mod transaction_reports;

@@ -56,7 +56,9 @@ impl<D: Driver> ConnectionCore<D> {
         let width = parsed.parameters.count as usize;
         let fingerprint = statement.fingerprint(width);
         self.check_breaker(fingerprint)?;
-        self.driver.ready(deadline).await?;
+        if let Err(error) = self.driver.ready(deadline).await {
+            return Err(self.explain_kill(error));
+        }
         self.forget_lost_statements();
 
         let known = self.cache.id(sql);

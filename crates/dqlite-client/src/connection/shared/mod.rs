@@ -182,6 +182,21 @@ impl<D: Driver> ConnectionCore<D> {
         self.transaction.state != TransactionState::None || self.has_sql_transaction()
     }
 
+    /// Returns true if an administrator has killed a transaction that the caller has not ended yet.
+    fn has_killed_transaction(&self) -> bool {
+        let is_ended = !self.is_near() && self.decider.lost_transaction() == LostTransaction::Ended;
+        self.driver.session().has_killed_transaction() && !is_ended
+    }
+
+    /// Replaces the error of a request that was not sent, if a kill is the reason.
+    fn explain_kill(&self, error: Error) -> Error {
+        if self.has_killed_transaction() {
+            Error::killed(self.driver.address().as_str())
+        } else {
+            error
+        }
+    }
+
     /// Defines a function, or removes it if there is no handler.
     pub(crate) fn define(
         &self,
@@ -343,7 +358,7 @@ impl<D: Driver> ConnectionCore<D> {
         self.check_breaker(plan.fingerprint())?;
         let is_needed = match self.choose_session(&plan, deadline).await {
             Ok(is_needed) => is_needed,
-            Err(error) => return Err(plan.not_sent(error)),
+            Err(error) => return Err(self.explain_kill(plan.not_sent(error))),
         };
         self.transaction.sent_rollback = None;
         if !is_needed {
@@ -420,7 +435,7 @@ impl<D: Driver> ConnectionCore<D> {
         let undone = self.is_lost()
             && call.before == TransactionState::Open
             && call.effect != Effect::Commit;
-        if undone {
+        if undone && !error.is_from_administrator() {
             (Outcome::Refused, Retry::Transaction)
         } else {
             (error.outcome(), error.retry())

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dqlite_proto::session::Route;
+use dqlite_proto::sql::StatementKind;
 use dqlite_proto::{Outcome, ParamsRef, Request, Retry};
 
 use super::driver::Driver;
@@ -74,6 +75,10 @@ impl<D: Driver> ConnectionCore<D> {
         // A dropped call may have left a BEGIN or a ROLLBACK, which changes the route.
         self.settle_near(deadline).await?;
 
+        // The leader would continue a transaction that was killed on the near node.
+        if self.has_killed_transaction() && plan.kind() != StatementKind::Rollback {
+            return Err(Error::killed(self.driver.address().as_str()));
+        }
         if plan.has_barrier() {
             self.decider.require_leader();
         }

@@ -201,6 +201,7 @@ impl<D: Driver> ConnectionCore<D> {
 
     /// Rolls back a failed attempt and returns the reason of the failure.
     async fn undo(&mut self, last_error: Option<(Outcome, Retry)>) -> AttemptError {
+        let last_error = last_error.filter(|_| !self.has_killed_transaction());
         let (outcome, retry) = last_error.unwrap_or((Outcome::Refused, Retry::No));
         if self.rollback().await.is_err() {
             // The next attempt uses a new session. The server rolls back when this one ends.

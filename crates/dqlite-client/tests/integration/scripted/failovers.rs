@@ -68,6 +68,7 @@ fn state(request: u64) -> Act {
         request,
         position: 1,
         temporary_objects: 0,
+        has_temporary_rows: false,
         counters: Counters::NEW,
     };
     let mut bytes = Vec::new();

@@ -30,9 +30,9 @@ struct Resumed {
     session: u64,
     request: u64,
     reply: ExpectedReply,
-    /// The counters and the number of temporary objects that the client knows. `None` if the client
-    /// should get the state in any case, for its position.
-    reported: Option<(Counters, u64)>,
+    /// The counters, the number of temporary objects, and whether those have rows, as the client
+    /// knows them. `None` if the client should get the state in any case, for its position.
+    reported: Option<(Counters, u64, bool)>,
 }
 
 /// The reply to the running request, if its next commit succeeds.
@@ -136,10 +136,14 @@ impl Executor<'_> {
         let Some(resumed) = &mut *resumed else { return };
         let (counters, temporary_objects) =
             (self.counters(), self.receipts.temporary_objects.get());
-        if resumed.reported == Some((counters, temporary_objects)) {
+        let has_temporary_rows =
+            temporary_objects > 0 && self.connection.has_written_tables_outside_main();
+
+        let present = Some((counters, temporary_objects, has_temporary_rows));
+        if resumed.reported == present {
             return;
         }
-        resumed.reported = Some((counters, temporary_objects));
+        resumed.reported = present;
 
         // The first leader of a cluster has sessions before the cluster has its id.
         if resumed.leadership.cluster == 0 {
@@ -151,13 +155,17 @@ impl Executor<'_> {
             request: resumed.request,
             position: self.replica.raft.status().committed,
             temporary_objects,
+            has_temporary_rows,
             counters,
         });
     }
 
     /// Counts the temporary objects after a statement that may have changed their number.
     pub(super) fn count_temporary_objects(&self) {
-        let count = || self.connection.count_objects_outside_main();
+        let count = || {
+            self.connection.forget_dropped_tables();
+            self.connection.count_objects_outside_main()
+        };
         // After a failure, the client must not believe that the objects are gone.
         let count = self.functions.without_calls(count).unwrap_or(u64::MAX);
         self.receipts.temporary_objects.set(count);

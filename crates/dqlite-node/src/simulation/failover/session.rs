@@ -550,6 +550,7 @@ impl World {
                 request: session.statements,
                 position: committed,
                 temporary_objects: 0,
+                has_temporary_rows: false,
                 counters: Counters {
                     last_insert_id: last_row,
                     ..Counters::NEW

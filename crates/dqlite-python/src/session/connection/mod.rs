@@ -303,7 +303,12 @@ impl Connection {
 
     /// The error for a closed connection on which nothing was sent.
     pub(crate) fn closed_error(&self, py: Python<'_>) -> PyErr {
-        let state = self.state();
+        let mut state = self.state();
+        if state.has_killed_transaction() {
+            drop(state);
+            return errors::killed(py, &self.address);
+        }
+
         let (reason, in_transaction) = (state.close_reason.clone(), state.transaction().is_open());
         drop(state);
         errors::not_sent(py, &self.address, reason.as_deref(), in_transaction)

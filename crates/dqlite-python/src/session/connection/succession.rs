@@ -46,6 +46,14 @@ impl ConnectionState {
         Some(&self.successor)
     }
 
+    /// Returns true if an administrator has ended the session during a transaction.
+    pub(crate) fn has_killed_transaction(&mut self) -> bool {
+        match self.link() {
+            Some(link) => link.session().has_killed_transaction(),
+            None => self.successor.had_killed_transaction(),
+        }
+    }
+
     /// Takes note that a pool lends the connection.
     pub(crate) fn begin_loan(&mut self) {
         match self.link() {
