@@ -900,6 +900,10 @@ class Admin:
     def dump_to(self, database: str, directory: str | PathLike[str]) -> None:
         """Write the leader's files to ``copy.db`` and ``copy.db-wal`` in `directory`."""
 
+    @staticmethod
+    def clear_unused_space(file: str | PathLike[str]) -> None:
+        """Overwrite the deleted rows in a copy of a database."""
+
 @final
 class Node:
     """A supervised child process; see `dqlite.Node`."""

@@ -6,7 +6,7 @@ use std::io::{self, BufReader, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use dqlite_client::platform::FileExt as _;
+use dqlite_client::platform::{self, FileExt as _};
 
 use crate::archive::Archive;
 use crate::capture::{PAGE_BYTES, page_hash};
@@ -259,7 +259,7 @@ fn write_due(
     let (mut begun, mut databases) = (Vec::new(), Vec::new());
     for job in jobs.iter_mut().filter(|job| job.is_due()) {
         let created = find(index, job.name, time).and_then(|database| {
-            let file = File::create(&job.path).map_err(unwritten)?;
+            let file = platform::create_private_file(&job.path).map_err(unwritten)?;
             file.set_len(database.bytes()).map_err(unwritten)?;
             Ok(database)
         });

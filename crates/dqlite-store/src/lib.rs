@@ -128,7 +128,7 @@ pub use crate::store::{
 };
 pub use crate::whole::exclusive::{IfExists, PendingDrop, TargetDatabase, Transfer};
 pub use crate::whole::rewrite::Rewrite;
-pub use crate::whole::upload::Upload;
+pub use crate::whole::upload::{LockedUpload, Upload};
 
 /// The version of the linked SQLite, such as `3.53.4`.
 pub fn sqlite_version() -> &'static str {

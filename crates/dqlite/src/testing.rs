@@ -161,7 +161,11 @@ fn wait<T>(action: &str, mut find: impl FnMut() -> Option<T>) -> Result<T, NodeE
 }
 
 fn temporary_directory() -> Result<TempDir, NodeError> {
-    tempfile::tempdir().map_err(|error| failed("create a temporary directory", &error))
+    let mut builder = tempfile::Builder::new();
+    #[cfg(unix)]
+    builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+    let created = builder.prefix("dqlite-test-").tempdir();
+    created.map_err(|error| failed("create a temporary directory", &error))
 }
 
 fn node_address() -> Result<String, NodeError> {

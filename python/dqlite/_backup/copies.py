@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
-from dqlite import exceptions
+from dqlite import _native, exceptions
 from dqlite._backup import dump
 from dqlite._backup.database_files import DatabaseFiles, is_missing
 
@@ -35,7 +35,7 @@ def backup(
 ) -> None:
     """Implement `Connection.backup`."""
     if isinstance(target, sqlite3.Connection):
-        with _folder() as folder, _opened(files, name, folder) as source:
+        with _folder() as folder, _opened(_fetch_clean(files, name, folder)) as source:
             source.backup(target, pages=pages, progress=progress, sleep=sleep)
         return
     place = Path(target)
@@ -43,7 +43,8 @@ def backup(
     with _folder(place.parent) as folder:
         new = folder / "new.db"
         new.touch(mode=0o600)
-        with _opened(files, name, folder) as source, closing(sqlite3.connect(new)) as copy:
+        file = _fetch_clean(files, name, folder)
+        with _opened(file) as source, closing(sqlite3.connect(new)) as copy:
             source.backup(copy, pages=pages, progress=progress, sleep=sleep)
         _refuse_journal(place)
         # SQLite has synced the content.
@@ -54,11 +55,7 @@ def backup(
 def serialize(files: DatabaseFiles, name: str) -> bytes:
     """Implement `Connection.serialize`."""
     with _folder() as folder:
-        file = _fetch(files, name, folder)
-        if _log(file).exists():
-            with closing(sqlite3.connect(file)) as source:
-                source.execute("PRAGMA journal_mode = DELETE")
-        return file.read_bytes()
+        return _fetch_clean(files, name, folder).read_bytes()
 
 
 def iterdump(files: DatabaseFiles, name_filter: str | None) -> Iterator[str]:
@@ -89,7 +86,7 @@ def _lines(files: DatabaseFiles, options: dict[str, Any]) -> Iterator[str]:
         if not options:
             yield from dump.dump(_fetch(files, "main", folder))
             return
-        with _opened(files, "main", folder) as source:
+        with _opened(_fetch(files, "main", folder)) as source:
             yield from source.iterdump(**options)
 
 
@@ -101,12 +98,21 @@ def _folder(parent: Path | None = None) -> Generator[Path]:
 
 
 @contextmanager
-def _opened(files: DatabaseFiles, name: str, folder: Path) -> Generator[sqlite3.Connection]:
-    """Open a private copy of the committed state."""
-    file = _fetch(files, name, folder)
+def _opened(file: Path) -> Generator[sqlite3.Connection]:
     # With asyncio, each batch of lines is read in another thread.
     with closing(sqlite3.connect(file, check_same_thread=False)) as source:
         yield source
+
+
+def _fetch_clean(files: DatabaseFiles, name: str, folder: Path) -> Path:
+    """Fetch the committed state as one file, without deleted rows."""
+    file = _fetch(files, name, folder)
+    if _log(file).exists():
+        with closing(sqlite3.connect(file)) as source:
+            source.execute("PRAGMA journal_mode = DELETE")
+
+    _native.Admin.clear_unused_space(file)
+    return file
 
 
 def _fetch(files: DatabaseFiles, name: str, folder: Path) -> Path:
@@ -121,6 +127,7 @@ def _fetch(files: DatabaseFiles, name: str, folder: Path) -> Path:
     except exceptions.Error as error:
         if not (files.exists_when_opened and is_missing(error)):
             raise
+        file.touch(mode=0o600)
         with closing(sqlite3.connect(file)) as empty:
             empty.execute("VACUUM")  # writes the first page
 

@@ -171,6 +171,7 @@ def _without_writable_schema(statements: Statements) -> Statements:
     doubled = tuple(f"INSERT INTO {quote_identifier(name)} " for name in names)
     with tempfile.TemporaryDirectory(prefix="dqlite-") as directory:
         file = Path(directory) / "dump.db"
+        file.touch(mode=0o600)
         try:
             with closing(sqlite3.connect(file, isolation_level=None)) as local:
                 for _, sql in statements:

@@ -72,6 +72,7 @@ def backup(copy_to: Callable[..., None], target: Any, options: dict[str, Any]) -
 
     with tempfile.TemporaryDirectory(prefix="dqlite-") as folder:
         file = Path(folder) / "copy.db"
+        file.touch(mode=0o600)
         with closing(CONNECTION(file)) as copy:
             copy_to(copy, **options)
 

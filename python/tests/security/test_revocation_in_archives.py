@@ -57,6 +57,22 @@ def test_restore_of_an_earlier_point_keeps_the_newest_revocations(
         until(lambda: node.status()["revoked"]["names"] == ["shop"])
 
 
+def test_file_from_an_archive_has_the_revocations(addresses, tmp_path, monkeypatch, until):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DQLITE_SECRET", SECRET)
+    lost, seeded = addresses(2)
+    with dqlite.Node(lost, "lost") as node, node.connect("app") as conn:
+        conn.execute("CREATE TABLE t AS SELECT 7")
+        command("secret", "revoke", "shop", lost)
+    with dqlite.Node(lost, "lost", archive=tmp_path / "archive") as node:
+        until(lambda: node.status()["archived_s"])
+
+    command("restore", "archive", "app", "-o", "app.db")
+    command("restore", "app.db", "app", "--into", "seeded", "--address", seeded)
+    with dqlite.Node(seeded, "seeded") as node:
+        assert node.status()["revoked"]["names"] == ["shop"]
+
+
 @pytest.mark.long
 def test_refused_restore_revokes_nothing(addresses, tmp_path, monkeypatch, until):
     monkeypatch.chdir(tmp_path)

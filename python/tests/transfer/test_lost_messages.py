@@ -109,6 +109,10 @@ def run(directory, *arguments):
     return subprocess.run(command, capture_output=True, text=True, check=False, cwd=directory)
 
 
+SWITCH = b"app".ljust(8, b"\0") + (1).to_bytes(8, "little")
+"""The name and `replace` in the last request of a forced restore."""
+
+
 @pytest.mark.parametrize(
     ("after_delivery", "expected"),
     [
@@ -122,13 +126,32 @@ def test_upload_is_repeated_only_if_it_had_no_effect(gap, tmp_path, after_delive
     with closing(sqlite3.connect(tmp_path / "new.db")) as new:
         # SQLite writes the last byte of this value at the very end of the file.
         new.execute("CREATE TABLE t AS SELECT 'from the file' AS v")
-    gap.mark, gap.cuts = b"from the file", 1
+    gap.mark, gap.cuts, gap.last_request = b"from the file", 1, SWITCH
     gap.after_delivery = after_delivery and (lambda: execute(gap, after_delivery))
     done = run(tmp_path, "restore", "new.db", gap.address, "app", "--force")
     assert (done.returncode, gap.marks, execute(gap, "SELECT v FROM t")) == expected, done.stderr
     (saved,) = tmp_path.glob("app-before-restore-*.db")
     with closing(sqlite3.connect(saved)) as copy:
         assert copy.execute("SELECT v FROM t").fetchall() == [("old",)]
+
+
+def test_write_after_a_lost_lock_is_saved_by_the_next_attempt(gap, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "new.db")) as new:
+        new.execute("CREATE TABLE t AS SELECT 'from the file' AS v")
+
+    # The first attempt has saved the database when it loses its connection, and so the lock.
+    gap.mark, gap.cuts, gap.last_request = b"from the file", 1 << 30, SWITCH
+    command = [executable(), "restore", "new.db", gap.address, "app", "--force"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, cwd=tmp_path) as process:
+        assert any("trying again" in line for line in process.stderr)
+        execute(gap, "INSERT INTO t VALUES ('later')")
+        gap.cuts = 0
+        _, said = process.communicate(timeout=120)
+
+    assert (process.returncode, execute(gap, "SELECT v FROM t")) == (0, ["from the file"]), said
+    (saved,) = tmp_path.glob("app-before-restore-*.db")
+    with closing(sqlite3.connect(saved)) as copy:
+        assert copy.execute("SELECT v FROM t").fetchall() == [("old",), ("later",)]
 
 
 @pytest.mark.parametrize(

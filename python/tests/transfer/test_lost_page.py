@@ -129,6 +129,19 @@ def test_restore_of_all_passes_over_a_damaged_target(node):
     run("restore", "sets", node.address, "--all")
 
 
+@pytest.mark.parametrize("file", ["new.db", "new.sql"])
+def test_forced_restore_replaces_a_damaged_target_only_after_its_drop(node, file):
+    run("backup", node.address, "orders", "-o", "new.db")
+    Path("new.sql").write_text("CREATE TABLE t AS SELECT 'first' AS v;")
+    restore = ("restore", file, node.address, "idle", "--force", "--patience=1s")
+    assert "drop a damaged database first" in run(*restore, status=1).stderr
+
+    run("drop", node.address, "idle", "--force")
+    run(*restore)
+    with node.connect("idle") as conn:
+        assert conn.fetchval("SELECT v FROM t") == "first"
+
+
 @contextmanager
 def archiving(node, place="archive"):
     command = [executable(), "archive", node.address, "-o", place]

@@ -57,13 +57,16 @@ def damage(text):
 
 @pytest.fixture(scope="module")
 def intact(tmp_path_factory, force_checkpoint):
-    """The address of a stopped node, and a folder with its data and a backup."""
+    """The address of a stopped node, and a folder with its data and a dump."""
     folder = tmp_path_factory.mktemp("intact")
     (address,) = free_addresses(1)
     with dqlite.Node(address, folder / "data", **OPTIONS) as node:
         with node.connect("app") as conn:
             conn.executescript(FILL)
-            conn.backup(folder / "intact.db")
+
+        # A backup would have zeros in the unused space of its pages.
+        with dqlite.Client(address) as client:
+            (folder / "intact.db").write_bytes(client.dump("app")["app"])
 
         # Two checkpoints follow, so that no log has the pages any more.
         with node.connect("other") as conn:

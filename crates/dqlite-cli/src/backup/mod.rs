@@ -5,6 +5,7 @@ mod content;
 mod freshness;
 mod last_backup;
 pub(crate) mod retention;
+pub(crate) mod revoked;
 pub(crate) mod salvage;
 pub(crate) mod schedule;
 pub(crate) mod set;
@@ -18,12 +19,14 @@ use std::time::Duration;
 use std::{panic, thread};
 
 use dqlite_client::blocking::{Admin, LocalCopies};
+use dqlite_client::local_copy::unused_space;
 use dqlite_client::{Address, Config, ErrorKind, Lag, LocalCopy, platform};
 use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use self::freshness::Mark;
+use self::revoked::Revoked;
 use crate::cli::databases::is_missing;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
@@ -37,6 +40,9 @@ use crate::file::partial::{self, PartialDirectory};
 
 /// A follower usually has a write after this time.
 const FOLLOWING_PAUSE: Duration = Duration::from_millis(100);
+
+/// Gives a finished file its name.
+type Publish = fn(&Path, &Path) -> io::Result<()>;
 
 /// The node to copy from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +66,10 @@ pub(crate) struct BackupOptions {
     pub(crate) overwrites: bool,
     /// Writes the SHA-256 beside the file.
     pub(crate) has_digest: bool,
+    /// Writes the revoked names beside the file.
+    pub(crate) has_revoked: bool,
+    /// Keeps the unused space as it is, with the deleted rows in it.
+    pub(crate) is_exact: bool,
     /// A copy that fails the check is kept beside the file.
     pub(crate) keeps_corrupt: bool,
     /// How long to look for another node after one has failed.
@@ -75,8 +85,27 @@ impl BackupOptions {
             compresses: false,
             overwrites: false,
             has_digest: false,
+            has_revoked: false,
+            is_exact: false,
             keeps_corrupt: true,
             patience,
+        }
+    }
+
+    /// A temporary copy, whose pages are compared with those of a file.
+    pub(crate) fn for_comparison(patience: Duration) -> Self {
+        Self {
+            is_exact: true,
+            keeps_corrupt: false,
+            ..Self::of_leader(patience)
+        }
+    }
+
+    /// The content that a restore replaces.
+    pub(crate) fn before_restore(patience: Duration) -> Self {
+        Self {
+            has_revoked: true,
+            ..Self::of_leader(patience)
         }
     }
 }
@@ -102,40 +131,50 @@ pub(crate) fn run(
     options: &BackupOptions,
     progress: &mut Progress,
 ) -> Result<Backup> {
-    run_with(config, path, options, partial::publish, progress)
+    run_with(config, path, options, partial::publish, &mut None, progress)
 }
 
-/// The same with the function that gives the finished files their names.
+/// The same with the function that gives the finished files their names. `revoked` keeps the
+/// cluster's answer for the next database.
 fn run_with(
     config: &Config,
     path: &Path,
     options: &BackupOptions,
-    publish: fn(&Path, &Path) -> io::Result<()>,
+    publish: Publish,
+    revoked: &mut Option<Revoked>,
     progress: &mut Progress,
 ) -> Result<Backup> {
     output::check_database(path, options.overwrites)?;
     let directory = PartialDirectory::beside(path)?;
     let copy = fetch_fresh(config, &directory, path, options, progress)
         .map_err(|failure| salvage::with_advice(failure, config, &options.from))?;
+    if options.has_revoked && revoked.is_none() {
+        *revoked = Some(Revoked::of_cluster(config, options, progress)?);
+    }
+
+    // The check follows this step, so it covers the bytes that are stored.
+    let unwritten = |error| Failure::unwritten(path, &error);
+    if !options.is_exact {
+        unused_space::clear(copy.path()).map_err(unwritten)?;
+    }
     let finished = directory.path().join("finished");
     let sha256 = check_and_store(&copy, &finished, path, options, progress)?;
-    let unwritten = |error| Failure::unwritten(path, &error);
     let file_bytes = fs::metadata(&finished)?.len();
+
     // The digest is written first, so that a full disk leaves a former backup as it was.
     let digest = directory.path().join("digest");
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    fs::write(&digest, format!("{sha256}  {name}\n")).map_err(unwritten)?;
+    platform::create_private_file(&digest)
+        .and_then(|mut file| file.write_all(format!("{sha256}  {name}\n").as_bytes()))
+        .map_err(unwritten)?;
+
     // Another process may have created the file meanwhile.
     output::check_database(path, options.overwrites)?;
-    // The checksum of a replaced file would stop a restore of the new one.
-    let digest_path = digest::path_of(path);
-    if digest_path.exists() {
-        fs::remove_file(&digest_path).map_err(unwritten)?;
-    }
-    publish(&finished, path).map_err(unwritten)?;
+    publish_backup(&finished, path, revoked.as_ref(), publish).map_err(unwritten)?;
     if options.has_digest {
-        publish(&digest, &digest_path).map_err(unwritten)?;
+        publish(&digest, &digest::path_of(path)).map_err(unwritten)?;
     }
+
     let stamp = copy.stamp();
     let is_leader = stamp.lag == Lag::Led;
     Ok(Backup {
@@ -147,6 +186,48 @@ fn run_with(
         file_bytes,
         sha256,
     })
+}
+
+/// Makes a backup at `path` of a copy that the caller has written to a partial directory.
+pub(crate) fn keep(
+    config: &Config,
+    copy: &Path,
+    path: &Path,
+    options: &BackupOptions,
+    progress: &mut Progress,
+) -> Result<()> {
+    let unwritten = |error| Failure::unwritten(path, &error);
+    let revoked = Revoked::of_cluster(config, options, progress)?;
+    unused_space::clear(copy).map_err(unwritten)?;
+    check_copy(copy, Some(path), progress)?;
+
+    output::check_database(path, options.overwrites)?;
+    publish_backup(copy, path, Some(&revoked), partial::publish).map_err(unwritten)
+}
+
+/// Gives a finished backup its name. The revoked names come first and go last, so that no crash
+/// leaves a backup without them.
+pub(crate) fn publish_backup(
+    finished: &Path,
+    path: &Path,
+    revoked: Option<&Revoked>,
+    publish: Publish,
+) -> io::Result<()> {
+    let revoked = revoked.filter(|revoked| !revoked.is_empty());
+    if let Some(revoked) = revoked {
+        let unfinished = finished.with_extension("revoked");
+        revoked.write(&unfinished)?;
+        publish(&unfinished, &revoked::path_of(path))?;
+    }
+
+    // The checksum of a replaced file would stop a restore of the new one.
+    remove_if_present(&digest::path_of(path))?;
+    publish(finished, path)?;
+
+    if revoked.is_none() {
+        remove_if_present(&revoked::path_of(path))?;
+    }
+    Ok(())
 }
 
 /// Checks the copy, while other threads make the `finished` file of it. Returns the SHA-256 of that
@@ -209,15 +290,22 @@ fn store(
     })
 }
 
-/// Removes a backup and its checksum, as far as they exist.
+/// Removes a backup and the files beside it, as far as they exist.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    for file in [path, &digest::path_of(path)] {
-        match fs::remove_file(file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            removed => removed?,
-        }
+    remove_if_present(path)?;
+    remove_if_present(&digest::path_of(path))?;
+    remove_if_present(&revoked::path_of(path))
+}
+
+fn remove_if_present(file: &Path) -> io::Result<()> {
+    // A name can be too long for its ending. No such file exists then.
+    if !file.exists() {
+        return Ok(());
     }
-    Ok(())
+    match fs::remove_file(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
 }
 
 /// Copies the database. A follower that lags behind is copied again, if that matters.
@@ -323,7 +411,7 @@ fn check(copy: &LocalCopy, path: Option<&Path>, progress: &mut Progress) -> Resu
 }
 
 fn compress(from: &mut impl Read, to: &Path) -> io::Result<String> {
-    let hashed = Hashed::new(BufWriter::new(File::create(to)?));
+    let hashed = Hashed::new(BufWriter::new(platform::create_private_file(to)?));
     let frame = FrameInfo::new()
         .block_mode(BlockMode::Linked)
         .content_checksum(true);

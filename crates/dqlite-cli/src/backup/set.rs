@@ -5,15 +5,16 @@
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use dqlite_client::Config;
 use dqlite_client::blocking::Admin;
+use dqlite_client::{Config, platform};
 use serde::{Deserialize, Serialize};
 
 use super::content::fullness_of;
 use super::retention::{Contents, Fullness, INCOMPLETE, Series, name_part};
+use super::revoked::Revoked;
 use super::salvage::is_lost_page;
 use crate::backup::{self, Backup, BackupOptions, From};
 use crate::cli::exit_status::ExitStatus;
@@ -77,20 +78,22 @@ pub(crate) fn write(
     let _clean_once = CleanOnce::begin();
     let partial = PartialDirectory::beside(directory)?;
     let unfinished = partial.path().join("set");
-    fs::create_dir(&unfinished).map_err(unwritten)?;
+    let created = platform::private_directory().create(&unfinished);
+    created.map_err(unwritten)?;
     let options = &BackupOptions {
         keeps_corrupt: false,
         ..options.clone()
     };
 
     let (mut manifest, mut backups, mut damaged) = (Manifest::default(), Vec::new(), Vec::new());
+    let mut revoked = None;
     for (number, name) in (1..).zip(names(config, options)?) {
         let end = if options.compresses { ".lz4" } else { "" };
         let file = format!("{number}-{}.db{end}", name_part(&name));
         let own = config.clone().with_database(&name);
         // The names reach the disk with that of the manifest, before the set gets its own.
         let (path, publish) = (unfinished.join(&file), partial::publish_content);
-        let backup = match backup::run_with(&own, &path, options, publish, progress) {
+        let backup = match backup::run_with(&own, &path, options, publish, &mut revoked, progress) {
             Ok(backup) => backup,
             Err(_) if names(config, options).is_ok_and(|now| !now.contains(&name)) => {
                 progress.note(&format!("the database {name} was dropped meanwhile"));
@@ -123,7 +126,8 @@ pub(crate) fn write(
 
     let text = serde_json::to_string_pretty(&manifest).map_err(Failure::failed)?;
     let written = partial.path().join(MANIFEST);
-    fs::write(&written, text + "\n")
+    platform::create_private_file(&written)
+        .and_then(|mut file| file.write_all((text + "\n").as_bytes()))
         .and_then(|()| partial::publish(&written, &unfinished.join(MANIFEST)))
         .and_then(|()| partial::publish(&unfinished, &directory))
         .map_err(unwritten)?;
@@ -242,6 +246,15 @@ impl BackupSet {
     /// The databases that the set lacks, because they were damaged.
     pub(crate) fn damaged(&self) -> &[String] {
         &self.manifest.damaged
+    }
+
+    /// The revoked names that are stored beside the files.
+    pub(crate) fn revoked(&self) -> Result<Revoked> {
+        let mut revoked = Revoked::default();
+        for entry in &self.manifest.databases {
+            revoked.add_those_of(&self.directory.join(&entry.file))?;
+        }
+        Ok(revoked)
     }
 
     /// The file of a database, after its checksum has matched.

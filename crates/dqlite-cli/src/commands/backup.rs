@@ -82,6 +82,8 @@ impl BackupCommand {
                 compresses: self.compress,
                 overwrites: self.force,
                 has_digest: true,
+                has_revoked: true,
+                is_exact: false,
                 keeps_corrupt: true,
                 patience: self.common.patience,
             };

@@ -6,6 +6,7 @@ use dqlite_client::Config;
 
 use super::archive::PointOptions;
 use super::transfer::Common;
+use crate::backup::revoked::Revoked;
 use crate::backup::set::BackupSet;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
@@ -88,7 +89,10 @@ impl Restore {
                 return Err(Failure::usage(text));
             }
             let input = Input::open(&self.file, progress)?;
-            self.restore_file(config, &input, &Revocations::new(Vec::new()), progress)
+            let mut revoked = Revoked::default();
+            revoked.add_those_of(&input.path)?;
+            let revocations = revocations_of_backup(revoked, progress);
+            self.restore_file(config, &input, &revocations, progress)
         })
     }
 
@@ -117,7 +121,8 @@ impl Restore {
     fn collection(&self, progress: &mut Progress) -> Result<(Collection, Revocations)> {
         if !self.point.apply_to(&self.file) {
             let set = BackupSet::find(&self.file, progress)?;
-            return Ok((Collection::Set(set), Revocations::new(Vec::new())));
+            let revocations = revocations_of_backup(set.revoked()?, progress);
+            return Ok((Collection::Set(set), revocations));
         }
 
         let archive = self.point.open(&self.file)?;
@@ -137,7 +142,12 @@ impl Restore {
             target: self.point.target(),
         };
         if let Some(output) = &self.point.output {
-            return point.write(output, self.force, progress);
+            let names = revocations_of(archive.revoked()?, progress).names;
+            let revoked = Revoked {
+                names: names.into_iter().collect(),
+                lacks_names: false,
+            };
+            return point.write(output, self.force, &revoked, progress);
         }
         let (input, time) = point.rebuild(PartialDirectory::temporary()?, progress)?;
         let revocations = revocations_of(archive.revoked()?, progress);
@@ -180,6 +190,17 @@ impl Restore {
             patience: self.common.patience,
         }
     }
+}
+
+/// The revocations of a backup, with a warning if it has not got them.
+fn revocations_of_backup(revoked: Revoked, progress: &mut Progress) -> Revocations {
+    if revoked.lacks_names {
+        progress.note(
+            "warning: the credential of this backup could not read the revoked names; in a new \
+             cluster, repeat each `dqlite secret revoke`",
+        );
+    }
+    Revocations::new(revoked.names.into_iter().collect())
 }
 
 /// The revocations of an archive, with a warning if the newest ones may be lost.

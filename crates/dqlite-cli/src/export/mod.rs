@@ -4,14 +4,13 @@ pub(crate) mod dump;
 pub(crate) mod row_writer;
 mod stored_text;
 
-use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::iter;
 use std::path::Path;
 use std::time::Duration;
 
 use dqlite_client::blocking::Connection;
-use dqlite_client::{Behavior, Config};
+use dqlite_client::{Behavior, Config, platform};
 use dqlite_proto::{ValueRef, sql};
 
 use self::row_writer::{ExportFormat, Exported, RowWriter};
@@ -47,7 +46,7 @@ impl Export<'_> {
         let unfinished = directory.path().join("rows");
         let mut patience = Patience::new(self.patience);
         let exported = loop {
-            let mut file = BufWriter::new(File::create(&unfinished)?);
+            let mut file = BufWriter::new(platform::create_private_file(&unfinished)?);
             let error = match self.write(&mut file, progress) {
                 Ok(exported) => break exported,
                 Err(error) => error,

@@ -6,6 +6,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use dqlite_client::platform;
+
 use super::partial::PartialDirectory;
 use super::{digest, write_back};
 use crate::cli::failure::{Context as _, Result};
@@ -53,7 +55,7 @@ impl Input {
         let (directory, opened) = (PartialDirectory::temporary()?, Instant::now());
         let path = directory.path().join("input");
         progress.begin("receiving", Unit::Bytes, 0);
-        digest::copy(pipe, &mut File::create(&path)?, progress)?;
+        digest::copy(pipe, &mut platform::create_private_file(&path)?, progress)?;
         Self::of(name, path, Some(directory)).map(|input| Self { opened, ..input })
     }
 

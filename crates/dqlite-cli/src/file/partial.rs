@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::path::{self, Path, PathBuf};
 use std::{env, process};
 
 use dqlite_client::platform;
@@ -27,7 +27,7 @@ fn unfinished() -> MutexGuard<'static, Vec<PathBuf>> {
     UNFINISHED.lock()
 }
 
-/// A directory for unfinished files. It is removed with everything in it.
+/// A private directory for unfinished files. It is removed with everything in it.
 #[derive(Debug)]
 pub(crate) struct PartialDirectory {
     path: PathBuf,
@@ -66,12 +66,13 @@ impl PartialDirectory {
             io::Error::new(error.kind(), format!("{}: {error}", parent.display()))
         };
         remove_abandoned(parent);
-        let directory = tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent);
-        let path = directory.map_err(named)?.keep();
+        // SQLite would read a relative path that begins with `file:` as a URI.
+        let path = path::absolute(parent.join(format!("{PREFIX}{:016x}", fastrand::u64(..))))?;
+        platform::private_directory().create(&path).map_err(named)?;
         unfinished().push(path.clone());
         // The file gets its name when it is locked.
         let unlocked = path.join("new");
-        let lock = File::create(&unlocked)?;
+        let lock = platform::create_private_file(&unlocked)?;
         lock.lock()?;
         fs::rename(unlocked, path.join(LOCK))?;
         Ok(Self {

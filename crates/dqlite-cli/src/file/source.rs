@@ -5,6 +5,7 @@ use std::io::{BufReader, BufWriter, ErrorKind, Write as _};
 use std::path::Path;
 use std::{panic, thread};
 
+use dqlite_client::platform;
 use lz4_flex::frame::FrameDecoder;
 use rusqlite::ffi;
 
@@ -109,7 +110,7 @@ pub(crate) fn decompressed(path: &Path, progress: &mut Progress) -> Result<Datab
     let copy = directory.path().join("database");
     progress.begin("decompressing", Unit::Bytes, 0);
     let mut from = FrameDecoder::new(BufReader::new(File::open(path)?));
-    let mut to = BufWriter::new(File::create(&copy)?);
+    let mut to = BufWriter::new(platform::create_private_file(&copy)?);
     digest::copy(&mut from, &mut to, progress).map_err(|error| match error.raw_os_error() {
         Some(_) => Failure::from(error).context("cannot decompress it into TMPDIR"),
         None => Failure::damaged(format!("corrupt or incomplete: {error}")),

@@ -10,9 +10,6 @@ mod report;
 mod rows_file;
 pub(crate) mod text;
 
-use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
 use dqlite_client::Config;
 use dqlite_client::blocking::Connection;
 
@@ -26,8 +23,6 @@ use self::text::loaded::{Appended, LoadedTable};
 use self::text::options::{FileFormat, TextOptions};
 use self::text::rejected;
 use self::text::sql_dump::Loaded;
-use crate::backup::retention::name_part;
-use crate::backup::{self, BackupOptions};
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, Unit};
 use crate::cli::report::Report;
@@ -145,12 +140,8 @@ fn run_on_node(
 ) -> Result<Report> {
     let (config, options) = (dump.config, dump.options);
     let present = Present::read(config, options.patience)?;
-    match (options.existing, &present) {
-        (Existing::Refuse, _) => present.refuse_content(&config.database)?,
-        (Existing::Replace, Present::Objects(_)) => {
-            save_existing(config, options.patience, progress)?;
-        }
-        _ => {}
+    if options.existing == Existing::Refuse {
+        present.refuse_content(&config.database)?;
     }
 
     before_write(progress)?;
@@ -216,18 +207,15 @@ impl CheckedFile<'_> {
         if options.existing == Existing::Refuse {
             present.refuse_content(&config.database)?;
         }
-        let (is_whole, loses_data) = match present {
-            Present::Nothing => (true, false),
-            Present::Objects(_) if options.existing == Existing::Replace => (true, true),
-            Present::Objects(_) | Present::UnfinishedCopy => (false, false),
+        let is_whole = match present {
+            Present::Nothing => true,
+            Present::Objects(_) => options.existing == Existing::Replace,
+            Present::UnfinishedCopy => false,
         };
         let image = is_whole
             .then(|| self.image(progress))
             .transpose()?
             .flatten();
-        if loses_data {
-            save_existing(config, options.patience, progress)?;
-        }
 
         (self.before_write)(progress)?;
         if let Some(image) = &image {
@@ -370,27 +358,5 @@ fn rehearse(mut source: &Database) -> Result<()> {
             .execute(&sql)
             .context(format_args!("cannot create {name}"))?;
     }
-    Ok(())
-}
-
-/// Saves the content of a database that will be replaced.
-fn save_existing(config: &Config, patience: Duration, progress: &mut Progress) -> Result<()> {
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    let name = name_part(&config.database);
-    // Several names can have the same part, and a database can be restored twice in a second.
-    let path_of = |number| PathBuf::from(format!("{name}-before-restore-{number}.db"));
-    let path = (now.as_secs()..u64::MAX)
-        .map(path_of)
-        .find(|path| !path.exists());
-    let options = BackupOptions::of_leader(patience);
-    let saved = backup::run(config, &path.unwrap_or_default(), &options, progress);
-    let saved =
-        saved.context("the present content cannot be saved; drop a damaged database first")?;
-    progress.note(&format!(
-        "the present content is saved in {}",
-        saved.path.display()
-    ));
     Ok(())
 }

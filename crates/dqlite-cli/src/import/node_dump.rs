@@ -7,6 +7,7 @@ use dqlite_client::Config;
 use dqlite_client::blocking::{Connection, Transaction};
 use dqlite_proto::sql::{Statement, StatementKind, TokenKind, Tokens, statements};
 
+use super::copy::former_content::save_seen_by;
 use super::copy::target::{drop_all, objects};
 use super::copy::{Copied, CopyOptions, Existing, STATEMENT_TIMEOUT};
 use super::text::options::TextOptions;
@@ -96,6 +97,7 @@ impl NodeDump<'_> {
 
     fn fill(&self, transaction: &mut Transaction<'_>, progress: &mut Progress) -> Result<Copied> {
         if self.options.existing == Existing::Replace {
+            save_seen_by(transaction, self.config, self.options.patience, progress)?;
             drop_all(transaction)?;
         }
         if let Some((kind, name)) = objects(transaction)?.first() {

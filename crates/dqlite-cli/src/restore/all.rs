@@ -176,10 +176,7 @@ fn compare(
 
     let directory = PartialDirectory::temporary()?;
     let path = directory.path().join("database");
-    let of_leader = BackupOptions {
-        keeps_corrupt: false,
-        ..BackupOptions::of_leader(options.patience)
-    };
+    let of_leader = BackupOptions::for_comparison(options.patience);
     let compared = backup::run(config, &path, &of_leader, progress)
         .and_then(|_| is_copy_of(&source.database, &Database::open(&path)?));
     let refusal = match compared {

@@ -32,7 +32,7 @@ pub(crate) fn database(
     let revoke = |progress: &mut Progress| revocations.apply(config, options.patience, progress);
     match copy_file(config, input, &text, options, &revoke, progress) {
         Err(failure) if revocations.has_changed_cluster() => {
-            Err(failure.followed_by("But the names that the archive lists as revoked stay revoked"))
+            Err(failure.followed_by("But the names that the backup lists as revoked stay revoked"))
         }
         result => result,
     }

@@ -1,11 +1,14 @@
 //! Rebuilds a database from an archive, as an SQLite file.
 
-use std::fs::File;
 use std::path::Path;
 
 use dqlite_archive::{Archive, IfBehind, Target, Time};
+use dqlite_client::local_copy::unused_space;
+use dqlite_client::platform;
 use serde_json::json;
 
+use crate::backup::publish_backup;
+use crate::backup::revoked::Revoked;
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, Unit, size};
 use crate::cli::report::Report;
@@ -37,7 +40,7 @@ impl Point<'_> {
         let path = directory.path().join("restored.db");
         progress.begin("reading the archive", Unit::Bytes, 0);
         let on_progress = &mut |done, total| progress.set(done, total);
-        let file = File::create(&path)?;
+        let file = platform::create_private_file(&path)?;
         let restored =
             self.archive
                 .restore(self.database, self.target, if_behind, &file, on_progress)?;
@@ -50,21 +53,23 @@ impl Point<'_> {
         Ok((input, restored.time))
     }
 
-    /// Writes the checked database to `path`.
+    /// Writes the checked database to `path`, and the revoked names beside it.
     pub(crate) fn write(
         &self,
         path: &Path,
         overwrites: bool,
+        revoked: &Revoked,
         progress: &mut Progress,
     ) -> Result<Report> {
         let unwritten = |error| Failure::unwritten(path, &error);
         output::check_database(path, overwrites)?;
         let directory = PartialDirectory::beside(path).map_err(unwritten)?;
         let (rebuilt, time) = self.rebuild(directory, progress)?;
+        unused_space::clear(&rebuilt.path).map_err(unwritten)?;
         check_copy(&rebuilt.path, Some(path), progress)?;
         // Another process may have created or opened the file meanwhile.
         output::check_database(path, overwrites)?;
-        partial::publish(&rebuilt.path, path).map_err(unwritten)?;
+        publish_backup(&rebuilt.path, path, Some(revoked), partial::publish).map_err(unwritten)?;
         let (size, to) = (size(rebuilt.bytes), path.display());
         Ok(Report {
             text: format!("{rebuilt}: {size} written to {to}, checked"),

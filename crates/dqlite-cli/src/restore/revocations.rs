@@ -1,8 +1,9 @@
-//! Carries the revocations of an archive into the cluster that is restored from it.
+//! Carries the revocations of a backup or an archive into the cluster that is restored from it.
 //!
-//! The names are those of the newest point, whichever point is restored: a credential that has done
-//! damage was revoked after the last good point. They are revoked after the checks of a restore,
-//! because a refused one may have named the wrong cluster, and before any data is there to read.
+//! The names of an archive are those of the newest point, whichever point is restored: a credential
+//! that has done damage was revoked after the last good point. They are revoked after the checks of
+//! a restore, because a refused one may have named the wrong cluster, and before any data is there
+//! to read. The names that the cluster has revoked itself stay revoked.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::cli::retry::patiently;
 /// lock out a member.
 const REFUSALS: [Code; 3] = [Code::AUTH, Code::NOTFOUND, Code::ERROR];
 
-/// The names that a restore revokes. A source that is no archive has none.
+/// The names that a restore revokes.
 pub(crate) struct Revocations {
     pub(crate) names: Vec<String>,
     /// How many names the cluster has taken; `None` before it was asked.
@@ -70,7 +71,7 @@ fn revoke(
         match refusal {
             None => revoked += 1,
             Some(error) => progress.note(&format!(
-                "warning: the archive lists {name:?} as revoked, and this restore cannot revoke it \
+                "warning: the backup lists {name:?} as revoked, and this restore cannot revoke it \
                  in the cluster: {error}"
             )),
         }
@@ -78,9 +79,7 @@ fn revoke(
 
     if revoked > 0 {
         let names = counted(revoked, "name");
-        progress.note(&format!(
-            "revoked {names} that the archive lists as revoked"
-        ));
+        progress.note(&format!("revoked {names} that the backup lists as revoked"));
     }
     Ok(revoked)
 }

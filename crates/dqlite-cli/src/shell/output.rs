@@ -5,6 +5,8 @@ use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use dqlite_client::platform;
+
 use crate::cli::failure::{Context as _, Result};
 use crate::cli::terminal_text::escaped;
 use crate::system::{self, DEFAULT_PAGER};
@@ -57,7 +59,8 @@ impl Output {
         let file = if is_stream(path) {
             system::open_stream(path)
         } else {
-            File::options().append(true).create_new(true).open(path)
+            let mut options = platform::private_file();
+            options.append(true).create_new(true).open(path)
         };
         let file = file.context(format_args!("write {}", path.display()))?;
         self.file = Some(OutputFile {

@@ -13,6 +13,12 @@ use crate::transport::exchange::unexpected;
 const PAGE_BYTES: u64 = 4096;
 /// The most pages of one request, whatever the node allows.
 const MAX_PAGES: u64 = 1024;
+/// The `replace` of a RESTORE whose client saves the former content first.
+const REPLACE_AFTER_SAVING: u64 = 2;
+
+/// Is called while the leader holds the write lock for a restore. Returns true once the content is
+/// saved, false to be called again, and `None` to give up.
+pub(super) type IsSaved<'a> = &'a mut (dyn FnMut() -> Option<bool> + Send);
 
 /// A database of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,7 +79,10 @@ pub(super) fn refusal(failure: Failure, address: &str) -> Error {
 /// Makes the requests of a RESTORE from a file.
 pub(super) struct Upload<'a> {
     name: &'a str,
-    existing: IfExists,
+    replace: u64,
+    is_saved: Option<IsSaved<'a>>,
+    /// True while the requests only keep the write lock.
+    is_saving: bool,
     bytes: u64,
     file: std::io::Take<&'a mut (dyn Read + Send)>,
     checksum: crc32fast::Hasher,
@@ -90,7 +99,9 @@ impl<'a> Upload<'a> {
     ) -> Self {
         Self {
             name,
-            existing,
+            replace: existing.to_wire(),
+            is_saved: None,
+            is_saving: false,
             bytes,
             file: file.take(bytes),
             checksum: crc32fast::Hasher::new(),
@@ -99,10 +110,17 @@ impl<'a> Upload<'a> {
         }
     }
 
+    /// Replaces the database only after its content is saved.
+    pub(super) fn after_saving(mut self, is_saved: IsSaved<'a>) -> Self {
+        self.replace = REPLACE_AFTER_SAVING;
+        self.is_saved = Some(is_saved);
+        self
+    }
+
     pub(super) fn request(&self) -> AnyRequest<'_> {
         AnyRequest::Restore {
             name: self.name,
-            replace: self.existing.to_wire(),
+            replace: self.replace,
             bytes: self.bytes,
             checksum: self.checksum.clone().finalize().into(),
             pages: self.pages.as_ref(),
@@ -111,7 +129,13 @@ impl<'a> Upload<'a> {
 
     /// Only the last request can change the database.
     pub(super) fn judge(&self, error: Error) -> Error {
-        if self.is_read() || error.outcome() != Outcome::Unknown {
+        if error.outcome() != Outcome::Unknown {
+            return error;
+        }
+        if self.is_saving {
+            return error.without_effect("; the database was being saved, so it is unchanged");
+        }
+        if self.is_read() {
             return error;
         }
         error.without_effect("; the file was not sent completely, so the database is unchanged")
@@ -124,6 +148,9 @@ impl<'a> Upload<'a> {
     /// Reads the pages that a reply asks for. Returns false if it says that all are committed.
     pub(super) fn advance(&mut self, reply: &Response, address: &str) -> Result<bool> {
         let pages = match *reply {
+            Response::Result {
+                last_insert_id: 1, ..
+            } if self.is_read() => return self.wait_for_saving(address).map(|()| true),
             Response::Result { rows_affected, .. } if (rows_affected == 0) == self.is_read() => {
                 rows_affected.min(MAX_PAGES)
             }
@@ -138,5 +165,18 @@ impl<'a> Upload<'a> {
         self.pages.clear();
         self.pages.push(ValueRef::Blob(&self.buffer))?;
         Ok(pages > 0)
+    }
+
+    /// The leader holds the write lock. The next request keeps it, or replaces the database.
+    fn wait_for_saving(&mut self, address: &str) -> Result<()> {
+        let Some(is_saved) = &mut self.is_saved else {
+            return Err(unexpected(address));
+        };
+        self.is_saving = !is_saved().ok_or_else(Error::interrupted)?;
+        if !self.is_saving {
+            self.replace = IfExists::Replace.to_wire();
+        }
+        self.pages.clear();
+        Ok(())
     }
 }

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, IntoInnerError, Write as _};
 use std::path::{Path, PathBuf};
 
+use super::page_format::{HEADER_BYTES, MAGIC};
 use super::{TemporaryFile, wal};
 use crate::admin::Piece;
 use crate::platform::{self, FileExt as _};
@@ -11,8 +12,6 @@ use crate::platform::{self, FileExt as _};
 /// The size of the pages of our nodes.
 pub(super) const PAGE_BYTES: usize = 4096;
 
-const MAGIC: &[u8] = b"SQLite format 3\0";
-const HEADER_BYTES: usize = 100;
 /// The offset of the two version bytes in the header: 2 with a write-ahead log, 1 without.
 const VERSIONS_AT: u64 = 18;
 const WITHOUT_LOG: [u8; 2] = [1, 1];

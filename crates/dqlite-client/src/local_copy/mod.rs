@@ -41,10 +41,13 @@ mod acknowledged;
 pub mod blocking;
 mod database_file;
 mod fetch;
+mod page_format;
 #[doc(hidden)]
 pub mod salvage;
 #[cfg(feature = "tokio")]
 pub mod tokio;
+#[doc(hidden)]
+pub mod unused_space;
 mod wal;
 
 /// A copy of a database with its source and age. Clones share the file.

@@ -17,6 +17,10 @@ mod wakeup;
 #[cfg(windows)]
 mod windows;
 
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
 pub use rustix::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 
 #[cfg(target_os = "linux")]
@@ -29,8 +33,19 @@ pub use self::wakeup::Wakeup;
 #[cfg(windows)]
 pub use self::windows::*;
 
+/// Like `File::create`, but only its owner can read a new file.
+pub fn create_private_file(path: &Path) -> io::Result<File> {
+    let mut options = private_file();
+    options.write(true).create(true).truncate(true).open(path)
+}
+
+/// Creates a directory and its missing parents, which only their owner can read.
+pub fn create_private_directory(path: &Path) -> io::Result<()> {
+    private_directory().recursive(true).create(path)
+}
+
 /// The system's text for an error, without its number.
-pub fn describe(error: &std::io::Error) -> String {
+pub fn describe(error: &io::Error) -> String {
     let mut text = error.to_string();
     text.truncate(text.rfind(" (os error ").unwrap_or(text.len()));
     text

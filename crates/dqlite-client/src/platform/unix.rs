@@ -24,9 +24,11 @@ pub fn private_file() -> OpenOptions {
     options
 }
 
-/// Creates a directory and its missing parents, which only their owner can read.
-pub fn create_private_directory(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
+/// Options that create a directory which only its owner can read.
+pub fn private_directory() -> DirBuilder {
+    let mut builder = DirBuilder::new();
+    builder.mode(0o700);
+    builder
 }
 
 /// Writes the content of a file to the disk.

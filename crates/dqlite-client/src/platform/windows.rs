@@ -1,7 +1,7 @@
 //! Files and sockets on Windows. `unix` has the same items.
 
 use std::ffi::c_int;
-use std::fs::{self, File, Metadata, OpenOptions};
+use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::Path;
 
@@ -40,9 +40,9 @@ pub fn private_file() -> OpenOptions {
     OpenOptions::new()
 }
 
-/// Creates a directory and its missing parents, which inherit their access rights.
-pub fn create_private_directory(path: &Path) -> io::Result<()> {
-    fs::create_dir_all(path)
+/// Options that create a directory with the access rights of its parent.
+pub fn private_directory() -> DirBuilder {
+    DirBuilder::new()
 }
 
 /// Writes the content of a file to the disk. Windows demands the right to write for that.

@@ -191,9 +191,9 @@ impl<'a> Client<'a> {
             (AnyRequest::Leader, replica) => self.leader(replica.as_deref()),
             (AnyRequest::Cluster { format }, _) => self.members(format),
             (AnyRequest::Status { commit_timeout_ms }, replica) => {
-                let is_public = !self.permission.administers();
+                let permission = &self.permission;
                 let commit_timeout = Duration::from_millis(commit_timeout_ms);
-                status_request::answer(self.shared, replica.as_deref(), commit_timeout, is_public)
+                status_request::answer(self.shared, replica.as_deref(), commit_timeout, permission)
             }
             (AnyRequest::Sessions, _) => activity::encode(&sessions.list()),
             (AnyRequest::Statements, _) => activity::encode(&sessions.statements.list()),

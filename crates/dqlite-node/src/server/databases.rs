@@ -16,6 +16,14 @@ use crate::session::failures::{
 /// The pages of one RESTORE. Two pages of `max_frame_bytes` are left for its other fields.
 const MAX_REQUEST_BYTES: usize = 1 << 20;
 
+/// The `replace` of a RESTORE whose client saves the former content first.
+const REPLACE_AFTER_SAVING: u64 = 2;
+/// The reply to that client while the node holds the write lock for it.
+const LOCKED: Response = Response::Result {
+    last_insert_id: 1,
+    rows_affected: 0,
+};
+
 /// Fails for a name that no client may use.
 pub(super) fn checked_name(name: &[u8]) -> Result<&str, Failure> {
     let invalid = |why: &str| refused(format_args!("invalid database name, {why}"));
@@ -67,7 +75,7 @@ pub(super) fn change(
             replace,
             bytes,
             ..
-        } => leader.restore(name, bytes, if_exists(replace)),
+        } => leader.restore(name, bytes, replace),
         _ => Err(refused("not a request about a whole database").into()),
     };
     match result {
@@ -127,7 +135,11 @@ impl Leader<'_> {
         Ok(Response::Empty)
     }
 
-    fn restore(&self, name: &str, bytes: u64, existing: IfExists) -> Result<Response, Stop> {
+    fn restore(&self, name: &str, bytes: u64, replace: u64) -> Result<Response, Stop> {
+        let existing = match replace {
+            REPLACE_AFTER_SAVING => IfExists::Replace,
+            _ => if_exists(replace),
+        };
         let target = self.target(name)?;
         check_disks(self.replica)?;
         let mut allocation = self.allocate_disk_space(bytes)?;
@@ -149,6 +161,11 @@ impl Leader<'_> {
             upload.push(pages)?;
             allocation.shrink(pages.len() as u64);
         }
+
+        let upload = upload.lock()?;
+        if replace == REPLACE_AFTER_SAVING {
+            self.wait_until_saved()?;
+        }
         if transfer == Transfer::Reference {
             // Members may have come meanwhile.
             check_members(self.replica)?;
@@ -156,6 +173,22 @@ impl Leader<'_> {
         upload.finish()?;
         tracing::info!("the database {name:?} was restored from a file of {bytes} bytes");
         Ok(wants(0))
+    }
+
+    /// Tells the client that the database is locked, until it has saved the content.
+    fn wait_until_saved(&self) -> Result<(), Stop> {
+        let mut request = Request::default();
+        loop {
+            self.channel.reply(&LOCKED);
+            let received = self.channel.receive(&mut request, ClientState::Transaction);
+            received.or(Err(Stop::Closed))?;
+
+            match AnyRequest::decode(request.header(), &request.body) {
+                Ok(AnyRequest::Restore { replace, .. }) if replace == REPLACE_AFTER_SAVING => {}
+                Ok(AnyRequest::Restore { replace: 1, .. }) => return Ok(()),
+                _ => return Err(refused("the restore has ended without a change").into()),
+            }
+        }
     }
 
     fn choose_transfer(&self, bytes: u64) -> Result<Transfer, Failure> {

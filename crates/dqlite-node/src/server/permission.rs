@@ -49,6 +49,11 @@ impl Permission {
         self.level != Level::Statements && self.rights.is_none()
     }
 
+    /// Returns true if the client may back up the whole cluster, and so its revoked names.
+    pub(super) fn may_read_all(&self) -> bool {
+        self.check_kind(RequestKind::CAPTURE).is_ok()
+    }
+
     pub(super) fn may_read(&self, database: &str) -> bool {
         self.rights.as_ref().is_none_or(|it| it.covers(database))
     }

@@ -7,6 +7,7 @@ use dqlite_raft::Status;
 use serde_json::{Value, json};
 
 use super::Shared;
+use super::permission::Permission;
 use super::status_document;
 use crate::replica::Replica;
 
@@ -21,7 +22,7 @@ pub(super) fn answer(
     shared: &Shared,
     replica: Option<&Replica>,
     commit_timeout: Duration,
-    is_public: bool,
+    permission: &Permission,
 ) -> Response {
     let trial = replica
         .filter(|_| !commit_timeout.is_zero())
@@ -39,8 +40,11 @@ pub(super) fn answer(
             }
         });
     let mut document = status_document::document(&shared.state, &shared.security, replica);
-    if is_public {
+    if !permission.administers() {
         document = status_document::public_part(&document);
+        if permission.may_read_all() {
+            document["revoked"]["changes"] = json!(shared.state.revocations.list());
+        }
     }
     document.extend(trial.map(|(name, result)| (name.to_owned(), result)));
     status_reply::encode(Value::Object(document).to_string())

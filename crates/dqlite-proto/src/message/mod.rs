@@ -188,10 +188,15 @@ requests! {
         /// Gives a database the content of a SQLite file. The first request has no pages, and the
         /// next ones have them in order. The rows of each reply are the most pages that the next
         /// request may have. The reply to the last pages says that all are committed.
+        ///
+        /// If the first request has `replace = 2`, the client saves the former content. After the
+        /// last pages, the node then takes the write lock, and replies with `last_insert_id = 1`
+        /// and no rows. It repeats that reply for each request with `replace = 2`, and commits the
+        /// pages at one with `replace = 1`. An earlier node takes 2 for 0.
         27 RESTORE Restore -> RESULT, Setting {
             /// Name of the database.
             name: &'a str,
-            /// As in [`CopyDatabase`](Self::CopyDatabase).
+            /// As in [`CopyDatabase`](Self::CopyDatabase), or 2.
             replace: u64 = 0,
             /// The size of the file.
             bytes: u64,

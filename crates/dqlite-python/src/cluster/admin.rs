@@ -1,7 +1,7 @@
 //! Blocking cluster administration for `dqlite.Client`. Each call opens a connection.
 
 use std::error::Error as _;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use dqlite_client::admin::{IfExists, SessionInfo};
 use dqlite_client::blocking::{Admin as ClientAdmin, probe};
 use dqlite_client::local_copy::blocking::copy_to;
+use dqlite_client::local_copy::unused_space;
 use dqlite_client::platform;
 use dqlite_client::{Address, Config as ClientConfig, Error, ErrorKind, Role};
 use dqlite_proto::Code;
@@ -257,7 +258,7 @@ impl Admin {
             let open = |name: &str, _| {
                 let is_log = name.ends_with("-wal");
                 let file = if is_log { "copy.db-wal" } else { "copy.db" };
-                File::create(directory.join(file))
+                platform::create_private_file(&directory.join(file))
             };
             match admin.dump_to(&config.database, open) {
                 Err(error) if error.code() == Some(Code::TOOBIG) => {
@@ -269,6 +270,14 @@ impl Admin {
                 dumped => dumped.map(drop),
             }
         })
+    }
+
+    /// Overwrites the deleted rows in a copy of a database.
+    #[staticmethod]
+    fn clear_unused_space(py: Python<'_>, file: PathBuf) -> PyResult<()> {
+        Ok(interruptible(py, None, move || {
+            unused_space::clear(&file)
+        })??)
     }
 }
 

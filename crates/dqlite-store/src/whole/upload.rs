@@ -3,7 +3,7 @@
 //! A small file becomes one entry. A large one is replicated as it arrives, into a [`Draft`].
 
 use super::draft::Draft;
-use super::exclusive::{IfExists, TargetDatabase, Transfer};
+use super::exclusive::{Exclusive, IfExists, TargetDatabase, Transfer};
 use crate::commit::outcome::Commit;
 use crate::error::Error;
 use crate::page::header;
@@ -101,23 +101,44 @@ impl<'a> Upload<'a> {
 
     /// Replaces the database. All pages must have arrived.
     pub fn finish(self) -> Result<(), Error> {
+        self.lock()?.finish()
+    }
+
+    /// The first half of [`Self::finish`]: takes the write lock, and waits for earlier commits.
+    pub fn lock(self) -> Result<LockedUpload<'a>, Error> {
         assert!(self.is_complete(), "pages are missing");
-        let Some(draft) = &self.draft else {
-            let exclusive = self.target.lock_for(self.existing)?;
-            return exclusive.write(self.target.name.as_bytes(), &self.kept);
-        };
 
         // The database is locked only after this wait, so that its writers are not kept waiting.
-        wait_for(draft.last_commit())?;
+        wait_for(self.draft.as_ref().and_then(Draft::last_commit))?;
 
-        let exclusive = self.target.lock_for(self.existing)?;
-        exclusive.state_to_replace()?;
-        exclusive.finish_reference(&draft.swap_into(&exclusive, None)?)
+        Ok(LockedUpload {
+            exclusive: self.target.lock_for(self.existing)?,
+            upload: self,
+        })
     }
 
     /// The first page of the file, as it is stored.
     fn first_page(&self) -> Page {
         header::replacing(self.kept.first_page(), self.page_count, &header::blank())
+    }
+}
+
+/// A complete upload with the write lock. The committed state is the one that it will replace.
+pub struct LockedUpload<'a> {
+    exclusive: Exclusive,
+    upload: Upload<'a>,
+}
+
+impl LockedUpload<'_> {
+    /// Replaces the database. Fails if the lock was lost with the leadership.
+    pub fn finish(self) -> Result<(), Error> {
+        let Self { exclusive, upload } = &self;
+        let Some(draft) = &upload.draft else {
+            return exclusive.write(upload.target.name.as_bytes(), &upload.kept);
+        };
+
+        exclusive.state_to_replace()?;
+        exclusive.finish_reference(&draft.swap_into(exclusive, None)?)
     }
 }
 

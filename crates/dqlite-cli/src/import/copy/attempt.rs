@@ -46,7 +46,8 @@ pub(super) struct Attempt<'a> {
 impl Attempt<'_> {
     pub(super) fn run(&mut self, connection: &mut Connection) -> Result<()> {
         if self.started.is_none() {
-            self.started = Some(self.copy.start(connection)?);
+            self.started = Some(self.copy.start(connection, self.progress)?);
+            self.advanced = Instant::now();
         }
 
         // A commit without an answer may still be on its way. The write lock waits for its outcome.
@@ -122,7 +123,7 @@ impl Attempt<'_> {
         }
 
         // A restore has no --restart. With its position, each further run would fail here, too.
-        // An error here must not cause another attempt, which would drop the rows without a backup.
+        // An error here must not cause another attempt, which would drop the rows unasked.
         let advice = match self.abandon(connection, at) {
             Ok(()) => "The same command saves the present content, and starts over".to_owned(),
             Err(cause) => format!("Since then: {cause}"),

@@ -15,6 +15,7 @@ pub(super) mod added;
 mod append;
 mod attempt;
 pub(super) mod earlier;
+pub(super) mod former_content;
 mod marks;
 mod steps;
 mod tables;
@@ -30,6 +31,7 @@ use dqlite_client::blocking::{Connection, Transaction};
 use self::added::Added;
 use self::attempt::Attempt;
 use self::earlier::{Earlier, Stage, Verdict};
+use self::former_content::save_seen_by;
 use self::steps::{STEPS_OF_APPEND, Step, steps};
 use self::target::{drop_all, drop_objects, drop_table, objects, refuse, remove_position};
 use super::identity::Identity;
@@ -55,7 +57,7 @@ pub(crate) enum Existing {
     Keep,
     /// The database must be empty.
     Refuse,
-    /// The database is emptied first.
+    /// The database is saved and emptied first.
     Replace,
 }
 
@@ -235,7 +237,7 @@ impl ClusterCopy<'_> {
     }
 
     /// Records the copy in the cluster, unless an earlier run has done that.
-    fn start(&self, connection: &mut Connection) -> Result<Started> {
+    fn start(&self, connection: &mut Connection, progress: &mut Progress) -> Result<Started> {
         let mut transaction = connection.transaction()?;
         let mut judged = Earlier::judge_all(&mut transaction, self.identity, self.options)?;
 
@@ -272,6 +274,14 @@ impl ClusterCopy<'_> {
             });
         }
 
+        if self.options.existing == Existing::Replace {
+            save_seen_by(
+                &mut transaction,
+                self.config,
+                self.options.patience,
+                progress,
+            )?;
+        }
         for (earlier, verdict) in &judged {
             if *verdict == Verdict::Discard {
                 self.discard(&mut transaction, earlier)?;

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 use std::ops::Range;
 use std::path::Path;
 
+use dqlite_client::platform;
 use dqlite_store::PAGE_BYTES;
 use rusqlite::Rows;
 
@@ -143,6 +144,8 @@ impl Converted {
     ) -> Result<Self> {
         progress.begin("converting", Unit::Bytes, 0);
         let path = directory.path().join("database");
+        // SQLite would create the file with the rights of the umask.
+        platform::create_private_file(&path)?;
         let version = source.integer("PRAGMA data_version")?;
         if is_utf8(source)? {
             vacuum(source, &path)?;

@@ -7,14 +7,17 @@ mod contents;
 mod image;
 mod utf8;
 
+use std::path::PathBuf;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::{io, panic, thread};
 
 use dqlite_client::admin::IfExists;
 use dqlite_client::blocking::{Admin, Connection};
-use dqlite_client::{Behavior, Config, Error, Outcome};
+use dqlite_client::{Behavior, Config, Consistency, Error, Outcome};
 use dqlite_proto::Code;
 
-use super::copy::{Copied, CopyOptions, Existing, Method};
+use super::copy::former_content::{self, KEEPALIVE_INTERVAL};
+use super::copy::{Copied, CopyOptions, Existing, Method, Present};
 use crate::backup::{self, BackupOptions};
 use crate::cli::failure::{Failure, Result};
 use crate::cli::progress::{Progress, Unit};
@@ -56,12 +59,18 @@ impl PageCopy<'_> {
         let (tables, rows) = contents::count(self.image.database())?;
         partial::say_at_signals(NOT_A_PART);
         let mut patience = Patience::new(self.options.patience);
+        let mut saved = None;
         loop {
             let version = self.schema_version(Behavior::Deferred)?;
-            let failure = match self.upload(progress)? {
+            let failure = match self.upload(&mut saved, progress)? {
                 Attempt::Switched => break,
                 Attempt::Declined(error) => {
-                    let reason = error.failure().map_or("", |failure| &failure.message);
+                    let is_forced = self.options.existing == Existing::Replace;
+                    let reason = if is_forced && error.code() == Some(Code::CONSTRAINT) {
+                        "the leader is too old to lock the database while it is saved"
+                    } else {
+                        error.failure().map_or("", |failure| &failure.message)
+                    };
                     progress.note(&format!("copying rows instead of pages: {reason}"));
                     return Ok(None);
                 }
@@ -85,22 +94,35 @@ impl PageCopy<'_> {
         }))
     }
 
-    fn upload(&self, progress: &mut Progress) -> Result<Attempt> {
+    fn upload(&self, saved: &mut Option<PathBuf>, progress: &mut Progress) -> Result<Attempt> {
         let (name, bytes) = (&self.config.database, self.image.bytes());
-        let if_exists = match self.options.existing {
-            Existing::Replace => IfExists::Replace,
-            Existing::Keep | Existing::Refuse => IfExists::Fail,
-        };
+        let existing = self.options.existing;
         progress.begin("copying", Unit::Bytes, bytes);
         let (mut from, mut to) = io::pipe()?;
         let mut admin = Admin::new(self.config);
-        let (written, restored) = thread::scope(|scope| {
-            let upload =
-                scope.spawn(move || admin.restore_database(name, &mut from, bytes, if_exists));
+        let (written, restored) = thread::scope(|scope| -> Result<_> {
+            let (tell_locked, on_locked) = mpsc::channel();
+            let (tell_saved, on_saved) = mpsc::channel();
+            let upload = scope.spawn(move || {
+                if existing != Existing::Replace {
+                    return admin.restore_database(name, &mut from, bytes, IfExists::Fail);
+                }
+                let mut tell_locked = Some(tell_locked);
+                let mut wait = move || is_saved(&mut tell_locked, &on_saved);
+                admin.restore_after_saving(name, &mut from, bytes, &mut wait)
+            });
             let written = self.image.write_to(&mut to, progress);
             drop(to);
-            (written, upload.join())
-        });
+
+            // An error drops `tell_saved`, which ends the upload without a change.
+            if on_locked.recv().is_ok() {
+                let done = self.save(saved, progress);
+                done.map_err(|failure| failure.followed_by("Nothing was changed"))?;
+                // If the upload has failed meanwhile, its result tells why.
+                let _ = tell_saved.send(());
+            }
+            Ok((written, upload.join()))
+        })?;
         let Err(error) = restored.unwrap_or_else(|panic| panic::resume_unwind(panic)) else {
             return Ok(Attempt::Switched);
         };
@@ -113,6 +135,22 @@ impl PageCopy<'_> {
             _ if error.outcome() == Outcome::Unknown => Attempt::Unknown(error.into()),
             _ => Attempt::Failed(error.into()),
         })
+    }
+
+    /// Saves what the upload will replace. `saved` is the file of an attempt that had no effect.
+    fn save(&self, saved: &mut Option<PathBuf>, progress: &mut Progress) -> Result<()> {
+        let (config, patience) = (self.config, self.options.patience);
+        let of_leader = config.clone().with_consistency(Consistency::Leader);
+        if matches!(Present::read(&of_leader, patience)?, Present::Nothing) {
+            return Ok(());
+        }
+
+        let options = BackupOptions {
+            overwrites: saved.is_some(),
+            ..BackupOptions::before_restore(patience)
+        };
+        let path = saved.get_or_insert_with(|| former_content::new_path(&config.database));
+        former_content::save_committed(config, path, &options, progress)
     }
 
     /// A switch changes this number.
@@ -132,7 +170,7 @@ impl PageCopy<'_> {
         }
         let directory = PartialDirectory::temporary()?;
         let path = directory.path().join("database");
-        let options = BackupOptions::of_leader(self.options.patience);
+        let options = BackupOptions::for_comparison(self.options.patience);
         backup::run(self.config, &path, &options, progress)?;
         if image::have_same_pages(self.image.database(), &Database::open(&path)?)? {
             return Ok(true);
@@ -141,6 +179,19 @@ impl PageCopy<'_> {
             "the database has changed and differs from the file. Probably it was restored, and \
              clients have written to it since",
         ))
+    }
+}
+
+/// Tells the main thread that the database is locked, and waits a moment for it to save the
+/// content. Returns `None` if that has failed.
+fn is_saved(locked: &mut Option<Sender<()>>, saved: &Receiver<()>) -> Option<bool> {
+    if let Some(locked) = locked.take() {
+        locked.send(()).ok()?;
+    }
+    match saved.recv_timeout(KEEPALIVE_INTERVAL) {
+        Ok(()) => Some(true),
+        Err(RecvTimeoutError::Timeout) => Some(false),
+        Err(RecvTimeoutError::Disconnected) => None,
     }
 }
 

@@ -22,6 +22,8 @@ mod table;
 pub(crate) mod target;
 mod verify;
 
+use dqlite_client::platform;
+
 use self::csv::CsvFile;
 use self::json::JsonFile;
 use self::loaded::LoadedTable;
@@ -79,6 +81,8 @@ pub(crate) fn load_dump(
 fn fill_temporary<T>(fill: impl FnOnce(&Database) -> Result<T>) -> Result<(Database, T)> {
     let directory = PartialDirectory::temporary()?;
     let path = directory.path().join("database");
+    // SQLite would create the file with the rights of the umask.
+    platform::create_private_file(&path)?;
     let database = Database::create(&path)?;
     database.execute(TEMPORARY)?;
     let filled = fill(&database)?;

@@ -1,9 +1,9 @@
 //! Rows that an import leaves out. They go into a file of their own, for whoever corrects them.
 
-use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
 
+use dqlite_client::platform;
 use rusqlite::Statement;
 use rusqlite::types::ValueRef;
 
@@ -99,7 +99,7 @@ pub(crate) fn write(
 ) -> Result<()> {
     let directory = PartialDirectory::beside(path)?;
     let unfinished = directory.path().join("rejects");
-    let mut out = BufWriter::new(File::create(&unfinished)?);
+    let mut out = BufWriter::new(platform::create_private_file(&unfinished)?);
     let names = loaded.names.iter().map(|name| value(Some(name)));
     let names: Vec<String> = names.collect();
     write!(out, "line,reason,{}\r\n", names.join(","))?;

@@ -260,6 +260,21 @@ impl Admin {
             self.upload(databases::Upload::new(name, file, bytes, existing))
                 .await
         }
+
+        /// For `dqlite restore --force`. Before it replaces the database, the leader holds the
+        /// write lock until `is_saved` returns true; `None` gives up. A leader that is too old for
+        /// this acts as with [`IfExists::Fail`].
+        #[doc(hidden)]
+        pub async fn restore_after_saving(
+            &mut self,
+            name: &str,
+            file: &mut (dyn Read + Send),
+            bytes: u64,
+            is_saved: &mut (dyn FnMut() -> Option<bool> + Send),
+        ) -> Result<()> {
+            let upload = databases::Upload::new(name, file, bytes, IfExists::Replace);
+            self.upload(upload.after_saving(is_saved)).await
+        }
     );
 
     async fn list(&mut self) -> Result<Vec<DatabaseInfo>> {
