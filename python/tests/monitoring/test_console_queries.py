@@ -18,6 +18,7 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.support.select import Select
 
 import dqlite
+from dqlite import transfer
 from dqlite.testing import free_addresses
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -206,6 +207,17 @@ def test_csv_file_has_no_formula_that_acts_with_any_separator(page, tmp_path):
     for delimiter in ",;\t":
         cells = [cell.lstrip(' "') for row in read_csv(file, delimiter) for cell in row]
         assert not [cell for cell in cells if re.match(r"=|[-+@].*[(|!]", cell)], delimiter
+
+
+def test_csv_file_is_imported_with_the_same_texts(page, tmp_path):
+    texts = ["=1", "'=1", " -1", "-5", "\t=1", "'\tx", "a;=2", "a;'=2", "a\n'' -b", "a\n- f(x)"]
+    page.run(select(*([text] for text in texts)))
+    with dqlite.Node(free_addresses(1)[0], tmp_path / "node") as node:
+        folder = tmp_path / "downloads"
+        folder.mkdir()
+        transfer.import_file(page.download(folder), f"{node.address}/app", table="t")
+        with node.connect("app") as conn:
+            assert [row[0] for row in conn.fetch("SELECT * FROM t")] == texts
 
 
 def test_query_plan_accepts_parameters(page):

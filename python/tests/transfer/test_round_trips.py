@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import csv
 import itertools
 import math
+import re
 import sqlite3
 import subprocess
 from contextlib import closing
@@ -130,12 +132,96 @@ def test_exports_are_imported_into_an_equal_table(server, tmp_path, examples):
         place.run("import", "old.db", app)
         for name in formats:
             place.run("export", app, "--table", "original", "-o", f"{name}.{name}")
-            place.run("import", f"{name}.{name}", app, "--unescape-formulas")
+            place.run("import", f"{name}.{name}", app)
         with place.copy("app") as new:
             for name in formats:
                 assert typed(new.execute(f"SELECT * FROM {name}")) == expected, name
 
     check(examples, round_trip, tables(), st.sampled_from(["", ", computed AS (1 + 1)"]))
+
+
+PIECES = [*"'''=+-@\uff1d \t\r\n\"\\,;|.1e\0\ufeff", "C:", "n", "inf", "sep="]
+ANY_TEXT = st.lists(st.sampled_from(PIECES), max_size=5).map("".join) | TEXTS
+
+
+def assert_texts_return(place, names, rows):
+    """Import both formats into a table of TEXT, and CSV into an untyped and a new one."""
+    app = place.target("app")
+    with place.open("old.db") as old:
+        for table in "original", "csv", "tsv", "shell":
+            columns = [f"{quoted(name)} TEXT" for name in names]
+            create(old, table, columns, rows if table == "original" else [])
+        create(old, "untyped", [quoted(name) for name in names], [])
+    place.run("import", "old.db", app)
+
+    for table, file in [("csv", "t.csv"), ("tsv", "t.tsv")]:
+        place.run("export", app, "--table", "original", "-o", file)
+        place.run("import", file, app, "--table", table)
+    place.run("import", "t.csv", app, "--table", "untyped")
+    place.run("import", "t.csv", app, "--table", "new")
+    script = [".mode csv", ".headers on", ".once s.csv", "SELECT * FROM original;"]
+    place.run("shell", app, stdin="\n".join([*script, ".import s.csv shell"]).encode())
+
+    with place.copy("app") as new:
+        for table in "csv", "tsv", "untyped", "new", "shell":
+            found = new.execute(f"SELECT * FROM {table}")
+            assert found.fetchall() == rows, table
+            assert [column[0] for column in found.description] == names, table
+    with (place.directory / "t.csv").open(newline="", encoding="utf-8") as file:
+        cells = [
+            cell for row in csv.reader(line.replace("\0", "0") for line in file) for cell in row
+        ]
+    formulas = [cell for cell in cells if cell.startswith(tuple("=+-@\t\r"))]
+    assert all(re.fullmatch(r"[-+][\d.eE+-]+", cell) for cell in formulas)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("examples", EXAMPLES)
+def test_any_texts_return_from_csv_and_tsv(server, tmp_path, examples):
+    # A first row of numbers counts as no header, and the protocol ends a name at a zero.
+    name = ANY_TEXT.map(lambda text: text.replace("\0", "") + "x") | NAMES.filter("2024".__ne__)
+
+    @st.composite
+    def texts(draw):
+        names = draw(
+            st.lists(name, min_size=1, max_size=3, unique_by=lambda it: it.strip().lower())
+        )
+        count = draw(st.sampled_from([60, 3, 1]))
+        row = st.tuples(*(ANY_TEXT | st.none() for _ in names))
+        return names, draw(st.lists(row, min_size=count, max_size=count))
+
+    def round_trip(table):
+        assert_texts_return(Place(tmp_path, server.address), *table)
+
+    check(examples, round_trip, texts())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "texts"),
+    [
+        ("=v", ["=1", "'=1", "''=1", "'\tx", "\rx", "' -1", "+49 30 1", "-5", "'-5", "-inf"]),
+        ("v", ["12", "1.50"]),
+        ("v", ["1,5", "1 000"]),
+        ("v", ["a;b", "c;d"]),
+        ("v", ["Plan B:\nnone", "C:\\new"]),
+        (" v;w ", ["", None, " "]),
+        ("v", ["a\0b\0c\0d\0e\0f\0g\0h\0i\0"]),
+    ],
+)
+def test_texts_that_mislead_a_guess_return(server, tmp_path, name, texts):
+    assert_texts_return(Place(tmp_path, server.address), [name], [(text,) for text in texts])
+
+
+@pytest.mark.parametrize(
+    ("option", "text"), [("--keep-formulas", "'=1"), ("--unescape-formulas", "=1")]
+)
+def test_option_says_whether_an_apostrophe_stays(server, tmp_path, option, text):
+    place = Place(tmp_path, server.address)
+    (place.directory / "t.csv").write_text("v\n'=1\n")
+    place.run("import", "t.csv", place.target("app"), option)
+    with place.copy("app") as new:
+        assert new.execute("SELECT v FROM t").fetchall() == [(text,)]
 
 
 def test_tsv_keeps_a_number_with_three_decimals_among_texts(server, tmp_path):

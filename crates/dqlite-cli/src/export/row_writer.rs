@@ -1,6 +1,5 @@
 //! Writes rows so that `dqlite import` reads the same values, and counts those where it cannot.
 
-use std::borrow::Cow;
 use std::io::{self, Write};
 use std::path::Path;
 
@@ -10,13 +9,18 @@ use dqlite_proto::ValueRef;
 use crate::cli::progress::counted;
 use crate::format::{self, Delimiters, Format, Mode, Record, Style, formulas};
 
+/// The separators that an import looks for.
+pub(crate) const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
+/// The beginning of a file that names its separator, as Excel reads it.
+pub(crate) const NAMED_SEPARATOR: &str = "sep=";
+
 /// The formats of exported files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ExportFormat {
     /// Comma-separated values, for spreadsheets. Text that looks like a number is quoted.
     Csv,
-    /// Values separated by tabs. Tabs, line breaks and backslashes are escaped. Only empty strings
-    /// and text that starts with a quote are quoted.
+    /// Values separated by tabs. Tabs, line breaks and backslashes are escaped. Only text that an
+    /// import would misread is quoted, such as an empty string.
     Tsv,
     /// A JSON object per line.
     Jsonl,
@@ -56,11 +60,6 @@ impl Exported {
     /// What the user should know before reading the file again.
     pub(crate) fn notes(&self) -> impl Iterator<Item = String> {
         let notes = [
-            (
-                self.formulas,
-                "began with a sign that a spreadsheet runs as a formula, and got an apostrophe in \
-                 front; dqlite import --unescape-formulas removes it, --keep-formulas omits it",
-            ),
             (
                 self.blobs,
                 "had a blob, which the file holds as text; dqlite import restores blobs in an \
@@ -125,14 +124,16 @@ impl RowWriter {
         if self.json.is_some() || std::mem::replace(&mut self.has_header, true) {
             return Ok(());
         }
-        let names: Vec<_> = names
-            .iter()
-            .map(|name| ValueRef::Text(name.as_bytes()))
-            .collect();
-        let before = self.exported;
-        self.line(&names, out)?;
+
+        let (separator, end) = self.delimiters();
+        let (before, mut line) = (self.exported, Vec::new());
+        for (at, name) in names.iter().enumerate() {
+            line.extend((at > 0).then_some(separator));
+            self.text(name.as_bytes(), is_odd_name(name, names.len()), &mut line);
+        }
         self.exported = before;
-        Ok(())
+        line.extend(end.bytes());
+        out.write_all(&line)
     }
 
     pub(crate) fn row(&mut self, record: &Record<'_>, out: &mut dyn Write) -> io::Result<()> {
@@ -161,17 +162,22 @@ impl RowWriter {
         Ok(self.exported)
     }
 
-    fn line(&mut self, values: &[ValueRef<'_>], out: &mut dyn Write) -> io::Result<()> {
-        let (separator, end) = if self.has_tabs {
+    /// What separates values, and what ends a line.
+    const fn delimiters(&self) -> (u8, &'static str) {
+        if self.has_tabs {
             (b'\t', "\n")
         } else {
             (b',', "\r\n")
-        };
+        }
+    }
+
+    fn line(&mut self, values: &[ValueRef<'_>], out: &mut dyn Write) -> io::Result<()> {
+        let (separator, end) = self.delimiters();
         let mut line = Vec::new();
         for (at, value) in values.iter().enumerate() {
             line.extend((at > 0).then_some(separator));
             match *value {
-                ValueRef::Text(text) | ValueRef::Iso8601(text) => self.text(text, &mut line),
+                ValueRef::Text(text) | ValueRef::Iso8601(text) => self.text(text, false, &mut line),
                 ValueRef::Blob([]) => line.extend(b"\"\""),
                 ValueRef::Blob(bytes) => line.extend(format::hex(bytes).bytes()),
                 ValueRef::Float(number) if self.has_tabs => {
@@ -184,38 +190,54 @@ impl RowWriter {
         out.write_all(&line)
     }
 
-    fn text(&mut self, bytes: &[u8], line: &mut Vec<u8>) {
-        let text = str::from_utf8(bytes).unwrap_or_default();
-        let escaped = if self.keeps_formulas {
-            text.into()
-        } else {
-            formulas::escape(text)
-        };
-        let bytes = match &escaped {
-            Cow::Owned(escaped) => {
-                self.exported.formulas += 1;
-                escaped.as_bytes()
-            }
-            Cow::Borrowed(_) => bytes,
-        };
-        let is_numeral = text.parse::<f64>().is_ok();
-        if !self.has_tabs {
-            let write = if is_numeral {
-                format::csv_quoted
-            } else {
-                format::csv
-            };
-            return write(bytes, line);
-        }
-        // Programs that split lines at tabs expect no quotes, so they appear only where needed.
-        self.exported.numerals += u64::from(is_numeral);
+    fn text(&mut self, bytes: &[u8], forces_quotes: bool, line: &mut Vec<u8>) {
+        let text = String::from_utf8_lossy(bytes);
         let mut field = Vec::new();
-        format::tsv(bytes, &mut field);
-        match field.first() {
-            None | Some(b'"') => format::csv_quoted(&field, line),
-            Some(_) => line.append(&mut field),
+        if !self.keeps_formulas && formulas::needs_escape(&text) {
+            self.exported.formulas += 1;
+            field.push(b'\'');
+        }
+
+        let has_quotes = if self.has_tabs {
+            self.exported.numerals += u64::from(text.parse::<f64>().is_ok());
+            format::tsv(bytes, &mut field);
+            has_quotes_in_tsv(&field)
+        } else {
+            field.extend_from_slice(bytes);
+            field.starts_with(b"'") || has_quotes_in_csv(&text)
+        };
+        if has_quotes || forces_quotes {
+            format::csv_quoted(&field, line);
+        } else {
+            line.append(&mut field);
         }
     }
+}
+
+/// Returns true if a text gets quotes in CSV. They also tell it from a number.
+pub(crate) fn has_quotes_in_csv(text: &str) -> bool {
+    let is_special = |char: char| {
+        !char.is_ascii_graphic() || matches!(char, '"' | '\'') || SEPARATORS.contains(&char)
+    };
+    text.is_empty() || text.contains(is_special) || text.parse::<f64>().is_ok()
+}
+
+/// Returns true if a field, which has its escapes, gets quotes in TSV. Programs that split lines
+/// at tabs expect no quotes, so they appear only where needed.
+pub(crate) fn has_quotes_in_tsv(field: &[u8]) -> bool {
+    // The line break in `Plan B:\nnone` would pass for a path, as in `C:\new`.
+    let is_drive = |part: &[u8]| matches!(part, [b'A'..=b'Z', b':', b'\\', b't' | b'n' | b'r']);
+    matches!(field.first(), None | Some(b'"')) || field.windows(4).any(is_drive)
+}
+
+/// Returns true if an import would take the bare name for something else: for a value, a byte
+/// order mark, UTF-16, a name with padding, or several names.
+fn is_odd_name(name: &str, columns: usize) -> bool {
+    name.parse::<f64>().is_ok()
+        || name.contains(['\0', '\u{feff}'])
+        || name.trim() != name
+        || name.starts_with(NAMED_SEPARATOR)
+        || columns == 1 && name.contains(SEPARATORS)
 }
 
 /// Between tabs, `1.125` is also how some spreadsheets write 1125. `1.1250` is not.

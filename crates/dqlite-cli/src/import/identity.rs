@@ -79,7 +79,7 @@ impl Identity {
     }
 
     pub(super) fn of_dump(digest: &str, options: &TextOptions, objects: &[[String; 3]]) -> Self {
-        Self::of_database(format!("{digest} {options:?}"), objects)
+        Self::of_database(text_id(digest, options), objects)
     }
 
     /// The identity of a file whose rows go into `table`. `default` is the table without `--table`.
@@ -88,11 +88,11 @@ impl Identity {
         other.table = options.table.is_none().then(|| table.to_owned());
         let has_alias = table.eq_ignore_ascii_case(default);
         Self {
-            id: StoredId(format!("{digest} {options:?}")),
+            id: StoredId(text_id(digest, options)),
             table: Some(table.to_owned()),
             tables: vec![table.to_owned()],
             definitions: BTreeSet::new(),
-            alias: has_alias.then(|| StoredId(format!("{digest} {other:?}"))),
+            alias: has_alias.then(|| StoredId(text_id(digest, &other))),
         }
     }
 
@@ -142,5 +142,14 @@ impl Identity {
             return self.alias.is_some() && self.has_file_of(stored);
         }
         stored.has_table(Some(table))
+    }
+}
+
+/// The id of a text file. Stored ids lack `keep_formulas`, so it appears only if it is given.
+fn text_id(digest: &str, options: &TextOptions) -> String {
+    let id = format!("{digest} {options:?}");
+    match id.strip_suffix(", keep_formulas: false }") {
+        Some(start) => format!("{start} }}"),
+        None => id,
     }
 }

@@ -1,7 +1,8 @@
 //! Files with separators, as spreadsheets and databases write them.
 
 use std::borrow::Cow;
-use std::io::{self, Read as _};
+use std::fs::File;
+use std::io::Read as _;
 
 use encoding_rs::{Encoding, UTF_8};
 
@@ -9,17 +10,18 @@ use super::decode::{self, TextReader};
 use super::dialect::Dialect;
 use super::escapes::{self, Backslashes};
 use super::options::{BadRows, FileFormat, Switch, TextOptions};
-use super::records::{Field, Parser, Record};
+use super::records::{Parser, Record};
 use super::rows::{Cell, OnRow, Row, RowFile};
 use super::target::TargetColumn;
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, counted};
-use crate::export::row_writer::{ExportFormat, RowWriter};
 use crate::file::input::Input;
 use crate::format::formulas;
 
 /// The text that is examined for separator and header.
 const SAMPLE_BYTES: u64 = 256 << 10;
+/// A download of the web console begins with a byte order mark and a quote.
+const DOWNLOAD_START: &[u8] = b"\xef\xbb\xbf\"";
 
 /// What becomes of rows without any value. Spreadsheets write them as filler, exports for NULL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,8 +53,17 @@ impl<'a> CsvFile<'a> {
         existing: &[TargetColumn],
         progress: &mut Progress,
     ) -> Result<Self> {
+        let mut bytes = Vec::new();
+        File::open(&input.path)?
+            .take(SAMPLE_BYTES)
+            .read_to_end(&mut bytes)?;
+        let start = String::from_utf8_lossy(&bytes);
+        let exported = Dialect::of_export(&start, format, options, existing);
+
+        // Texts with many zero bytes would let an export pass for UTF-16.
         let encoding = match &options.encoding {
             Some(name) => decode::named(name)?,
+            None if exported.is_some() => decode::detect_narrow(input)?,
             None => decode::detect(input)?,
         };
         let mut sample = Vec::new();
@@ -61,7 +72,11 @@ impl<'a> CsvFile<'a> {
             .read_to_end(&mut sample)
             .map_err(decode::read_failure)?;
         let sample = String::from_utf8_lossy(&sample);
-        let dialect = Dialect::find(&sample, format, options, existing)?;
+
+        let (dialect, is_export) = match exported.filter(|_| encoding == UTF_8) {
+            Some(dialect) => (dialect, true),
+            None => (Dialect::find(&sample, format, options, existing)?, false),
+        };
         if encoding != UTF_8 {
             progress.note(&decode::describe(input, encoding, &sample));
         }
@@ -71,7 +86,7 @@ impl<'a> CsvFile<'a> {
         let has_escapes = match options.escapes {
             None if dialect.separator == '\t' => {
                 let text = TextReader::open(input, encoding)?;
-                let found = Backslashes::of(text).map_err(decode::read_failure)?;
+                let found = Backslashes::of(text, is_export).map_err(decode::read_failure)?;
                 if let Some(note) = found.note() {
                     progress.note(&format!("{input}: {note}"));
                 }
@@ -79,7 +94,6 @@ impl<'a> CsvFile<'a> {
             }
             chosen => chosen == Some(Switch::On),
         };
-        let is_export = starts_like_export(input, &dialect)?;
         let empty_rows = EmptyRows::of(&dialect, is_export, options, existing);
         let mut file = Self {
             input,
@@ -94,24 +108,32 @@ impl<'a> CsvFile<'a> {
             .dialect
             .header
             .iter()
-            .map(|name| file.plain(name).into_owned());
+            .map(|name| file.plain(name).0.into_owned());
         file.dialect.header = names.collect();
         Ok(file)
     }
 
-    fn plain<'t>(&self, mut text: &'t str) -> Cow<'t, str> {
-        if !self.has_escapes {
-            if self.options.unescape_formulas {
-                text = formulas::unescape(text);
-            }
-            return text.into();
+    /// The text without its escapes, and whether it was escaped as a formula.
+    fn plain<'t>(&self, text: &'t str) -> (Cow<'t, str>, bool) {
+        let mut text = if self.has_escapes {
+            escapes::unescape(text)
+        } else {
+            text.into()
+        };
+        if self.options.keep_formulas {
+            return (text, false);
         }
-        match escapes::unescape(text) {
-            text if self.options.unescape_formulas && text.starts_with('\'') => {
-                formulas::unescape(&text).to_owned().into()
-            }
-            text => text,
+
+        if self.input.start.starts_with(DOWNLOAD_START)
+            && let Cow::Owned(inner) = formulas::unescape_inner(&text)
+        {
+            text = inner.into();
         }
+        let plain = formulas::unescape(&text);
+        if plain.len() == text.len() {
+            return (text, false);
+        }
+        (plain.to_owned().into(), true)
     }
 
     fn pass_on(&self, record: &Record, on_row: OnRow<'_>) -> Result<()> {
@@ -122,7 +144,9 @@ impl<'a> CsvFile<'a> {
             .map(|field| self.plain(&field.text))
             .collect();
         let fields = record.fields.iter().zip(&texts);
-        let mut cells: Vec<_> = fields.map(|(field, text)| cell(field, text)).collect();
+        let mut cells: Vec<_> = fields
+            .map(|(field, (text, was_formula))| cell(text, field.is_quoted || *was_formula))
+            .collect();
         let is_short = cells.len() < width && self.options.on_bad_row != BadRows::Pad;
         let fits = !is_short && record.filled() <= width;
         if fits {
@@ -169,6 +193,10 @@ impl RowFile for CsvFile<'_> {
 
     fn separator(&self) -> Option<char> {
         Some(self.dialect.separator)
+    }
+
+    fn quotes_only_text(&self) -> bool {
+        self.is_export && self.options.decimal.is_none()
     }
 
     fn read(&self, progress: &mut Progress, on_row: OnRow<'_>) -> Result<Vec<String>> {
@@ -241,21 +269,8 @@ impl EmptyRows {
     }
 }
 
-/// Returns true if the file begins with the bytes that `dqlite export` writes for its header. That
-/// excludes a byte order mark, a title, and other separators, line ends and quotes.
-fn starts_like_export(input: &Input, dialect: &Dialect) -> io::Result<bool> {
-    let format = match dialect.separator {
-        '\t' => ExportFormat::Tsv,
-        _ => ExportFormat::Csv,
-    };
-    let mut header = Vec::new();
-    RowWriter::new(format, true).header(&dialect.header, &mut header)?;
-    header.truncate(input.start.len());
-    Ok(input.start.starts_with(&header))
-}
-
-fn cell<'t>(field: &Field, text: &'t str) -> Cell<'t> {
-    if field.is_quoted {
+const fn cell(text: &str, is_quoted: bool) -> Cell<'_> {
+    if is_quoted {
         Cell::Quoted(text)
     } else if text.is_empty() {
         Cell::Null

@@ -14,6 +14,7 @@ mod json;
 pub(crate) mod loaded;
 mod numbers;
 pub(crate) mod options;
+mod own_export;
 mod records;
 pub(crate) mod rejected;
 mod rows;

@@ -53,6 +53,10 @@ pub(super) enum Switch {
 /// How text files are read.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Text files")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each is an option of the command line"
+)]
 pub(crate) struct TextOptions {
     /// The format of the file, if its name and content do not show it.
     #[arg(long, value_enum)]
@@ -94,9 +98,13 @@ pub(crate) struct TextOptions {
     /// Write the rows that are left out to this CSV file, with their lines and the reasons.
     #[arg(long, value_name = "FILE")]
     pub(crate) rejects: Option<PathBuf>,
-    /// Remove the apostrophe that `dqlite export` puts in front of formulas.
+    /// The default.
+    #[arg(long, hide = true, conflicts_with = "keep_formulas")]
+    unescape_formulas: bool,
+    /// Keep an apostrophe in front of =, +, - or @. By default it is removed, because `dqlite
+    /// export` adds it.
     #[arg(long)]
-    pub(super) unescape_formulas: bool,
+    pub(super) keep_formulas: bool,
 }
 
 impl TextOptions {

@@ -70,6 +70,11 @@ pub(super) trait RowFile {
         true
     }
 
+    /// Returns true if no number and no blob of the file has quotes.
+    fn quotes_only_text(&self) -> bool {
+        false
+    }
+
     /// The field separator, if the format has one.
     fn separator(&self) -> Option<char>;
 

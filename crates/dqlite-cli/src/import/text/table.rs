@@ -83,11 +83,8 @@ impl Loader<'_> {
     ) -> Result<(Vec<Column>, u64)> {
         let width = file.header().len();
         let guess = |at| {
-            TypeGuess::new(
-                targets
-                    .get(at)
-                    .map(|target: &&TargetColumn| target.affinity),
-            )
+            let target: Option<&&TargetColumn> = targets.get(at);
+            TypeGuess::new(target.map(|it| it.affinity), file.quotes_only_text())
         };
         let mut guesses: Vec<TypeGuess> = (0..width).map(guess).collect();
         let mut misfits = Misfits::new(self.database, width, self.options)?;

@@ -20,7 +20,13 @@ pub(super) fn import(shell: &mut Shell, call: &Call<'_>) -> Result<Flow> {
         return Err(Failure::usage(text));
     }
     let column = shell.settings.delimiters.column.as_deref();
-    let args = import_arguments(&call.words, column).ok_or_else(|| call.usage())?;
+    let mut args = import_arguments(&call.words, column).ok_or_else(|| call.usage())?;
+
+    // The shell reads what it writes in this mode.
+    let has_choice = args.iter().any(|word| word.ends_with("-formulas"));
+    if shell.settings.delimiters.keeps_formulas && !has_choice {
+        args.push("--keep-formulas".to_owned());
+    }
     run(shell, call, args)
 }
 

@@ -329,17 +329,7 @@ fn text_files_are_imported_and_exported() {
     success(&["export", &app, "--table", "t", "-o", "t.csv"], here);
     let text = fs::read_to_string(here.join("t.csv")).unwrap();
     assert!(text.ends_with("\r\n2,\"'=1+1\",0.5\r\n"), "{text}");
-    success(
-        &[
-            "import",
-            "t.csv",
-            &app,
-            "--table",
-            "back",
-            "--unescape-formulas",
-        ],
-        here,
-    );
+    success(&["import", "t.csv", &app, "--table", "back"], here);
     assert_eq!(query("SELECT * FROM t EXCEPT SELECT * FROM back"), "");
     success(&["import", "rows.jsonl", &app], here);
     success(&["import", "dump.sql", &app], here);
