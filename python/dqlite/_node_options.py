@@ -181,7 +181,7 @@ class NodeOptions(TypedDict, total=False):
     archive: path
         A folder or `s3://BUCKET/PREFIX` to which the leader writes a continuous backup. Give
         all nodes the same one.
-    archive_keep: seconds, 60 to 1000000000; default 604800
+    archive_keep: text with a unit, from 60s; or seconds, from a day; default 604800
         How far back a restore from `archive` must be able to go. The default value does not
         shorten a longer time that the archive has stored.
     archive_key_file: path
@@ -298,7 +298,7 @@ class NodeOptions(TypedDict, total=False):
     admin_token_file: Path | None
     tls_revoked: Sequence[str] | None
     archive: Path | None
-    archive_keep: float | None
+    archive_keep: float | str | None
     archive_key_file: Path | None
     extensions: Sequence[Path] | None
     elastic: bool | None

@@ -41,6 +41,9 @@ fn main() -> ExitCode {
     let mut command = Args::command();
     command.build();
     let line = command_line::complete(env::args_os().collect(), &command);
+    if command_line::is_for_go_dqlite(&line) {
+        command = command_line::with_bare_timeout(Args::command());
+    }
     let usage_status = usage_status(line.get(1));
     let parsed = command.try_get_matches_from(line).and_then(|matches| {
         let args = Args::from_arg_matches(&matches)?;

@@ -10,7 +10,7 @@ use dqlite_client::tls::{Files, MinVersion, Secret, SecretSource, Tls, TlsError}
 use dqlite_client::{Address, Config};
 use dqlite_control::options::{
     BOOTSTRAP_ID, Complaint, MAX_DATA_DIR_BYTES, NodeConfig, RestartPolicy, SharingOptions,
-    SupervisorOptions, ValueType, all, check, is_given,
+    SupervisorOptions, ValueType, all, apply_units, check, is_given,
 };
 use dqlite_control::{App, Options, address};
 use serde_json::Value;
@@ -77,7 +77,9 @@ impl CheckedOptions {
     pub(crate) fn new(mut options: Options, app: Option<App>) -> Result<Self, NodeError> {
         options.retain(|_, value| !value.is_null());
         add_environment_secret(&mut options, |name| std::env::var(name).ok());
-        let mut complaints = check(&options, &[NodeConfig::OPTIONS, SupervisorOptions::OPTIONS]);
+        let mut complaints = apply_units(&mut options);
+        let tables = [NodeConfig::OPTIONS, SupervisorOptions::OPTIONS];
+        complaints.extend(check(&options, &tables));
         let is_path = |value_type| matches!(value_type, ValueType::Path | ValueType::PathOrBool);
         for option in all().filter(|option| is_path(option.value_type)) {
             options.entry(option.name).and_modify(make_absolute);

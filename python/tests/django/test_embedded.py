@@ -425,7 +425,7 @@ def test_timeout_is_the_wait_for_the_lock(tmp_path, server, database):
 def test_command_refuses_a_wrong_option_of_the_node_although_a_cluster_runs(tmp_path, command):
     with Cluster(tmp_path / "cluster", size=1) as cluster:
         address = cluster.nodes[0].address
-        options = {"node": {"archive_keep": "11d"}}
+        options = {"node": {"archive_keep": 11}}
         machine = Machine(tmp_path / "machine", [address], options=options)
 
         done = machine.run("-m", "django", command)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import subprocess
@@ -121,24 +120,28 @@ def timeout_of(done):
     return line.split()[1]
 
 
-def test_flag_without_a_unit_means_milliseconds_and_warns_once(shell):
-    bare = shell("--timeout", "45000", "-e", ".show")
-    assert timeout_of(bare) == "45s"
-    assert bare.stderr == (
-        "dqlite: --timeout 45000 has no unit, and is taken as milliseconds; "
-        "write --timeout 45000ms\n"
-    )
-    with_unit = shell("--timeout", "45000ms", "-e", ".show")
-    assert (with_unit.stdout, with_unit.stderr) == (bare.stdout, "")
+@pytest.mark.parametrize(
+    ("words", "example"),
+    [
+        ("shell --timeout 45", "45s"),
+        ("export --patience 60", "60s"),
+        ("backup -o backups --every 3600", "3600s"),
+        ("cluster watch --interval 2", "2s"),
+        ("archive -o archive --keep 30", "30d"),
+        ("serve --idle-timeout 90", "90s"),
+        ("serve --archive-keep 604800", "604800s"),
+    ],
+)
+def test_flag_without_a_unit_is_refused(run, words, example):
+    done = run(*words.split())
+    assert done.returncode == 64
+    assert f"needs a unit, such as {example}" in done.stderr
 
 
-def test_warning_of_a_flag_is_a_note_in_json_progress(run, url):
-    options = ("--format", "jsonl", "--progress", "json", "--patience", "60")
-    done = run("export", url, "--query", "SELECT 1 AS one", *options)
-    assert json.loads(done.stdout) == {"one": 1}
-    lines = [json.loads(line) for line in done.stderr.splitlines()]
-    (note,) = [line["text"] for line in lines if line["type"] == "note"]
-    assert note.endswith("write --patience 60ms")
+def test_timeout_in_the_form_of_go_dqlite_is_milliseconds(run, server):
+    for timeout in "45000", "45s":
+        done = run("-s", server.address, "--timeout", timeout, "app", ".show")
+        assert (timeout_of(done), done.stderr) == ("45s", "")
 
 
 @pytest.mark.parametrize(("value", "timeout"), [("45", "45s"), ("5m", "300s")])

@@ -22,7 +22,7 @@ use dqlite_client::tls::{Files, Identity, Tls};
 use dqlite_client::{Address, Config};
 
 use super::config_file::{ConfigFile, Profile};
-use super::duration_flags::duration;
+use super::duration_flags::{duration, milliseconds};
 use super::failure::{Context as _, Failure, Result};
 
 const HEADING: &str = "Connection";
@@ -149,7 +149,7 @@ impl ClusterArgs {
         let name = || profile.tls_server_name.clone();
         all.tls_server_name = all.tls_server_name.or_else(name);
         if let (None, Some(time)) = (all.timeout, &profile.timeout) {
-            let time = duration(time);
+            let time = milliseconds(time);
             all.timeout = Some(time.map_err(Failure::usage)?);
         }
         Ok(all)

@@ -10,7 +10,7 @@ use crate::backup::retention::Retention;
 use crate::backup::salvage::{self, Outcome};
 use crate::backup::schedule::Schedule;
 use crate::backup::{BackupOptions, From};
-use crate::cli::duration_flags::duration;
+use crate::cli::duration_flags;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::Result;
 use crate::cli::progress::Progress;
@@ -121,7 +121,7 @@ impl BackupCommand {
 
 /// Parses the time between backups. Two backups in one second would have the same name.
 fn interval(text: &str) -> Result<Duration, String> {
-    let time = duration(text)?;
+    let time = duration_flags::positive(text, &["s"])?;
     if time < Duration::from_secs(1) {
         return Err("backups are at least 1s apart".to_owned());
     }

@@ -10,7 +10,11 @@ use std::ffi::OsString;
 
 use clap::{Arg, Command};
 
+use crate::cli::duration_flags::milliseconds;
 use crate::cli::target::is_target;
+
+/// What stands in place of a command in the form of go-dqlite's shell.
+const GO_DQLITE: [&str; 2] = ["shell", "--go-dqlite"];
 
 /// Inserts `shell` if the command line has no command.
 pub(crate) fn complete(mut args: Vec<OsString>, command: &Command) -> Vec<OsString> {
@@ -25,10 +29,22 @@ pub(crate) fn complete(mut args: Vec<OsString>, command: &Command) -> Vec<OsStri
     let insert: &[&str] = match form(&words, command, shell) {
         Form::Command => &[],
         Form::Shell => &["shell"],
-        Form::GoDqlite => &["shell", "--go-dqlite"],
+        Form::GoDqlite => &GO_DQLITE,
     };
     args.splice(1..1, insert.iter().map(OsString::from));
     args
+}
+
+/// Returns true if a completed command line has the form of go-dqlite's shell.
+pub(crate) fn is_for_go_dqlite(args: &[OsString]) -> bool {
+    args.get(1..3).is_some_and(|words| *words == GO_DQLITE)
+}
+
+/// Lets the shell read `--timeout 5000` as milliseconds, as go-dqlite's does.
+pub(crate) fn with_bare_timeout(command: Command) -> Command {
+    command.mut_subcommand("shell", |shell| {
+        shell.mut_arg("timeout", |timeout| timeout.value_parser(milliseconds))
+    })
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -40,7 +40,6 @@ use self::secret::Secret;
 use self::sessions::{OneSession, Sessions, Statements};
 use self::tls::Tls;
 use self::wire::Wire;
-use crate::cli::duration_flags;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::finish;
 use crate::shell::{self, ShellArgs};
@@ -116,8 +115,6 @@ pub(crate) enum Command {
 }
 
 pub(crate) fn run(command: &Command, matches: &ArgMatches) -> ExitCode {
-    duration_flags::warn_of_bare_numbers(matches);
-
     let own = matches.subcommand().map_or(matches, |(_, own)| own);
     let result = match command {
         Command::Node(command) => return command.run(),

@@ -53,9 +53,6 @@ pub(crate) struct OptionSources<'a> {
 pub(crate) fn run(sources: &OptionSources<'_>, logs_json: bool) -> Result<ExitStatus> {
     let (node, options) = sources.configure()?;
     log::to_stderr(logs_json);
-    for warning in &sources.flags.warnings {
-        tracing::warn!("{warning}");
-    }
     for name in Variables::read(env::vars_os()).unknown {
         tracing::warn!("{}", variables::ignored(&name));
     }

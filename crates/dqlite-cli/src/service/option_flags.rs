@@ -6,7 +6,7 @@ use dqlite_control::Options;
 use dqlite_control::options::{OptionSpec, ValueType, all};
 use serde_json::Value;
 
-use crate::cli::duration_flags;
+use crate::cli::duration_flags::require_unit;
 
 const HEADING: &str = "Options of the node, also in the file";
 
@@ -14,8 +14,6 @@ const HEADING: &str = "Options of the node, also in the file";
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OptionFlags {
     pub(super) options: Options,
-    /// One for each duration without a unit.
-    pub(crate) warnings: Vec<String>,
 }
 
 /// Other users can read a command line, so it must not contain secrets. A service has no workers
@@ -35,13 +33,21 @@ fn flags() -> impl Iterator<Item = &'static OptionSpec> {
 impl Args for OptionFlags {
     fn augment_args(command: Command) -> Command {
         let flag = |option: &OptionSpec| {
-            let value_name = if is_duration(option) { "TIME" } else { "VALUE" };
-            Arg::new(option.name)
+            let flag = Arg::new(option.name)
                 .long(option.name.replace('_', "-"))
-                .value_name(value_name)
                 .help(option.description)
                 .help_heading(HEADING)
-                .hide_short_help(!matches!(option.name, "address" | "data_dir" | "cluster"))
+                .hide_short_help(!matches!(option.name, "address" | "data_dir" | "cluster"));
+
+            // The options that end with `_ms` are plain integers: their name has the unit.
+            let likely_units = match option.value_type {
+                ValueType::Seconds(..) => ["s", "ms"],
+                ValueType::Retention(..) => ["s", "d"],
+                _ => return flag.value_name("VALUE"),
+            };
+            let with_unit =
+                move |text: &str| require_unit(text, &likely_units).map(|()| text.to_owned());
+            flag.value_name("TIME").value_parser(with_unit)
         };
         command.args(flags().map(flag))
     }
@@ -61,11 +67,6 @@ impl FromArgMatches for OptionFlags {
             given
                 .options
                 .insert(option.name.to_owned(), value(option, text));
-
-            if is_duration(option) {
-                let warning = duration_flags::warning(option.name, text, BareNumber::Seconds);
-                given.warnings.extend(warning);
-            }
         }
         Ok(given)
     }
@@ -73,7 +74,6 @@ impl FromArgMatches for OptionFlags {
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
         let given = Self::from_arg_matches(matches)?;
         self.options.extend(given.options);
-        self.warnings.extend(given.warnings);
         Ok(())
     }
 }
@@ -103,18 +103,14 @@ pub(crate) fn value(option: &OptionSpec, text: &str) -> Value {
 }
 
 /// Converts a duration with a unit, such as `5m`, to the seconds that the option takes. Returns
-/// `None` for other options and texts. A bare number is seconds already.
+/// `None` for other options and texts. A bare number is seconds already, and a retention time keeps
+/// its unit for the check of the options.
 pub(super) fn seconds(option: &OptionSpec, text: &str) -> Option<Value> {
-    if !is_duration(option) {
+    if !matches!(option.value_type, ValueType::Seconds(..)) {
         return None;
     }
     let duration = duration::parse(text, BareNumber::Invalid).ok()?;
     Some(duration.as_secs_f64().into())
-}
-
-/// The options that end with `_ms` are plain integers: their name has the unit.
-const fn is_duration(option: &OptionSpec) -> bool {
-    matches!(option.value_type, ValueType::Seconds(..))
 }
 
 #[cfg(test)]
@@ -127,7 +123,7 @@ mod tests {
     fn flags_are_read_by_type() {
         let command = OptionFlags::augment_args(Command::new("t"));
         let line = "t --address 127.0.0.1:1 --cluster a:1,b:1 --voters 5 --unix-socket false \
-                    --keepalive 3,4,5 --node-id 18446744073709551615 --idle-timeout 1.5 \
+                    --keepalive 3,4,5 --node-id 18446744073709551615 --idle-timeout 1.5s \
                     --tls-min-version 1.3 --weight x";
         let matches = command
             .try_get_matches_from(line.split_whitespace())
@@ -143,23 +139,21 @@ mod tests {
     }
 
     #[test]
-    fn only_bare_seconds_above_zero_get_a_warning() {
-        let command = OptionFlags::augment_args(Command::new("t"));
-        let line = "t --idle-timeout 90 --archive-keep 2d --statement-timeout 250ms \
+    fn durations_above_zero_need_a_unit() {
+        let parse = |line: &str| {
+            let command = OptionFlags::augment_args(Command::new("t"));
+            command.try_get_matches_from(line.split_whitespace())
+        };
+        let line = "t --idle-timeout 90s --archive-keep 2h --statement-timeout 250ms \
                     --watchdog-timeout 0 --busy-timeout-ms 100 --voters 5";
-        let matches = command
-            .try_get_matches_from(line.split_whitespace())
-            .unwrap();
-        let flags = OptionFlags::from_arg_matches(&matches).unwrap();
+        let flags = OptionFlags::from_arg_matches(&parse(line).unwrap()).unwrap();
 
         let expected = json!({
-            "idle_timeout": 90, "archive_keep": 172_800.0, "statement_timeout": 0.25,
+            "idle_timeout": 90.0, "archive_keep": "2h", "statement_timeout": 0.25,
             "watchdog_timeout": 0, "busy_timeout_ms": 100, "voters": 5,
         });
         assert_eq!(Value::Object(flags.options), expected);
-        assert_eq!(
-            flags.warnings,
-            ["--idle-timeout 90 has no unit, and is taken as seconds; write --idle-timeout 90s"]
-        );
+        let error = parse("t --idle-timeout 90").unwrap_err().to_string();
+        assert!(error.contains("such as 90s"), "{error}");
     }
 }

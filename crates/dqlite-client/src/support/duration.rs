@@ -1,8 +1,8 @@
 //! Durations in flags, URLs, environment variables and configuration files.
 //!
 //! A duration is a number and a unit: `500ms`, `1.5s`, `10m`, `3h` or `7d`. The meaning of a number
-//! without a unit depends on its place: `--timeout 5` is 5 ms, as in go-dqlite's shell, and
-//! `?timeout=5` is 5 s. Programs rely on both, so each caller names the meaning.
+//! without a unit depends on its place: `.timeout 5` is 5 ms, as in `sqlite3`, `?timeout=5` is
+//! 5 s, and `--timeout 5` is an error. So each caller names the meaning.
 
 use std::time::Duration;
 

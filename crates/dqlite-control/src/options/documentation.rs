@@ -129,6 +129,7 @@ fn python_type(option: &OptionSpec) -> String {
         | ValueType::OddInteger(..)
         | ValueType::PowerOfTwo(..) => "int",
         ValueType::Seconds(..) => "float",
+        ValueType::Retention(..) => "float | str",
         ValueType::Bool => "bool",
         ValueType::Keepalive => "tuple[int, int, int]",
         ValueType::RestartLimit => "tuple[int, float]",

@@ -8,6 +8,7 @@
 mod check;
 mod documentation;
 mod enums;
+mod retention;
 mod table;
 mod value_type;
 
@@ -23,6 +24,7 @@ pub use enums::{
     InitialState, LogLevel, OnDamage, RestartPolicy, TlsVersion, TraceSql, TrailingStrategy,
     TwoNode,
 };
+pub use retention::apply_units;
 pub use table::{ExtraConfig, Id, NodeConfig, SharingOptions, SupervisorOptions, UnixSocket};
 pub use value_type::ValueType;
 #[doc(hidden)]

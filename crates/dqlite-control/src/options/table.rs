@@ -8,8 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
 use super::value_type::ValueType::{
     Address, AddressList, Bool, DnsName, Environment, Integer, Keepalive, Keyword, ListenAddress,
-    NamePatterns, OddInteger, Path, PathOrBool, PowerOfTwo, RestartLimit, Seconds, Secret,
-    UnsignedId,
+    NamePatterns, OddInteger, Path, PathOrBool, PowerOfTwo, RestartLimit, Retention, Seconds,
+    Secret, UnsignedId,
 };
 use super::{
     Complaint, InitialState, LogLevel, OnDamage, OptionSpec, RestartPolicy, TlsVersion, TraceSql,
@@ -269,7 +269,7 @@ options! {
         archive: Option<PathBuf> = None, Path;
         /// How far back a restore from `archive` must be able to go. The default value does not
         /// shorten a longer time that the archive has stored.
-        archive_keep: f64 = 604_800.0, Seconds(60.0, 1e9);
+        archive_keep: f64 = 604_800.0, Retention(60.0, 1e9);
         /// A file from `dqlite secret new`, with which `archive` is encrypted.
         archive_key_file: Option<PathBuf> = None, Path;
         /// SQLite extensions, as shared libraries, that every connection loads. They run with the

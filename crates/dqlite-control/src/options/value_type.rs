@@ -41,6 +41,9 @@ pub enum ValueType {
     PowerOfTwo(u64, u64),
     /// A number of seconds in this range.
     Seconds(f64, f64),
+    /// The same for a time after which data is deleted. A program may give it a unit, and must do
+    /// so below a day; see [`apply_units`](super::apply_units).
+    Retention(f64, f64),
     /// True or false.
     Bool,
     /// One of these keywords. With an empty list, any text is valid.
@@ -86,7 +89,7 @@ impl ValueType {
                 Some(size) if size.is_power_of_two() && (min..=max).contains(&size) => Ok(()),
                 _ => Err(format!("must be a power of two from {min} to {max}")),
             },
-            Self::Seconds(min, max) => match value.as_f64() {
+            Self::Seconds(min, max) | Self::Retention(min, max) => match value.as_f64() {
                 Some(seconds) if (min..=max).contains(&seconds) => Ok(()),
                 _ => Err(format!("must be seconds from {min} to {max}")),
             },
@@ -147,6 +150,9 @@ impl fmt::Display for ValueType {
             Self::OddInteger(min, max) => write!(f, "odd integer, {min} to {max}"),
             Self::PowerOfTwo(min, max) => write!(f, "power of two, {min} to {max}"),
             Self::Seconds(min, max) => write!(f, "seconds, {min} to {max}"),
+            Self::Retention(min, _) => {
+                write!(f, "text with a unit, from {min}s; or seconds, from a day")
+            }
             Self::Bool => f.write_str("true or false"),
             Self::Secret | Self::Keyword([]) => f.write_str("text"),
             Self::Keyword(keywords) => f.write_str(&keywords.join(", ")),

@@ -12,7 +12,7 @@ use dqlite_client::blocking::Admin;
 
 use self::inspect::Inspect;
 use crate::backup::archiver;
-use crate::cli::duration_flags::duration_with_unit;
+use crate::cli::duration_flags::long_duration;
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::Result;
 use crate::cli::target::ClusterArgs;
@@ -70,7 +70,7 @@ struct Write {
     output: Option<String>,
     /// How far back a restore must be able to go, such as 36h or 30d. Without it 7d, or a longer
     /// time that the archive has stored.
-    #[arg(long, value_name = "TIME", value_parser = duration_with_unit)]
+    #[arg(long, value_name = "TIME", value_parser = long_duration)]
     keep: Option<Duration>,
     #[command(flatten)]
     key: Key,
@@ -83,7 +83,7 @@ struct Compact {
     /// A folder, or `s3://BUCKET/PREFIX`.
     place: String,
     /// How far back a restore must be able to go, such as 36h or 30d.
-    #[arg(long, value_name = "TIME", value_parser = duration_with_unit)]
+    #[arg(long, value_name = "TIME", value_parser = long_duration)]
     keep: Duration,
     #[command(flatten)]
     key: Key,

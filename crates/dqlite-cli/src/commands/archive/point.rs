@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use dqlite_archive::{Archive, Target, Time};
 
 use super::Key;
-use crate::cli::duration_flags::duration_with_unit;
+use crate::cli::duration_flags::long_duration;
 use crate::cli::failure::{Failure, Result};
 
 /// The options of `dqlite restore` for an archive.
@@ -60,7 +60,7 @@ fn point_in_time(text: &str) -> Result<Time, String> {
     if let Some(time) = Time::parse(text) {
         return Ok(time);
     }
-    if let Ok(ago) = duration_with_unit(text) {
+    if let Ok(ago) = long_duration(text) {
         return Ok(Time::now().minus(ago));
     }
     let advice = "write a time with its zone, such as 2026-03-01T14:30:00Z, \

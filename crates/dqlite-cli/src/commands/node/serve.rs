@@ -61,7 +61,7 @@ pub(crate) fn run(serve: &Serve) -> Result<ExitStatus> {
     }
     let (_, options) = sources.configure()?;
     let unit = Unit::new(&sources, &options)?;
-    for warning in serve.flags.warnings.iter().chain(&unit.warnings) {
+    for warning in &unit.warnings {
         writeln!(io::stderr(), "warning: {warning}")?;
     }
     write!(io::stdout(), "{}", unit.text)?;

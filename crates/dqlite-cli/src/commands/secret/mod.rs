@@ -13,7 +13,7 @@ use dqlite_proto::Violation;
 use dqlite_proto::database_name::check_database;
 
 use crate::certificates::{client_name, sign_credential};
-use crate::cli::duration_flags::duration_with_unit;
+use crate::cli::duration_flags::{long_duration, require_unit};
 use crate::cli::exit_status::ExitStatus;
 use crate::cli::failure::{Failure, Result};
 use crate::file::output::write_private;
@@ -148,7 +148,8 @@ fn database(text: &str) -> Result<String, Violation> {
 }
 
 fn lifetime(text: &str) -> Result<Duration, String> {
-    match duration_with_unit(text) {
+    require_unit(text, &["d", "h"])?;
+    match long_duration(text) {
         Ok(time) if (MIN_LIFETIME..=MAX_LIFETIME).contains(&time) => Ok(time),
         _ => Err("write a time from 1s to 3650d, such as 12h or 90d".to_owned()),
     }

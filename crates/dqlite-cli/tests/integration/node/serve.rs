@@ -132,22 +132,6 @@ fn service_follows_signals() {
 }
 
 #[test]
-fn flag_without_a_unit_is_a_warning_in_the_log() {
-    let directory = tempfile::tempdir().unwrap();
-    let address = ports::free_address().unwrap();
-    let mut command = dqlite(&["serve", "--address", &address, "--data-dir", "n"]);
-    command.args(["--log-format", "json", "--idle-timeout", "90"]);
-    command.current_dir(&directory).stderr(Stdio::piped());
-    let mut service = command.spawn().unwrap();
-
-    let mut log = BufReader::new(service.stderr.take().unwrap()).lines();
-    let first = await_log(&mut log, "");
-    kill(Pid::from_raw(service.id().cast_signed()), Signal::SIGTERM).unwrap();
-    service.wait().unwrap();
-    assert!(first.ends_with("write --idle-timeout 90s"), "{first}");
-}
-
-#[test]
 fn unit_hands_private_files_to_the_service() {
     let directory = tempfile::tempdir().unwrap();
     let options = "address = '127.0.0.1:1'\ndata_dir = '/srv/n'\nadmin_address = '127.0.0.1:2'";

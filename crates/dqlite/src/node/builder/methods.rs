@@ -88,7 +88,7 @@ impl NodeBuilder {
         fn http_behind_proxy(is_behind: bool) => option(http_behind_proxy);
         fn http_drops_keep_rows(keeps_rows: bool) => option(http_drops_keep_rows);
         fn archive(place: impl AsRef<Path>) => path(archive);
-        fn archive_keep(time: Duration) => seconds(archive_keep);
+        fn archive_keep(time: Duration) => with_unit(archive_keep);
         fn archive_key_file(path: impl AsRef<Path>) => path(archive_key_file);
         fn handover_on_stop(handover: bool) => option(handover_on_stop);
         fn handover_timeout(timeout: Duration) => seconds(handover_timeout);
@@ -190,6 +190,10 @@ impl NodeBuilder {
 
     fn seconds(self, name: &str, duration: Duration) -> Self {
         self.option(name, duration.as_secs_f64())
+    }
+
+    fn with_unit(self, name: &str, duration: Duration) -> Self {
+        self.option(name, format!("{}s", duration.as_secs_f64()))
     }
 
     fn list<T: Into<String>>(self, name: &str, texts: impl IntoIterator<Item = T>) -> Self {
