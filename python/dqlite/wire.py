@@ -39,6 +39,7 @@ Requests and their fields (those with a value may be left out)::
     SESSIONS    -                               STATEMENTS  -
     REVOKE      name, undo=0                    FORGET_ARCHIVE  -
     ARCHIVE     place                           SALVAGE     name
+    CLAIM_ARCHIVE  -
     PIPELINE    endpoint=0, database, token="", peer="", body
     RESUME      present=0, last_insert_id=0, changes=0, total_changes=0
     OUTCOME     cluster, term, process, session, request, position

@@ -115,8 +115,15 @@ impl Capture {
                 put_u64(out, mark.position);
             });
             put_list(&mut body, &lineage.recoveries, |&id, out| put_u64(out, id));
-            if let Some(names) = &self.revoked {
+
+            // Each later part is optional, so a move needs the list before it.
+            if self.revoked.is_some() || lineage.last_move.is_some() {
+                let names = self.revoked.as_deref().unwrap_or_default();
                 put_list(&mut body, names, |name, out| put_text(out, name.as_bytes()));
+            }
+            if let Some(id) = lineage.last_move {
+                put_u64(&mut body, id);
+                put_u64(&mut body, self.revoked.is_some().into());
             }
         }
         reply(CAPTURE_FILE, body)
@@ -152,10 +159,23 @@ impl Capture {
             })?;
             let recoveries = take_list(input, Reader::u64)?;
             capture.uptime = Some(Uptime { boot, ms });
-            capture.lineage = Some(Lineage { marks, recoveries });
+            capture.lineage = Some(Lineage {
+                marks,
+                recoveries,
+                last_move: None,
+            });
         }
         if !input.is_empty() {
             capture.revoked = Some(take_list(input, take_name)?);
+        }
+        if !input.is_empty()
+            && let Some(lineage) = &mut capture.lineage
+        {
+            lineage.last_move = Some(input.u64()?);
+            let knows_revoked = input.u64()? != 0;
+            if !knows_revoked {
+                capture.revoked = None;
+            }
         }
         Ok(capture)
     }

@@ -67,6 +67,7 @@ impl Notes {
                     .map(|id| format!("recovery {id}")),
             );
             notes.extend(timeline.copies.iter().map(|id| format!("copy {id}")));
+            notes.extend(timeline.last_move.map(|id| format!("move {id}")));
         }
         for Setback { number, from, to } in &self.setbacks {
             notes.push(format!("setback {number} {} {}", from.0, to.0));
@@ -102,6 +103,7 @@ impl Notes {
                 }
                 ("recovery", &[id]) => timeline.get_or_insert_default().recoveries.push(id),
                 ("copy", &[id]) => timeline.get_or_insert_default().copies.push(id),
+                ("move", &[id]) => timeline.get_or_insert_default().last_move = Some(id),
                 ("setback", &[number, from, to]) => {
                     let (from, to) = (Time(from), Time(to));
                     notes.setbacks.push(Setback { number, from, to });

@@ -3,6 +3,10 @@
 //! Raft's index and term cannot decide that: a copy of a machine reaches the same numbers with
 //! other entries. So the leader commits a [`Mark`] after the entries that it hands to an archiver.
 //! A log that has the mark of a point also has the commits of that point.
+//!
+//! A copy of a stopped node has all marks. Only its new address tells it from the original, and
+//! only an operator knows whether it replaces the original. So a log that has *moved* adds to no
+//! archive from before the move, until `dqlite archive claim`.
 
 /// Says that a leader has handed out its log up to a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +24,8 @@ pub struct Lineage {
     pub marks: Vec<Mark>,
     /// A random number for each `dqlite recover`.
     pub recoveries: Vec<u64>,
+    /// A random number for the last change of the address, unless an operator has confirmed it.
+    pub last_move: Option<u64>,
 }
 
 /// The log that an archive follows.
@@ -33,6 +39,8 @@ pub(crate) struct Timeline {
     pub(crate) recoveries: Vec<u64>,
     /// The leaderships that have proved to be those of copies.
     pub(crate) copies: Vec<u64>,
+    /// That of the log which has added the last point.
+    pub(crate) last_move: Option<u64>,
 }
 
 /// Why a log may add a point.
@@ -57,6 +65,11 @@ impl Lineage {
 impl Timeline {
     pub(crate) fn leadership(&self) -> Option<u64> {
         self.mark.map(|mark| mark.leadership)
+    }
+
+    /// Returns true if the log has got a new address since the last point.
+    pub(crate) fn precedes_move_of(&self, log: &Lineage) -> bool {
+        log.last_move.is_some() && log.last_move != self.last_move
     }
 
     /// Returns `None` if the log is refused.
@@ -106,6 +119,7 @@ impl Timeline {
         }
         next.number += u64::from(admission != Admission::Continues);
         next.mark = log.marks.last().copied();
+        next.last_move = log.last_move;
         let is_new = |id: &&u64| !self.recoveries.contains(id);
         next.recoveries.extend(log.recoveries.iter().filter(is_new));
         next

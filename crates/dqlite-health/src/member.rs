@@ -287,8 +287,11 @@ fn work_problem(report: &Report) -> Option<Problem> {
     if let Some(blocked) = report.blocked.first() {
         return Some(Problem::new("has blocked writers", &blocked.text));
     }
-    Some(Problem::new(
-        "has a failing archive",
-        report.archive_error.as_ref()?,
-    ))
+    if let Some(error) = &report.archive_error {
+        return Some(Problem::new("has a failing archive", error));
+    }
+    let detail = "wait for its first upload";
+    report
+        .archive_pending
+        .then(|| Problem::new("has not written the archive yet", detail))
 }

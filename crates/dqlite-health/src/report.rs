@@ -24,6 +24,8 @@ pub struct Report {
     pub(super) blocked: Vec<Blocked>,
     /// Why its archiver fails.
     pub(super) archive_error: Option<String>,
+    /// It leads, and its archiver has stored nothing since its election.
+    pub(super) archive_pending: bool,
     /// The settings of its machine's programs that are not in force. Only an administrator gets
     /// them.
     pub(super) settings_warnings: Vec<String>,

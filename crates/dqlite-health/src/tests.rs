@@ -205,6 +205,7 @@ async fn blocked_writers_and_a_failing_archive_cost_no_redundancy() {
     for (field, value) in [
         ("blocked", json!([{ "text": "session 7" }])),
         ("archive_error", json!("no bucket")),
+        ("archive_pending", json!(true)),
     ] {
         let cluster = Cluster::new(3).one(1, |node| node.document[field] = value);
         let found = cluster.is(Verdict::Degraded, "h1:1 has").await;

@@ -322,6 +322,7 @@ def test_old_copy_is_refused_until_it_is_recovered(addresses, until):
     with dqlite.Node(other, "copy") as copy:
         # The copy lacks one commit, and its log becomes the longer one.
         insert(copy, *range(30))
+        run("archive", "claim", other)
         assert_refused(copy)
     run("recover", "copy", "--force", "--apply")
     with dqlite.Node(other, "copy", archive="archive"):
@@ -342,6 +343,7 @@ def test_running_cluster_takes_its_archive_back_from_a_copy(addresses, until, is
         if is_recovered:
             run("recover", "copy", "--force", "--apply")
         with dqlite.Node(other, "copy", archive="archive") as copy:
+            run("archive", "claim", other)
             until(lambda: copy.status()["archived_s"])
             insert(node, 2)
             time_of(until, [1, 2])
@@ -419,6 +421,7 @@ def test_archive_of_a_released_commit_is_restored_and_continued(
     assert restored(*key)[1] == [1, 2, 3]
     with dqlite.Node(addresses(1)[0], "data", archive="archive", archive_key_file="key") as node:
         insert(node, 4)
+        run("archive", "claim", node.address)
         history[time_of(until, [1, 2, 3, 4], *key)] = [1, 2, 3, 4]
     run("archive", "compact", "archive", "--keep", "7d", *key)
     assert new_timelines(*key) == recoveries
@@ -449,3 +452,15 @@ def test_errors_show_no_password_of_a_place(monkeypatch):
                 assert "hunter2" not in run("archive", "list", place, status=status).stderr
         finally:
             server.shutdown()
+
+
+@pytest.mark.parametrize("keep", [90, 3600.0])
+def test_short_retention_time_needs_a_unit(addresses, keep):
+    with pytest.raises(ValueError, match=f'archive_keep.*"{keep:.0f}d"'):
+        dqlite.Node(addresses(1)[0], "data", archive="archive", archive_keep=keep)
+
+
+@pytest.mark.parametrize("keep", ["90s", "12h", "30d", 86400])
+def test_retention_time_with_a_unit_or_of_a_day_is_taken(addresses, until, keep):
+    with dqlite.Node(addresses(1)[0], "data", archive="archive", archive_keep=keep) as node:
+        until(lambda: node.status()["archived_s"])

@@ -48,6 +48,7 @@ const CONFLICT_MEMORY: Duration = Duration::from_mins(1);
 /// The same problem is not reported more often.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// A failure of the cluster or the place may pass by itself, and counts only after this time.
+/// An archiver that has stored nothing yet gets no such time.
 const FAILURE_GRACE: Duration = Duration::from_secs(15);
 
 /// What an archiver reports.
@@ -77,8 +78,11 @@ pub struct Archiver {
 }
 
 enum Health {
+    /// Nothing is stored since this archiver has become responsible.
     Starting,
     Archiving,
+    /// Another archiver writes the archive.
+    StandingBy,
     Failing {
         error: Error,
         /// From this time on the failure counts.
@@ -155,7 +159,7 @@ impl Archiver {
                         && !self.has_other_leader_written()
                     {
                         self.warn(format!("{}; this one stands by", Error::Conflict));
-                        *self.health.lock() = Health::Starting;
+                        *self.health.lock() = Health::StandingBy;
                         standby::wait(self, source);
                     }
                     trusts_archive = true;
@@ -227,6 +231,11 @@ impl Archiver {
             }
             _ => None,
         }
+    }
+
+    /// Returns true until the first upload or failure since this archiver has become responsible.
+    pub fn is_starting(&self) -> bool {
+        matches!(*self.health.lock(), Health::Starting)
     }
 
     /// The time up to which this archiver has stored all commits; `None` before the first upload.
@@ -317,7 +326,8 @@ impl Archiver {
                 reported,
                 ..
             } => (known.min(counts), reported),
-            _ => (counts, None),
+            Health::Starting => (Instant::now(), None),
+            Health::Archiving | Health::StandingBy => (counts, None),
         };
         *health = Health::Failing {
             error: error.clone(),

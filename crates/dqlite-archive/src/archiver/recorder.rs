@@ -216,6 +216,15 @@ impl<'a> Recorder<'a> {
             )));
         }
         let (log, stored) = (capture.lineage.as_ref(), *archiver.stored_leadership.lock());
+        if log.is_some_and(|log| self.timeline.precedes_move_of(log)) {
+            return Err(Error::Settings(format!(
+                "the cluster has got a new address since {} was last written. If it replaces the \
+                 original, run `dqlite archive claim` for it. If it is a copy, choose another \
+                 place",
+                archiver.archive
+            )));
+        }
+
         let admission = self
             .timeline
             .admit(log, capture.position < last.position, stored);

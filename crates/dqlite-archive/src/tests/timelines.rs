@@ -84,6 +84,31 @@ fn each_recovery_begins_one_timeline() {
 }
 
 #[test]
+fn moved_log_adds_only_to_archives_from_after_its_move() {
+    let (model, memory) = production();
+    let own = Memory::with(BTreeMap::new());
+    for mut copy in [copy_of(&model), recovered(&model)] {
+        copy.lineage.as_mut().unwrap().last_move = Some(7);
+        let before = memory.names();
+        let error = copy.archive(&memory.archive(), 1).unwrap_err();
+        assert!(error.to_string().contains("archive claim"), "{error}");
+        assert_eq!(memory.names(), before);
+    }
+
+    // Its own archive remembers the move, also after the expiry of the first record.
+    let mut copy = copy_of(&model);
+    copy.lineage.as_mut().unwrap().last_move = Some(7);
+    copy.archive(&own.archive(), 1).unwrap();
+    own.archive().compact(Duration::ZERO).unwrap();
+    copy.archive(&own.archive(), 1).unwrap();
+
+    copy.lineage.as_mut().unwrap().last_move = Some(8);
+    assert!(copy.archive(&own.archive(), 1).is_err());
+    copy.lineage.as_mut().unwrap().last_move = None;
+    copy.archive(&own.archive(), 1).unwrap();
+}
+
+#[test]
 fn restart_of_an_idle_node_is_no_gap() {
     let (model, memory) = production();
     let mut restarted = copy_of(&model);

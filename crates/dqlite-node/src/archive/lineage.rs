@@ -13,24 +13,74 @@ use crate::replica::records::internal_database;
 
 /// The number of leaderships whose marks the log keeps.
 const MAX_MARKS: u32 = 1000;
+const CREATE_MARKS: &str = "CREATE TABLE IF NOT EXISTS marks (leadership UNIQUE, position)";
+
+/// The last change of the address that no operator has confirmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Move {
+    id: u64,
+    /// The cluster was archived before the move, and not since.
+    pub(crate) awaits_archive: bool,
+}
 
 /// Lets the log begin a new timeline in its archives.
 pub(crate) fn record_recovery(store: &Store) -> Result<(), Error> {
     // A cluster without an id has no archive.
-    let Some(state) = store.stored_state(INTERNAL_DATABASE) else {
+    if store.stored_state(INTERNAL_DATABASE).is_none() {
         return Ok(());
-    };
-
-    // No peer is left to repair this database, and no user can drop it. The cluster then stores its
-    // id again, and begins a new timeline as well.
-    if let Some(reason) = state.pages().find_map(Result::err) {
-        tracing::warn!("{INTERNAL_DATABASE} is created anew, because {reason}");
-        internal_database::target(store, INTERNAL_DATABASE).drop_database()?;
     }
 
+    drop_if_damaged(store)?;
     let sql =
         "CREATE TABLE IF NOT EXISTS recoveries (id); INSERT INTO recoveries VALUES (random())";
     internal_database::commit(store, sql)
+}
+
+/// Keeps the log from the archives that it has written at its former address.
+pub(crate) fn record_move(store: &Store) -> Result<(), Error> {
+    if store.stored_state(INTERNAL_DATABASE).is_none() {
+        return Ok(());
+    }
+
+    drop_if_damaged(store)?;
+    let sql = format!(
+        "{CREATE_MARKS}; DROP TABLE IF EXISTS last_move;
+         CREATE TABLE last_move AS
+             SELECT random() AS id, EXISTS (SELECT 1 FROM marks) AS awaits_archive"
+    );
+    internal_database::commit(store, &sql)
+}
+
+/// Lets the log continue the archives of its former address.
+pub(super) fn confirm_move(store: &Store) -> Result<(), Error> {
+    internal_database::commit(store, "DROP TABLE IF EXISTS last_move")
+}
+
+/// Records that the cluster has an archive again, or needs none.
+pub(super) fn end_wait_for_archive(store: &Store) -> Result<(), Error> {
+    if last_move(store)?.is_none() {
+        return Ok(());
+    }
+    internal_database::commit(store, "UPDATE last_move SET awaits_archive = FALSE")
+}
+
+pub(super) fn last_move(store: &Store) -> Result<Option<Move>, Error> {
+    if store.stored_state(INTERNAL_DATABASE).is_none() {
+        return Ok(None);
+    }
+    Ok(read_move(&internal_database::reader(store)?)?)
+}
+
+/// No peer is left to repair the internal database, and no user can drop it. The cluster then
+/// stores its id again.
+fn drop_if_damaged(store: &Store) -> Result<(), Error> {
+    if let Some(state) = store.stored_state(INTERNAL_DATABASE)
+        && let Some(reason) = state.pages().find_map(Result::err)
+    {
+        tracing::warn!("{INTERNAL_DATABASE} is created anew, because {reason}");
+        internal_database::target(store, INTERNAL_DATABASE).drop_database()?;
+    }
+    Ok(())
 }
 
 /// Marks the committed entries as captured. Returns the lineage, and the position of the capture.
@@ -66,7 +116,7 @@ fn leadership(term: u64) -> u64 {
 fn write(store: &Store, mark: Mark) -> Result<(), Error> {
     let (leadership, position) = (mark.leadership.cast_signed(), mark.position);
     let sql = format!(
-        "CREATE TABLE IF NOT EXISTS marks (leadership UNIQUE, position);
+        "{CREATE_MARKS};
          INSERT INTO marks VALUES ({leadership}, {position})
              ON CONFLICT DO UPDATE SET position = {position} WHERE position < {position};
          DELETE FROM marks WHERE rowid <= (SELECT max(rowid) FROM marks) - {MAX_MARKS}"
@@ -85,7 +135,18 @@ fn read(store: &Store) -> Result<Lineage, Error> {
             })
         })?,
         recoveries: rows(&connection, "recoveries", |row| number(row, "id"))?,
+        last_move: read_move(&connection)?.map(|it| it.id),
     })
+}
+
+fn read_move(connection: &Connection) -> rusqlite::Result<Option<Move>> {
+    let mut moves = rows(connection, "last_move", |row| {
+        Ok(Move {
+            id: row.get("id").map(i64::cast_unsigned)?,
+            awaits_archive: row.get("awaits_archive")?,
+        })
+    })?;
+    Ok(moves.pop())
 }
 
 /// The rows of a table, the oldest first. A missing table has none.

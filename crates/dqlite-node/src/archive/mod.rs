@@ -23,6 +23,8 @@ use crate::status::node_state::NodeState;
 
 /// An operator may repair the place while the node runs.
 const WRONG_PLACE_PAUSE: Duration = Duration::from_secs(30);
+/// During that pause, the node looks this often for `dqlite archive claim`.
+const CLAIM_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The thread of the archiver. It stops when this is dropped.
 pub(crate) struct Archiving {
@@ -73,13 +75,15 @@ impl Archiving {
         let mut page_source = PageSource::new(Arc::clone(replica), &Handle::current());
         let ((end, ended), own, report) = (oneshot::channel(), Arc::clone(&archiver), warn.clone());
         let (end_of_check, checked) = oneshot::channel();
+        let replica = Arc::clone(replica);
         let run = move || {
             let stored = loop {
+                let had_moved = has_moved(&replica);
                 match own.run(&mut page_source) {
                     Err(Error::Settings(why)) => report(format!("nothing is archived: {why}")),
                     result => break result,
                 }
-                thread::sleep(WRONG_PLACE_PAUSE);
+                pause_after_refusal(&replica, had_moved);
             };
 
             // The node may have stopped waiting.
@@ -144,6 +148,18 @@ impl Archiving {
         tracing::info!("the node stops before the files of the archive were checked");
         Ok(())
     }
+}
+
+/// Ends early if an operator has confirmed the move.
+fn pause_after_refusal(replica: &Replica, had_moved: bool) {
+    let begun = Instant::now();
+    while begun.elapsed() < WRONG_PLACE_PAUSE && has_moved(replica) == had_moved {
+        thread::sleep(CLAIM_INTERVAL);
+    }
+}
+
+fn has_moved(replica: &Replica) -> bool {
+    matches!(lineage::last_move(&replica.store), Ok(Some(_)))
 }
 
 impl Drop for Archiving {

@@ -6,8 +6,9 @@
 use dqlite_proto::Failure;
 use dqlite_raft::State;
 
+use super::lineage;
 use crate::replica::Replica;
-use crate::replica::records::archive_table::{self, ArchivePlaces};
+use crate::replica::records::archive_table;
 use crate::session::failures::{check_disks, not_leader, of_store, refused};
 use crate::time::unix_ms;
 
@@ -16,28 +17,51 @@ const MAX_REPORT_AGE_S: u64 = 300;
 
 /// Says why the archive of the cluster is not written, if this node leads.
 pub(crate) fn problem(replica: &Replica) -> Option<String> {
-    let ArchivePlaces { own, recorded } = replica.archive_places.lock().clone();
-    let recorded = recorded.filter(|place| Some(place) != own.as_ref())?;
-
-    let now_ms = unix_ms();
-    let is_written = |(place, time): &(String, u64)| {
-        *place == recorded && (now_ms / 1000).saturating_sub(*time) < MAX_REPORT_AGE_S
-    };
-    let leads = replica.raft.status().state == State::Leader;
-    if !leads || replica.archives.seconds(now_ms).iter().any(is_written) {
+    if replica.raft.status().state != State::Leader {
         return None;
     }
+    let places = replica.archive_places.lock().clone();
+    let written = written_places(replica);
 
-    Some(match own {
-        Some(own) => format!(
+    let missed = places.recorded.filter(|place| !written.contains(place));
+    match (places.own, missed) {
+        (Some(own), Some(recorded)) if own != recorded => Some(format!(
             "this leader writes {own}, and not the cluster's archive {recorded}. Give all nodes \
              the same option archive"
-        ),
-        None => format!(
+        )),
+        (None, Some(recorded)) => Some(format!(
             "this leader lacks the option archive, so nobody writes {recorded}. Give all nodes \
              that option, or run `dqlite archive forget`"
+        )),
+        (None, None) if places.awaits_archive && written.is_empty() => Some(
+            "the cluster has not been archived since it got a new address. If it replaces the \
+             original, run `dqlite archive claim` for it, and start its archiver. If it needs no \
+             archive, run `dqlite archive forget`"
+                .to_owned(),
         ),
-    })
+        _ => None,
+    }
+}
+
+/// The archives that are up to date.
+pub(crate) fn written_places(replica: &Replica) -> Vec<String> {
+    let now_ms = unix_ms();
+    let mut places = Vec::new();
+    for (place, time) in replica.archives.seconds(now_ms) {
+        if (now_ms / 1000).saturating_sub(time) < MAX_REPORT_AGE_S {
+            places.push(place);
+        }
+    }
+    places
+}
+
+/// Answers `CLAIM_ARCHIVE`.
+pub(crate) fn claim(replica: &Replica) -> Result<(), Failure> {
+    check_leader(replica)?;
+    check_disks(replica)?;
+    lineage::confirm_move(&replica.store).map_err(|error| of_store(error, replica))?;
+    tracing::warn!("an administrator has let the cluster continue the archive of its old address");
+    read(replica)
 }
 
 /// Answers `FORGET_ARCHIVE`.
@@ -52,6 +76,7 @@ pub(crate) fn forget(replica: &Replica) -> Result<(), Failure> {
     }
 
     write(replica, None)?;
+    end_wait(replica)?;
     tracing::warn!("an administrator has let the cluster forget its archive");
     Ok(())
 }
@@ -66,8 +91,19 @@ pub(crate) fn check_leader(replica: &Replica) -> Result<(), Failure> {
 
 pub(crate) fn read(replica: &Replica) -> Result<(), Failure> {
     let recorded = archive_table::read(&replica.store).map_err(|error| of_store(error, replica))?;
-    replica.archive_places.lock().recorded = recorded;
+    let moved = lineage::last_move(&replica.store).map_err(|error| of_store(error, replica))?;
+
+    let mut places = replica.archive_places.lock();
+    places.recorded = recorded;
+    places.awaits_archive = moved.is_some_and(|it| it.awaits_archive);
     Ok(())
+}
+
+/// Records that a cluster with a new address has an archive again, or needs none.
+pub(crate) fn end_wait(replica: &Replica) -> Result<(), Failure> {
+    check_disks(replica)?;
+    lineage::end_wait_for_archive(&replica.store).map_err(|error| of_store(error, replica))?;
+    read(replica)
 }
 
 pub(crate) fn record_own(replica: &Replica) -> Result<(), Failure> {

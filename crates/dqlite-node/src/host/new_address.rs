@@ -7,15 +7,18 @@
 //! `info.yaml` keeps the old address until the end. If the process is killed before, the next start
 //! repeats the change.
 
+use std::path::Path;
+
 use dqlite_proto::{NodeInfo, Role};
 use tokio::task::spawn_blocking;
 
 use super::launch::offline;
 use super::recovery;
+use crate::archive::lineage;
 use crate::config::{ExtraConfig, NodeConfig};
 use crate::error::{HostError, StartRefusal};
 use crate::membership::discovery::NodeIdentity;
-use crate::replica::Replica;
+use crate::replica::{Replica, Setup};
 use crate::storage::data_dir::DataDir;
 use crate::storage::info_yaml::StoredIdentity;
 use crate::storage::raft_log::force_only_member;
@@ -37,23 +40,10 @@ pub(super) async fn change(
     recovery::check(dir)?;
     let old = offline(&former, extra.clone(), dir, &identity);
     let (path, address) = (dir.path().to_owned(), config.address.clone());
-    let changed = spawn_blocking(move || {
-        let replica = Replica::start(old)?;
-        let members = replica.members();
-        replica.raft.stop();
-        let is_alone = matches!(&*members, [only] if only.id == id && only.role == Role::Voter);
-        is_alone
-            .then(|| Ok(force_only_member(&path, id, &address)?))
-            .transpose()
-    });
-    let changed = changed
-        .await
-        .map_err(|panic| HostError::Bug(panic.to_string()))?;
+    let changed = spawn_blocking(move || change_in_log(old, &path, &address)).await;
+    let is_changed = changed.map_err(|panic| HostError::Bug(panic.to_string()))??;
     let address = config.address.clone();
-    if changed
-        .map_err(|reason| HostError::start(dir.path(), &reason))?
-        .is_none()
-    {
+    if !is_changed {
         let refusal = StartRefusal::OtherAddress {
             found: info.address,
             wanted: address,
@@ -71,4 +61,28 @@ pub(super) async fn change(
     }];
     dir.found(&StoredIdentity { id, address }, &identity.members, false)?;
     Ok(identity)
+}
+
+/// Returns false, without a change, if the log has other members.
+fn change_in_log(old: Setup, path: &Path, address: &str) -> Result<bool, HostError> {
+    let failed = |reason| HostError::start(path, &reason);
+    let id = old.own.id;
+    let replica = Replica::start(old).map_err(failed)?;
+    let members = replica.members();
+    if !matches!(&*members, [only] if only.id == id && only.role == Role::Voter) {
+        replica.raft.stop();
+        return Ok(false);
+    }
+
+    // The record comes first. A copy that was killed in between would otherwise have its new
+    // address, and still write the archive of the original.
+    let recorded = replica.barrier().map_err(failed).and_then(|()| {
+        lineage::record_move(&replica.store)
+            .map_err(|reason| HostError::Start(format!("record the new address: {reason}")))
+    });
+    replica.raft.stop();
+    recorded?;
+
+    force_only_member(path, id, address).map_err(|reason| failed(reason.into()))?;
+    Ok(true)
 }

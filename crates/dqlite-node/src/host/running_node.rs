@@ -67,6 +67,8 @@ impl<'a> RunningNode<'a> {
         known: Vec<NodeInfo>,
         joining: bool,
     ) -> Self {
+        // Before the node is ready, or its status would not wait for the first upload.
+        let archiving = Archiving::start(&node.live, &node.replica, &node.state);
         let (topologies, seen) = watch::channel(node.replica.topology());
         let (mut tasks, own) = (JoinSet::new(), Arc::clone(&node));
         tasks.spawn(leader_watch::run(Arc::clone(&node), topologies));
@@ -75,7 +77,7 @@ impl<'a> RunningNode<'a> {
         tasks.spawn(cluster_record::run(Arc::clone(&node)));
         tasks.spawn(member_versions::run(Arc::clone(&node)));
         tasks.spawn(directory_sync::run(Arc::clone(&node)));
-        tasks.spawn(archive_sync::run(Arc::clone(&node)));
+        tasks.spawn(archive_sync::run(Arc::clone(&node), seen.clone()));
         tasks.spawn(revocation_sync::run(Arc::clone(&node), known.clone()));
         tasks.spawn(freshness_probe::run(Arc::clone(&node)));
         let (disk, state) = (Arc::clone(&node.replica.disk), Arc::clone(&node.state));
@@ -106,7 +108,7 @@ impl<'a> RunningNode<'a> {
             admin.observe(Arc::clone(&node));
         }
         Self {
-            archiving: Archiving::start(&node.live, &node.replica, &node.state),
+            archiving,
             node,
             handler,
             server,

@@ -242,6 +242,8 @@ impl<'a> Client<'a> {
                 Ok(()) => Response::Empty,
                 Err(why) => Response::Failure(why),
             },
+            (AnyRequest::ClaimArchive, Some(replica)) => archive::record::claim(&replica)
+                .map_or_else(Response::Failure, |()| Response::Empty),
             (request, Some(replica)) => self.administrate(&request, &replica),
         };
         self.channel.reply(&response);

@@ -159,6 +159,7 @@ const fn class(kind: RequestKind) -> Option<Class> {
         | Kind::END_SESSION
         | Kind::REVOKE
         | Kind::FORGET_ARCHIVE
+        | Kind::CLAIM_ARCHIVE
         | Kind::PIPELINE => Class::Cluster,
         Kind::CONNECT | Kind::HEARTBEAT => Class::Peer,
         _ => return None,
@@ -214,20 +215,21 @@ mod tests {
     fn credentials_cannot_administer_or_act_as_nodes() {
         let cluster = "HEARTBEAT CONNECT ADD ASSIGN REMOVE TRANSFER WEIGHT";
         let sessions = "SESSIONS STATEMENTS END_SESSION REVOKE";
+        let archive = "FORGET_ARCHIVE CLAIM_ARCHIVE";
         assert_eq!(
             refused(&limited(None, true)),
-            format!("{cluster} {sessions} PIPELINE FORGET_ARCHIVE")
+            format!("{cluster} {sessions} PIPELINE {archive}")
         );
         assert_eq!(
             refused(&limited(Some(&["app"]), true)),
-            format!("{cluster} CAPTURE PAGES {sessions} ARCHIVE PIPELINE FORGET_ARCHIVE")
+            format!("{cluster} CAPTURE PAGES {sessions} ARCHIVE PIPELINE {archive}")
         );
         assert_eq!(
             refused(&unlimited(Level::Statements)),
             format!(
                 "ADD ASSIGN REMOVE DUMP TRANSFER WEIGHT BACKED_UP DROP_DATABASE COPY_DATABASE \
                  RESTORE DATABASES CAPTURE PAGES {sessions} ARCHIVE PIPELINE SALVAGE \
-                 FORGET_ARCHIVE"
+                 {archive}"
             )
         );
     }

@@ -39,7 +39,7 @@ pub(crate) const MAX_NAMES: usize = 256;
 const DISK_USAGE_INTERVAL: Duration = Duration::from_secs(5);
 /// What a client without administration rights sees, besides [`PUBLIC_FIELDS`]. Other requests tell
 /// it most of this. It gets no paths, no certificates, and no texts that may name them.
-const PUBLIC_PARTS: [&str; 7] = [
+const PUBLIC_PARTS: [&str; 8] = [
     "schema",
     "now_ms",
     "leader",
@@ -47,6 +47,7 @@ const PUBLIC_PARTS: [&str; 7] = [
     "raft",
     "reads",
     "shortages",
+    "archive_pending",
 ];
 const PUBLIC_FIELDS: [(&str, &[&str]); 4] = [
     (
@@ -121,6 +122,11 @@ pub(crate) fn document(
 
 fn add_archive_error(all: &mut Map<String, Value>, state: &NodeState, replica: Option<&Replica>) {
     let archiver = state.archiver.lock().upgrade();
+
+    // In this order: an archiver that fails in between is no longer starting.
+    let is_starting = archiver.as_ref().is_some_and(|it| it.is_starting());
+    let leads = replica.is_some_and(|it| it.raft.status().state == dqlite_raft::State::Leader);
+    all.insert("archive_pending".to_owned(), (leads && is_starting).into());
     let failure = archiver
         .and_then(|it| it.failure())
         .map(|it| it.to_string());

@@ -342,6 +342,8 @@ requests! {
         }
         /// Makes the cluster forget that it has an archive. Only a leader answers.
         47 FORGET_ARCHIVE ForgetArchive [Unused] -> EMPTY, Setting
+        /// Lets a cluster with a new address continue its former archive. Only a leader answers.
+        48 CLAIM_ARCHIVE ClaimArchive [Unused] -> EMPTY, Setting
     }
     also {
         /// The short form of ASSIGN that means voter.

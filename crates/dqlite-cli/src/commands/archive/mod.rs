@@ -57,7 +57,11 @@ enum Action {
     /// Tell a cluster that it no longer has an archive. No file is deleted.
     ///
     /// First remove the option `archive` from all nodes.
-    Forget(Forget),
+    Forget(Cluster),
+    /// Let a cluster that has got a new address continue its archive.
+    ///
+    /// Run this after a move, and never for a copy: the original can then no longer write there.
+    Claim(Cluster),
 }
 
 #[derive(Debug, clap::Args)]
@@ -90,7 +94,7 @@ struct Compact {
 }
 
 #[derive(Debug, clap::Args)]
-struct Forget {
+struct Cluster {
     /// The cluster, such as h1:9001,h2:9001. Without it, the environment decides.
     #[arg(value_name = "CLUSTER")]
     target: Option<String>,
@@ -112,7 +116,8 @@ impl ArchiveCommand {
             Some(Action::List(inspect)) => inspect.list(),
             Some(Action::Verify(inspect)) => inspect.verify(),
             Some(Action::Compact(compact)) => compact.run(),
-            Some(Action::Forget(forget)) => forget.run(),
+            Some(Action::Forget(cluster)) => cluster.forget(),
+            Some(Action::Claim(cluster)) => cluster.claim(),
         };
         done.map(|()| ExitStatus::Success)
     }
@@ -132,13 +137,22 @@ impl Compact {
     }
 }
 
-impl Forget {
-    fn run(&self) -> Result<()> {
+impl Cluster {
+    fn forget(&self) -> Result<()> {
         let config = self.cluster.config_of(self.target.as_deref())?;
         Admin::new(&config).forget_archive()?;
         Ok(writeln!(
             io::stdout(),
             "the cluster no longer expects an archive"
+        )?)
+    }
+
+    fn claim(&self) -> Result<()> {
+        let config = self.cluster.config_of(self.target.as_deref())?;
+        Admin::new(&config).claim_archive()?;
+        Ok(writeln!(
+            io::stdout(),
+            "the cluster may continue its archive"
         )?)
     }
 }

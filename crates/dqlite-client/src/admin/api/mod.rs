@@ -244,6 +244,12 @@ impl Admin {
             self.change_through_leader(&AnyRequest::ForgetArchive).await
         }
 
+        /// For `dqlite archive claim`.
+        #[doc(hidden)]
+        pub async fn claim_archive(&mut self) -> Result<()> {
+            self.change_through_leader(&AnyRequest::ClaimArchive).await
+        }
+
         /// Makes a SQLite file of `bytes` the content of a database, atomically. The file needs
         /// pages of 4096 bytes and UTF-8. The node checks its header and that it arrives unchanged,
         /// but not its integrity. The configured `timeout` limits each wait.

@@ -65,7 +65,7 @@ pub fn apply(source: &Inspection, address: &str) -> Result<Outcome, HostError> {
     };
     let kept = replace(&source.path, |copy| {
         copy_data(source, copy).map_err(|reason| HostError::data_dir(copy, &reason))?;
-        let databases = trial::replace_members(&info, copy)?;
+        let databases = trial::replace_members(&info, copy, &source.log.configuration.members)?;
         let directory = DataDir::open(copy, address)?;
         trial::check_restart(&info, &directory, &databases)?;
         directory.found(&info, std::slice::from_ref(&member), false)?;

@@ -5,7 +5,9 @@ use std::fs;
 use std::path::Path;
 
 use dqlite_control::Options;
+use dqlite_control::address::canonical;
 use dqlite_log::message::MAX_DATA_BYTES;
+use dqlite_proto::NodeInfo;
 use dqlite_raft::Peer;
 use dqlite_store::{State, Store};
 
@@ -24,10 +26,12 @@ const SNAPSHOT_THRESHOLD: u32 = 1 << 30;
 /// A checksum of the pages of each database, by name; `None` if it has lost an inner node.
 pub(super) type Checksums = BTreeMap<String, Option<u64>>;
 
-/// Replaces the members in the log, and starts raft to see that it leads.
+/// Replaces the members in the log, and starts raft to see that it leads. `former` are the
+/// members that the log has had.
 pub(super) fn replace_members(
     info: &StoredIdentity,
     directory: &Path,
+    former: &[NodeInfo],
 ) -> Result<Checksums, HostError> {
     let fail = |reason| HostError::data_dir(directory, &reason);
     raft_log::force_only_member(directory, info.id, &info.address).map_err(fail)?;
@@ -35,9 +39,15 @@ pub(super) fn replace_members(
     for name in aside::names(directory).map_err(fail)? {
         fs::remove_file(directory.join(name)).map_err(fail)?;
     }
+
+    let address = canonical(&info.address);
+    let has_moved = former.iter().all(|it| canonical(&it.address) != address);
     as_leader(info, directory, |store| {
-        lineage::record_recovery(store)
-            .map_err(|reason| HostError::Start(format!("record the recovery: {reason}")))?;
+        let failed = |reason| HostError::Start(format!("record the recovery: {reason}"));
+        lineage::record_recovery(store).map_err(failed)?;
+        if has_moved {
+            lineage::record_move(store).map_err(failed)?;
+        }
         Ok(checksums(store))
     })
 }
@@ -135,7 +145,7 @@ mod tests {
             as_leader(&info, path, work).unwrap().unwrap();
         };
         commit("CREATE TABLE t AS SELECT 1 AS v");
-        let expected = replace_members(&info, path).unwrap();
+        let expected = replace_members(&info, path, &[]).unwrap();
         let check = || check_restart(&info, &directory, &expected).map_err(|it| it.to_string());
         assert_eq!(check(), Ok(()));
 

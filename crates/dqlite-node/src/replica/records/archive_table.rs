@@ -13,6 +13,9 @@ pub(crate) struct ArchivePlaces {
     pub(crate) own: Option<String>,
     /// That of the table, when this node has last read it as the leader.
     pub(crate) recorded: Option<String>,
+    /// At that time, the cluster had not been archived since it had left its former address.
+    #[serde(skip)]
+    pub(crate) awaits_archive: bool,
 }
 
 /// The committed place.
