@@ -50,7 +50,7 @@ def archiver(node, place="archive"):
     command = [executable(), "archive", node.address, "-o", place]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
         try:
-            assert "up to date" in process.stderr.readline()
+            assert any("up to date" in line for line in process.stderr)
             yield
             process.terminate()
             assert process.wait() == 0

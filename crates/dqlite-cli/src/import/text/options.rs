@@ -98,11 +98,10 @@ pub(crate) struct TextOptions {
     /// Write the rows that are left out to this CSV file, with their lines and the reasons.
     #[arg(long, value_name = "FILE")]
     pub(crate) rejects: Option<PathBuf>,
-    /// The default.
-    #[arg(long, hide = true, conflicts_with = "keep_formulas")]
+    /// Remove the apostrophe that `dqlite export` puts in front of formulas. This is the default.
+    #[arg(long, conflicts_with = "keep_formulas")]
     unescape_formulas: bool,
-    /// Keep an apostrophe in front of =, +, - or @. By default it is removed, because `dqlite
-    /// export` adds it.
+    /// Keep an apostrophe in front of =, +, - or @, in a file of another program.
     #[arg(long)]
     pub(super) keep_formulas: bool,
 }
