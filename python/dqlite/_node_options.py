@@ -178,6 +178,9 @@ class NodeOptions(TypedDict, total=False):
     tls_revoked: list of names, IP addresses or *.DOMAIN
         Limited credentials and certificates with one of these names are refused, and their
         connections are closed. Give all nodes the same list.
+    trusted_networks: list of IP addresses or networks
+        Without TLS, a node accepts only its own machine, its members, its `cluster` list and
+        these networks. The default is `DQLITE_TRUSTED_NETWORKS`, with commas.
     archive: path
         A folder or `s3://BUCKET/PREFIX` to which the leader writes a continuous backup. Give
         all nodes the same one.
@@ -297,6 +300,7 @@ class NodeOptions(TypedDict, total=False):
     whole_pages: bool | None
     admin_token_file: Path | None
     tls_revoked: Sequence[str] | None
+    trusted_networks: Sequence[str] | None
     archive: Path | None
     archive_keep: float | None
     archive_key_file: Path | None

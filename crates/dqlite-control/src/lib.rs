@@ -20,6 +20,7 @@ pub mod exit;
 mod framing;
 mod message_types;
 mod messages;
+pub mod network;
 pub mod options;
 
 pub use framing::{Lines, Received, Unreadable, decode, encode, read, write};

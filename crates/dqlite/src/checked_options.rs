@@ -8,6 +8,7 @@ use std::time::Duration;
 #[cfg(feature = "tls")]
 use dqlite_client::tls::{Files, MinVersion, Secret, SecretSource, Tls, TlsError};
 use dqlite_client::{Address, Config};
+use dqlite_control::network::{TRUSTED_NETWORKS_VARIABLE, add_trusted_networks};
 use dqlite_control::options::{
     BOOTSTRAP_ID, Complaint, MAX_DATA_DIR_BYTES, NodeConfig, RestartPolicy, SharingOptions,
     SupervisorOptions, ValueType, all, check, is_given,
@@ -77,6 +78,13 @@ impl CheckedOptions {
     pub(crate) fn new(mut options: Options, app: Option<App>) -> Result<Self, NodeError> {
         options.retain(|_, value| !value.is_null());
         add_environment_secret(&mut options, |name| std::env::var(name).ok());
+        // A node reads this variable itself, but a shared one has the environment of whichever
+        // program has started its supervisor.
+        if SharingOptions::read_checked(&options).shared {
+            let variable = std::env::var(TRUSTED_NETWORKS_VARIABLE).ok();
+            add_trusted_networks(&mut options, variable.as_deref());
+        }
+
         let mut complaints = check(&options, &[NodeConfig::OPTIONS, SupervisorOptions::OPTIONS]);
         let is_path = |value_type| matches!(value_type, ValueType::Path | ValueType::PathOrBool);
         for option in all().filter(|option| is_path(option.value_type)) {

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlite_control::network::{TRUSTED_NETWORKS_VARIABLE, add_trusted_networks};
 use dqlite_control::options::{Complaint, NodeConfig, check_changes};
 use dqlite_control::{
     AnyToNode, FromNode, FromSupervisor, Options, Received, Refusal, TERMINATED, ToNode,
@@ -90,9 +91,12 @@ fn serve(parent: &Parent, started: Instant) -> i32 {
 /// Reads the options and configures the process. Returns `None` if the application ended before it
 /// sent options.
 fn prepare(lines: &mut impl BufRead) -> Result<Option<(NodeConfig, ExtraConfig)>, HostError> {
-    let Some(options) = read_options(lines)? else {
+    let Some(mut options) = read_options(lines)? else {
         return Ok(None);
     };
+    let variable = std::env::var(TRUSTED_NETWORKS_VARIABLE).ok();
+    add_trusted_networks(&mut options, variable.as_deref());
+
     let config = NodeConfig::from_options(&options).map_err(HostError::Config)?;
     log::to_stderr(config.log_level);
     raise_descriptor_limit();

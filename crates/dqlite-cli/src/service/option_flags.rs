@@ -87,7 +87,7 @@ pub(crate) fn value(option: &OptionSpec, text: &str) -> Value {
     let parse = |json: &str| serde_json::from_str(json).unwrap_or_else(|_| text.into());
     let list = || text.split(',').map(str::trim).collect();
     match option.value_type {
-        ValueType::AddressList | ValueType::NamePatterns => list(),
+        ValueType::AddressList | ValueType::NamePatterns | ValueType::Networks => list(),
         ValueType::Path if option.is_path_list() => list(),
         ValueType::Keepalive | ValueType::RestartLimit => parse(&format!("[{text}]")),
         ValueType::PathOrBool if !matches!(text, "true" | "false") => text.into(),

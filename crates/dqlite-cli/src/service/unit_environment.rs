@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use dqlite_archive::{Archive, VariableKind};
 use dqlite_control::Options;
+use dqlite_control::network::TRUSTED_NETWORKS_VARIABLE;
 use dqlite_control::options::{ValueType, find, is_given};
 
 use super::variables;
@@ -47,7 +48,8 @@ impl Carried {
         let inherited = |name: &str| environment.get(name).filter(|_| own(name).is_none());
 
         let libraries = is_given(options, "extensions").then_some("LD_LIBRARY_PATH");
-        for name in PROCESS_VARIABLES.into_iter().chain(libraries) {
+        let names = PROCESS_VARIABLES.into_iter().chain(libraries);
+        for name in names.chain([TRUSTED_NETWORKS_VARIABLE]) {
             if let Some(value) = inherited(name) {
                 carried.add(name, value, VariableKind::Plain);
             }

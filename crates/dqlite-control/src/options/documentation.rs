@@ -120,7 +120,7 @@ fn python_type(option: &OptionSpec) -> String {
         | ValueType::DnsName
         | ValueType::Secret
         | ValueType::Keyword([]) => "str",
-        ValueType::AddressList | ValueType::NamePatterns => "Sequence[str]",
+        ValueType::AddressList | ValueType::NamePatterns | ValueType::Networks => "Sequence[str]",
         ValueType::Path if option.is_path_list() => "Sequence[Path]",
         ValueType::Path => "Path",
         ValueType::PathOrBool => "Path | bool",

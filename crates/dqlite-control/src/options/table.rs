@@ -8,8 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
 use super::value_type::ValueType::{
     Address, AddressList, Bool, DnsName, Environment, Integer, Keepalive, Keyword, ListenAddress,
-    NamePatterns, OddInteger, Path, PathOrBool, PowerOfTwo, RestartLimit, Seconds, Secret,
-    UnsignedId,
+    NamePatterns, Networks, OddInteger, Path, PathOrBool, PowerOfTwo, RestartLimit, Seconds,
+    Secret, UnsignedId,
 };
 use super::{
     Complaint, InitialState, LogLevel, OnDamage, OptionSpec, RestartPolicy, TlsVersion, TraceSql,
@@ -264,6 +264,9 @@ options! {
         /// Limited credentials and certificates with one of these names are refused, and their
         /// connections are closed. Give all nodes the same list.
         tls_revoked: Vec<String> = Vec::new(), NamePatterns, at_runtime;
+        /// Without TLS, a node accepts only its own machine, its members, its `cluster` list and
+        /// these networks. The default is `DQLITE_TRUSTED_NETWORKS`, with commas.
+        trusted_networks: Option<Vec<String>> = None, Networks;
         /// A folder or `s3://BUCKET/PREFIX` to which the leader writes a continuous backup. Give
         /// all nodes the same one.
         archive: Option<PathBuf> = None, Path;

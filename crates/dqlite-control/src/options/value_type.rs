@@ -7,6 +7,7 @@ use dqlite_client::secrets::redacted;
 use serde_json::Value;
 
 use crate::address;
+use crate::network::Network;
 
 /// The largest number of entries in a list of addresses.
 const MAX_ADDRESSES: usize = 256;
@@ -51,6 +52,8 @@ pub enum ValueType {
     DnsName,
     /// A list of names in certificates; `*.` at the start stands for one label.
     NamePatterns,
+    /// A list of IP addresses, and of networks such as `10.0.0.0/24`.
+    Networks,
     /// Idle seconds, seconds between probes, number of probes.
     Keepalive,
     /// A number of crashes and a number of seconds.
@@ -106,6 +109,7 @@ impl ValueType {
                 Some(names) if names.iter().all(is_name_pattern_value) => Ok(()),
                 _ => Err("must be a list of names, IP addresses, or *.DOMAIN".into()),
             },
+            Self::Networks => check_networks(value),
             Self::Keepalive => match value.as_array().map(Vec::as_slice) {
                 Some(parts @ [_, _, _])
                     if parts
@@ -152,6 +156,7 @@ impl fmt::Display for ValueType {
             Self::Keyword(keywords) => f.write_str(&keywords.join(", ")),
             Self::DnsName => f.write_str("host name"),
             Self::NamePatterns => f.write_str("list of names, IP addresses or *.DOMAIN"),
+            Self::Networks => f.write_str("list of IP addresses or networks"),
             Self::Keepalive => write!(f, "three integers, 1 to {MAX_KEEPALIVE}"),
             Self::RestartLimit => f.write_str("crashes, seconds"),
             Self::Environment => f.write_str("names and values"),
@@ -195,6 +200,16 @@ fn check_address_list(value: &Value) -> Result<(), String> {
             ));
         }
         known.push(address);
+    }
+    Ok(())
+}
+
+fn check_networks(value: &Value) -> Result<(), String> {
+    let expected = r#"must be a list, such as ["10.0.0.0/24"]"#;
+    for entry in value.as_array().ok_or(expected)? {
+        if let Err(reason) = entry.as_str().ok_or(expected)?.parse::<Network>() {
+            return Err(format!("{} {reason}", without_secrets(entry)));
+        }
     }
     Ok(())
 }

@@ -147,6 +147,11 @@ impl NodeBuilder {
         self.list("http_hosts", names)
     }
 
+    #[doc = describe_node_option!(trusted_networks)]
+    pub fn trusted_networks<T: Into<String>>(self, networks: impl IntoIterator<Item = T>) -> Self {
+        self.list("trusted_networks", networks)
+    }
+
     #[doc = describe_node_option!(tls_revoked)]
     pub fn tls_revoked<T: Into<String>>(self, names: impl IntoIterator<Item = T>) -> Self {
         self.list("tls_revoked", names)
@@ -215,6 +220,7 @@ mod tests {
             .http_behind_proxy(true)
             .http_hosts(["db.example"])
             .http_drops_keep_rows(true)
+            .trusted_networks(["10.0.0.0/24"])
     }
 
     fn with_storage_options() -> NodeBuilder {
