@@ -208,6 +208,8 @@ pub use transport::security::answered_in_tls;
 pub mod internal {
     pub use crate::support::duration;
     pub use crate::transport::socket::is_own_address;
+    #[cfg(feature = "tokio")]
+    pub use crate::transport::source::connect_from;
 }
 
 /// Non-blocking connections for callers with their own event loop.

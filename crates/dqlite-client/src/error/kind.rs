@@ -120,6 +120,8 @@ pub enum AttemptKind {
     NoLocalReads,
     /// The server has as many clients as its option `max_connections` allows.
     TooManyConnections,
+    /// The server has no TLS, and does not accept connections from this machine.
+    NotTrusted,
 }
 
 impl AttemptKind {
@@ -139,6 +141,7 @@ impl AttemptKind {
             Self::Rejected => "rejected",
             Self::NoLocalReads => "no-local-reads",
             Self::TooManyConnections => "too-many-connections",
+            Self::NotTrusted => "not-trusted",
         }
     }
 }

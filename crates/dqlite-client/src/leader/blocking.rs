@@ -6,6 +6,7 @@ use std::{mem, thread};
 
 use super::handshake::HandshakeGoal;
 use super::nonblocking_probe::ProbeAttempt;
+use super::probe_error::{ProbeError, ProbeResult};
 use super::probes::{Ended, Probes};
 use super::search_run::{self, connect_error};
 use crate::address::Address;
@@ -41,13 +42,24 @@ pub(crate) fn connect(
 ) -> Result<Link> {
     let (mut attempts, started) = (Attempts::new(interrupt), Instant::now());
     let probe = Probe::single(address.clone(), deadline);
-    let mut ended = attempts.start(config, probe, HandshakeGoal::ANY_SERVER);
-    loop {
-        if let Some((_, result)) = ended.pop() {
-            return result.map_err(|error| connect_error(error, address, started));
+    let mut attempt = || -> Result<ProbeResult<Link>> {
+        let mut ended = attempts.start(config, probe.clone(), HandshakeGoal::ANY_SERVER);
+        loop {
+            if let Some((_, result)) = ended.pop() {
+                return Ok(result);
+            }
+            ended = complete(attempts.wait(deadline))?;
         }
-        ended = complete(attempts.wait(deadline))?;
+    };
+
+    let mut result = attempt()?;
+    if result
+        .as_ref()
+        .is_err_and(ProbeError::may_need_other_source)
+    {
+        result = attempt()?;
     }
+    result.map_err(|error| connect_error(error, address, started))
 }
 
 /// Attempts that one thread advances together.

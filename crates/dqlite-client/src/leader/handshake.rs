@@ -274,6 +274,14 @@ impl Exchange for Handshake {
                 let text = failure.message.escape_debug();
                 Ok(Some(failed(AttemptKind::TooManyConnections, text)))
             }
+            // Everybody whom a node lets in may ask for the leader.
+            Event::Failed { ticket, failure }
+                if ticket == self.leader && failure.code == Code::AUTH =>
+            {
+                self.config.leader_cache.named_hosts.note_refusal();
+                let text = failure.message.escape_debug();
+                Ok(Some(failed(AttemptKind::NotTrusted, text)))
+            }
             // The node is in another cluster than its peers, or has an old copy.
             Event::Failed { ticket, failure }
                 if ticket == self.leader && failure.code == Code::BUSY_STALE =>

@@ -47,8 +47,8 @@ struct Handshaking {
 impl ProbeAttempt {
     pub(super) fn start(config: &Config, probe: &Probe, goal: HandshakeGoal) -> ProbeResult<Self> {
         let state = match socket::targets(&probe.address)? {
-            Some(targets) => connect(&probe.address, goal.permitted(targets), None)?,
-            None => resolve(&probe.address)?,
+            Some(targets) => connect(config, &probe.address, goal.permitted(targets), None)?,
+            None => resolve(config, &probe.address)?,
         };
         Ok(Self {
             config: config.clone(),
@@ -91,7 +91,7 @@ impl ProbeAttempt {
         let is_readable = ready.readable && matches!(self.state, State::Handshaking(_));
         self.state = match self.state {
             State::Resolving(results, wake) => match results.try_recv() {
-                Ok(Ok(targets)) => connect(address, self.goal.permitted(targets), None)?,
+                Ok(Ok(targets)) => connect(config, address, self.goal.permitted(targets), None)?,
                 Ok(Err(error)) => return Err(ProbeError::unresolved(address, Some(&error))),
                 Err(TryRecvError::Empty) => State::Resolving(results, wake),
                 Err(_) => return Err(ProbeError::unresolved(address, None)),
@@ -99,12 +99,15 @@ impl ProbeAttempt {
             State::Connecting(socket, targets, _) if ready.writable => {
                 match socket::finish(&SockRef::from(&socket)) {
                     Ok(()) => start_handshake(config, address, socket, self.goal.clone())?,
-                    Err(error) => connect(address, targets, Some(error))?,
+                    Err(error) => connect(config, address, targets, Some(error))?,
                 }
             }
-            State::Connecting(_, targets, until) if now >= until => {
-                connect(address, targets, Some(io::ErrorKind::TimedOut.into()))?
-            }
+            State::Connecting(_, targets, until) if now >= until => connect(
+                config,
+                address,
+                targets,
+                Some(io::ErrorKind::TimedOut.into()),
+            )?,
             unchanged => unchanged,
         };
 
@@ -151,24 +154,25 @@ impl Handshaking {
     }
 }
 
-fn resolve(address: &Address) -> io::Result<State> {
+fn resolve(config: &Config, address: &Address) -> io::Result<State> {
     let (sender, results) = channel();
-    let address = address.clone();
+    let (config, address) = (config.clone(), address.clone());
     // The receiver is gone after a timeout.
-    let resolver = move || drop(sender.send(socket::resolve(&address)));
+    let resolver = move || drop(sender.send(config.resolve(&address)));
     let wake = Wakeup::after("dqlite-resolve", resolver)?;
     Ok(State::Resolving(results, wake))
 }
 
 /// Tries the next target. Without one, the last error is the result.
 fn connect(
+    config: &Config,
     address: &Address,
     mut targets: Targets,
     mut error: Option<io::Error>,
 ) -> ProbeResult<State> {
     while let Some(target) = targets.pop_front() {
         let until = Instant::now() + socket::CONNECT_TIMEOUT;
-        match socket::begin(&target) {
+        match socket::begin(&target, &config.sources()) {
             Ok(socket) => return Ok(State::Connecting(socket, targets, until)),
             Err(failed) => error = Some(failed),
         }

@@ -34,6 +34,15 @@ impl ProbeError {
         socket::unresolved(address.host().unwrap_or_default(), error).into()
     }
 
+    /// Returns true if the server does not trust the address from which the probe came. The next
+    /// probe may know a better one; see [`source`](crate::transport::source).
+    pub(super) const fn may_need_other_source(&self) -> bool {
+        matches!(
+            self,
+            Self::Answered(ProbeAnswer::Failed(AttemptKind::NotTrusted, _))
+        )
+    }
+
     /// Explains the error of a connection whose handshake is not complete.
     pub(super) fn of_link(error: Error, session: &mut Session) -> Self {
         match error.kind() {

@@ -1,5 +1,7 @@
 //! The parts of a search that follow from the configuration: addresses, sessions, goals.
 
+use std::io;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -11,6 +13,7 @@ use crate::config::Config;
 use crate::discovery::cache::single_flight::{SearchPermit, SharedSearch, lock};
 use crate::discovery::search::{Bounds, Search};
 use crate::leader::handshake::HandshakeGoal;
+use crate::transport::socket::{self, Targets};
 
 impl Config {
     /// Creates a leader search over all known addresses. `leader` is asked first.
@@ -78,6 +81,20 @@ impl Config {
             None => {}
         }
         Ok(permit)
+    }
+
+    /// The addresses from which connections should start, if this machine has one of them.
+    pub(crate) fn sources(&self) -> Vec<IpAddr> {
+        if self.is_secure() {
+            return Vec::new();
+        }
+        self.leader_cache.named_hosts.candidates(&self.hosts)
+    }
+
+    /// Resolves the name of a server. Blocks as long as the system's resolver does.
+    pub(crate) fn resolve(&self, server: &Address) -> io::Result<Targets> {
+        self.leader_cache.named_hosts.resolve_if_wanted(&self.hosts);
+        socket::resolve(server)
     }
 
     /// Creates a session with a server. Known abilities of that server are not requested again.

@@ -41,7 +41,13 @@ pub(crate) async fn search(config: &Config, deadline: Instant) -> Result<TokioLi
 /// Connects to one server, leader or not.
 pub(crate) async fn connect(config: &Config, node: &Address, until: Instant) -> Result<TokioLink> {
     let (probe, started) = (Probe::single(node.clone(), until), Instant::now());
-    let result = attempt(config, &probe, HandshakeGoal::ANY_SERVER).await;
+    let mut result = attempt(config, &probe, HandshakeGoal::ANY_SERVER).await;
+    if result
+        .as_ref()
+        .is_err_and(ProbeError::may_need_other_source)
+    {
+        result = attempt(config, &probe, HandshakeGoal::ANY_SERVER).await;
+    }
     result.map_err(|error| connect_error(error, node, started))
 }
 
@@ -122,13 +128,13 @@ async fn open(
 
     let targets = match socket::targets(address)? {
         Some(targets) => targets,
-        None => resolve(address).await?,
+        None => resolve(config, address).await?,
     };
 
     let mut error = ProbeError::unresolved(address, None);
     for target in goal.permitted(targets) {
         let limit = (clock::now() + socket::CONNECT_TIMEOUT).into();
-        match timeout_at(limit, open_one(&target)).await {
+        match timeout_at(limit, open_one(&target, config)).await {
             Ok(Ok(Socket::Unix(stream))) => return Ok(Box::new(stream)),
             Ok(Ok(Socket::Tcp(tcp))) => return Ok(config.security.stream(address, tcp).await?),
             Ok(Err(failed)) => error = failed.into(),
@@ -139,9 +145,9 @@ async fn open(
 }
 
 /// Resolves a name on tokio's thread pool, because the system's resolver blocks.
-async fn resolve(address: &Address) -> ProbeResult<Targets> {
-    let owned = address.clone();
-    let resolved = spawn_blocking(move || socket::resolve(&owned)).await;
+async fn resolve(config: &Config, address: &Address) -> ProbeResult<Targets> {
+    let (config, owned) = (config.clone(), address.clone());
+    let resolved = spawn_blocking(move || config.resolve(&owned)).await;
     let resolved = resolved.map_err(|_| ProbeError::unresolved(address, None))?;
     resolved.map_err(|error| ProbeError::unresolved(address, Some(&error)))
 }
@@ -151,8 +157,8 @@ enum Socket {
     Tcp(TcpStream),
 }
 
-async fn open_one(target: &Target) -> io::Result<Socket> {
-    let socket = socket::begin(target)?;
+async fn open_one(target: &Target, config: &Config) -> io::Result<Socket> {
+    let socket = socket::begin(target, &config.sources())?;
     if target.is_unix() {
         let stream = UnixStream::from_std(socket.into())?;
         stream.writable().await?;

@@ -7,5 +7,6 @@ pub(crate) mod nonblocking;
 pub(crate) mod security;
 pub(crate) mod silence;
 pub(crate) mod socket;
+pub(crate) mod source;
 #[cfg(feature = "tokio")]
 pub(crate) mod tokio;

@@ -4,11 +4,12 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::mem::MaybeUninit;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
+use super::source;
 use crate::address::{Address, Endpoint};
 use crate::error::{AttemptKind, reason};
 use crate::platform;
@@ -57,15 +58,7 @@ pub fn is_own_address(target: SocketAddr) -> bool {
 
     // The system chooses an own address as the source for that same address, and sends nothing.
     // A successful `bind` would prove less: `ip_nonlocal_bind` allows each address.
-    let any: IpAddr = match target {
-        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let source = UdpSocket::bind((any, 0)).and_then(|socket| {
-        socket.connect(target)?;
-        socket.local_addr()
-    });
-    source.is_ok_and(|source| source.ip() == target.ip())
+    source::usual(target) == Some(target.ip())
 }
 
 impl From<SockAddr> for Target {
@@ -106,12 +99,16 @@ pub(crate) fn resolve(address: &Address) -> io::Result<Targets> {
         .collect())
 }
 
-/// Starts to connect. The socket becomes writable when the attempt has ended.
-pub(crate) fn begin(target: &Target) -> io::Result<Socket> {
+/// Starts to connect, if possible from one of `sources`. The socket becomes writable when the
+/// attempt has ended.
+pub(crate) fn begin(target: &Target, sources: &[IpAddr]) -> io::Result<Socket> {
     let socket = Socket::new(target.address.domain(), Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
-    if !target.is_unix() {
+    if let Some(address) = target.address.as_socket() {
         set_socket_options(&SockRef::from(&socket))?;
+        if let Some(source) = source::choose(address, sources) {
+            socket.bind(&SocketAddr::new(source, 0).into())?;
+        }
     }
     match socket.connect(&target.address) {
         Err(error) if error.raw_os_error() != Some(platform::CONNECTING.raw_os_error()) => {
@@ -179,7 +176,7 @@ mod tests {
     fn socket_options_are_set() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let target = SockAddr::from(listener.local_addr().unwrap()).into();
-        let socket = begin(&target).unwrap();
+        let socket = begin(&target, &[]).unwrap();
         assert!(socket.tcp_nodelay().unwrap());
         assert!(socket.keepalive().unwrap());
         assert!(socket.nonblocking().unwrap());
@@ -208,7 +205,7 @@ mod tests {
         let before = open();
         for _ in 0..3 {
             let target = targets(&address).unwrap().unwrap().remove(0).unwrap();
-            finish(&SockRef::from(&begin(&target).unwrap())).unwrap();
+            finish(&SockRef::from(&begin(&target, &[]).unwrap())).unwrap();
         }
         assert_eq!(open(), before, "nothing of them stays open");
     }

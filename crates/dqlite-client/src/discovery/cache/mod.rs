@@ -18,6 +18,7 @@ use dqlite_proto::{Capabilities, ServerClass};
 use crate::address::Address;
 use crate::circuit_breaker::{Breaker, Fingerprint};
 use crate::discovery::silence_monitor::SilenceMonitor;
+use crate::transport::source::NamedHosts;
 use near_node::NearNode;
 use single_flight::SearchSlot;
 
@@ -45,6 +46,7 @@ pub(crate) struct LeaderCache {
     pub(crate) search_slot: SearchSlot,
     pub(crate) silence_monitor: SilenceMonitor,
     pub(crate) near: NearNode,
+    pub(crate) named_hosts: NamedHosts,
     breaker: Mutex<Breaker>,
     /// True if the circuit breaker has recorded a crash. Avoids taking its lock for each statement.
     has_suspects: AtomicBool,

@@ -264,12 +264,16 @@ impl Search {
         })
     }
 
-    /// Returns true if waiting cannot help: with every server TLS failed, or the redirect policy
-    /// rejected the leader that it named, or no server knows local reads.
+    /// Returns true if waiting cannot help: with every server TLS failed, or it does not trust this
+    /// machine, or the redirect policy rejected the leader that it named, or no server knows local
+    /// reads.
     fn is_hopeless(&self) -> bool {
         let is_final = |candidate: &Candidate| {
             let last = candidate.last.as_ref().map(|(kind, ..)| kind);
-            let is_final = matches!(last, Some(AttemptKind::Tls | AttemptKind::NoLocalReads));
+            let is_final = matches!(
+                last,
+                Some(AttemptKind::Tls | AttemptKind::NotTrusted | AttemptKind::NoLocalReads)
+            );
             candidate.redirect_rejected || is_final
         };
         !self.asks_leader_only
