@@ -23,6 +23,9 @@ x-node: &node
 
 x-environment: &environment
   DQLITE_NODE_CLUSTER: 127.0.0.1:9001,127.0.0.1:9002,127.0.0.1:9003
+  # The host's clients arrive from the gateway of the containers' network, at a private address.
+  # The ports are published only on the host's loopback.
+  DQLITE_TRUSTED_NETWORKS: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
   DQLITE_SECRET: # that of your shell, if it has one
 
 services:

@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use dqlite_proto::Failure;
@@ -26,6 +27,12 @@ pub trait Host: Debug + Send + Sync + 'static {
 
     /// The certificates of the cluster. Without them, requests need no token.
     fn tls(&self) -> Option<&Tls>;
+
+    /// Checks the machine of a client, in a cluster without TLS. The error says what to set.
+    fn check_trusted(&self, client: SocketAddr) -> Result<(), String>;
+
+    /// The addresses from which connections to the leader should start.
+    fn sources(&self) -> &[IpAddr];
 
     /// The names that the node refuses now.
     fn revoked(&self) -> Arc<dyn Revocations>;

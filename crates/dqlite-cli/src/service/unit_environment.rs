@@ -112,7 +112,7 @@ impl Carried {
     }
 }
 
-/// Adds `DQLITE_SECRET_FILE` where a node takes it. Without it, the service would accept everybody.
+/// Adds `DQLITE_SECRET_FILE` where a node takes it. Without it, the service would have no TLS.
 pub(super) fn with_secret_file(environment: &Environment, options: &Options) -> Options {
     let mut options = options.clone();
     let has_secret = has_own_tls(&options) || environment.contains_key("DQLITE_SECRET");

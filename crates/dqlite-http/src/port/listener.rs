@@ -121,6 +121,7 @@ fn connect(
     let origin = Origin {
         place: Arc::new(connections.admit()),
         mailbox: Arc::default(),
+        peer: from,
         address: from.to_string(),
         is_encrypted: false,
     };

@@ -1,5 +1,6 @@
 //! The answer to each path.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use hyper::body::Incoming;
@@ -31,6 +32,8 @@ pub(crate) struct Routes {
 pub(super) struct Origin {
     pub(super) place: Arc<ConnectionPermit>,
     pub(super) mailbox: Arc<Mailbox>,
+    pub(super) peer: SocketAddr,
+    /// The same as text.
     pub(super) address: String,
     pub(super) is_encrypted: bool,
 }
@@ -107,6 +110,8 @@ impl Routes {
             }
             check_host_count(head)?;
             if host.tls().is_none() {
+                host.check_trusted(origin.peer)
+                    .map_err(Refusal::forbidden)?;
                 self.access.refuse_web_pages(head)?;
             }
         }

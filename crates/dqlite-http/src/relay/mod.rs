@@ -14,6 +14,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dqlite_client::internal::connect_from;
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::{
     AnyRequest, Columns, Params, RequestKind, Response, ResponseKind, RowsFrame, ValueRef,
@@ -21,7 +22,6 @@ use dqlite_proto::{
 use dqlite_tls::stream;
 use hyper::StatusCode;
 use parking_lot::Mutex;
-use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -284,7 +284,7 @@ impl Relay {
             return Ok(link);
         }
 
-        let socket = TcpStream::connect(leader).await?;
+        let socket = connect_from(self.host.sources(), leader).await?;
         socket.set_nodelay(true)?;
         let transport: Box<dyn Transport> = match self.host.tls() {
             Some(tls) => {

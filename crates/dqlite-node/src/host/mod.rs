@@ -72,7 +72,7 @@ pub async fn run(
     events: mpsc::Sender<FromNode>,
     mut commands: mpsc::Receiver<Command>,
 ) -> Result<Bye, HostError> {
-    let security = Security::load(&config)?;
+    let security = Security::load(&config)?.with_sources(&config).await;
     crate::archive::open(&extra)?;
     load_extensions(&extra.extensions)?;
     let state = NodeState::new(events, &config.address, process.started, process.build);
@@ -98,7 +98,6 @@ pub async fn run(
     )
     .await?;
     let admin = AdminListener::start((&config, &extra), &state, &security, &handler.live)?;
-    warn_if_exposed(&security, &state);
     let (identity, joining) = match plan {
         StartPlan::Restart {
             info,
@@ -219,15 +218,7 @@ fn warn_if_unpinned(state: &NodeState) {
     }
 }
 
-fn warn_if_exposed(security: &Security, state: &NodeState) {
-    if security.is_exposed() {
-        let text = "everybody who reaches this port can read and write all data; set secret or \
-                    tls_cert";
-        state.warn("unencrypted", text.to_owned());
-    }
-}
-
-/// Sends signs of life while the node loads its data.
+/// Sends signs of life while the node waits for its cluster, or loads its data.
 async fn with_beats<T>(state: &NodeState, work: impl Future<Output = T>) -> T {
     let mut beats = tokio::time::interval(BEAT);
     tokio::pin!(work);
@@ -257,7 +248,8 @@ async fn start_anew(
         server.open(config);
     }
     let all = extra.discovery_address.as_deref();
-    let identity = discovery::identify(config, all, state, &server.backend, security).await?;
+    let identified = discovery::identify(config, all, state, &server.backend, security);
+    let identity = with_beats(state, identified).await?;
     identity.store(dir, &config.address)?;
     Ok(identity)
 }

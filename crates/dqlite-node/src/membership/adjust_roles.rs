@@ -195,8 +195,12 @@ async fn apply(
 /// A member that has given its role away for a stop still answers probes for a moment.
 async fn is_stopping(node: &NodeContext, member: &NodeInfo) -> Result<bool, PeerError> {
     let mut peer = PeerClient::connect(&node.security, &member.address, REQUEST_TIMEOUT).await?;
-    let status = peer.status(Duration::ZERO).await?;
-    Ok(status.is_some_and(|it| it["node"]["state"] == State::Draining.name()))
+    match peer.status(Duration::ZERO).await {
+        Ok(status) => Ok(status.is_some_and(|it| it["node"]["state"] == State::Draining.name())),
+        // It was away when this node was added, and may learn of that only from the log.
+        Err(reason) if reason.is_not_trusted() => Ok(false),
+        Err(reason) => Err(reason),
+    }
 }
 
 /// Returns true if the member has answered within the last two seconds, or answers now.

@@ -33,6 +33,8 @@ pub enum ProbeResult {
     Down(String),
     /// The answer did not come from a dqlite node.
     NotDqlite(String),
+    /// A node that does not trust this machine. It may well have a cluster.
+    Refuses(String),
 }
 
 /// The next step after a round of probes.
@@ -106,7 +108,7 @@ impl BootstrapDecision {
         let proven = seen.iter().all(|(_, seen)| match seen {
             ProbeResult::Fresh => true,
             ProbeResult::Down(_) | ProbeResult::NotDqlite(_) => self.mode == InitialState::New,
-            ProbeResult::Intent | ProbeResult::Member { .. } => false,
+            ProbeResult::Intent | ProbeResult::Member { .. } | ProbeResult::Refuses(_) => false,
         });
         match (self.has_declared, proven) {
             (true, true) => BootstrapStep::Bootstrap,
@@ -129,7 +131,7 @@ impl BootstrapDecision {
             ProbeResult::Intent => self.own < *address,
             ProbeResult::Fresh => true,
             ProbeResult::Down(_) | ProbeResult::NotDqlite(_) => self.mode == InitialState::New,
-            ProbeResult::Member { .. } => false,
+            ProbeResult::Member { .. } | ProbeResult::Refuses(_) => false,
         })
     }
 }

@@ -246,13 +246,16 @@ impl ProbedNode {
 /// Probes every address to which `name` resolves. One of them may be the node at `own` itself.
 async fn probe_behind(security: &Security, name: &str, own: &str) -> Vec<(String, ProbedNode)> {
     let resolved = timeout(PROBE_TIMEOUT, lookup_host(name)).await;
-    let addresses: Vec<String> = match resolved.unwrap_or_else(|late| Err(late.into())) {
+    let mut addresses: Vec<String> = match resolved.unwrap_or_else(|late| Err(late.into())) {
         Ok(found) => found.map(|address| address.to_string()).collect(),
         Err(reason) => {
             let down = ProbedNode::without_members(ProbeResult::Down(reason.to_string()));
             return vec![(name.to_owned(), down)];
         }
     };
+    // A node that is known by its IP address would take its own intent for that of a rival.
+    addresses.retain(|it| address::canonical(it) != own);
+
     let mut round = probe(security, &addresses).await;
     for (_, probed) in &mut round {
         // An intent has the address of its node, which is not the one that was dialled.
@@ -308,6 +311,7 @@ async fn probe_one(security: &Security, address: &str) -> ProbedNode {
         }
         Err(reason) => {
             let seen = match reason {
+                _ if reason.is_not_trusted() => ProbeResult::Refuses(reason.to_string()),
                 PeerError::NotDqlite(_) | PeerError::Refused(_) => {
                     ProbeResult::NotDqlite(reason.to_string())
                 }
@@ -332,9 +336,9 @@ fn missing(round: &[(String, ProbedNode)]) -> Vec<Missing> {
     round
         .iter()
         .filter_map(|(address, probed)| match &probed.seen {
-            ProbeResult::Down(reason) | ProbeResult::NotDqlite(reason) => {
-                Some(Missing::new(address, reason))
-            }
+            ProbeResult::Down(reason)
+            | ProbeResult::NotDqlite(reason)
+            | ProbeResult::Refuses(reason) => Some(Missing::new(address, reason)),
             _ => None,
         })
         .collect()

@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use dqlite_client::answered_in_tls;
+use dqlite_client::internal::connect_from;
 use dqlite_proto::{
     AnyRequest, Code, Event, Failure, Limits, LogPosition, Metadata, NodeInfo, ProtocolError,
     Request, RequestKind, Response, Session, Violation, status_reply,
@@ -41,12 +42,20 @@ pub(crate) enum PeerError {
     Refused(Failure),
 }
 
+impl PeerError {
+    /// Returns true if the other node does not trust this machine. Call this only for a public
+    /// request, which has no other reason for this code.
+    pub(crate) fn is_not_trusted(&self) -> bool {
+        matches!(self, Self::Refused(failure) if failure.code == Code::AUTH)
+    }
+}
+
 /// A connection, with or without TLS.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 async fn open_stream(security: &Security, address: &str) -> Result<Box<dyn Stream>, PeerError> {
-    let stream = TcpStream::connect(address).await?;
+    let stream = connect_from(security.sources(), address).await?;
     stream.set_nodelay(true)?;
     let Some(tls) = security.tls() else {
         return Ok(Box::new(stream));

@@ -11,6 +11,7 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dqlite_client::internal::connect_from;
 use dqlite_proto::RequestKind;
 use dqlite_proto::framing::HANDSHAKE;
 use dqlite_raft::{Done, Peer};
@@ -176,7 +177,7 @@ impl Dialer {
         let mut socket = Err(io::ErrorKind::NotFound.into());
         for target in targets {
             if socket.is_err() {
-                socket = timeout(limit, TcpStream::connect(target))
+                socket = timeout(limit, connect_from(self.network.security.sources(), target))
                     .await
                     .unwrap_or_else(|late| Err(late.into()));
             }

@@ -1,6 +1,7 @@
-//! Accepts sockets, and performs their TLS handshakes.
+//! Accepts sockets, and checks their certificates or their addresses.
 
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +11,10 @@ use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::connection::Caller;
 use super::listener::Listeners;
 use super::registry::{ConnectionPermit, Demand, Origin};
+use super::trust::strangers::{self, MAX_STRANGERS};
 use super::{Shared, connection};
 use crate::channel::{Socket, TcpOptions};
 use crate::status::counters::{RefusalReason, add};
@@ -28,6 +31,9 @@ const USUAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Each listener has a loop of its own, so an operator on this machine does not wait behind the
 /// queue of the port.
 pub(super) async fn run(shared: Arc<Shared>, listeners: Listeners, options: TcpOptions) {
+    // The names of the members are resolved before the first of them calls.
+    shared.check_trust();
+
     let tcp = async {
         let mut handshakes = JoinSet::new();
         loop {
@@ -46,6 +52,7 @@ pub(super) async fn run(shared: Arc<Shared>, listeners: Listeners, options: TcpO
             sleep(USUAL_INTERVAL).await;
             shared.registry.clear_reserve(Demand::Usual);
             shared.check_certificates();
+            shared.check_trust();
         }
     };
     tokio::join!(tcp, unix, checks);
@@ -57,22 +64,46 @@ async fn accept_tcp(
     options: &TcpOptions,
     handshakes: &mut JoinSet<()>,
 ) -> io::Result<()> {
-    let (stream, _) = listener.accept().await?;
+    let (stream, peer) = listener.accept().await?;
     if options.set(&stream).is_err() {
         // The client is gone already.
         return Ok(());
     }
-    let place = admit(shared).await;
-    let Some(tls) = shared.security.tls().cloned() else {
-        return start_plain(shared, stream.into_std()?, place);
-    };
-    handshakes.spawn(start_tls(Arc::clone(shared), tls, stream, place));
+    if let Some(tls) = shared.security.tls().cloned() {
+        let place = admit(shared).await;
+        handshakes.spawn(start_tls(Arc::clone(shared), tls, stream, place));
+        return Ok(());
+    }
+
+    let ip = peer.ip().to_canonical();
+    if shared.trust.is_permanent(peer) {
+        return start_plain(shared, stream.into_std()?, Caller::Trusted).await;
+    }
+    if shared.is_machine_of_node(ip) {
+        return start_plain(shared, stream.into_std()?, Caller::Remote(ip)).await;
+    }
+
+    // Tasks that have ended during the wait for this connection must not count.
+    while handshakes.try_join_next().is_some() {}
+    if handshakes.len() < MAX_STRANGERS {
+        handshakes.spawn(start_stranger(Arc::clone(shared), stream, ip));
+    } else {
+        strangers::drop_surplus(shared);
+    }
     Ok(())
+}
+
+async fn start_stranger(shared: Arc<Shared>, stream: TcpStream, ip: IpAddr) {
+    let Some(stream) = strangers::examine(&shared, stream, ip).await else {
+        return;
+    };
+    let started = async { start_plain(&shared, stream.into_std()?, Caller::Remote(ip)).await };
+    pause_after_error(started.await).await;
 }
 
 async fn accept_unix(shared: &Arc<Shared>, listener: &UnixListener) -> io::Result<()> {
     let (stream, _) = listener.accept().await?;
-    start_plain(shared, stream.into_std()?, admit(shared).await)
+    start_plain(shared, stream.into_std()?, Caller::Trusted).await
 }
 
 async fn pause_after_error(started: io::Result<()>) {
@@ -94,13 +125,14 @@ async fn admit(shared: &Shared) -> ConnectionPermit {
     }
 }
 
-fn start_plain(
+async fn start_plain(
     shared: &Arc<Shared>,
     stream: impl Into<OwnedFd>,
-    place: ConnectionPermit,
+    caller: Caller,
 ) -> io::Result<()> {
+    let place = admit(shared).await;
     let socket = Socket::plain(stream)?;
-    let _reported = connection::spawn(Arc::clone(shared), socket, place, None);
+    let _reported = connection::spawn(Arc::clone(shared), socket, place, caller);
     Ok(())
 }
 
@@ -118,10 +150,14 @@ async fn start_tls(shared: Arc<Shared>, tls: Tls, stream: TcpStream, place: Conn
             return shared.logged.refused_handshake(from, &reason);
         }
     };
-    let certificate = stream.peer();
+    // The handshake demands a certificate.
+    let Some(certificate) = stream.peer() else {
+        return shared.counters().refuse(RefusalReason::Tls);
+    };
     match Socket::tls(stream) {
         Ok(socket) => {
-            let _reported = connection::spawn(shared, socket, place, certificate);
+            let _reported =
+                connection::spawn(shared, socket, place, Caller::Certified(certificate));
         }
         Err(reason) => tracing::warn!("accept: {reason}"),
     }

@@ -3,6 +3,7 @@
 //! A panic ends this thread only. It drops the session, which frees the write lock.
 
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
@@ -30,14 +31,24 @@ use crate::status::counters::RefusalReason;
 use crate::status::line::LineHandle;
 
 /// A fatal TLS alert that the user's client reports: `no_application_protocol`.
-const NO_TLS_HERE: [u8; 7] = [21, 3, 3, 0, 2, 2, 120];
+pub(super) const NO_TLS_HERE: [u8; 7] = [21, 3, 3, 0, 2, 2, 120];
+
+/// Why a connection was accepted.
+#[derive(Debug)]
+pub(super) enum Caller {
+    /// It comes from this machine or from `trusted_networks`.
+    Trusted,
+    Certified(Peer),
+    /// It comes from another machine without TLS, whose rights can change.
+    Remote(IpAddr),
+}
 
 /// Fails if no thread can be started. The status and the log then report that shortage.
 pub(super) fn spawn(
     shared: Arc<Shared>,
     socket: Socket,
     place: ConnectionPermit,
-    certificate: Option<Peer>,
+    caller: Caller,
 ) -> io::Result<()> {
     if !place.attach(LineHandle::Socket(socket.handle())) {
         return Ok(());
@@ -45,7 +56,7 @@ pub(super) fn spawn(
 
     let state = Arc::clone(&shared.state);
     let started = start_thread(move || {
-        serve(&shared, socket, place, certificate.as_ref());
+        serve(&shared, socket, place, &caller);
     });
     if let Err(reason) = &started {
         *state.thread_failure.lock() = Some((Instant::now(), reason.to_string()));
@@ -65,8 +76,13 @@ fn serve(
     shared: &Arc<Shared>,
     mut socket: Socket,
     place: ConnectionPermit,
-    certificate: Option<&Peer>,
+    caller: &Caller,
 ) -> Option<()> {
+    let (certificate, remote) = match caller {
+        Caller::Trusted => (None, None),
+        Caller::Certified(peer) => (Some(peer), None),
+        Caller::Remote(ip) => (None, Some(*ip)),
+    };
     let version = handshake(shared, &mut socket)?;
     let (settings, level) = if place.is(Origin::Own) {
         (&shared.own_channels, Level::Own)
@@ -78,7 +94,7 @@ fn serve(
     let channel = Channel::new(socket, Arc::clone(settings), place.number).ok()?;
     let _listed = certificate.map(|it| shared.certified.add(place.number, it, channel.controls()));
     let client = Client::new(shared, channel, level, certificate, version);
-    let introduced = client.serve(&place);
+    let introduced = client.serve(&place, remote);
     if introduced.is_err() && place.is(Origin::Dismissed) {
         // With this code, a client repeats an unanswered request on a new connection. No PIPELINE
         // has begun here, because a relay is never dismissed.
@@ -114,10 +130,21 @@ fn handshake(shared: &Shared, socket: &mut Socket) -> Option<u64> {
 
 impl Client<'_> {
     /// Answers requests until another node introduces itself.
-    fn serve(&self, place: &ConnectionPermit) -> Result<peer_streams::Introduction, Closed> {
+    fn serve(
+        &self,
+        place: &ConnectionPermit,
+        remote: Option<IpAddr>,
+    ) -> Result<peer_streams::Introduction, Closed> {
         let (request, mut state) = (&mut Request::default(), ClientState::New);
         while !place.is(Origin::Dismissed) {
             self.channel.receive(request, state)?;
+            if let Some(ip) = remote
+                && let Err(why) = self.shared.check_trusted(ip, request.kind(), &request.body)
+            {
+                self.channel.refuse(RefusalReason::Untrusted, why);
+                return Err(Closed);
+            }
+
             let is_first = state == ClientState::New;
             if let Some(introduction) = peer_streams::Introduction::of(request, is_first) {
                 return match self.permission.check_kind(request.kind()) {
@@ -140,7 +167,12 @@ impl Client<'_> {
                 {
                     self.turn_away();
                 }
-                RequestKind::OPEN => self.open(place, request)?,
+                RequestKind::OPEN => {
+                    let sessions = &self.shared.trust.sessions;
+                    let _listed =
+                        remote.map(|ip| sessions.add(place.number, ip, self.channel.controls()));
+                    self.open(place, request)?;
+                }
                 RequestKind::PIPELINE => self.answer_relay(place, request)?,
                 RequestKind::CLIENT if request.body == SIZED_TEXT_CLIENT.to_le_bytes() => {
                     self.channel.allow_sized_text();

@@ -23,6 +23,7 @@ mod registry;
 mod revoke;
 pub(crate) mod status_document;
 mod status_request;
+mod trust;
 
 use std::io;
 use std::sync::Arc;
@@ -37,8 +38,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use self::certified::CertifiedConnections;
+use self::connection::Caller;
 use self::listener::Listeners;
 use self::registry::{Capacity, Origin, Registry};
+use self::trust::Trust;
 use crate::channel::{ChannelSettings, Socket, TcpOptions};
 use crate::config::{ExtraConfig, NodeConfig};
 use crate::error::HostError;
@@ -87,8 +90,11 @@ struct Shared {
     authorizer: PeerAuthorizer,
     registry: Registry,
     certified: CertifiedConnections,
+    trust: Trust,
     /// For refusals, which may come by the thousand.
     logged: LogLimiter,
+    /// Strangers have their own, so that they cannot use up the other.
+    strangers_logged: LogLimiter,
     /// The members to report if raft knows none, as on a spare. A first node that has lost its disk
     /// would take an empty list as proof that no cluster exists, and create a new one.
     known_members: Mutex<Vec<NodeInfo>>,
@@ -130,10 +136,12 @@ impl Server {
             own_channels: Arc::new(own_channels.without_idle_timeout()),
             backend: backend.subscribe(),
             authorizer: PeerAuthorizer::new(security.clone()),
+            trust: Trust::new(config, extra, &security),
             security,
             registry: Registry::new(capacity(config, extra, &state)),
             certified: CertifiedConnections::default(),
             logged: LogLimiter::default(),
+            strangers_logged: LogLimiter::default(),
             known_members: Mutex::default(),
             handshake_timeout: Duration::from_secs_f64(config.handshake_timeout),
             busy_timeout: Duration::from_millis(config.busy_timeout_ms.into()),
@@ -237,7 +245,7 @@ impl LocalConnector {
             Arc::clone(&self.0),
             Socket::plain(theirs.into_std()?)?,
             place,
-            None,
+            Caller::Trusted,
         )?;
         Ok(PeerClient::over(Box::new(ours), timeout))
     }

@@ -114,6 +114,11 @@ pub(super) const fn is_public_or_of_peer(kind: RequestKind) -> bool {
     matches!(class(kind), Some(Class::Public | Class::Peer))
 }
 
+/// Returns true for a request that every client may send.
+pub(super) const fn is_public(kind: RequestKind) -> bool {
+    matches!(class(kind), Some(Class::Public))
+}
+
 /// Nobody may send a request that has no class.
 const fn class(kind: RequestKind) -> Option<Class> {
     use RequestKind as Kind;

@@ -11,6 +11,8 @@ pub(crate) enum RefusalReason {
     Handshake,
     /// No valid certificate, or no TLS.
     Tls,
+    /// No TLS, and a machine that the node does not trust.
+    Untrusted,
     /// An invalid database name.
     DatabaseName,
     /// A second OPEN.
@@ -41,10 +43,11 @@ pub(crate) enum RefusalReason {
     SlowReader,
 }
 
-const REASONS: [(RefusalReason, &str); 17] = [
+const REASONS: [(RefusalReason, &str); 18] = [
     (RefusalReason::Connections, "connections"),
     (RefusalReason::Handshake, "handshake"),
     (RefusalReason::Tls, "tls"),
+    (RefusalReason::Untrusted, "untrusted"),
     (RefusalReason::DatabaseName, "database_name"),
     (RefusalReason::SecondOpen, "second_open"),
     (RefusalReason::DeadStatement, "dead_statement"),

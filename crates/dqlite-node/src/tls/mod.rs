@@ -13,9 +13,12 @@ mod reload;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use dqlite_tls::{Files, MinVersion, Peer, Secret, SecretSource, Tls, TlsError};
 use serde_json::{Value, json};
+use tokio::net::lookup_host;
+use tokio::time::timeout;
 
 pub(crate) use self::reload::{CertificateReloader, reload};
 use crate::config::address;
@@ -24,13 +27,17 @@ use crate::config::{NodeConfig, TlsVersion};
 use crate::error::HostError;
 use crate::time::unix_ms;
 
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The certificates of a node and the permissions of others. Without TLS there are no certificates,
-/// and every client may do everything.
+/// and every client on a trusted machine may do everything.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Security {
     active: Option<Arc<ActiveTls>>,
     /// True if other machines can reach a node without TLS.
     is_exposed: bool,
+    /// The addresses by which other nodes recognise this one. With TLS they need none.
+    sources: Arc<[IpAddr]>,
 }
 
 #[derive(Debug)]
@@ -50,6 +57,7 @@ impl Security {
             return Ok(Self {
                 active: None,
                 is_exposed: !is_loopback(&host),
+                sources: Arc::default(),
             });
         };
         let admins = AdminNames(config.tls_admin.clone());
@@ -69,10 +77,34 @@ impl Security {
         Ok(Self {
             active: Some(active),
             is_exposed: false,
+            sources: Arc::default(),
         })
     }
 
-    /// Returns true if everybody who reaches the port can read and write all data.
+    /// Resolves the node's own address, from which its connections start. Behind NAT that belongs
+    /// to another machine, and the address of the listener takes its place.
+    pub(crate) async fn with_sources(mut self, config: &NodeConfig) -> Self {
+        if !self.is_exposed {
+            return self;
+        }
+
+        let mut places = vec![config.address.clone(), config.listen_address()];
+        places.dedup();
+        let mut sources = Vec::new();
+        for place in places {
+            let found = timeout(RESOLVE_TIMEOUT, lookup_host(place)).await;
+            sources.extend(found.into_iter().flatten().flatten().map(|it| it.ip()));
+        }
+        self.sources = sources.into();
+        self
+    }
+
+    /// The addresses from which connections to other nodes should start.
+    pub(crate) fn sources(&self) -> &[IpAddr] {
+        &self.sources
+    }
+
+    /// Returns true if other machines can reach the port, and it has no TLS.
     pub(crate) fn is_exposed(&self) -> bool {
         self.is_exposed
     }

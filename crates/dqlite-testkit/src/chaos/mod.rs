@@ -181,6 +181,7 @@ fn describe(
         &settings.executable,
         addresses,
         |builder| {
+            let builder = Network::trust_clients(builder);
             let mut builder = builder.voters(voters).local_reads(settings.local_reads);
             let index = index.replace(index.get() + 1);
             builder = builder

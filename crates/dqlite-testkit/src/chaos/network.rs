@@ -14,6 +14,7 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 use std::process::Command;
 
+use dqlite::NodeBuilder;
 use nix::sched::{CloneFlags, setns, unshare};
 
 const PORT: u16 = 9001;
@@ -48,6 +49,12 @@ impl Network {
             network.connect(index)?;
         }
         Ok(network)
+    }
+
+    /// Lets a node without TLS accept the clients, which have an address of their own.
+    pub fn trust_clients(node: NodeBuilder) -> NodeBuilder {
+        // The released executable would refuse the option, but ignores the variable.
+        node.env("DQLITE_TRUSTED_NETWORKS", "10.77.0.0/24")
     }
 
     /// The address for a node.

@@ -249,7 +249,8 @@ fn start() -> Cluster {
 /// Starts each node in a network of its own.
 fn start_within(network: &Network) -> Cluster {
     let addresses: Vec<String> = (0..NODES).map(|index| network.address(index)).collect();
-    let cluster = Cluster::describe_at(Path::new(EXECUTABLE), &addresses, |node| node).unwrap();
+    let cluster =
+        Cluster::describe_at(Path::new(EXECUTABLE), &addresses, Network::trust_clients).unwrap();
     for index in 0..NODES {
         let started = network.within(index, || cluster.start_node(index));
         started.unwrap().unwrap();

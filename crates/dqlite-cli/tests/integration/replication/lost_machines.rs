@@ -20,6 +20,7 @@ const INSERT: &str = "INSERT INTO t VALUES (1)";
 
 fn start(network: &Network, options: fn(NodeBuilder) -> NodeBuilder) -> (Cluster, Config) {
     let addresses: Vec<String> = (0..NODES).map(|index| network.address(index)).collect();
+    let options = |node| options(Network::trust_clients(node));
     let cluster = Cluster::describe_at(Path::new(EXECUTABLE), &addresses, options).unwrap();
     for index in 0..NODES {
         let started = network.within(index, || cluster.start_node(index));

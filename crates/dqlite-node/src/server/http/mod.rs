@@ -3,7 +3,7 @@
 mod relay_link;
 
 use std::io;
-use std::net::TcpListener;
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -52,12 +52,6 @@ pub(super) fn listen(
     let failed = |reason| HostError::bind_option("http_address", &address, &reason);
     let socket = TcpListener::bind(&address).map_err(failed)?;
     let listener = service(shared).and_then(|service| service.listen(socket, access));
-
-    if shared.security.tls().is_none() && !is_loopback(&address::host(&address)) {
-        let text = "everybody who reaches http_address can read and write all data; set secret or \
-                    tls_cert";
-        shared.state.warn("unencrypted", text.to_owned());
-    }
     listener.map(Some).map_err(failed)
 }
 
@@ -127,6 +121,16 @@ fn access(
     };
 
     let host = address::host(address);
+    let has_networks = extra
+        .trusted_networks
+        .as_ref()
+        .is_some_and(|it| !it.is_empty());
+    if !is_loopback(&host) && security.tls().is_none() && !has_networks {
+        let reason = "other machines can reach it: set secret or tls_cert, so that clients need a \
+                      token, or list their machines in trusted_networks";
+        return Err(complain("http_address", address, reason.to_owned()));
+    }
+
     let needs_tls = security.tls().is_some() || certificate.is_some();
     let allows_plain = !needs_tls || is_loopback(&host) || extra.http_behind_proxy;
     if !allows_plain && certificate.is_none() {
@@ -189,6 +193,15 @@ impl Host for ThisNode {
 
     fn tls(&self) -> Option<&Tls> {
         self.security.tls()
+    }
+
+    fn check_trusted(&self, client: SocketAddr) -> Result<(), String> {
+        let shared = self.shared.upgrade().ok_or("the node has stopped")?;
+        shared.check_http_client(client).map_err(|why| why.message)
+    }
+
+    fn sources(&self) -> &[IpAddr] {
+        self.security.sources()
     }
 
     fn revoked(&self) -> Arc<dyn Revocations> {
