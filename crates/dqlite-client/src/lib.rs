@@ -207,9 +207,9 @@ pub use transport::security::answered_in_tls;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::support::duration;
-    pub use crate::transport::socket::is_own_address;
     #[cfg(feature = "tokio")]
     pub use crate::transport::source::connect_from;
+    pub use crate::transport::source::is_own_address;
 }
 
 /// Non-blocking connections for callers with their own event loop.

@@ -6,7 +6,6 @@ use std::str::FromStr;
 use serde_json::Value;
 
 use crate::Options;
-use crate::options::is_given;
 
 /// The variable that gives `trusted_networks` its default.
 pub const TRUSTED_NETWORKS_VARIABLE: &str = "DQLITE_TRUSTED_NETWORKS";
@@ -68,7 +67,7 @@ pub fn add_trusted_networks(options: &mut Options, variable: Option<&str>) {
         .filter(|it| !it.is_empty())
         .map(Value::from)
         .collect();
-    if !networks.is_empty() && !is_given(options, "trusted_networks") {
+    if !networks.is_empty() && options.get("trusted_networks").is_none_or(Value::is_null) {
         options.insert("trusted_networks".to_owned(), networks.into());
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
-use super::source;
+use super::source::{self, is_own_address};
 use crate::address::{Address, Endpoint};
 use crate::error::{AttemptKind, reason};
 use crate::platform;
@@ -48,17 +48,6 @@ impl Target {
     pub(crate) fn is_on_this_machine(&self) -> bool {
         self.address.as_socket().is_none_or(is_own_address)
     }
-}
-
-/// Returns true for an address of this machine.
-pub fn is_own_address(target: SocketAddr) -> bool {
-    if target.ip().is_loopback() {
-        return true;
-    }
-
-    // The system chooses an own address as the source for that same address, and sends nothing.
-    // A successful `bind` would prove less: `ip_nonlocal_bind` allows each address.
-    source::usual(target) == Some(target.ip())
 }
 
 impl From<SockAddr> for Target {

@@ -8,7 +8,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSo
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::socket::is_own_address;
 use crate::address::Address;
 
 /// The addresses of a client's hosts that are given by name.
@@ -16,6 +15,17 @@ use crate::address::Address;
 pub(crate) struct NamedHosts {
     ips: Mutex<Vec<IpAddr>>,
     is_wanted: AtomicBool,
+}
+
+/// Returns true for an address of this machine.
+pub fn is_own_address(target: SocketAddr) -> bool {
+    if target.ip().is_loopback() {
+        return true;
+    }
+
+    // The system chooses an own address as the source for that same address, and sends nothing.
+    // A successful `bind` would prove less: `ip_nonlocal_bind` allows each address.
+    usual(target) == Some(target.ip())
 }
 
 /// Returns the first of `candidates` that is an address of this machine and can reach `target`.
@@ -37,7 +47,7 @@ pub(crate) fn choose(target: SocketAddr, candidates: &[IpAddr]) -> Option<IpAddr
 }
 
 /// The address from which the system connects to `target`.
-pub(super) fn usual(target: SocketAddr) -> Option<IpAddr> {
+fn usual(target: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = match target {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
