@@ -340,6 +340,7 @@ def test_member_that_was_away_follows_a_leader_that_it_does_not_know(
 ):
     first = start_one(network)
     away = add(network, first, 2, until)
+    until((away.folder / "data/cluster-id").exists)
     away.run("node.stop()")
 
     new = add(network, first, 3, until)
