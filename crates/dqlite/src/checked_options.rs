@@ -139,6 +139,12 @@ impl CheckedOptions {
         }
     }
 
+    /// Returns true if the node has TLS, or if the program has named the networks that it trusts.
+    pub(crate) fn is_protected(&self) -> bool {
+        let names = ["secret", "secret_file", "tls_cert", "trusted_networks"];
+        names.iter().any(|name| is_given(&self.sent, name))
+    }
+
     pub(crate) fn start_timeout(&self) -> Duration {
         Duration::from_secs_f64(self.supervisor.start_timeout)
     }

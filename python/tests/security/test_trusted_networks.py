@@ -170,7 +170,7 @@ def test_unit_has_the_variable():
 
 def test_malformed_network_prevents_the_start(tmp_path, addresses, monkeypatch):
     [address] = addresses(1)
-    with pytest.raises(dqlite.Error, match="prefix length"):
+    with pytest.raises(dqlite.Error, match="network such as"):
         dqlite.Node(address, tmp_path, trusted_networks=["10.0.0.0/33"])
 
     monkeypatch.setenv("DQLITE_TRUSTED_NETWORKS", "h1")

@@ -8,8 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
 use super::value_type::ValueType::{
     Address, AddressList, Bool, DnsName, Environment, Integer, Keepalive, Keyword, ListenAddress,
-    NamePatterns, Networks, OddInteger, Path, PathOrBool, PowerOfTwo, RestartLimit, Retention, Seconds,
-    Secret, UnsignedId,
+    NamePatterns, Networks, OddInteger, Path, PathOrBool, PowerOfTwo, RestartLimit, Retention,
+    Seconds, Secret, UnsignedId,
 };
 use super::{
     Complaint, InitialState, LogLevel, OnDamage, OptionSpec, RestartPolicy, TlsVersion, TraceSql,

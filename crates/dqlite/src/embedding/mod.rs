@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dqlite_client::{Config, Consistency};
 use dqlite_control::Options;
-use dqlite_control::options::{Complaint, UnixSocket, is_given};
+use dqlite_control::options::{Complaint, UnixSocket};
 use serde_json::Value;
 
 use self::place::{Place, find_place, is_loopback, stored_address};
@@ -135,13 +135,7 @@ impl Embedding {
         let Some(first) = members.first() else {
             return Ok(());
         };
-        let node = &self.node(first)?.options.node;
-        let has_tls =
-            node.secret.is_some() || node.secret_file.is_some() || node.tls_cert.is_some();
-        if has_tls
-            || is_given(&self.options, "trusted_networks")
-            || std::env::var_os("DQLITE_TRUSTED_NETWORKS").is_some_and(|it| !it.is_empty())
-        {
+        if self.node(first)?.options.is_protected() {
             return Ok(());
         }
 
