@@ -9,9 +9,7 @@ use std::sync::{Arc, LazyLock};
 use dqlite_log::message::{Decoder, Frame};
 use dqlite_log::names::{SegmentName, SnapshotName};
 use dqlite_log::snapshot::{self, Description};
-use dqlite_log::{
-    Entry, EntryKind, Loaded, Member, Position, Role, SimulatedDirectory, Tolerance, Writer,
-};
+use dqlite_log::{Entry, EntryKind, Loaded, Member, Position, Role, SimulatedDirectory, Writer};
 
 type Files = BTreeMap<String, Vec<u8>>;
 
@@ -28,7 +26,6 @@ pub(crate) fn loader(data: &[u8]) {
         directory.put(name, bytes);
     }
     let loaded = load(&directory);
-    assert_eq!(loaded.damage.is_empty(), loaded.needs == Tolerance::None);
     let covered = loaded.snapshot.as_ref().map_or(0, |it| it.name.last.index);
     let (first, end) = (loaded.first_index(), loaded.end());
     assert!((1..=covered + 1).contains(&first) && covered <= end.index);

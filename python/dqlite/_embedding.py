@@ -130,6 +130,14 @@ class Embedding:
                 self._start_if_needed()
                 self._is_reachable = True
 
+    def check_node(self) -> None:
+        """Fail with its reason if a single node stays down. A connection would only time out."""
+        if self.size == 1 and self._node is not None and self._node.state == "failed":
+            try:
+                self._node.wait_ready(0)
+            except exceptions.NodeNotRunningError as error:
+                raise exceptions.OperationalError(str(error), outcome="not_sent") from None
+
     def after_fork(self) -> None:
         """Replace the lock, which another thread of the parent may have held."""
         self._lock = threading.Lock()

@@ -68,7 +68,7 @@ class NodeOptions(TypedDict, total=False):
     block_size_bytes: power of two, 512 to 262144
         Writes to the log are multiples of this size; by default 4 KiB.
     auto_recovery: true or false
-        Lets raft move corrupt log segments aside. By default only a single voter does so.
+        Has no effect: a node always drops a torn last write, and never a corrupt one.
     worker_threads: integer, 4 to 128; default 16
         Has no effect: each client has its own thread.
     on_damage: rejoin, fail; default rejoin

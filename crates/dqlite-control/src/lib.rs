@@ -38,6 +38,10 @@ pub const VERSION: u32 = 1;
 /// The longest line that either side accepts, including the line feed.
 pub const LINE_BYTES_MAX: usize = 1 << 20;
 
+/// The code of [`FromNode::Fatal`] for damaged data that no other voter has.
+#[doc(hidden)]
+pub const NEEDS_RECOVERY: &str = "needs_recovery";
+
 /// The error for the start of a node on macOS or Windows.
 #[doc(hidden)]
 pub const NODES_NEED_LINUX: &str = "nodes run only on Linux, and dqlite is a client on this \

@@ -302,7 +302,7 @@ pub enum FromNode {
     },
     /// The watchdog ends the process next.
     Watchdog {
-        /// The reason: `mute` or `detached`.
+        /// The reason: `mute`, `detached` or `diverged`.
         verdict: String,
         /// The observation behind it.
         evidence: String,

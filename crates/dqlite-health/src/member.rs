@@ -150,6 +150,7 @@ impl<'s> MemberHealth<'s> {
     /// What is wrong with this member, or with the work that it does as the leader.
     pub fn problem(&self) -> Option<Problem> {
         self.redundancy_problem()
+            .or_else(|| divergence_problem(self.report()?))
             .or_else(|| memory_problem(self.report()?))
             .or_else(|| work_problem(self.report()?))
     }
@@ -263,6 +264,20 @@ fn damage_problem(report: &Report) -> Option<Problem> {
         names.join(", ")
     );
     Some(Problem::new("has damaged databases", detail))
+}
+
+fn divergence_problem(report: &Report) -> Option<Problem> {
+    let folder = report.disk.as_ref()?.diverged.first()?;
+    let detail = format!(
+        "a machine was probably restored from an image. The writes are in the folder {folder} of \
+         this member's data directory. To read them, copy that folder to COPY, run `dqlite recover \
+         COPY --apply` and `dqlite serve --data-dir COPY --address 127.0.0.1:9009`, and connect to \
+         that address. Then remove the folder"
+    );
+    Some(Problem::new(
+        "has committed writes that the cluster has lost",
+        detail,
+    ))
 }
 
 fn state_problem(report: &Report) -> Option<Problem> {

@@ -104,6 +104,9 @@ pub(super) struct Disk {
     pub(super) damaged_count: u64,
     #[serde(default, skip_serializing)]
     pub(super) damaged: Vec<String>,
+    /// The folders in the data directory with committed writes that the cluster has lost.
+    #[serde(default, skip_serializing)]
+    pub(super) diverged: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]

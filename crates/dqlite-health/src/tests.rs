@@ -231,6 +231,14 @@ async fn damaged_database_is_named_and_costs_the_redundancy() {
 }
 
 #[tokio::test]
+async fn kept_writes_degrade_a_cluster_that_has_its_redundancy() {
+    let cluster = Cluster::new(3).set(2, ("disk", "diverged"), json!(["diverged-7"]));
+    let found = cluster.is(Verdict::Degraded, "dqlite recover COPY").await;
+    assert!(found.advice.contains("the folder diverged-7"), "{found:?}");
+    assert_eq!(found.failure_tolerance, Some(1));
+}
+
+#[tokio::test]
 async fn voter_at_its_memory_limit_is_no_lost_redundancy() {
     let cluster = Cluster::new(3).set(3, ("process", "rss"), 20);
     let found = cluster.is(Verdict::Degraded, "memory limit").await;

@@ -13,6 +13,7 @@
 //! | [`Loaded::repair`] | cleans up after a crash |
 //! | [`Writer`] | appends to the log, and truncates it |
 //! | [`Metadata`] | stores the term and the vote |
+//! | [`CommitHistory`] | says which entries a node knows as committed, also after a restart |
 //! | [`snapshot`] | writes and reads snapshots, and removes the files that they replace |
 //! | [`message`] | encodes and decodes the messages between nodes |
 //!
@@ -29,6 +30,8 @@
 //! | `open-1` | an open segment of libdqlite, whose number is only a counter |
 
 mod block_writer;
+mod commit_file;
+mod commit_history;
 mod damage;
 mod directory;
 mod encoding;
@@ -43,6 +46,8 @@ pub mod snapshot;
 mod writer;
 
 pub use block_writer::replace_file;
+pub use commit_file::CommitFile;
+pub use commit_history::{CommitHistory, Seen};
 pub use damage::Damage;
 #[cfg(target_os = "linux")]
 pub use directory::SystemDirectory;
@@ -50,7 +55,7 @@ pub use directory::{
     BadBlock, BadWrite, Directory, File, SimulatedDirectory, is_lack_of_space, read_start,
 };
 pub use entry::{Entry, EntryKind, Position};
-pub use load::{Loaded, LoadedSnapshot, Tolerance, load, load_best};
+pub use load::{Loaded, LoadedSnapshot, load, load_best};
 pub use members::{Member, Role};
 pub use metadata::Metadata;
 pub use writer::{SEGMENT_BYTES, SPARES, Spares, Writer};

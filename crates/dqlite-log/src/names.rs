@@ -10,6 +10,7 @@
 //! checksum-T-I-MS        its checksum, if it is not compressed
 //! pages                  the pages to which snapshots of format 2 refer
 //! tmp-reserve            space for the next snapshot, in case that the disk fills up
+//! tmp-committed          the entries that are known as committed
 //! tmp-*                  spare segments and unfinished files, which each start removes
 //! corrupt-NS-*           damaged files that were set aside at the time NS
 //! ```
@@ -29,8 +30,10 @@ pub const PAGES: &str = "pages";
 pub const ASIDE_PREFIX: &str = "corrupt-";
 /// The names of files that each start removes begin with this.
 pub const TEMPORARY_PREFIX: &str = "tmp-";
-/// The only temporary file that a start keeps. Older versions remove it.
+/// A temporary file that a start keeps. Older versions remove it.
 pub const RESERVE: &str = "tmp-reserve";
+/// The history of the commits. A start keeps it, too, and older versions remove it.
+pub const COMMITTED: &str = "tmp-committed";
 /// The spare segments have this prefix and a number. A start removes them.
 pub const SPARE_PREFIX: &str = "tmp-segment-";
 const SNAPSHOT_PREFIX: &str = "snapshot-";

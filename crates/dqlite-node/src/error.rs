@@ -45,6 +45,14 @@ pub enum HostError {
         /// The error in it.
         reason: String,
     },
+    /// The data is damaged, and no other voter has it. No restart changes that.
+    #[error("{}: {reason}", path.display())]
+    NeedsRecovery {
+        /// The directory.
+        path: PathBuf,
+        /// The damage, and the ways out.
+        reason: String,
+    },
     /// This node may not start with the directory.
     #[error("data directory {}: {refusal}", path.display())]
     Refused {
@@ -140,7 +148,7 @@ pub enum StartRefusal {
 /// The reason why the process must end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchdogVerdict {
-    /// `mute` or `detached`.
+    /// `mute`, `detached` or `diverged`.
     pub name: &'static str,
     /// The observations behind it.
     pub evidence: String,
@@ -152,7 +160,9 @@ impl HostError {
         match self {
             Self::Config(_) => Stage::Config,
             Self::Locked { .. } => Stage::Lock,
-            Self::DataDir { .. } | Self::Damaged { .. } => Stage::DataDir,
+            Self::DataDir { .. } | Self::Damaged { .. } | Self::NeedsRecovery { .. } => {
+                Stage::DataDir
+            }
             Self::Bind { .. } => Stage::Bind,
             Self::Tls(_) => Stage::Tls,
             Self::Start(_) | Self::Wedged(_) | Self::Bug(_) => Stage::Start,
@@ -173,6 +183,7 @@ impl HostError {
             Self::DataDir { full: true, .. } => "disk_full",
             Self::DataDir { .. } => "not_usable",
             Self::Damaged { .. } => "damaged",
+            Self::NeedsRecovery { .. } => dqlite_control::NEEDS_RECOVERY,
             Self::Tls(_) => "bad_certificates",
             Self::Bind { taken: true, .. } => "address_taken",
             Self::Bind { .. } => "cannot_listen",
@@ -200,7 +211,10 @@ impl HostError {
             Self::DataDir { full: true, .. } => exit::DISK_FULL,
             Self::Bind { .. } => exit::ADDRESS_TAKEN,
             Self::Tls(_) => exit::TLS,
-            Self::DataDir { .. } | Self::Damaged { .. } | Self::Start(_) => exit::DAMAGED,
+            Self::DataDir { .. }
+            | Self::Damaged { .. }
+            | Self::NeedsRecovery { .. }
+            | Self::Start(_) => exit::DAMAGED,
             Self::Refused {
                 refusal: StartRefusal::Left { .. },
                 ..

@@ -1,12 +1,13 @@
 //! The handle through which other threads use raft.
 
+use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use dqlite_log::SimulatedDirectory;
+use dqlite_log::{CommitHistory, SimulatedDirectory};
 use parking_lot::Mutex;
 
 use crate::disk_writes::DiskWrites;
@@ -146,6 +147,32 @@ impl Raft {
     /// The leader and the members.
     pub fn topology(&self) -> Topology {
         self.shared.topology()
+    }
+
+    /// The stored entries that this node knows as committed.
+    pub fn history(&self) -> CommitHistory {
+        self.shared.history.lock().clone()
+    }
+
+    /// Compares the history of a node that opens a stream. Returns false if that node is a rival.
+    ///
+    /// A former rival is none any more if it has got its right directory back.
+    pub fn agrees_with(&self, id: u64, history: &CommitHistory) -> bool {
+        let agrees = !self.shared.history.lock().contradicts(history);
+
+        let mut rivals = self.shared.rivals.lock();
+        if agrees {
+            rivals.remove(&id);
+        } else {
+            rivals.insert(id);
+        }
+        agrees
+    }
+
+    /// The ids of the nodes that have other entries in the place of those that this node knows as
+    /// committed. Raft gets none of their messages.
+    pub fn rivals(&self) -> BTreeSet<u64> {
+        self.shared.rivals.lock().clone()
     }
 
     /// How the writes to the disk are getting on.

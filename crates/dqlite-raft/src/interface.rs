@@ -38,8 +38,6 @@ pub struct Config {
     /// A follower waits between one and two of these for a message, and longer under pressure. No
     /// lease is longer.
     pub election_timeout: Duration,
-    /// Sets a damaged end of the log aside, instead of failing.
-    pub auto_recovery: bool,
     /// The size of writes to the log; `None` is 4 KiB.
     pub block_bytes: Option<usize>,
     /// Compresses new snapshots. Both formats are read.
@@ -141,6 +139,11 @@ pub trait StateMachine: Send + Sync {
     fn apply(&self, index: u64, entry: &[u8]) -> io::Result<Expansion>;
     /// Tells the index of the entry that `apply` has just applied.
     fn record_entry(&self, _index: u64, _entry: &[u8]) {}
+    /// A number that tells a checked entry from other writes. It is the same on all nodes, with
+    /// differences and with whole pages.
+    fn fingerprint(&self, _entry: &[u8]) -> u64 {
+        0
+    }
     /// Tells the last index of the snapshot that has just become the state.
     fn record_snapshot(&self, _index: u64) {}
     /// What this node does with differences. That never changes while raft runs.

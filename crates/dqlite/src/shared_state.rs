@@ -84,6 +84,9 @@ pub(crate) struct NodeFailure {
     /// True if the process was killed from outside during its start.
     #[serde(default)]
     pub(crate) was_killed: bool,
+    /// True if its data is damaged, and no other voter has it.
+    #[serde(default)]
+    pub(crate) needs_recovery: bool,
 }
 
 impl NodeFailure {
@@ -94,6 +97,7 @@ impl NodeFailure {
             tried: Vec::new(),
             launch: false,
             was_killed: false,
+            needs_recovery: false,
         }
     }
 }

@@ -253,6 +253,7 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
                 _server.make_reachable(cluster, self.alias)
             else:
                 _server.serve_for_request(cluster, self.alias)
+            cluster.check_node()
 
         arguments = (dict(conn_params), self.enforces_foreign_keys)
         checked = shared_options(self.alias, arguments, partial(self._options, conn_params))

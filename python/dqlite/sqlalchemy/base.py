@@ -168,6 +168,7 @@ class BaseDialect(SQLiteDialect_pysqlite):
         """Open a connection. If any node answers reads, the first write searches the leader."""
         if cargs and isinstance(cargs[0], Embedding):
             _check_security(cargs[0], cparams)
+            cargs[0].check_node()
 
         self._take_read_level(cparams)
         control = _transactions.EngineControl(

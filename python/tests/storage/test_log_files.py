@@ -17,7 +17,7 @@ from dqlite.testing import Cluster
 
 @pytest.fixture
 def alone(tmp_path):
-    options = {"restart": "never", "auto_recovery": False, "snapshot_threshold": 1024}
+    options = {"restart": "never", "snapshot_threshold": 1024}
     with Cluster(tmp_path, size=1, **options) as cluster:
         yield cluster
 
@@ -38,7 +38,7 @@ def crash(cluster) -> Path:
 
 
 def query_after_start(address, directory, sql):
-    node = dqlite.Node(address, directory, restart="never", auto_recovery=False)
+    node = dqlite.Node(address, directory, restart="never")
     with node, node.connect("app") as conn:
         return conn.fetchval(sql)
 

@@ -148,7 +148,7 @@ options! {
         snapshot_compression: Option<bool> = None, Bool;
         /// Writes to the log are multiples of this size; by default 4 KiB.
         block_size_bytes: Option<u32> = None, PowerOfTwo(512, 256 * KIB);
-        /// Lets raft move corrupt log segments aside. By default only a single voter does so.
+        /// Has no effect: a node always drops a torn last write, and never a corrupt one.
         auto_recovery: Option<bool> = None, Bool;
         /// Has no effect: each client has its own thread.
         worker_threads: u32 = 16, Integer(4, 128);

@@ -12,7 +12,6 @@
 //! open-020   Unreachable   lies after the lost entries 17 to 19
 //! ```
 
-use super::Tolerance;
 use super::placement::PlacedSegment;
 use crate::entry::{EntryKind, Position};
 use crate::names::SegmentName;
@@ -75,31 +74,6 @@ pub(super) fn judge(base: Position, segments: Vec<PlacedSegment>) -> Vec<(Placed
 
     assert_has_no_gap(base, &judged);
     judged
-}
-
-/// What a caller must accept to use a log whose last readable entry is `last_index`.
-///
-/// Damage in `2-4`, with only `open-05` after it, is a damaged end. With `5-7` and `open-08`
-/// after it, the same damage lies in the middle of the log, and needs a salvage.
-pub(super) fn needed_tolerance(
-    segments: &[(PlacedSegment, Verdict)],
-    last_index: u64,
-) -> Tolerance {
-    let mut with_problem = segments.iter().filter(|(_, it)| it.problem().is_some());
-    let Some((oldest, verdict)) = with_problem.next() else {
-        return Tolerance::None;
-    };
-
-    // A missing or an inconsistent segment is no damaged end, wherever it lies.
-    let is_damaged = oldest.damage().is_some() && !matches!(verdict, Verdict::Inconsistent(_));
-    let touches_log = last_index > 0 && oldest.first_index <= last_index + 1;
-    let only_open_ones_follow = with_problem.all(|(later, _)| later.segment.name.is_open());
-
-    if is_damaged && touches_log && only_open_ones_follow {
-        Tolerance::DamagedEnd
-    } else {
-        Tolerance::Salvage
-    }
 }
 
 /// Raft numbers the loaded entries by counting them. After a gap, each would get a wrong index.

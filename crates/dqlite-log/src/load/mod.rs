@@ -5,7 +5,7 @@
 //! | 1 | `snapshots`, `segment` | read the newest intact snapshot and all segments |
 //! | 2 | `placement` | gives the entries of each segment their indexes |
 //! | 3 | `chain` | decides which segments continue the snapshot, and what the others are |
-//! | 4 | this one | reports the damage, and what a caller must tolerate |
+//! | 4 | this one | reports the damage |
 //! | 5 | `repair` | makes the files say the same |
 //!
 //! [`load`] takes the first four steps, and changes no file. So a caller can refuse a damaged
@@ -26,6 +26,8 @@ use std::{io, panic, thread};
 use self::chain::Verdict;
 use self::placement::PlacedSegment;
 use self::snapshots::{Defect, Snapshots, read_snapshots};
+use crate::commit_file::CommitFile;
+use crate::commit_history::CommitHistory;
 use crate::damage::Damage;
 use crate::directory::Directory;
 use crate::entry::{Entry, Position};
@@ -41,12 +43,12 @@ pub struct Loaded<T> {
     pub metadata: Metadata,
     /// The newest intact snapshot.
     pub snapshot: Option<LoadedSnapshot<T>>,
-    /// Damage to data that was synced. A node must not use the log without reporting it.
+    /// Damage to data that was synced. Only a salvage may use the log then.
     pub damage: Vec<Damage>,
     /// Damage that costs nothing, because the snapshot or another segment has the entries.
     pub harmless_damage: Vec<Damage>,
-    /// What a caller must accept to use the log.
-    pub needs: Tolerance,
+    /// The entries that the node has known as committed. The log has all of them.
+    pub commits: CommitHistory,
     /// True if the node has stored entries after the readable ones.
     pub is_cut: bool,
     /// All segments, by the index of their first entry.
@@ -68,20 +70,11 @@ pub struct LoadedSnapshot<T> {
     pub state: T,
 }
 
-/// How much damage a caller accepts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Tolerance {
-    /// No damage.
-    None,
-    /// Damage in the last closed segment or after it. The entries from there on are lost.
-    DamagedEnd,
-    /// Any damage.
-    Salvage,
-}
-
 /// Reads and judges a directory, and changes nothing. Fails only if the disk does.
 pub fn load<T: Send>(directory: &dyn Directory, decode: Decode<'_, T>) -> io::Result<Loaded<T>> {
     let names = directory.list()?;
+    let commits = names.contains(names::COMMITTED);
+    let commits = commits.then(|| CommitFile::read(directory)).flatten();
     let newest_snapshot = names::snapshots(&names).pop_last();
     let (snapshots, segments) = read_files(directory, &names, newest_snapshot, decode)?;
 
@@ -90,7 +83,7 @@ pub fn load<T: Send>(directory: &dyn Directory, decode: Decode<'_, T>) -> io::Re
         snapshot: snapshots.intact,
         damage: Vec::new(),
         harmless_damage: Vec::new(),
-        needs: Tolerance::None,
+        commits: CommitHistory::default(),
         is_cut: false,
         segments: Vec::new(),
         snapshot_files_to_remove: Vec::new(),
@@ -109,18 +102,10 @@ pub fn load<T: Send>(directory: &dyn Directory, decode: Decode<'_, T>) -> io::Re
     // The snapshots come first. A damaged snapshot leaves a gap before the segments after it, and
     // the report names the cause instead of the gap.
     loaded.report_snapshots(&names, snapshots.unusable);
-    if !loaded.damage.is_empty() {
-        loaded.needs = Tolerance::Salvage;
-    }
     loaded.report_segments();
-
-    assert_eq!(
-        loaded.damage.is_empty(),
-        loaded.needs == Tolerance::None,
-        "the loader needs {:?} for {:?}",
-        loaded.needs,
-        loaded.damage
-    );
+    if let Some(commits) = commits {
+        loaded.compare_with_commits(commits);
+    }
     Ok(loaded)
 }
 
@@ -150,7 +135,8 @@ pub fn load_best<T: Send>(
     };
     let older = load(directory, &decode_better)?;
 
-    let has_all = older.needs <= newest.needs && older.end() == newest.end();
+    let is_usable = older.damage.is_empty() || !newest.damage.is_empty();
+    let has_all = is_usable && older.end() == newest.end();
     Ok(if has_all { older } else { newest })
 }
 
@@ -238,7 +224,7 @@ impl<T> Loaded<T> {
         }
     }
 
-    /// Reports the damaged and the misplaced segments, and raises `needs` for them.
+    /// Reports the damaged and the misplaced segments.
     fn report_segments(&mut self) {
         for (placed, verdict) in &self.segments {
             let file = placed.segment.name.to_string();
@@ -257,9 +243,45 @@ impl<T> Loaded<T> {
             }
             self.is_cut = true;
         }
+    }
 
-        let needed = chain::needed_tolerance(&self.segments, self.end().index);
-        self.needs = self.needs.max(needed);
+    /// Keeps the history if the log has its entries. Otherwise reports the end of the log as lost.
+    ///
+    /// The segments cannot show that the newest of them is gone, or has become zeros.
+    fn compare_with_commits(&mut self, commits: CommitHistory) {
+        let (committed, end) = (commits.last(), self.end().index);
+
+        // Without a term, the history is left from raft's files that were moved away. And if
+        // damage has cut the log, the report names that cause.
+        if self.metadata.term() == 0 || self.is_cut {
+            return;
+        }
+
+        if committed.index <= end {
+            // A copy over an older copy can leave the history of another log.
+            let entry = self.log().find_map(|placed| placed.entry(committed.index));
+            if entry.is_none_or(|entry| entry.term == committed.term) {
+                self.commits = commits;
+            }
+            return;
+        }
+
+        // A disk that reports a sync too early tears a last write that the history names.
+        let is_open = (self.segments.last()).is_some_and(|(it, _)| it.segment.name.is_open());
+        if is_open && committed.index == end + 1 {
+            tracing::warn!(
+                "the last write, entry {}, is torn although it was synced; check the disk",
+                committed.index
+            );
+        } else {
+            let what = format!(
+                "ends with entry {end}, but the entries up to {} were committed; its newest \
+                 segment is missing, or has lost its end",
+                committed.index
+            );
+            self.damage.push(Damage::new("log", what));
+            self.is_cut = true;
+        }
     }
 }
 

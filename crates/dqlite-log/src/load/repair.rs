@@ -14,7 +14,7 @@ use crate::directory::{Directory, File};
 use crate::encoding::to_usize;
 use crate::entry::{Entry, EntryKind};
 use crate::members::{self, Member};
-use crate::names::{ASIDE_PREFIX, RESERVE, SegmentName, TEMPORARY_PREFIX};
+use crate::names::{ASIDE_PREFIX, COMMITTED, RESERVE, SegmentName, TEMPORARY_PREFIX};
 use crate::segment::{self, Tail};
 
 /// A file system needs up to a second to free a gigabyte, so a thread frees larger files.
@@ -22,12 +22,19 @@ const SLOW_REMOVAL_BYTES: u64 = 64 << 20;
 
 impl<T> Loaded<T> {
     /// Leaves only closed, synced segments with the readable entries. Damaged files are set aside,
-    /// so the caller must first compare [`needs`](Self::needs) with what it tolerates.
+    /// so the caller must first look at the [`damage`](Self::damage).
     pub fn repair(&self, directory: &dyn Directory) -> io::Result<()> {
         // A killed process leaves names that are not durable, and the verdict rests on them. If
         // `snapshot-2-20-MS` is such a name, a power failure could lose it, and keep our
         // removal of the segment `1-9` that the snapshot replaces.
         directory.sync()?;
+
+        // A history that the loader has not kept goes before the log changes. Beside `5-6`, it
+        // would prove the loss of an entry 7 that has passed for a torn write in `open-05`.
+        if self.commits.last().index == 0 && directory.list()?.contains(COMMITTED) {
+            directory.remove(COMMITTED)?;
+            directory.sync()?;
+        }
 
         // This frees space on a full disk before the later steps create files.
         remove_temporary_files(directory)?;
@@ -206,7 +213,7 @@ fn close(directory: &dyn Directory, placed: &PlacedSegment) -> io::Result<()> {
 fn remove_temporary_files(directory: &dyn Directory) -> io::Result<()> {
     for name in directory.list()? {
         // On a full disk, another program could take the space of the reserve at once.
-        if !name.starts_with(TEMPORARY_PREFIX) || name == RESERVE {
+        if !name.starts_with(TEMPORARY_PREFIX) || name == RESERVE || name == COMMITTED {
             continue;
         }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use dqlite_log::{Position, SystemDirectory, Tolerance};
+use dqlite_log::{Position, SystemDirectory};
 use fastrand::Rng;
 
 use crate::history::{Files, Node, Step, command, decode, directory_of, draw, load, seeds};
@@ -41,7 +41,6 @@ pub(crate) fn verdict(files: &Files) -> Result<u64, String> {
     let directory = directory_of(files);
     let loaded = load(&directory);
     assert!(directory.files() == *files, "the loader has changed a file");
-    assert_eq!(loaded.damage.is_empty(), loaded.needs == Tolerance::None);
     loaded.repair(&directory).unwrap();
     let mut repaired = load(&directory);
     repaired
@@ -165,14 +164,14 @@ fn long_tier_damage_costs_nothing_as_far_as_the_snapshot_reaches() {
 }
 
 #[test]
-fn only_damage_at_the_end_can_be_set_aside_without_a_salvage() {
-    for (last, needs) in [(7, Tolerance::DamagedEnd), (8, Tolerance::Salvage)] {
+fn salvage_ends_the_log_before_the_damage_and_keeps_the_damaged_file() {
+    for last in [7, 8] {
         let bad = changed(&files(&appends(2..=last)), CLOSED, |it| it[2000] ^= 1);
         let directory = directory_of(&bad);
         let loaded = load(&directory);
         assert_eq!(
-            (loaded.needs, loaded.is_cut, loaded.end().index),
-            (needs, true, 2)
+            (loaded.damage.len(), loaded.is_cut, loaded.end().index),
+            (1, true, 2)
         );
         loaded.repair(&directory).unwrap();
         assert!(directory.files().values().any(|kept| *kept == bad[CLOSED]));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use dqlite_log::snapshot::{self, Description, FullSpeed};
 use dqlite_log::{
     Directory, Entry, EntryKind, Loaded, Member, Metadata, Position, Role, SimulatedDirectory,
-    Tolerance, Writer, members,
+    Writer, members,
 };
 use fastrand::Rng;
 
@@ -238,11 +238,7 @@ impl Node {
 
     pub(crate) fn start(directory: &SimulatedDirectory) -> io::Result<Self> {
         let loaded = load(directory);
-        assert_eq!(
-            (&loaded.damage[..], loaded.needs),
-            (&[][..], Tolerance::None),
-            "{directory:?}"
-        );
+        assert_eq!(loaded.damage, [], "{directory:?}");
         loaded.repair(directory)?;
         Ok(Self {
             writer: Writer::new(

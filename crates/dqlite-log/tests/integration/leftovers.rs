@@ -1,7 +1,7 @@
 //! Files from an earlier time of a directory never revert newer writes.
 
+use dqlite_log::Position;
 use dqlite_log::names::SegmentName;
-use dqlite_log::{Position, Tolerance};
 use fastrand::Rng;
 
 use crate::damage::{CLOSED, OPEN, appends, assert_refused, files, renamed, verdict};
@@ -30,7 +30,6 @@ fn open_segment_of_upstream_that_repeats_a_closed_one_is_refused() {
     let mut both = renamed(files(&appends(2..=3)), OPEN, "open-1");
     both.extend(files(&[appends(2..=6), vec![Step::Restart]].concat()));
     assert_refused(&both, &format!("open-1: repeats the beginning of {CLOSED}"));
-    assert_eq!(load(&directory_of(&both)).needs, Tolerance::Salvage);
 }
 
 #[test]

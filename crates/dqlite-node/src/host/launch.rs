@@ -13,11 +13,9 @@ use crate::error::HostError;
 use crate::membership::discovery::NodeIdentity;
 use crate::replica::{Network, Replica, Setup};
 use crate::server::Server;
-use crate::storage::aside;
 use crate::storage::data_dir::DataDir;
 
-/// Starts the replica. If its data is damaged, reports which files were put aside, or lets the node
-/// join again with a new identity.
+/// Starts the replica. If its data is damaged, lets the node join again with a new identity.
 pub(super) async fn launch_or_rejoin(
     config: &mut NodeConfig,
     identity: &mut NodeIdentity,
@@ -26,13 +24,7 @@ pub(super) async fn launch_or_rejoin(
     server: &Server,
 ) -> Result<Replica, HostError> {
     let (state, security) = (&*handler.state, &handler.security);
-    let aside = || aside::names(dir.path()).unwrap_or_default();
-    let before = aside();
-    let launched = launch(config, dir, identity, handler).await;
-    if let Some(text) = aside::report(&aside().difference(&before).cloned().collect()) {
-        state.warn("data_put_aside", text);
-    }
-    let refused = match launched {
+    let refused = match launch(config, dir, identity, handler).await {
         Ok(replica) => return Ok(replica),
         Err(refused) => refused,
     };
@@ -56,7 +48,6 @@ pub(super) fn offline(
             address: config.address.clone(),
         },
         directory: dir.path().to_owned(),
-        auto_recovery: recovery::may_auto_recover(config, &identity.members),
         extra,
         network: None,
         config: config.clone(),

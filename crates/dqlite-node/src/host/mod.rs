@@ -276,6 +276,7 @@ async fn open(
     });
     let opened = opened.await;
     let dir = opened.map_err(|panic| HostError::Bug(panic.to_string()))??;
+    recovery::set_diverged_data_aside(&dir, &config.address, state)?;
     if extra.elastic {
         return_if_left(&dir, &config.address, state)?;
     }

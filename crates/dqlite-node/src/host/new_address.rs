@@ -50,10 +50,13 @@ pub(super) async fn change(
         .await
         .map_err(|panic| HostError::Bug(panic.to_string()))?;
     let address = config.address.clone();
-    if changed
-        .map_err(|reason| HostError::start(dir.path(), &reason))?
-        .is_none()
-    {
+    let changed = changed.map_err(|reason| match HostError::start(dir.path(), &reason) {
+        HostError::Damaged { path, reason } => {
+            recovery::refuse_only_voter(path, &reason, &identity.members)
+        }
+        other => other,
+    })?;
+    if changed.is_none() {
         let refusal = StartRefusal::OtherAddress {
             found: info.address,
             wanted: address,

@@ -1,10 +1,11 @@
 //! Handles damaged data of this node: joins again as a new member, or explains why not.
 //!
-//! A single voter has the only copy, so raft puts damaged segments aside and continues with
-//! the rest. One of several voters must not do that, because it would forget entries that it has
-//! acknowledged to the others. It moves all its data aside and joins again with a new id, but only
-//! while the others have a leader. Without a leader its copy may be the most complete one.
+//! No node continues with the readable part of its log, because it would forget entries that it has
+//! acknowledged. One of several voters moves all its data aside and joins again with a new id, but
+//! only while the others have a leader. Without a leader its copy may be the most complete one. The
+//! only voter does not start, and leaves the choice to its operator.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use dqlite_proto::{NodeInfo, Role};
@@ -19,8 +20,8 @@ use crate::membership::discovery::{self, NodeIdentity};
 use crate::peer::leader_search;
 use crate::server::Backend;
 use crate::status::node_state::NodeState;
-use crate::storage::damaged_data;
 use crate::storage::data_dir::DataDir;
+use crate::storage::{damaged_data, diverged_data};
 use crate::tls::Security;
 
 /// Timeout for finding the other members again.
@@ -28,12 +29,6 @@ const REJOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a power failure the other members start at the same time, and elect a leader first.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-
-/// Returns true if raft may put damaged segments aside.
-pub(crate) fn may_auto_recover(config: &NodeConfig, members: &[NodeInfo]) -> bool {
-    let alone = || is_lone_voter(members, &own(config));
-    config.auto_recovery.unwrap_or_else(alone)
-}
 
 /// Refuses a directory that is marked as damaged. Its files may look intact.
 pub(crate) fn check(dir: &DataDir) -> Result<(), HostError> {
@@ -60,16 +55,15 @@ pub(crate) async fn rejoin(
     let HostError::Damaged { path, reason } = refused else {
         return Err(refused);
     };
+    let others = others(members, config);
+    if is_lone_voter(members, &own(config)) || others.is_empty() {
+        return Err(refuse_only_voter(path, &reason, members));
+    }
+
     let stay = |advice: &str| HostError::Damaged {
         path: path.clone(),
         reason: format!("{reason}; {advice}"),
     };
-    let others = others(members, config);
-    if is_lone_voter(members, &own(config)) || others.is_empty() {
-        return Err(stay(
-            "nobody else has the data: see `dqlite recover --salvage`, or restore it from a backup",
-        ));
-    }
     if config.on_damage == OnDamage::Fail {
         return Err(stay(
             "on_damage is \"fail\": move the directory aside to join again with an empty one",
@@ -91,6 +85,63 @@ pub(crate) async fn rejoin(
     let text = format!("{reason}; moved to {}, rejoining", aside.display());
     state.warn("data_damaged", text);
     Ok((identity, config))
+}
+
+/// The error of a node whose damaged data no other voter can replace, with the ways out.
+pub(super) fn refuse_only_voter(path: PathBuf, damage: &str, members: &[NodeInfo]) -> HostError {
+    let mut sentences = vec![format!(
+        "{damage}. This node is the only voter, and does not start without writes that it may have \
+         acknowledged; no file was changed"
+    )];
+
+    if let Some(stand_by) = members.iter().find(|it| it.role == Role::StandBy) {
+        sentences.push(format!(
+            "The stand-by {} may have them: stop it, and see `dqlite recover` with its directory",
+            stand_by.address
+        ));
+    }
+    sentences.push(format!(
+        "To go on with the writes before the damage, run `dqlite recover {} --salvage --apply`, \
+         and start again. Or move the directory aside, and restore it from a backup with \
+         `dqlite restore --into`",
+        path.display()
+    ));
+    if members.len() > 1 {
+        sentences.push(
+            "After a recovery, stop each other member, and run `dqlite recover DIR --join ADDRESS \
+             --apply` with its directory and the address of the recovered node"
+                .to_owned(),
+        );
+    }
+
+    let reason = sentences.join(". ");
+    HostError::NeedsRecovery { path, reason }
+}
+
+/// Sets the data aside if the last run has found its cluster without some of its committed entries.
+/// The node gets a new identity, with which it can only join.
+pub(super) fn set_diverged_data_aside(
+    dir: &DataDir,
+    address: &str,
+    state: &NodeState,
+) -> Result<(), HostError> {
+    if !diverged_data::is_marked(dir.path()) {
+        return Ok(());
+    }
+    let fail = |reason| HostError::data_dir(dir.path(), &reason);
+
+    let members = dir.read()?.cluster.unwrap_or_default();
+    diverged_data::collect_files(dir.path()).map_err(fail)?;
+    NodeIdentity::drawn(members)?.store(dir, address)?;
+    let kept = diverged_data::finish(dir.path()).map_err(fail)?;
+
+    let text = format!(
+        "the cluster has lost committed writes, as after a restore of a machine from an image; \
+         this node has kept them in {}, and joins again; see `dqlite cluster status`",
+        kept.display()
+    );
+    state.warn("data_diverged", text);
+    Ok(())
 }
 
 /// Chooses a new identity for a node that was a member, together with the configuration with which

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_control::State;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
 use crate::config::address::canonical;
@@ -14,9 +14,10 @@ use crate::node_context::NodeContext;
 use crate::peer::ClusterTopology;
 use crate::peer::affiliation::Standing;
 use crate::peer::client::PeerClient;
-use crate::peer::comparison::{Comparison, Own, compare, leader_ahead};
+use crate::peer::comparison::{Comparison, Own, compare, diverged_leader, leader_ahead};
 use crate::peer::leader_search::REQUEST_TIMEOUT;
 use crate::peer::report::Report;
+use crate::storage::diverged_data;
 
 /// The time between two rounds while something is in doubt, and otherwise.
 const SHORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,7 +37,9 @@ pub(crate) async fn run(node: Arc<NodeContext>, mut topologies: watch::Receiver<
     let (affiliation, mut due) = (&node.replica.affiliation, Instant::now());
     while !matches!(affiliation.standing(), Standing::OldCopy(_)) {
         let (own, callers) = (node.own(), affiliation.take_callers());
+        let rivals = node.replica.raft.rivals();
         let has_doubts = !affiliation.is_sound()
+            || own.report.members.iter().any(|it| rivals.contains(&it.id))
             || check.behind_since.is_some()
             || own.leads() && lists_strangers(&own);
         if has_doubts || !callers.is_empty() || Instant::now() >= due {
@@ -86,8 +89,16 @@ impl PeerCheck<'_> {
         let known = members.chain(&own.listed).chain(self.reports.keys());
         addresses.extend(known.map(|address| canonical(address)));
         addresses.retain(|address| !self.node.is_own(address));
-        self.reports.extend(ask(self.node, addresses).await);
+        let answers = ask(self.node, addresses).await;
         let own = self.node.own();
+
+        // Only the answers of this round count, because an earlier leader may be gone.
+        let present: Vec<_> = answers.iter().map(|(_, report)| report.clone()).collect();
+        if let Some(leader) = diverged_leader(&own, &present, &self.node.replica.raft.rivals()) {
+            self.give_way(leader).await;
+        }
+
+        self.reports.extend(answers);
         let comparison = compare(&own, &self.reports);
         let stuck = self.stuck(&own);
         self.warn(&own, &comparison, stuck.as_deref());
@@ -95,6 +106,21 @@ impl PeerCheck<'_> {
             (Standing::Sound, Some(why)) => Standing::Apart(why),
             (standing, _) => standing,
         });
+    }
+
+    /// Lets the watchdog restart the node, whose next start sets the data aside.
+    async fn give_way(&self, leader: &str) {
+        let dir = Arc::clone(&self.node.dir);
+        let marked = spawn_blocking(move || diverged_data::mark(dir.path())).await;
+
+        match marked.unwrap_or_else(|panic| Err(panic.into())) {
+            Ok(()) => {
+                let signals = &self.node.replica.signals;
+                signals.diverged_from.get_or_init(|| leader.to_owned());
+            }
+            // Raft keeps the entries meanwhile, and the next round tries again.
+            Err(reason) => tracing::error!("mark the data directory as diverged: {reason}"),
+        }
     }
 
     /// Tells if this node gets no entries. An upstream or earlier leader never sends again what a

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dqlite_log::CommitHistory;
 use dqlite_raft::Peer;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -67,6 +68,7 @@ impl Affiliation {
             recipient: Some(recipient),
             cluster: self.cluster(),
             has_answered: false,
+            history: CommitHistory::default(),
         }
     }
 

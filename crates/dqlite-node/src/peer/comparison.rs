@@ -100,6 +100,36 @@ pub(crate) fn leader_ahead<'a>(own: &Own, peers: &'a BTreeMap<String, Report>) -
     Some(address)
 }
 
+/// The leader, if it is one of `rivals`, lists this node, and most voters follow it.
+/// The cluster has then gone on without entries that this node knows as committed.
+///
+/// The voters are those of this node, because the old copy of a lone voter is its own majority.
+pub(crate) fn diverged_leader<'a>(
+    own: &Own,
+    peers: &'a [Report],
+    rivals: &BTreeSet<u64>,
+) -> Option<&'a str> {
+    let members = own.report.members.iter();
+    let voters = members.filter(|member| member.role == Role::Voter);
+
+    for peer in peers {
+        let Some(leader) = peer.leader.as_ref().filter(|it| rivals.contains(&it.0)) else {
+            continue;
+        };
+        let is_confirmed = |it: &Report| it.is_at(&leader.1) && it.lists(&own.node);
+        let follows = |voter: &&NodeInfo| {
+            let mut answers = peers.iter().filter(|it| it.is_at(&voter.address));
+            answers.any(|it| it.leader == peer.leader)
+        };
+
+        let has_majority = voters.clone().filter(follows).count() > voters.clone().count() / 2;
+        if has_majority && peers.iter().any(is_confirmed) {
+            return Some(&leader.1);
+        }
+    }
+    None
+}
+
 /// The reason why the node that calls itself the leader `id` is not that of this node. Believing it
 /// would make this node think that it was removed.
 pub(crate) fn false_leader(own: &Own, id: u64, leader: &Report) -> Option<String> {
@@ -312,6 +342,22 @@ mod tests {
         for (end, wanted) in [(40, "sound"), (60, "apart")] {
             let lost = report(2, 10, &[2, 3, 9], [3, end, end]);
             assert_eq!(standing(&own(&[1]), &[lost]), wanted);
+        }
+    }
+
+    #[test]
+    fn member_gives_way_only_to_a_rival_that_most_of_its_voters_follow() {
+        let (own, log) = (own(&[2, 1, 3]), [3, 9, 9]);
+        let of = |id, voters: &[u64]| report(id, 10, voters, log);
+        let followed = [of(2, &[2, 1, 3]), of(3, &[2, 1, 3])];
+        let alone = [of(2, &[2, 1]), of(3, &[3, 1, 2])];
+        let recovered = [of(2, &[2, 3]), of(3, &[2, 3])];
+
+        let rivals = BTreeSet::from([2]);
+        assert_eq!(diverged_leader(&own, &followed, &rivals), Some("n2:1"));
+        assert_eq!(diverged_leader(&own, &followed, &BTreeSet::from([3])), None);
+        for peers in [&followed[..1], &alone, &recovered] {
+            assert_eq!(diverged_leader(&own, peers, &rivals), None, "{peers:?}");
         }
     }
 

@@ -3,12 +3,13 @@
 //!
 //! ```text
 //! u64 id of the sender, its address, u64 id of the recipient, u64 id of the cluster or 0,
-//! u64 1 if the recipient has answered
+//! u64 1 if the recipient has answered, the history of the sender's commits
 //! ```
 //!
 //! The first two fields are those of CONNECT. Upstream and earlier nodes send only these, and
 //! ignore the rest.
 
+use dqlite_log::CommitHistory;
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::encoding::{WORD, put_text, put_u64};
 use dqlite_proto::{Header, RequestKind};
@@ -24,6 +25,8 @@ pub(crate) struct Introduction {
     pub(crate) cluster: Option<ClusterId>,
     /// True if the sender has had a message of raft from the recipient.
     pub(crate) has_answered: bool,
+    /// Only a stream of raft has one, and none of an earlier node.
+    pub(crate) history: CommitHistory,
 }
 
 impl Introduction {
@@ -35,6 +38,9 @@ impl Introduction {
         put_u64(&mut body, self.recipient.unwrap_or(0));
         put_u64(&mut body, self.cluster.map_or(0, ClusterId::number));
         put_u64(&mut body, self.has_answered.into());
+        if self.history != CommitHistory::default() {
+            body.extend(self.history.encode());
+        }
         let header = Header {
             words: u32::try_from(body.len() / WORD).unwrap_or(u32::MAX),
             kind: kind.0,
@@ -53,6 +59,7 @@ impl Introduction {
             recipient: reader.u64().ok().filter(|id| *id != 0),
             cluster: reader.u64().ok().and_then(ClusterId::from_number),
             has_answered: reader.u64().is_ok_and(|word| word == 1),
+            history: CommitHistory::decode(reader.rest()).unwrap_or_default(),
         })
     }
 
@@ -73,11 +80,14 @@ impl Introduction {
 
 #[cfg(test)]
 mod tests {
+    use dqlite_log::{Position, Seen};
     use dqlite_proto::Request;
 
     use super::*;
 
     fn introduction() -> Introduction {
+        let mut history = CommitHistory::default();
+        history.push(Position { term: 1, index: 1 }, Seen::Write, || 9);
         Introduction {
             sender: Peer {
                 id: 7,
@@ -86,6 +96,7 @@ mod tests {
             recipient: Some(8),
             cluster: ClusterId::from_number(10),
             has_answered: true,
+            history,
         }
     }
 

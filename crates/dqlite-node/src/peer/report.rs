@@ -52,6 +52,12 @@ impl Report {
         self.member_at(address).is_some_and(|it| it.id == *id)
     }
 
+    /// Returns true if this is the advertised address of the node.
+    pub(crate) fn is_at(&self, address: &str) -> bool {
+        let own = self.node.as_ref();
+        own.is_some_and(|(_, own)| canonical(own) == canonical(address))
+    }
+
     pub(crate) fn member_at(&self, address: &str) -> Option<&NodeInfo> {
         let is_there = |member: &&NodeInfo| canonical(&member.address) == canonical(address);
         self.members.iter().find(is_there)

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use dqlite_proto::RequestKind;
 use dqlite_proto::framing::HANDSHAKE;
-use dqlite_raft::{Done, Peer};
+use dqlite_raft::{Done, Peer, Raft};
 use dqlite_tls::stream::{self, Stream};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -131,6 +131,7 @@ impl Dialer {
     pub(super) fn connect(
         self: &Arc<Self>,
         recipient: &Peer,
+        raft: Raft,
         has_answered: impl FnOnce() -> bool + Send + 'static,
         done: Done<io::Result<OwnedFd>>,
     ) {
@@ -145,6 +146,7 @@ impl Dialer {
                 }
                 let introduction = || Introduction {
                     has_answered: has_answered(),
+                    history: raft.history(),
                     ..dialer.affiliation.introduction(&dialer.own, id)
                 };
                 let connected = dialer.open(introduction, &address).await;

@@ -40,7 +40,7 @@ impl Host for Environment {
             is_member && signals.traffic.last_message(id).is_some()
         };
         match &self.dialer {
-            Some(dialer) => dialer.connect(recipient, has_answered, done),
+            Some(dialer) => dialer.connect(recipient, self.raft.clone(), has_answered, done),
             None => done(Err(io::ErrorKind::NotConnected.into())),
         }
     }

@@ -273,6 +273,15 @@ impl StateMachine for Machine {
         self.host.outcomes.record_entry(index, entry);
     }
 
+    fn fingerprint(&self, entry: &[u8]) -> u64 {
+        // Two clients can write the same pages, but their sessions have random ids.
+        let pages = dqlite_store::summarize_entry(entry).map(|it| it.pages);
+        let checksums = pages.into_iter().flatten().map(|(_, checksum)| checksum);
+        let receipts = dqlite_store::receipts_of(entry).into_iter().flatten();
+        let sessions = receipts.map(|receipt| receipt.session);
+        checksums.chain(sessions).fold(0, u64::wrapping_add)
+    }
+
     fn record_snapshot(&self, index: u64) {
         self.host.outcomes.record_snapshot(index);
     }

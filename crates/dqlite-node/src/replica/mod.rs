@@ -84,7 +84,6 @@ pub(crate) struct Setup {
     pub(crate) extra: ExtraConfig,
     pub(crate) own: Peer,
     pub(crate) directory: PathBuf,
-    pub(crate) auto_recovery: bool,
     /// `None` while a directory is repaired.
     pub(crate) network: Option<Network>,
 }
@@ -98,6 +97,8 @@ pub(crate) struct Signals {
     pub(crate) topology_changed: Notify,
     /// Why raft has stopped for good.
     pub(crate) failure: std::sync::OnceLock<Error>,
+    /// The address of a leader that has gone on without entries that were committed here.
+    pub(crate) diverged_from: std::sync::OnceLock<String>,
 }
 
 pub(crate) struct Replica {
@@ -159,7 +160,6 @@ impl Replica {
             extra,
             own,
             directory,
-            auto_recovery,
             network,
         } = setup;
         let (raft, times) = (Raft::default(), RaftTimes::new(config.network_latency_ms));
@@ -176,7 +176,7 @@ impl Replica {
         let dialer =
             |network| dialer::Dialer::new(network, &config, own.clone(), Arc::clone(&affiliation));
         let dialer = network.map(dialer);
-        let raft_config = raft_config(&config, own.clone(), directory, auto_recovery);
+        let raft_config = raft_config(&config, own.clone(), directory);
         let directories = MemberDirectories::read(&raft_config.directory, own.id);
         let replica = Self {
             disk: Arc::clone(&machine.host.disk),
@@ -367,7 +367,6 @@ pub(crate) fn raft_config(
     config: &NodeConfig,
     own: Peer,
     directory: PathBuf,
-    auto_recovery: bool,
 ) -> dqlite_raft::Config {
     let times = RaftTimes::new(config.network_latency_ms);
     dqlite_raft::Config {
@@ -376,7 +375,6 @@ pub(crate) fn raft_config(
         directory,
         heartbeat: times.heartbeat,
         election_timeout: times.election,
-        auto_recovery,
         block_bytes: config.block_size_bytes.map(|bytes| bytes as usize),
         compress_snapshots: machine::compresses_snapshots(config),
         segment_bytes: dqlite_log::SEGMENT_BYTES,

@@ -68,6 +68,10 @@ pub(super) fn serve(
     if !authorize(shared, &replica, &said, certificate) {
         return;
     }
+    if purpose == Purpose::Raft && !replica.raft.agrees_with(said.sender.id, &said.history) {
+        let why = "it has committed other entries than this node, as after a restore of a machine";
+        return refuse(shared, &said.sender, why);
+    }
     let Some(_place) = shared
         .registry
         .admit(origin)
@@ -89,7 +93,7 @@ pub(super) fn serve(
     }
 }
 
-/// Counts and logs a refusal.
+/// Returns false if the stream is refused.
 fn authorize(
     shared: &Shared,
     replica: &Replica,
@@ -110,6 +114,12 @@ fn authorize(
         answer
     });
     let Err(why) = authorized else { return true };
+    refuse(shared, sender, &why);
+    false
+}
+
+/// Counts and logs a refusal.
+fn refuse(shared: &Shared, sender: &Peer, why: &str) {
     shared.counters().refuse(RefusalReason::Peer);
     if shared.authorizer.should_log(&sender.address) {
         tracing::warn!(
@@ -118,7 +128,6 @@ fn authorize(
             sender.id
         );
     }
-    false
 }
 
 async fn check(

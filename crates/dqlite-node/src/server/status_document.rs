@@ -29,6 +29,7 @@ use crate::status::blocked_writers;
 use crate::status::counters::Counters;
 use crate::status::node_state::NodeState;
 use crate::status::process::{open_fds, resident_bytes};
+use crate::storage::diverged_data;
 use crate::storage::inspection::used_bytes;
 use crate::time::unix_ms;
 use crate::tls::Security;
@@ -73,6 +74,7 @@ const PUBLIC_FIELDS: [(&str, &[&str]); 4] = [
             "free_bytes",
             "growth_bytes",
             "damaged_count",
+            "diverged",
         ],
     ),
     ("process", &["rss", "memory_limit"]),
@@ -276,8 +278,10 @@ pub(crate) fn disk_usage(data_dir: &Path) -> Value {
         |name| fs::symlink_metadata(data_dir.join(name)).map_or(0, |found| used_bytes(&found));
     let bytes: u64 = names.iter().map(size).sum();
     let free = statvfs(data_dir).map(|found| found.blocks_available() * found.fragment_size());
+    let diverged = names.iter().filter(|name| diverged_data::is_kept(name));
     json!({
         "data_dir_bytes": bytes,
+        "diverged": diverged.collect::<Vec<_>>(),
         "free_bytes": free.ok(),
         "segments": names::segments(&names).len(),
         "snapshots": names::snapshots(&names).len(),

@@ -45,6 +45,8 @@ pub(super) struct History {
     /// The databases after each entry, and the leader of each term.
     pages: BTreeMap<u64, Checksums>,
     leaders: BTreeMap<u64, u64>,
+    /// What each node has last known as committed.
+    commits: BTreeMap<u64, dqlite_log::CommitHistory>,
     pub(super) counts: Counts,
 }
 
@@ -113,6 +115,7 @@ impl History {
     /// equal pages after an entry.
     pub(super) fn check_replica(&mut self, process: &mut Process) {
         let (status, id) = (process.raft.status(), process.own.id);
+        self.check_commits(process);
         if status.is_elected() {
             let leader = *self.leaders.entry(status.term).or_insert(id);
             assert_eq!(leader, id, "term {} has two leaders", status.term);
@@ -152,6 +155,20 @@ impl History {
         for (known, own) in known.values_mut().zip(own.into_values()) {
             let is_equal = own.is_none_or(|own| *known.get_or_insert(own) == own);
             assert!(is_equal, "node {id} has other pages after entry {index}");
+        }
+    }
+
+    /// No machine is restored from an image, so no node may take another for a rival.
+    fn check_commits(&mut self, process: &Process) {
+        let (id, rivals) = (process.own.id, process.raft.rivals());
+        assert!(rivals.is_empty(), "{rivals:?} lack commits of node {id}");
+
+        let own = process.raft.history();
+        if self.commits.get(&id) != Some(&own) {
+            for theirs in self.commits.values() {
+                assert!(!own.contradicts(theirs), "{own:?} contradicts {theirs:?}");
+            }
+            self.commits.insert(id, own);
         }
     }
 

@@ -113,6 +113,10 @@ impl StateMachine for PaddedMachine {
         self.machine.record_entry(index, entry);
     }
 
+    fn fingerprint(&self, entry: &[u8]) -> u64 {
+        self.machine.fingerprint(entry)
+    }
+
     fn record_snapshot(&self, index: u64) {
         self.machine.record_snapshot(index);
         if let Some(receipts) = &self.receipts {

@@ -159,7 +159,7 @@ impl Process {
             } else {
                 dqlite_raft::PART_BYTES
             },
-            ..raft_config(config, own.clone(), config.data_dir.clone(), false)
+            ..raft_config(config, own.clone(), config.data_dir.clone())
         };
         let padded = Arc::new(PaddedMachine::new(&machine, scenario, random.fork()));
         let directory = disk.directory.clone();

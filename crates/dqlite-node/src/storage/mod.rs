@@ -4,6 +4,7 @@ pub(crate) mod aside;
 pub mod convert;
 pub(crate) mod damaged_data;
 pub mod data_dir;
+pub(crate) mod diverged_data;
 pub(crate) mod format_mark;
 pub(crate) mod former_data;
 pub mod inspection;

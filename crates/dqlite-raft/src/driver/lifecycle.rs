@@ -5,11 +5,12 @@ use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dqlite_log::{Directory, Loaded, Metadata, Tolerance, Writer};
+use dqlite_log::{Directory, Loaded, Metadata, Writer};
 use fastrand::Rng;
 
 use super::differences::Substitutes;
 use super::disk::Disk;
+use super::divergence::Commits;
 use super::grants::Grants;
 use super::incoming_snapshot::IncomingSnapshots;
 use super::leader::Leadership;
@@ -56,6 +57,7 @@ impl Driver {
         if self.is_closing() {
             return;
         }
+        self.publish_history();
         self.phase.set(Phase::Closing);
 
         // Clients get their answers first, and later calls are refused.
@@ -92,6 +94,7 @@ impl Driver {
             phase: Cell::new(Phase::Starting),
             patience: Cell::new(Patience::new(config.election_timeout, host.instant())),
             following: Following::default(),
+            commits: Commits::default(),
             leadership: Leadership::new(host.instant()),
             followers: RefCell::default(),
             lease: Lease::new(host.boot_time()),
@@ -116,6 +119,7 @@ impl Driver {
 
     fn start_raft(&self, mut loaded: Loaded<Arc<dyn Snapshot>>) -> Result<(), Error> {
         self.shared.open();
+        self.commits.history.replace(loaded.commits.clone());
 
         // The first index depends on the snapshot, so it is read before the snapshot is taken. Raft
         // gets only the description of the snapshot, and asks the driver to restore it.
@@ -198,18 +202,9 @@ fn load(parts: &Parts, directory: &dyn Directory) -> Result<Loaded<Arc<dyn Snaps
         )
     };
     let loaded = read_files()?;
-
-    let tolerated = if config.auto_recovery {
-        Tolerance::DamagedEnd
-    } else {
-        Tolerance::None
-    };
-    let damage: Vec<_> = loaded.damage.iter().map(ToString::to_string).collect();
-    if loaded.needs > tolerated {
+    if !loaded.damage.is_empty() {
+        let damage: Vec<_> = loaded.damage.iter().map(ToString::to_string).collect();
         return Err(Error::Damaged(damage.join("; ")));
-    }
-    for damage in damage {
-        tracing::warn!("{damage}");
     }
 
     // A node without a term has never been in a cluster.

@@ -24,6 +24,7 @@ mod changes;
 mod commit_notices;
 mod differences;
 mod disk;
+mod divergence;
 mod elections;
 mod grants;
 mod incoming_snapshot;
@@ -58,6 +59,7 @@ pub(crate) use self::write_queue::LogWrite;
 
 use self::differences::Substitutes;
 use self::disk::Disk;
+use self::divergence::Commits;
 use self::grants::Grants;
 use self::incoming_snapshot::IncomingSnapshots;
 use self::leader::Leadership;
@@ -99,6 +101,7 @@ pub(crate) struct Driver {
     phase: Cell<Phase>,
     patience: Cell<Patience>,
     following: Following,
+    commits: Commits,
     leadership: Leadership,
     /// What this node knows about each node to which it has sent a message, by id.
     followers: RefCell<HashMap<u64, Follower>>,
@@ -187,6 +190,7 @@ impl Driver {
         // The topology comes first, because the lease in the status is counted from its voters.
         self.publish_topology();
         self.publish_status();
+        self.publish_history();
     }
 
     /// When [`Self::settle`] has work even without an event.

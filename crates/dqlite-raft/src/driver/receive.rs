@@ -55,6 +55,9 @@ impl Driver {
         if let Err(reason) = self.check_message(&message) {
             return self.refuse_message(sender, &reason);
         }
+        if self.is_from_rival(sender, &message) {
+            return;
+        }
 
         match message {
             Message::AppendEntries(message) => self.receive_entries(sender, message),

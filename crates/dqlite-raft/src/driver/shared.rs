@@ -3,13 +3,14 @@
 //! Each lock here is held only for a moment, and never during a step of raft or a write to the
 //! disk. This crate takes none of them while it holds another one.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
+use dqlite_log::CommitHistory;
 use parking_lot::{Condvar, Mutex};
 
 use super::offers::Offer;
@@ -71,6 +72,10 @@ pub(crate) struct Shared {
     status: Mutex<Status>,
     status_changed: Condvar,
     topology: Mutex<Topology>,
+    /// The stored entries that this node knows as committed.
+    pub(crate) history: Mutex<CommitHistory>,
+    /// The ids of the nodes that lack such entries, and have others in their place.
+    pub(crate) rivals: Mutex<BTreeSet<u64>>,
     pub(crate) disk_writes: Mutex<DiskWrites>,
     pub(crate) due_part: DuePart,
     /// A client has waited for a commit since the last answer to the leader.

@@ -6,12 +6,13 @@
 //! ```
 //!
 //! Raft's thread writes the log itself, right after it has sent the entries, so no commit waits for
-//! another thread to wake. Other threads write snapshots, and prepare segments.
+//! another thread to wake. Other threads write snapshots, prepare segments, and record commits.
 //!
 //! All entries that wait share one sync. If a write is large or takes more than 5 ms, the stand-in
 //! runs the loop meanwhile, so heartbeats and commits by the other voters go on. One mutex holds
 //! the loop with its driver, and raft's thread releases it only for a write.
 
+mod commit_recorder;
 mod lateness;
 mod stand_in;
 mod streams;
@@ -24,6 +25,7 @@ use std::{io, process};
 use dqlite_log::{SystemDirectory, Writer};
 use parking_lot::Mutex;
 
+use self::commit_recorder::CommitRecorder;
 use self::stand_in::StandIn;
 use self::streams::Streams;
 use crate::driver::{Call, Driver, LogWrite, Parts};
@@ -36,6 +38,7 @@ struct EventLoop {
     /// The messages in the streams belong to raft, so [`Self::close`] returns them first.
     streams: Streams,
     driver: Driver,
+    recorder: CommitRecorder,
     next_tick: Instant,
     snapshot_thread: Option<JoinHandle<()>>,
 }
@@ -137,8 +140,11 @@ impl EventLoop {
         let directory = SystemDirectory::at(&parts.config.directory)?;
         let directory = Arc::new(directory.with_block_bytes(parts.config.block_bytes));
 
-        let (driver, writer) = Driver::start(parts, directory, fastrand::Rng::new())?;
+        let (driver, writer) = Driver::start(parts, directory.clone(), fastrand::Rng::new())?;
+        let recorder = CommitRecorder::start(directory, Arc::clone(&driver.shared))
+            .map_err(|reason| Error::Other(format!("start a thread: {reason}")))?;
         let events = Self {
+            recorder,
             streams: Streams::default(),
             next_tick: Instant::now(),
             snapshot_thread: None,
@@ -174,6 +180,7 @@ impl EventLoop {
         self.tick(self.driver.leader_heard() != leader_heard);
         self.driver.settle();
         self.send();
+        self.recorder.update();
 
         if let Some(job) = self.driver.take_snapshot_job() {
             let shared = Arc::clone(&self.driver.shared);
@@ -214,6 +221,7 @@ impl EventLoop {
     fn close(self) {
         self.streams.close(&self.driver);
         join(self.snapshot_thread);
+        self.recorder.close();
     }
 }
 

@@ -234,10 +234,15 @@ impl<'a> ProcessMonitor<'a> {
                 self.report.reason.get_or_insert_with(reason);
             }
             FromNode::Fatal {
-                stage, text, tried, ..
+                stage,
+                code,
+                text,
+                tried,
+                ..
             } => {
                 self.report.fatal = Some(NodeFailure {
                     tried: tried.clone(),
+                    needs_recovery: code == dqlite_control::NEEDS_RECOVERY,
                     ..NodeFailure::new(*stage, text.clone())
                 });
             }

@@ -138,6 +138,8 @@ pub(crate) fn should_revive(
         RunResult::Failed(failure) if matches!(failure.stage, Stage::Removed | Stage::Identity) => {
             false
         }
+        // Nor does one repair the only copy, and it could take the directory from `dqlite recover`.
+        RunResult::Failed(failure) if failure.needs_recovery => false,
         RunResult::Failed(failure) => {
             has_served && !rules.has_own_limit && (is_embedded || failure.was_killed)
         }
@@ -254,12 +256,18 @@ mod tests {
         };
         let failed = |stage| RunResult::failed(stage, String::new());
 
+        let only_copy_is_damaged = crate::shared_state::NodeFailure {
+            needs_recovery: true,
+            ..crate::shared_state::NodeFailure::new(Stage::DataDir, String::new())
+        };
         for (end, has_served, revives) in [
             (stopped(exit::CLEAN), true, true),
             (stopped(exit::REMOVED), true, false),
             (failed(Stage::Bind), true, true),
             (failed(Stage::Bind), false, false),
             (failed(Stage::Removed), true, false),
+            (failed(Stage::DataDir), true, true),
+            (RunResult::Failed(only_copy_is_damaged), true, false),
         ] {
             let by = |owner| should_revive((&end, None), has_served, owner, RULES);
             assert_eq!(

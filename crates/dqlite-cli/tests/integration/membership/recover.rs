@@ -389,6 +389,8 @@ fn log_that_a_snapshot_replaces_counts_only_if_the_snapshot_is_damaged() {
     let end = |status| json(status, &["doctor", text(&path), "--json"])["log_end"]["index"].clone();
     let (old_end, (index, own)) = (end(0), newest_snapshot(&path));
     // A later leader has sent a snapshot, and the node has crashed before it removed its own log.
+    // A leader replaces only entries that are not committed.
+    fs::remove_file(path.join("tmp-committed")).unwrap();
     let sent = path.join(format!("snapshot-9-{}-1", index - 1));
     for extension in ["", "meta"] {
         fs::rename(

@@ -174,22 +174,6 @@ fn missing_metadata_is_reported() {
 }
 
 #[test]
-fn single_voter_recovers_with_warning() {
-    let lone = Lone::make(|builder| builder);
-    let last = segments(&lone.path()).pop().unwrap();
-    flip(&last, 20);
-    let events = lone.node.events();
-    lone.node.start().unwrap();
-    let said = warning(&events, "data_put_aside");
-    let name = last.file_name().unwrap().to_str().unwrap();
-    assert!(said.contains(name) && said.contains("entries"), "{said}");
-    assert_eq!(files(&lone.path(), "corrupt-").len(), 1);
-    let left = lone.count();
-    assert!((20..40).contains(&left), "{left} rows");
-    println!("{left} of 40 rows left: {said}");
-}
-
-#[test]
 fn missing_log_segment_is_reported() {
     let lone = Lone::make(|builder| builder);
     let all = segments(&lone.path());
@@ -208,12 +192,13 @@ fn missing_log_segment_is_reported() {
 }
 
 #[test]
-fn auto_recovery_can_be_disabled() {
-    let lone = Lone::make(|builder| builder.option("auto_recovery", false));
+fn single_voter_does_not_start_with_a_damaged_last_segment() {
+    let lone = Lone::make(|builder| builder);
     let last = segments(&lone.path()).pop().unwrap();
     flip(&last, 20);
     let said = lone.refused();
     assert!(said.contains("wrong sum"), "{said}");
+    assert!(said.contains("--salvage --apply"), "{said}");
 }
 
 #[test]
@@ -380,24 +365,8 @@ fn killed(options: impl Fn(NodeBuilder) -> NodeBuilder) -> (Lone, PathBuf) {
 }
 
 #[test]
-fn entries_after_flipped_bit_are_set_aside() {
-    let (lone, open) = killed(|builder| builder);
-    let before = fs::read(&open).unwrap();
-    let events = lone.node.events();
-    lone.node.start().unwrap();
-    let said = warning(&events, "data_put_aside");
-    assert!(said.contains("the latest entries"), "{said}");
-    let kept = files(&lone.path(), "corrupt-");
-    assert_eq!(kept.len(), 1);
-    assert!(fs::read(&kept[0]).unwrap() == before);
-    let left = lone.count();
-    assert!((40..60).contains(&left), "{left} rows");
-    println!("{left} of 60 rows left: {said}");
-}
-
-#[test]
-fn flipped_bit_prevents_start_without_recovery() {
-    let (lone, open) = killed(|builder| builder.auto_recovery(false));
+fn single_voter_does_not_start_with_a_flipped_bit() {
+    let (lone, open) = killed(|builder| builder.auto_recovery(true));
     let said = lone.refused();
     let name = open.file_name().unwrap().to_str().unwrap();
     assert!(

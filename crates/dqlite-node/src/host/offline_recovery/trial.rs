@@ -92,7 +92,6 @@ fn setup(info: &StoredIdentity, directory: &Path) -> Setup {
             address: info.address.clone(),
         },
         directory: directory.to_owned(),
-        auto_recovery: false,
         network: None,
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! raft's thread does not run its timers ─► `mute` ─────┬─► event `watchdog` ─► exit status 75
-//! raft has stopped after an error ───────► `detached` ─┘
+//! raft has stopped after an error ───────► `detached` ─┤
+//! the leader lacks committed entries ────► `diverged` ─┘
 //! ```
 //!
 //! The watchdog has a thread of its own. If the node's runtime is stuck too, that thread ends the
@@ -68,6 +69,9 @@ fn watch(node: &NodeContext, wait: &impl Fn(Duration) -> bool) -> Option<HostErr
     let (mut monitor, mut read_at) = (silence.map(ResponseMonitor::new), clock.read_at());
     let (warned, mut has_run) = (Once::new(), true);
     while wait(INTERVAL) {
+        if let Some(leader) = replica.signals.diverged_from.get() {
+            return Some(diverged(leader));
+        }
         if replica.raft.status().state == dqlite_raft::State::Unavailable {
             // A stop ends the watchdog first, and then raft. Both may have happened since the wait.
             if !wait(Duration::ZERO) {
@@ -99,6 +103,16 @@ fn watch(node: &NodeContext, wait: &impl Fn(Duration) -> bool) -> Option<HostErr
         }
     }
     None
+}
+
+fn diverged(leader: &str) -> HostError {
+    HostError::Wedged(WatchdogVerdict {
+        name: "diverged",
+        evidence: format!(
+            "the leader {leader} lacks writes that were committed; the next start of this node \
+             keeps them in a folder, and joins again"
+        ),
+    })
 }
 
 /// Raft never continues after an error of the disk. The error says why a restart does not help now.

@@ -417,6 +417,23 @@
 //!
 //! - Code: `inherits_until` and `prepare_successor` in `grants.rs`
 //! - Tests: `silent_voter_lengthens_the_lease_and_an_earlier_version_ends_the_grants`
+//!
+//! # Restored machines
+//!
+//! ## 38. No leader replaces an entry that this node knows as committed
+//!
+//! 1. C is down. A and B commit the entries 6 to 55, and stop.
+//! 2. The machine of B is restored from an image with 5 entries. B and C elect B.
+//! 3. A returns, and raft has forgotten its commit index. It replaces the last copy of the entries
+//!    by those of B, or by a snapshot.
+//!
+//! So a node keeps a [history](dqlite_log::CommitHistory) of its commits in a file. It compares
+//! each message of a leader with that history. A snapshot tells too little, so the host also
+//! [compares](crate::Raft::agrees_with) the history of each node that opens a stream.
+//!
+//! - Code: `is_from_rival` and `publish_history` in `divergence.rs`
+//! - Tests: `restarted_node_keeps_committed_entries_from_a_leader_that_lacks_them`,
+//!   `restarted_node_lets_a_leader_replace_uncommitted_entries`
 
 #[cfg(test)]
 mod permit_tests;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dqlite_log::message::{Message, RequestVote, SnapshotHeader};
 use dqlite_log::names::RESERVE;
 use dqlite_log::snapshot::Description;
-use dqlite_log::{Directory as _, Position};
+use dqlite_log::{CommitFile, Directory as _, Position};
 
 use super::scripted_node::{A, B, C, FIRST, HEARTBEAT, SUBSTITUTE, ScriptedNode, TIMEOUT, VOTERS};
 use crate::disk_writes::DiskFitness;
@@ -621,4 +621,42 @@ fn of_two_slow_candidates_one_goes_first() {
     assert!(c.grants(from_b.unwrap()));
     c.receive_vote(A, 2, true);
     assert_eq!(c.status().term, 2);
+}
+
+/// B has stored the entries 2 to 5 of term 2, and has known those up to 4 as committed.
+fn restarted_with_commits() -> ScriptedNode {
+    let mut b = ScriptedNode::start(B, &VOTERS);
+    b.receive_entries((A, 2), FIRST, 4, 0);
+    b.receive_entries((A, 2), b.log_end(), 0, 4);
+
+    let history = b.driver.shared.history.lock().clone();
+    assert_eq!(history.last(), Position { term: 2, index: 4 });
+    CommitFile::open(&b.disk).unwrap().write(&history).unwrap();
+    b.restart(B)
+}
+
+#[test]
+fn restarted_node_keeps_committed_entries_from_a_leader_that_lacks_them() {
+    let at = |term, index| Position { term, index };
+    for (previous, count) in [(FIRST, 1), (at(2, 3), 9), (at(3, 4), 0)] {
+        let mut b = restarted_with_commits();
+        b.receive_entries((C, 3), previous, count, 9);
+        assert_eq!(b.log_end(), at(2, 5));
+        assert!(b.driver.shared.rivals.lock().contains(&C));
+
+        b.wait(2 * TIMEOUT);
+        assert!(!b.grants(b.candidate(C, 4)));
+        assert!(b.grants(b.candidate(A, 4)));
+    }
+}
+
+#[test]
+fn restarted_node_lets_a_leader_replace_uncommitted_entries() {
+    let mut b = restarted_with_commits();
+    // A deposed leader may lack committed entries.
+    b.receive_entries((A, 1), FIRST, 1, 1);
+    b.receive_entries((C, 3), Position { term: 2, index: 4 }, 2, 4);
+
+    assert_eq!(b.log_end(), Position { term: 3, index: 6 });
+    assert!(b.driver.shared.rivals.lock().is_empty());
 }

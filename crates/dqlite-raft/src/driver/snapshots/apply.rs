@@ -27,6 +27,7 @@ impl Driver {
             }
         };
         self.machine.record_entry(index, entry);
+        self.note_write(index, entry);
 
         // Raft decides on a snapshot before this step of it ends, so it must know now.
         let is_unwanted = !self.machine.is_portable(entry);
@@ -76,6 +77,7 @@ impl Driver {
         self.machine.announce_unknown(index);
         snapshot.install();
         self.machine.record_snapshot(index);
+        self.commits.installed_index.set(index);
         self.snapshots.log.replace(AppliedLog::after(index));
     }
 
