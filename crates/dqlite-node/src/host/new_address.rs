@@ -41,7 +41,14 @@ pub(super) async fn change(
     let old = offline(&former, extra.clone(), dir, &identity);
     let (path, address) = (dir.path().to_owned(), config.address.clone());
     let changed = spawn_blocking(move || change_in_log(old, &path, &address)).await;
-    let is_changed = changed.map_err(|panic| HostError::Bug(panic.to_string()))??;
+    let changed = changed.map_err(|panic| HostError::Bug(panic.to_string()))?;
+    let is_changed = changed.map_err(|error| match error {
+        HostError::Damaged { path, reason } => {
+            recovery::refuse_only_voter(path, &reason, &identity.members)
+        }
+        other => other,
+    })?;
+
     let address = config.address.clone();
     if !is_changed {
         let refusal = StartRefusal::OtherAddress {
