@@ -191,8 +191,9 @@ def test_damaged_snapshot_is_refused_until_its_salvage(tmp_path, addresses, forc
             force_checkpoint(conn, node)
         node.stop()
 
+        # A stop can write two snapshots with the same index, so their times count, too.
         snapshots = directory.glob("snapshot-*[0-9]")
-        newest = max(snapshots, key=lambda file: int(file.name.split("-")[2]))
+        newest = max(snapshots, key=lambda file: [int(it) for it in file.name.split("-")[1:]])
         newest.write_bytes(newest.read_bytes()[:-8])
         with pytest.raises(dqlite.NodeStartError, match=newest.name) as refusal:
             node.start()
