@@ -327,8 +327,8 @@ fn throw(error: &Bound<'_, PyAny>) -> PyResult<()> {
 }
 
 fn cancelled(py: Python<'_>, message: Option<Py<PyAny>>) -> PyErr {
-    let _permit = enter(py);
     static CANCELLED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+    let _permit = enter(py);
     let class = CANCELLED.get_or_try_init(py, || {
         py.import("asyncio")?
             .getattr("CancelledError")
