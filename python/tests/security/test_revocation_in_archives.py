@@ -100,10 +100,16 @@ def test_refused_restore_revokes_nothing(addresses, tmp_path, monkeypatch, until
         command("restore", "archive", other, "app", "--force")
         assert node.status()["revoked"]["names"] == ["shop"]
 
-        # A restore that finds all data in place still revokes.
+        # A restore that finds all data in place still revokes, but not what was accepted again.
         command("secret", "revoke", "shop", other, "--undo")
+        with dqlite.Node(lost, "lost", archive=tmp_path / "archive") as source:
+            until(lambda: source.status()["archived_s"])
+            command("secret", "revoke", "later", lost)
         command("restore", "archive", other, "--all")
-        assert node.status()["revoked"]["names"] == ["shop"]
+        assert node.status()["revoked"]["names"] == ["later"]
+
+        command("restore", "archive", other, "app", "--point", "1", "--force")
+        assert node.status()["revoked"]["names"] == ["later"]
 
 
 def test_restore_warns_if_damage_may_hide_a_revocation(addresses, tmp_path, monkeypatch, until):

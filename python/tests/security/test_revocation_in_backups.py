@@ -98,3 +98,15 @@ def test_damaged_names_stop_the_restore_until_their_file_is_deleted(original):
 
     Path("app.db.revoked").unlink()
     run("restore", "latest.db", original, "copy")
+
+
+@pytest.mark.parametrize("what", ["app", "--all"])
+def test_restore_skips_a_name_that_the_cluster_has_accepted_again(original, what):
+    run("backup", original, what, "-o", "backup")
+    run("secret", "revoke", "shop", original, "--undo")
+    shop = run("secret", "issue", "secret", "--name", "shop").stdout.strip()
+
+    target = "yesterday" if what == "app" else what
+    assert "stays accepted" in run("restore", "backup", original, target).stderr
+    with dqlite.connect(original, database="app", secret=shop) as conn:
+        assert conn.fetchval("SELECT * FROM t") == 7

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use dqlite_client::blocking::Admin;
-use dqlite_client::{Config, platform};
+use dqlite_client::{Address, Config, platform};
 use serde::{Deserialize, Serialize};
 
 use super::{BackupOptions, From};
@@ -39,17 +40,13 @@ struct List {
     changes: BTreeMap<String, u32>,
 }
 
-impl Revoked {
-    /// Asks the leader, or the only node that the backup may use.
-    pub(crate) fn of_cluster(
-        config: &Config,
-        options: &BackupOptions,
-        progress: &mut Progress,
-    ) -> Result<Self> {
-        let document = patiently(options.patience, || {
-            let node = match &options.from {
-                From::Node(address) => address.clone(),
-                From::Any | From::Leader => super::leader(config)?,
+impl List {
+    /// Asks this node, or else the leader.
+    fn ask(config: &Config, node: Option<&Address>, patience: Duration) -> Result<Self> {
+        let document = patiently(patience, || {
+            let node = match node {
+                Some(address) => address.clone(),
+                None => super::leader(config)?,
             };
             Ok(Admin::new(config).status(node.as_str())?)
         });
@@ -59,7 +56,31 @@ impl Revoked {
         };
 
         let status: Status = serde_json::from_str(&document)?;
-        let mut list = status.revoked.unwrap_or_default();
+        Ok(status.revoked.unwrap_or_default())
+    }
+}
+
+/// The names that a cluster has revoked, and accepts again since `dqlite secret revoke --undo`.
+pub(crate) fn accepted_again(config: &Config, patience: Duration) -> Result<BTreeSet<String>> {
+    let mut list = List::ask(config, None, patience)?;
+    list.changes
+        .retain(|_, changes| *changes > 0 && *changes % 2 == 0);
+    Ok(list.changes.into_keys().collect())
+}
+
+impl Revoked {
+    /// Asks the leader, or the only node that the backup may use.
+    pub(crate) fn of_cluster(
+        config: &Config,
+        options: &BackupOptions,
+        progress: &mut Progress,
+    ) -> Result<Self> {
+        let node = match &options.from {
+            From::Node(address) => Some(address),
+            From::Any | From::Leader => None,
+        };
+        let mut list = List::ask(config, node, options.patience)?;
+
         list.changes.retain(|_, changes| *changes % 2 == 1);
         let lacks_names = list.changes.len() < list.replicated;
         if lacks_names {

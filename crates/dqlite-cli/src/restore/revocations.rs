@@ -3,7 +3,11 @@
 //! The names of an archive are those of the newest point, whichever point is restored: a credential
 //! that has done damage was revoked after the last good point. They are revoked after the checks of
 //! a restore, because a refused one may have named the wrong cluster, and before any data is there
-//! to read. The names that the cluster has revoked itself stay revoked.
+//! to read.
+//!
+//! The cluster's own decisions stand: what it has revoked stays revoked, and what it has accepted
+//! again stays accepted. The numbers of changes cannot tell which is later, because the backup may
+//! come from another cluster.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -11,6 +15,7 @@ use std::time::Duration;
 use dqlite_client::blocking::Admin;
 use dqlite_client::{Code, Config};
 
+use crate::backup::revoked::accepted_again;
 use crate::cli::failure::Result;
 use crate::cli::progress::{Progress, counted};
 use crate::cli::retry::patiently;
@@ -60,9 +65,18 @@ fn revoke(
     patience: Duration,
     progress: &mut Progress,
 ) -> Result<u64> {
+    let accepted = accepted_again(config, patience)?;
     let mut admin = Admin::new(config);
     let mut revoked = 0;
     for name in names {
+        if accepted.contains(name) {
+            progress.note(&format!(
+                "the backup lists {name:?} as revoked, but the cluster has undone its revocation, \
+                 so it stays accepted; `dqlite secret revoke` revokes it again"
+            ));
+            continue;
+        }
+
         let refusal = patiently(patience, || match admin.revoke(name, true) {
             Ok(()) => Ok(None),
             Err(error) if error.code().is_some_and(|it| REFUSALS.contains(&it)) => Ok(Some(error)),
