@@ -57,8 +57,12 @@ def test_torn_first_write_of_a_segment_is_dropped(alone, tmp_path, until):
         conn.execute("create table earlier as select zeroblob(10000000)")
         until(lambda: list(tmp_path.glob("n1/snapshot-*[0-9]")))
         conn.execute("create table t as select randomblob(100000) as v")
+        before = (tmp_path / "n1" / "tmp-committed").read_bytes()
         conn.execute("insert into t values (randomblob(8340000))")
     directory = crash(alone)
+
+    # A crash that tears a write comes before its commit.
+    (directory / "tmp-committed").write_bytes(before)
     for path in directory.glob("open-*"):
         with path.open("r+b") as segment:
             if struct.unpack("<36xI", segment.read(40))[0] > 8_000_000:

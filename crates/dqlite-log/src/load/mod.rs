@@ -266,22 +266,14 @@ impl<T> Loaded<T> {
             return;
         }
 
-        // A disk that reports a sync too early tears a last write that the history names.
-        let is_open = (self.segments.last()).is_some_and(|(it, _)| it.segment.name.is_open());
-        if is_open && committed.index == end + 1 {
-            tracing::warn!(
-                "the last write, entry {}, is torn although it was synced; check the disk",
-                committed.index
-            );
-        } else {
-            let what = format!(
-                "ends with entry {end}, but the entries up to {} were committed; its newest \
-                 segment is missing, or has lost its end",
-                committed.index
-            );
-            self.damage.push(Damage::new("log", what));
-            self.is_cut = true;
-        }
+        // The history names only synced entries, so even a single missing one is no torn write.
+        let what = format!(
+            "ends with entry {end}, but the entries up to {} were committed; its newest segment \
+             is missing, or has lost its end",
+            committed.index
+        );
+        self.damage.push(Damage::new("log", what));
+        self.is_cut = true;
     }
 }
 

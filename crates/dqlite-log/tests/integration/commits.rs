@@ -99,10 +99,10 @@ fn log_that_ends_before_its_commits_is_damaged() {
 }
 
 #[test]
-fn only_the_last_write_of_an_open_segment_passes_for_torn() {
+fn lost_last_write_passes_for_torn_only_if_it_was_not_committed() {
     let open = files(&appends(2..=3));
-    assert_eq!(verdict(&with_commits(open.clone(), 4)), Ok(3));
-    assert_refused(&with_commits(open, 5), "ends with entry 3");
+    assert_eq!(verdict(&with_commits(open.clone(), 3)), Ok(3));
+    assert_refused(&with_commits(open, 4), "ends with entry 3");
 
     let closed = files(&[appends(2..=3), vec![Step::Restart]].concat());
     assert_refused(&with_commits(closed, 4), "ends with entry 3");
