@@ -339,6 +339,11 @@ fn without_leader(members: &[MemberHealth<'_>]) -> Diagnosis {
     facts.extend(problems(members.iter().filter(is_cause)));
     let shortages = warnings(members, |report| &report.shortages);
     let facts = [&facts[..], &shortages].concat().join("; ");
+    if up >= majority
+        && let Some(cause) = divergence(members)
+    {
+        return Diagnosis::stopped(Verdict::NoLeader, format!("{facts}. {cause}"));
+    }
     if up >= majority && !shortages.is_empty() {
         let advice = format!("{facts}. Elections take longer under this pressure");
         return Diagnosis::stopped(Verdict::NoLeader, advice);
@@ -384,6 +389,23 @@ fn has_searched_in_vain(member: &MemberHealth<'_>) -> bool {
                 node.state == State::NoLeader.name()
                     || node.state == State::CatchingUp.name() && node.since_s >= LEADER_SEARCH_S
             })
+}
+
+/// Names two running voters that refuse each other's messages, and the ways out.
+fn divergence(members: &[MemberHealth<'_>]) -> Option<String> {
+    let running = || voters(members).filter(|voter| is_up(voter));
+    let (one, other) = running().find_map(|one| {
+        let rivals = &one.report()?.diverged_from;
+        Some((one, running().find(|it| rivals.contains(&it.info.address))?))
+    })?;
+
+    Some(format!(
+        "The logs of {} and {} have diverged, as after a restore of a machine from an image, so \
+         neither follows the other. Start each voter that is down. If that is impossible, or no \
+         leader is elected, stop all nodes, and run `dqlite recover` with their directories: it \
+         says which writes it would lose",
+        one.info.address, other.info.address
+    ))
 }
 
 /// Returns true if the member has no leader because it distrusts its own data or its peers.

@@ -269,13 +269,13 @@ fn damage_problem(report: &Report) -> Option<Problem> {
 fn divergence_problem(report: &Report) -> Option<Problem> {
     let folder = report.disk.as_ref()?.diverged.first()?;
     let detail = format!(
-        "a machine was probably restored from an image. The writes are in the folder {folder} of \
-         this member's data directory. To read them, copy that folder to COPY, run `dqlite recover \
+        "a machine was probably restored from an image. The member's former data is in the folder \
+         {folder} of its data directory. To read it, copy that folder to COPY, run `dqlite recover \
          COPY --apply` and `dqlite serve --data-dir COPY --address 127.0.0.1:9009`, and connect to \
          that address. Then remove the folder"
     );
     Some(Problem::new(
-        "has committed writes that the cluster has lost",
+        "may have committed writes that the cluster has lost",
         detail,
     ))
 }

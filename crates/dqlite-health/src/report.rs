@@ -14,6 +14,8 @@ pub struct Report {
     pub(super) leader: Option<Leader>,
     /// `None` if it has no cluster yet.
     pub(super) raft: Option<Raft>,
+    /// The members that have other entries in the place of its committed ones.
+    pub(super) diverged_from: Vec<String>,
     pub(super) disk: Option<Disk>,
     pub(super) process: Memory,
     /// `None` for a version that does not count them.

@@ -120,10 +120,16 @@ def follow_advice(error):
     assert recovered.returncode == 0, recovered.stderr
 
 
-def kill(node, until):
-    """Kill the node once it has recorded its commits."""
+def recorded_commits(node, until):
+    """Wait until the node has recorded its commits, and return the record."""
     committed = node.status()["raft"]["committed"].to_bytes(8, "little")
-    until(lambda: committed in (node.data_dir / "tmp-committed").read_bytes())
+    record = node.data_dir / "tmp-committed"
+    until(lambda: committed in record.read_bytes())
+    return record.read_bytes()
+
+
+def kill(node, until):
+    recorded_commits(node, until)
     os.kill(node.pid, signal.SIGKILL)
     until(lambda: not node.is_running)
 
@@ -167,9 +173,12 @@ def test_damaged_log_is_refused_until_its_salvage(tmp_path, until, is_killed, da
 
 
 @pytest.mark.parametrize("lost", [slice(0, 512), slice(8192, 12288), slice(4096, 1 << 20)])
-def test_torn_write_of_several_blocks_is_dropped(tmp_path, addresses, until, lost):
+def test_write_with_lost_blocks_is_dropped_unless_it_was_committed(
+    tmp_path, addresses, until, lost
+):
     with dqlite.Node(*addresses(1), tmp_path, restart="never") as node:
         fill(node)
+        before = recorded_commits(node, until)
         with node.connect("app") as conn:
             conn.execute("INSERT INTO orders VALUES (?)", order(0) * 4000)
         kill(node, until)
@@ -177,10 +186,40 @@ def test_torn_write_of_several_blocks_is_dropped(tmp_path, addresses, until, los
         segment, offset = find(tmp_path, 0)
         first_sector = offset + -offset % 512
         overwrite(segment, first_sector + lost.start, bytes(lost.stop - lost.start))
+        with pytest.raises(dqlite.NodeStartError, match="were committed"):
+            node.start()
+
+        # A crash that tears a write comes before its commit.
+        (tmp_path / "tmp-committed").write_bytes(before)
         for _ in range(2):
             node.start()
             assert count(node) == ORDERS
             node.stop()
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_salvage_of_nothing_points_to_the_backup(tmp_path, addresses, is_removed):
+    directory, backup, (address,) = tmp_path / "data", tmp_path / "app.db", addresses(1)
+    with dqlite.Node(address, directory) as node:
+        fill(node)
+        assert command("backup", address, "app", "-o", backup).returncode == 0
+
+    segments = sorted(directory.glob("0*-0*"))
+    if is_removed:
+        for segment in segments:
+            segment.unlink()
+    else:
+        overwrite(segments[0], 50, bytes([segments[0].read_bytes()[50] ^ 1]))
+
+    salvage = command("recover", directory, "--salvage", "--apply")
+    assert salvage.returncode == 2
+    assert re.search("nothing before the damage is readable.*restore --into", salvage.stderr)
+
+    directory.rename(tmp_path / "aside")
+    restored = command("restore", backup, "app", "--into", directory, "--address", address)
+    assert restored.returncode == 0, restored.stderr
+    with dqlite.Node(address, directory) as node:
+        assert count(node) == ORDERS
 
 
 def test_damaged_snapshot_is_refused_until_its_salvage(tmp_path, addresses, force_checkpoint):

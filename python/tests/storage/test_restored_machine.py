@@ -78,15 +78,15 @@ def stop_without_a_word(node, tmp_path):
 
 
 def assert_keeps_lost_writes(cluster, keeper, new_rows, tmp_path, until):
-    """Start the member with the last copy, and do what the status says."""
-    keeper.start()
+    """Do what the status says about the member with the last copy."""
     # The status commits an entry. Without one, the leader's log may be a part of the keeper's.
-    until(lambda: "has committed writes" in status(cluster).stdout)
+    until(lambda: "may have committed writes" in status(cluster).stdout)
     [kept] = keeper.data_dir.glob("diverged-*")
     until(lambda: "survives the loss of a voter" in status(cluster).stdout)
     said = status(cluster)
     assert said.returncode != 0
-    assert re.search(f"degraded.*{keeper.address} has committed writes.*{kept.name}", said.stdout)
+    advice = f"degraded.*{keeper.address} may have committed writes.*{kept.name}"
+    assert re.search(advice, said.stdout)
 
     lead(cluster, keeper, until)
     with keeper.connect("app") as conn:
@@ -126,6 +126,7 @@ def test_former_leader_keeps_its_writes(tmp_path, until, options, new_rows, is_k
         restored.start()
         absent.start()
         insert(cluster, "new", new_rows)
+        keeper.start()
         assert_keeps_lost_writes(cluster, keeper, new_rows, tmp_path, until)
 
 
@@ -149,4 +150,51 @@ def test_member_keeps_its_writes_if_their_term_is_used_again(tmp_path, until, ne
         restored.start()
         absent.start()
         insert(cluster, "new", new_rows)
+        keeper.start()
         assert_keeps_lost_writes(cluster, keeper, new_rows, tmp_path, until)
+
+
+@pytest.mark.parametrize("way_out", ["start", "recover"])
+def test_two_voters_that_have_diverged_have_a_way_out(tmp_path, until, way_out):
+    with Cluster(tmp_path, handover_on_stop=False) as cluster:
+        keeper, restored, absent = cluster.nodes
+        insert(cluster, "early", 1)
+        lead(cluster, keeper, until)
+        take_image(restored, tmp_path / "image")
+        absent.stop()
+        insert(cluster, "lost", LOST)
+        wait_for_record(keeper, cluster.leader().status()["raft"]["committed"], until)
+        restored.stop()
+        keeper.stop()
+
+        restore_image(restored, tmp_path / "image")
+        restored.start()
+        absent.start()
+        insert(cluster, "new", 1)
+        wait_for_record(absent, cluster.leader().status()["raft"]["committed"], until)
+        restored.stop()
+        keeper.start()
+        advice = "no leader.*have diverged.*Start each voter.*dqlite recover"
+        until(lambda: re.search(advice, status(cluster).stdout))
+
+        if way_out == "start":
+            restored.start()
+            assert_keeps_lost_writes(cluster, keeper, 1, tmp_path, until)
+            return
+
+        keeper.stop()
+        absent.stop()
+        copy = shutil.copytree(keeper.data_dir, tmp_path / "copy")
+        recovered = command("recover", keeper.data_dir, absent.data_dir, "--apply")
+        assert recovered.returncode == 0, recovered.stderr
+        assert re.search(f"loses +the writes that {keeper.data_dir} has", recovered.stdout)
+        assert "nothing that was acknowledged" not in recovered.stdout
+        absent.start()
+        keeper.start()
+        keeper.wait_ready()
+        with keeper.connect("app") as conn:
+            assert [conn.fetchval(COUNT, kind) for kind in ("lost", "new")] == [0, 1]
+
+        assert command("recover", copy, "--apply").returncode == 0
+        with dqlite.Node(*free_addresses(1), copy) as node, node.connect("app") as conn:
+            assert conn.fetchval(COUNT, "lost") == LOST

@@ -152,6 +152,7 @@ fn refuse_duplicates(directories: &[Inspection]) -> Result<()> {
 pub(crate) fn status(error: PlanError) -> Failure {
     match error {
         PlanError::NoData(_) => Failure::failed(error),
+        PlanError::NothingReadable(_) => Failure::damaged(error),
         _ => Failure::unsafe_without_force(error),
     }
 }

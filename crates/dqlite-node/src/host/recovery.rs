@@ -136,8 +136,8 @@ pub(super) fn set_diverged_data_aside(
     let kept = diverged_data::finish(dir.path()).map_err(fail)?;
 
     let text = format!(
-        "the cluster has lost committed writes, as after a restore of a machine from an image; \
-         this node has kept them in {}, and joins again; see `dqlite cluster status`",
+        "the cluster may have lost committed writes, as after a restore of a machine from an \
+         image; this node has kept its data in {}, and joins again; see `dqlite cluster status`",
         kept.display()
     );
     state.warn("data_diverged", text);

@@ -40,12 +40,13 @@ pub(crate) const MAX_NAMES: usize = 256;
 const DISK_USAGE_INTERVAL: Duration = Duration::from_secs(5);
 /// What a client without administration rights sees, besides [`PUBLIC_FIELDS`]. Other requests tell
 /// it most of this. It gets no paths, no certificates, and no texts that may name them.
-const PUBLIC_PARTS: [&str; 8] = [
+const PUBLIC_PARTS: [&str; 9] = [
     "schema",
     "now_ms",
     "leader",
     "members",
     "raft",
+    "diverged_from",
     "reads",
     "shortages",
     "archive_pending",
@@ -107,6 +108,8 @@ pub(crate) fn document(
     all.insert("http".to_owned(), state.http.to_json());
     all.insert("process".to_owned(), process(replica));
     all.insert("raft".to_owned(), replica.map(raft).into());
+    let rivals = replica.map(rivals).unwrap_or_default();
+    all.insert("diverged_from".to_owned(), rivals.into());
     let reads = replica.map(|replica| replica.reads.to_json(&replica.raft));
     all.insert("reads".to_owned(), reads.into());
     all.insert("blocked".to_owned(), blocked_writers::describe(state));
@@ -211,6 +214,14 @@ fn raft(replica: &Replica) -> Value {
         "syncs": writes.syncs,
         "sync_s": writes.sync_time.as_secs_f64(),
     })
+}
+
+/// The addresses of the members that have other entries in the place of this node's commits.
+fn rivals(replica: &Replica) -> Vec<String> {
+    let ids = replica.raft.rivals();
+    let mut members = replica.members();
+    members.retain(|member| ids.contains(&member.id));
+    members.into_iter().map(|member| member.address).collect()
 }
 
 /// The names, sizes and last backups of the first databases on this node.

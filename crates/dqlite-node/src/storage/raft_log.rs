@@ -7,7 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use dqlite_log::Position;
-use dqlite_log::{Directory, Entry, EntryKind, Loaded, Member, SystemDirectory, members};
+use dqlite_log::{
+    CommitHistory, Directory, Entry, EntryKind, Loaded, Member, SystemDirectory, members,
+};
 use dqlite_proto::{NodeInfo, Role};
 use dqlite_store::{PageFile, Snapshot};
 
@@ -41,6 +43,8 @@ pub struct RaftLog {
     /// The term and a hash of each readable entry, by index. They are equal in all logs of a
     /// cluster, wherever the terms are equal.
     pub history: BTreeMap<u64, (u64, u64)>,
+    /// The entries that the node has known as committed.
+    pub commits: CommitHistory,
 }
 
 /// Whether two logs belong to the same cluster.
@@ -83,6 +87,7 @@ impl RaftLog {
             replaced: loaded.entries().last().is_some_and(|it| it.term < end.term),
             cut: loaded.is_cut,
             history: BTreeMap::new(),
+            commits: loaded.commits.clone(),
         };
         for (index, entry) in (loaded.first_index()..).zip(loaded.entries()) {
             log.history.insert(index, (entry.term, hash(entry)));
@@ -106,6 +111,14 @@ impl RaftLog {
             Some(false) => SharedHistory::Different,
             None => SharedHistory::Unknown,
         }
+    }
+
+    /// Returns true if this log has other entries in the place of those that `other` has committed.
+    pub fn replaces_commits_of(&self, other: &Self) -> bool {
+        // An entry counts even if this node does not know it as committed: a recovery commits it.
+        let mut entries = self.history.iter();
+        self.commits.contradicts(&other.commits)
+            || entries.any(|(&index, &(term, _))| other.commits.excludes(Position { term, index }))
     }
 
     /// The member with this id.

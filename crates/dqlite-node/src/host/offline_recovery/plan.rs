@@ -15,10 +15,12 @@ pub struct RecoveryPlan {
     pub chosen: usize,
     /// The members that its log knows.
     pub configuration: Configuration,
-    /// The number of voters whose whole log was compared.
+    /// The number of voters whose whole log was compared, and has not diverged.
     pub compared: usize,
     /// The voters without a directory in the list.
     pub absent: Vec<NodeInfo>,
+    /// The directories with committed entries in whose place the chosen one has others.
+    pub diverged: Vec<PathBuf>,
 }
 
 /// The reason why these directories cannot be recovered together.
@@ -39,9 +41,19 @@ pub enum PlanError {
         list(.0)
     )]
     NoData(Vec<PathBuf>),
-    /// Two directories belong to different clusters.
+    /// The damage of a directory begins with its first entry, and no other directory has data.
     #[error(
-        "{} and {} belong to different clusters: recover each cluster separately",
+        "{} is corrupt, and nothing before the damage is readable; no file was changed. Recover \
+         the directory of another member, if there is one. Or move this directory aside, and \
+         restore it from a backup or an archive with `dqlite restore --into`",
+        .0.display()
+    )]
+    NothingReadable(PathBuf),
+    /// Two directories belong to different clusters, or have used one term for different entries.
+    #[error(
+        "{} and {} belong to different clusters, or have diverged after a restore of a machine: \
+         each has writes that the other lacks. Name only the directory whose data you keep. The \
+         other node can then join it with --join, or be recovered separately",
         .0.display(), .1.display()
     )]
     DifferentClusters(PathBuf, PathBuf),
@@ -61,10 +73,10 @@ impl RecoveryPlan {
     }
 
     /// True if acknowledged writes may be missing: a majority of voters has them, and perhaps none
-    /// of those was compared.
+    /// of those was compared. Or a directory that has diverged has them.
     pub fn may_miss_writes(&self) -> bool {
         let majority = self.voters() / 2 + 1;
-        self.compared + majority <= self.voters()
+        self.compared + majority <= self.voters() || !self.diverged.is_empty()
     }
 
     /// True if the nodes of these directories are a majority, which needs no recovery.
@@ -91,12 +103,22 @@ pub fn plan(directories: &[Inspection]) -> Result<RecoveryPlan, PlanError> {
         (directory.log.end, !directory.is_damaged(), is_voter, first)
     });
     let Some((chosen, best)) = advanced else {
+        if let Some(damaged) = directories.iter().find(|directory| directory.is_damaged()) {
+            return Err(PlanError::NothingReadable(damaged.path.clone()));
+        }
         let paths = directories.iter().map(|directory| directory.path.clone());
         return Err(PlanError::NoData(paths.collect()));
     };
+
+    let mut diverged = Vec::new();
     for (_, other) in with_data().filter(|(at, _)| *at != chosen) {
         compare(best, other)?;
+        if best.log.replaces_commits_of(&other.log) {
+            diverged.push(other.path.clone());
+        }
     }
+
+    // A voter that has diverged would not follow the chosen one, so it makes no majority with it.
     let configuration = best.log.configuration.clone();
     let is_whole_voter = |directory: &&Inspection| {
         role(directory, &configuration) == Some(Role::Voter) && !directory.log.cut
@@ -104,6 +126,7 @@ pub fn plan(directories: &[Inspection]) -> Result<RecoveryPlan, PlanError> {
     let compared = with_data()
         .map(|(_, directory)| directory)
         .filter(is_whole_voter)
+        .filter(|directory| !diverged.contains(&directory.path))
         .count();
     let is_here = |member: &NodeInfo| directories.iter().any(|directory| own(directory, member));
     let absent = configuration
@@ -114,6 +137,7 @@ pub fn plan(directories: &[Inspection]) -> Result<RecoveryPlan, PlanError> {
         chosen,
         compared,
         absent: absent.cloned().collect(),
+        diverged,
         configuration,
     })
 }

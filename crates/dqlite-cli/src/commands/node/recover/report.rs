@@ -30,7 +30,8 @@ impl Advice<'_> {
         let rows: Vec<_> = self.directories.iter().map(|one| self.row(one)).collect();
         print_table(&["directory", "node", "log ends at", ""], &rows)?;
         let mut lines = vec![("", String::new()), ("recovers", shown(&best.path))];
-        lines.push(("may miss", self.missing(best)));
+        lines.extend(diverged(self.plan));
+        lines.extend(self.missing(best).map(|text| ("may miss", text)));
         if applied.is_none() && self.plan.may_miss_writes() {
             let text = "a continuous backup can have them; save it first: \
                  `dqlite restore ARCHIVE DATABASE -o FILE`";
@@ -66,6 +67,9 @@ impl Advice<'_> {
         if directory.path == best.path {
             notes.push("most advanced");
         }
+        if self.plan.diverged.contains(&directory.path) {
+            notes.push("diverged");
+        }
         if directory.is_damaged() {
             notes.push("corrupt");
         }
@@ -80,23 +84,31 @@ impl Advice<'_> {
         ]
     }
 
-    fn missing(&self, best: &Inspection) -> String {
+    /// What may be missing besides the writes of the directories that have diverged.
+    fn missing(&self, best: &Inspection) -> Option<String> {
+        if best.log.cut {
+            return Some(format!(
+                "everything after {}, where the log is corrupt",
+                end(best)
+            ));
+        }
+
         let (compared, voters) = (self.plan.compared, self.plan.voters());
-        let mut text = if self.plan.may_miss_writes() {
-            let absent = self.plan.absent.iter();
-            let absent: Vec<_> = absent.map(|member| member.address.as_str()).collect();
-            format!(
+        let absent = self.plan.absent.iter();
+        let absent: Vec<_> = absent.map(|member| member.address.as_str()).collect();
+        if !self.plan.may_miss_writes() {
+            Some(format!(
+                "nothing that was acknowledged ({compared} of {voters} voters compared)"
+            ))
+        } else if absent.is_empty() && !self.plan.diverged.is_empty() {
+            None
+        } else {
+            Some(format!(
                 "the last writes, if they had reached only {} ({compared} of {voters} voters \
                  compared)",
                 absent.join(" and ")
-            )
-        } else {
-            format!("nothing that was acknowledged ({compared} of {voters} voters compared)")
-        };
-        if best.log.cut {
-            text = format!("everything after {}, where the log is corrupt", end(best));
+            ))
         }
-        text
     }
 
     fn print_json(&self, applied: Option<&Applied>) -> Result<()> {
@@ -108,6 +120,7 @@ impl Advice<'_> {
             "voters": plan.voters(),
             "compared": plan.compared,
             "absent": plan.absent.iter().map(member).collect::<Vec<_>>(),
+            "diverged": plan.diverged,
             "may_miss_writes":
                 plan.may_miss_writes() || self.directories[plan.chosen].log.cut,
             "needed": !self.needless,
@@ -116,6 +129,26 @@ impl Advice<'_> {
             "kept": applied.map(|applied| kept(&applied.kept)),
         }))
     }
+}
+
+/// The lines about the commits that the chosen directory has replaced by others.
+fn diverged(plan: &RecoveryPlan) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::new();
+    for path in &plan.diverged {
+        let text = format!(
+            "the writes that {} has committed since the logs diverged, as after a restore of a \
+             machine from an image",
+            path.display()
+        );
+        lines.push(("loses", text));
+    }
+
+    if !lines.is_empty() {
+        let text = "to read them, recover a copy of that directory alone, and serve it at another \
+             address; to keep them and lose the other side's instead, name only that directory";
+        lines.push(("", text.to_owned()));
+    }
+    lines
 }
 
 /// The lines about pages that a recovery cannot bring back, whatever the log has.
