@@ -115,6 +115,23 @@ def test_copy_leaves_the_archive_to_its_stopped_original(original, addresses, st
         until(lambda: archived() == ["real", "later"])
 
 
+def test_original_takes_its_archive_back_from_a_copy_with_its_address(original, status, until):
+    copy_directory("data", "copy")
+    with dqlite.Node(original, "copy", archive="archive") as copy:
+        insert(copy, "test")
+        until(lambda: archived() == ["real", "test"])
+
+    with dqlite.Node(original, "data", archive="archive") as node:
+        insert(node, "later")
+        advice = status(node, "does not continue the archive")
+        assert "no new address to confirm" in run("archive", "claim", original, status=1).stderr
+
+    run(*re.search(r"run `dqlite ([^`]+)`", advice)[1].replace("DIR", "data").split())
+    with dqlite.Node(original, "data", archive="archive") as node:
+        status(node, "healthy")
+        assert archived() == ["real", "later"]
+
+
 @pytest.mark.parametrize("is_restored", [False, True])
 def test_new_cluster_with_the_same_settings_is_refused(original, status, is_restored):
     if is_restored:
@@ -185,6 +202,22 @@ def test_moved_node_without_an_archive_is_healthy(addresses, status):
         with dqlite.Node(address, "data") as node:
             insert(node, 1)
             status(node, "healthy")
+
+
+@pytest.mark.parametrize("is_resumed", [False, True])
+def test_moved_node_misses_no_archive_that_it_has_forgotten(
+    original, addresses, status, is_resumed
+):
+    with dqlite.Node(original, "data") as node:
+        insert(node, "unarchived")
+        run("archive", "forget", original)
+        if is_resumed:
+            with archiver(node):
+                pass
+
+    with dqlite.Node(*addresses(1), "data") as node:
+        insert(node, "moved")
+        status(node, "has not been archived since" if is_resumed else "healthy")
 
 
 def test_cluster_without_a_database_is_healthy_only_with_a_written_archive(addresses, status):

@@ -231,8 +231,10 @@ impl<'a> Recorder<'a> {
         admission.ok_or_else(|| {
             Error::Settings(format!(
                 "the leader's log does not continue the archive {}, which ends with entry {} at \
-                 {}: one of them comes from a copy of a data directory. Choose another place, or \
-                 begin a new timeline with `dqlite recover --force --apply`",
+                 {}: one of them comes from a copy of a data directory. If this cluster is the \
+                 copy, choose another place. If it is the original, begin a new timeline: stop \
+                 the copy and all nodes of this cluster, run `dqlite recover DIR --force --apply` \
+                 with their data directories, and start only these nodes again",
                 archiver.archive, last.position, last.time
             ))
         })

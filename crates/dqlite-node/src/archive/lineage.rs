@@ -14,6 +14,8 @@ use crate::replica::records::internal_database;
 /// The number of leaderships whose marks the log keeps.
 const MAX_MARKS: u32 = 1000;
 const CREATE_MARKS: &str = "CREATE TABLE IF NOT EXISTS marks (leadership UNIQUE, position)";
+/// Has the position of the last mark before `dqlite archive forget`.
+const CREATE_ARCHIVE_END: &str = "CREATE TABLE IF NOT EXISTS archive_end (position)";
 
 /// The last change of the address that no operator has confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,9 +46,20 @@ pub(crate) fn record_move(store: &Store) -> Result<(), Error> {
 
     drop_if_damaged(store)?;
     let sql = format!(
-        "{CREATE_MARKS}; DROP TABLE IF EXISTS last_move;
-         CREATE TABLE last_move AS
-             SELECT random() AS id, EXISTS (SELECT 1 FROM marks) AS awaits_archive"
+        "{CREATE_MARKS}; {CREATE_ARCHIVE_END}; DROP TABLE IF EXISTS last_move;
+         CREATE TABLE last_move AS SELECT random() AS id, EXISTS (
+             SELECT 1 FROM marks WHERE position > ifnull((SELECT position FROM archive_end), -1)
+         ) AS awaits_archive"
+    );
+    internal_database::commit(store, &sql)
+}
+
+/// Records that the marks so far ask for no archive after a move. They stay, because the log needs
+/// them to continue that archive later.
+pub(super) fn record_end_of_archive(store: &Store) -> Result<(), Error> {
+    let sql = format!(
+        "{CREATE_MARKS}; {CREATE_ARCHIVE_END}; DELETE FROM archive_end;
+         INSERT INTO archive_end SELECT max(position) FROM marks"
     );
     internal_database::commit(store, &sql)
 }

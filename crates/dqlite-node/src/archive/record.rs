@@ -58,6 +58,15 @@ pub(crate) fn written_places(replica: &Replica) -> Vec<String> {
 /// Answers `CLAIM_ARCHIVE`.
 pub(crate) fn claim(replica: &Replica) -> Result<(), Failure> {
     check_leader(replica)?;
+    let moved = lineage::last_move(&replica.store).map_err(|error| of_store(error, replica))?;
+    if moved.is_none() {
+        return Err(refused(
+            "the cluster has no new address to confirm, so nothing was changed. If its archive \
+             refuses it, `dqlite cluster status` says what to do"
+                .to_owned(),
+        ));
+    }
+
     check_disks(replica)?;
     lineage::confirm_move(&replica.store).map_err(|error| of_store(error, replica))?;
     tracing::warn!("an administrator has let the cluster continue the archive of its old address");
@@ -76,6 +85,7 @@ pub(crate) fn forget(replica: &Replica) -> Result<(), Failure> {
     }
 
     write(replica, None)?;
+    lineage::record_end_of_archive(&replica.store).map_err(|error| of_store(error, replica))?;
     end_wait(replica)?;
     tracing::warn!("an administrator has let the cluster forget its archive");
     Ok(())
