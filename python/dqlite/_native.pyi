@@ -90,6 +90,7 @@ __all__ = [
     "schema_trouble",
     "setting_scope",
     "single_address",
+    "sleep_if_exiting",
     "split",
     "split_lines",
     "statement_kind",
@@ -981,6 +982,9 @@ def find_place(
 
 def single_address(data_dir: str | os.PathLike[str]) -> str:
     """The address of a node without a list of members."""
+
+def sleep_if_exiting() -> None:
+    """Never return if another thread has begun the exit of the interpreter."""
 
 def stored_address(data_dir: str | os.PathLike[str]) -> str | None:
     """The address of the node whose data is in this directory, if this user can read it."""

@@ -120,6 +120,40 @@ def test_function_that_never_returns_does_not_prevent_the_exit(url):
     assert (ended.returncode, ended.stderr) == (0, "")
 
 
+POLLS_FOREVER = """
+import sys, threading, time
+import dqlite
+
+def poll():
+    started.set()
+    try:
+        while True:
+            time.sleep(0.001)
+    finally:
+        print("a daemon thread runs no handler at the exit", file=sys.stderr)
+
+def rows():
+    yield from [(1,), (2,)]
+    yield (poll(),)
+
+started = threading.Event()
+connection = dqlite.connect(sys.argv[1])
+connection.execute("CREATE TABLE t (a)")
+connection.create_function("f", 0, poll)
+threading.Thread(target=lambda: {call}, daemon=True).start()
+assert started.wait(30)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform != "linux", reason="needs the C library of Linux")
+@pytest.mark.parametrize(
+    "call", ['execute("SELECT f()")', 'executemany("INSERT INTO t VALUES (?)", rows())']
+)
+def test_exit_while_a_thread_polls_in_code_that_dqlite_has_called(url, call):
+    assert end_slowly(POLLS_FOREVER.format(call=f"connection.{call}"), url) == (0, "")
+
+
 JOINS_AT_EXIT = """
 import atexit, sys, threading
 

@@ -27,7 +27,10 @@ use std::{mem, thread};
 use pyo3::prelude::*;
 use pyo3::types::IntoPyDict as _;
 
-/// Longest wait for the permits of other threads. A generator may wait for its next row forever.
+/// How long other threads may keep their permits before the exit stops them.
+const STOP_DELAY: Duration = Duration::from_millis(100);
+/// Longest wait for these threads. They stop only when they wake, and a generator may wait for its
+/// next row forever.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 static EXITING: AtomicBool = AtomicBool::new(false);
@@ -180,6 +183,7 @@ impl Drop for AfterAtexit {
 /// Tells Python to call [`exit`] at its exit, and [`reset`] in forked processes.
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = module.py();
+    module.add_function(wrap_pyfunction!(sleep_if_exiting, module)?)?;
     let atexit = py.import("atexit")?;
     atexit.call_method1("register", (AfterAtexit { was_called: false },))?;
     // Windows has no fork.
@@ -194,13 +198,36 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
 fn exit(py: Python<'_>) {
     RUNS_THE_EXIT.set(true);
     EXITING.store(true, Ordering::SeqCst);
+    if wait_for_permits(py, STOP_DELAY) {
+        return;
+    }
 
-    let deadline = Instant::now() + EXIT_TIMEOUT;
+    // A generator that polls a queue never returns. It gives its permit back when it is stopped.
+    let module = py.import("dqlite._core.daemon_threads");
+    if let Err(error) = module.and_then(|it| it.call_method0("stop_all")) {
+        error.write_unraisable(py, None);
+    }
+    wait_for_permits(py, EXIT_TIMEOUT);
+}
+
+/// Returns true if the other threads have no more permits.
+fn wait_for_permits(py: Python<'_>, timeout: Duration) -> bool {
+    let deadline = Instant::now() + timeout;
     py.detach(|| {
-        while PERMITS.load(Ordering::SeqCst) > OWN_PERMITS.get() && Instant::now() < deadline {
+        while PERMITS.load(Ordering::SeqCst) > OWN_PERMITS.get() {
+            if Instant::now() >= deadline {
+                return false;
+            }
             thread::sleep(Duration::from_millis(1));
         }
-    });
+        true
+    })
+}
+
+/// Never returns if another thread has begun the exit.
+#[pyfunction]
+fn sleep_if_exiting(py: Python<'_>) {
+    let _permit = enter(py);
 }
 
 /// A forked process has none of the other threads.
