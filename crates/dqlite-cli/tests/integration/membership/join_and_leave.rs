@@ -456,10 +456,15 @@ fn leader_does_not_tell_the_successor_of_a_removed_member_that_it_has_answered()
     fleet.admin().remove(2).unwrap();
 
     let listener = TcpListener::bind(&place).unwrap();
-    assert_eq!(next_introduction(&listener).last(), Some(&0));
+    let words = next_introduction(&listener);
+    let address_words = fleet.addresses()[0].len() / 8 + 1;
+    let [recipient, _cluster, has_answered, ..] = words[1 + address_words..] else {
+        panic!("the introduction is too short: {words:?}");
+    };
+    assert_eq!((recipient, has_answered), (2, 0));
 }
 
-/// The words of the next CONNECT. The last one says whether the recipient has answered before.
+/// The words of the next CONNECT, which begin with the id and the address of the sender.
 fn next_introduction(listener: &TcpListener) -> Vec<u64> {
     listener.set_nonblocking(true).unwrap();
     wait("a stream of raft", || -> io::Result<_> {
