@@ -37,7 +37,6 @@ struct Lookups {
     running: Option<Instant>,
     /// When the last finished lookup began.
     finished: Option<Instant>,
-    has_failed: bool,
 }
 
 impl Hosts {
@@ -57,8 +56,6 @@ impl Hosts {
         }
     }
 
-    /// Judges an open connection. A name that no longer resolves keeps its addresses here, or a
-    /// failure of DNS would end the sessions of all members.
     pub(super) fn relation(&self, ip: IpAddr) -> Relation {
         let mut relation = Relation::Stranger;
         for host in self.0.values().filter(|host| host.ips.contains(&ip)) {
@@ -70,13 +67,15 @@ impl Hosts {
         relation
     }
 
-    /// Judges a new connection. The name of a stopped container no longer resolves, and its address
-    /// goes to the next container.
-    pub(super) fn is_current(&self, ip: IpAddr) -> bool {
-        self.0.values().any(|host| {
-            let has_failed = host.lookups.as_ref().is_some_and(|it| it.has_failed);
-            host.ips.contains(&ip) && host.removed_at.is_none() && !has_failed
-        })
+    /// Returns a name for which no lookup has found an address yet, although one has ended.
+    pub(super) fn unresolved_name(&self) -> Option<&str> {
+        for (name, host) in &self.0 {
+            let was_tried = host.lookups.as_ref().and_then(|it| it.finished).is_some();
+            if was_tried && host.ips.is_empty() && host.removed_at.is_none() {
+                return Some(name);
+            }
+        }
+        None
     }
 
     /// Returns true if each name has the result of a lookup that began at `since` or later.
@@ -104,14 +103,14 @@ impl Hosts {
         names
     }
 
-    /// Stores the result of a lookup. One that has failed has no addresses.
+    /// Stores the result of a lookup. If it has failed, `ips` is empty, and the name keeps its
+    /// addresses. Otherwise a leader whose resolver fails would lock out all members.
     pub(super) fn end_lookup(&mut self, name: &str, ips: Vec<IpAddr>) {
         let Some(host) = self.0.get_mut(name) else {
             return;
         };
         if let Some(lookups) = &mut host.lookups {
             lookups.finished = lookups.running.take();
-            lookups.has_failed = ips.is_empty();
         }
         if !ips.is_empty() {
             host.ips = ips;
@@ -149,11 +148,11 @@ mod tests {
     fn removed_host_becomes_a_stranger() {
         let now = Instant::now();
         let mut hosts = with("10.0.0.1", now);
-        assert!(hosts.is_current(ONE) && hosts.are_resolved(now));
+        assert_eq!(hosts.relation(ONE), Relation::Node);
+        assert!(hosts.are_resolved(now));
 
         hosts.set(BTreeSet::new(), now);
         assert_eq!(hosts.relation(ONE), Relation::Removed);
-        assert!(!hosts.is_current(ONE));
 
         hosts.set(BTreeSet::new(), now + REMOVAL_NOTICE);
         assert_eq!(hosts.relation(ONE), Relation::Stranger);
@@ -174,15 +173,14 @@ mod tests {
     }
 
     #[test]
-    fn failed_lookup_keeps_only_open_connections() {
+    fn name_keeps_its_addresses_until_it_has_others() {
         let mut hosts = with("h1", Instant::now());
         hosts.end_lookup("h1", vec![ONE]);
         hosts.end_lookup("h1", Vec::new());
         assert_eq!(hosts.relation(ONE), Relation::Node);
-        assert!(!hosts.is_current(ONE));
 
         hosts.end_lookup("h1", vec![TWO]);
         assert_eq!(hosts.relation(ONE), Relation::Stranger);
-        assert!(hosts.is_current(TWO));
+        assert_eq!(hosts.relation(TWO), Relation::Node);
     }
 }

@@ -70,6 +70,10 @@ impl Trust {
             || is_own_address(SocketAddr::new(ip, peer.port()))
     }
 
+    fn is_node(&self, ip: IpAddr) -> bool {
+        self.hosts.lock().relation(ip) == Relation::Node
+    }
+
     /// Starts to resolve each name whose last lookup began before `since`.
     fn resolve(&self, since: Instant) {
         let names = self.hosts.lock().begin_lookups(since, Instant::now());
@@ -88,7 +92,7 @@ impl Shared {
     /// Checks the machine of a client of SQL over HTTP.
     pub(super) fn check_http_client(&self, client: SocketAddr) -> Result<(), Failure> {
         let ip = client.ip().to_canonical();
-        if self.trust.is_permanent(client) || self.trust.hosts.lock().is_current(ip) {
+        if self.trust.is_permanent(client) || self.trust.is_node(ip) {
             return Ok(());
         }
         self.counters().refuse(RefusalReason::Untrusted);
@@ -98,7 +102,7 @@ impl Shared {
     /// Returns true if `ip` is the machine of another node, as far as this node knows now.
     pub(super) fn is_machine_of_node(&self, ip: IpAddr) -> bool {
         self.update_hosts();
-        self.trust.hosts.lock().is_current(ip)
+        self.trust.is_node(ip)
     }
 
     /// Checks a request on an open connection from `ip`, which is not trusted permanently.
@@ -108,7 +112,7 @@ impl Shared {
         kind: RequestKind,
         body: &[u8],
     ) -> Result<(), Failure> {
-        if self.trust.hosts.lock().relation(ip) == Relation::Node {
+        if self.trust.is_node(ip) {
             return Ok(());
         }
         self.update_hosts();
@@ -130,17 +134,23 @@ impl Shared {
             self.trust.resolve(since);
         }
 
-        let is_trusted = |ip| self.trust.hosts.lock().relation(ip) == Relation::Node;
+        let is_trusted = |ip| self.trust.is_node(ip);
         self.trust.sessions.end_untrusted(is_trusted);
     }
 
     /// Logs a refusal, once a minute for each address. Returns what the client is told.
     pub(super) fn refusal_of(&self, ip: IpAddr) -> Failure {
+        let doubt = match self.trust.hosts.lock().unresolved_name() {
+            Some(name) => format!(", unless it is {name}, which this node cannot resolve"),
+            None => String::new(),
+        };
         let why = format!(
-            "{ip} is neither a member nor in the cluster list; give all nodes and clients a \
-             secret (DQLITE_SECRET_FILE), or add that address to trusted_networks \
-             (DQLITE_TRUSTED_NETWORKS) on all nodes"
+            "{ip} is neither a member nor in the cluster list{doubt}; give all nodes and clients \
+             a secret (DQLITE_SECRET_FILE), or add that address to trusted_networks \
+             (DQLITE_TRUSTED_NETWORKS) on all nodes. For a new node, you can instead run \
+             `dqlite cluster add` on a member's machine"
         );
+
         if self.strangers_logged.is_due(&ip.to_string()) {
             tracing::warn!("a connection is refused: {why}");
         }
