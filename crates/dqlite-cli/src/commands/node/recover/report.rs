@@ -155,7 +155,7 @@ pub(super) fn join(
         Some(_) => format!("start the nodes: they join {address} and get its data"),
         None => format!("--apply replaces the data by that of {address}; nothing was changed"),
     };
-    let mut lines = vec![("what to do", text)];
+    let mut lines = vec![("what to do", text), trust_step(address)];
     for SetAside(path) in applied.iter().flat_map(|applied| &applied.kept) {
         lines.push(("kept", shown(path)));
     }
@@ -188,12 +188,18 @@ fn done(applied: &Applied, directories: usize) -> Vec<(&'static str, String)> {
             "start this node{others}; new nodes need {} in their list of members",
             member.address
         );
-        lines.push(("what to do", text));
+        lines.extend([("what to do", text), trust_step(&member.address)]);
     }
     for SetAside(path) in &applied.kept {
         lines.push(("kept", shown(path)));
     }
     lines
+}
+
+/// The recovered node has forgotten the other members, so without TLS it would refuse them.
+fn trust_step(first: &str) -> (&'static str, String) {
+    let text = format!("without a secret, start {first} with all nodes in its cluster list");
+    ("", text)
 }
 
 fn kept(paths: &[SetAside]) -> Vec<String> {
