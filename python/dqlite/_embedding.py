@@ -74,7 +74,7 @@ class Embedding:
 
         self._socket = str(data_dir / "node.sock")
         self._behind_socket = self._address
-        """The member behind the socket. Without it, a client cannot tell that its node leads."""
+        """The member behind the socket, if this program has found its place."""
 
         self._lock = threading.Lock()
         self._is_serving = self._is_reachable = False
@@ -89,7 +89,10 @@ class Embedding:
         """Return the socket of this machine's node, and the members."""
         own = self._behind_socket
         if own is None:
-            return [self._socket, *self._members]
+            # A client would stay on the socket of a developer's single node, because that leads.
+            if _native.stored_address(self._data_dir) in {None, *self._members}:
+                return [self._socket, *self._members]
+            return [*self._members]
 
         # A client has not checked whose socket that is. Root's `flush` with the settings for
         # development would reach the member of production that runs in the same data_dir.

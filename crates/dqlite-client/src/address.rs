@@ -1,10 +1,10 @@
 //! Server addresses: `HOST:PORT`, or the path of a Unix socket.
 
-use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
+use std::{fmt, fs};
 
 use crate::error::{Error, Result};
 use crate::secrets::redacted;
@@ -74,9 +74,11 @@ impl Address {
     }
 
     /// A Unix socket. The server behind it counts as the leader only if it reports `advertised` as
-    /// the leader. Without `advertised`, its answer is a redirect.
+    /// the leader. The default for the `node.sock` of a data directory is the address in the
+    /// `info.yaml` beside it, which is read now. Without an address, each answer is a redirect.
     pub fn unix(path: impl Into<PathBuf>, advertised: Option<Self>) -> Self {
         let path = path.into();
+        let advertised = advertised.or_else(|| node_behind(&path));
         Self {
             given: path.display().to_string(),
             endpoint: Endpoint::Unix {
@@ -135,6 +137,14 @@ impl Address {
         }
     }
 
+    /// The host of [`Self::leads_as`]; `None` for a Unix socket whose node is unknown.
+    pub(crate) fn advertised_host(&self) -> Option<&str> {
+        match &self.endpoint {
+            Endpoint::Tcp { host, .. } => Some(host),
+            Endpoint::Unix { leads_as, .. } => leads_as.as_ref()?.host(),
+        }
+    }
+
     pub(crate) const fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
@@ -172,6 +182,20 @@ impl Address {
             ..address
         })
     }
+}
+
+/// Returns the address of the node whose data directory has this socket. A single node may have no
+/// port, so a client must not follow a redirect to that address.
+fn node_behind(socket: &Path) -> Option<Address> {
+    // A socket with another name may belong to the node of another directory.
+    if !socket.ends_with("node.sock") {
+        return None;
+    }
+
+    // This must work without the feature `yaml`. A node quotes only an address of IPv6.
+    let info = fs::read_to_string(socket.with_file_name("info.yaml")).ok()?;
+    let address = info.lines().find_map(|it| it.strip_prefix("Address:"))?;
+    Address::parse(address.trim().trim_matches(['\'', '"'])).ok()
 }
 
 /// The wildcard host in the form that the resolver accepts.

@@ -15,6 +15,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 import dqlite
 import dqlite.sqlalchemy
 from dqlite import _native
+from dqlite._embedding import Embedding
 
 SECRET = "b7e4a90c52d1436f8e0b6fd93c7a1258"
 ENGINE = """
@@ -67,6 +68,7 @@ def test_single_node_has_no_port_and_its_tools_dial_none(tmp_path):
         ["databases", data],
         ["sessions", data],
         ["shell", data, "app", "-e", "SELECT a FROM t"],
+        ["shell", f"dqlite+unix://{data}/node.sock", "app", "-e", "SELECT a FROM t"],
         ["backup", data, "app", "-o", backup],
         ["backup", data, "--all", "-o", tmp_path / "set"],
         ["restore", backup, data, "copy"],
@@ -79,11 +81,44 @@ def test_single_node_has_no_port_and_its_tools_dial_none(tmp_path):
             done = run("-m", "dqlite", *words)
             assert done.returncode == 0, (words, done.stderr)
         assert run("-c", ENGINE, url_of(data), "SELECT a FROM t").stdout == "7\n"
+        for target in f"dqlite+unix://{data}/node.sock", [f"{data}/node.sock"]:
+            with dqlite.connect(target, database="app") as conn:
+                assert conn.fetchval("SELECT a FROM t") == 7
 
         other_user.setblocking(False)
         with pytest.raises(BlockingIOError):
             other_user.accept()
     assert (tmp_path / "t.csv").read_text().split() == ["a", "7"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("was_killed", [False, True])
+def test_commands_dial_no_port_for_a_stopped_single_node(tmp_path, until, was_killed):
+    data = tmp_path / "data"
+    host, port = _native.single_address(data).split(":")
+    with single_node(data):
+        pass
+    until(lambda: not (data / "node.sock").exists())
+    if was_killed:
+        with socket.socket(socket.AF_UNIX) as left_behind:
+            left_behind.bind(str(data / "node.sock"))
+
+    with socket.create_server((host, int(port))) as other_user:
+        for words, status in (["databases", data], 3), (["healthcheck", data], 1):
+            done = run("-m", "dqlite", *words)
+            assert (done.returncode, "is not running" in done.stderr) == (status, True), done.stderr
+
+        other_user.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            other_user.accept()
+
+
+@pytest.mark.long
+def test_settings_with_hosts_do_not_reach_a_single_node(tmp_path, addresses):
+    data = tmp_path / "data"
+    cluster = Embedding(addresses(3), data, None, {})
+    with single_node(data), pytest.raises(dqlite.OperationalError):
+        dqlite.connect(cluster, database="app", connect_timeout=1).execute("DELETE FROM t")
 
 
 @pytest.mark.long

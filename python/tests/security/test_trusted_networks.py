@@ -201,8 +201,16 @@ def test_members_may_have_second_addresses(network, cluster):
         machine.run(WRITE, word=machine.ip)
         assert machine.run(READ, hosts=cluster) == machine.ip
         assert machine.run(READ_ASYNC, hosts=cluster) == machine.ip
-        status, output = machine.command("cluster", "status", ",".join(cluster))
-        assert status == 0, output
+        data = str(machine.folder / "data")
+        for words in (
+            ["cluster", "status", ",".join(cluster)],
+            ["cluster", "status", data],
+            ["shell", data, "app", "-e", "SELECT word FROM t"],
+            ["shell", f"{data}/cluster.yaml", "app", "-e", "SELECT word FROM t"],
+            ["backup", data, "app", "-o", str(machine.folder / "app.db")],
+        ):
+            status, output = machine.command(*words)
+            assert status == 0, (words, output)
         status, body = client.run(HTTP, host=machine.ip, method="POST", path="/app/v3/pipeline")
         assert (status, machine.ip in body) == (200, True)
 
@@ -225,6 +233,50 @@ def test_member_gets_in_after_its_name_has_moved(network, until):
     assert_refused(successor.run(CONNECT, host=first.ip), IPS[2])
 
 
+def test_members_get_in_while_their_names_do_not_resolve(network):
+    network.set_names(h1=IPS[0], h2=IPS[1], h3=IPS[2])
+    first, second, _ = start_three(network, NAMES)
+    stranger = network.machine("10.9.0.99")
+    assert second.run(READ, hosts=NAMES) == "first"
+
+    # The node resolves the names before it refuses the stranger.
+    network.set_names(h1=IPS[0])
+    for _ in range(2):
+        assert_refused(stranger.run(CONNECT, host=first.ip), stranger.ip)
+    assert "not authorized" not in second.run(CONNECT, host=first.ip)
+
+
+def test_refusal_has_the_name_that_does_not_resolve(network, until):
+    first = start_one(network)
+    first.run("node.stop()")
+    first.start(cluster=[first.address, NAMES[1]])
+    second = network.machine(IPS[1])
+    until(lambda: "h2, which this node cannot resolve" in second.run(CONNECT, host=first.ip))
+
+
+def test_nodes_join_after_the_printed_steps_of_a_recovery(network):
+    old = start_three(network)
+    for machine in reversed(old):
+        machine.run("node.stop()")
+    new = [network.machine(f"10.9.0.{number}") for number in (11, 12, 13)]
+    folders = [str(machine.folder / "data") for machine in old]
+
+    for before, machine, folder in zip(old, new, folders, strict=True):
+        words = ["recover", folder, "--apply", f"--readdress={before.address}={machine.address}"]
+        if machine is not new[0]:
+            words += ["--join", new[0].address]
+        status, output = machine.command(*words)
+        assert status == 0, output
+        assert f"start {new[0].address} with all nodes in its cluster list" in output
+
+    new[0].start(data_dir=folders[0], cluster=[machine.address for machine in new])
+    for machine, folder in zip(new[1:], folders[1:], strict=True):
+        machine.start(data_dir=folder)
+    for machine in new:
+        machine.run("node.wait_ready(60, survives=1)")
+        assert machine.run(READ, hosts=[machine.address]) == "first"
+
+
 def test_node_without_data_accepts_the_leader_that_adds_it_and_then_no_stranger(network, until):
     first = start_one(network)
     second, stranger = network.machine(IPS[1]), network.machine("10.9.0.99")
@@ -245,6 +297,7 @@ def test_refused_node_says_so_and_joins_after_the_remedy(network, until, remedy)
     second.start(cluster=MEMBERS[:2])
     until(lambda: "neither" in second.log())
     assert_refused(second.log(), second.ip)
+    assert "dqlite cluster add" in second.log()
     assert_refused(second.attempt("node.wait_ready(0.1)")["error"], second.ip)
 
     if remedy == "add":

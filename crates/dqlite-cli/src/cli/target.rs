@@ -7,22 +7,24 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::io::Read as _;
+use std::io::{ErrorKind, Read as _};
 use std::net::IpAddr;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use dqlite_client::info_yaml::StoredIdentity;
 use dqlite_client::internal::duration::{BareNumber, parse_positive};
 use dqlite_client::node_store::YamlFile;
 use dqlite_client::secrets::redacted;
 use dqlite_client::tls::{Files, Identity, Tls};
 use dqlite_client::{Address, Config};
+use dqlite_control::address::of_single_node;
 
 use super::config_file::{ConfigFile, Profile};
 use super::duration_flags::{duration, milliseconds};
+use super::exit_status::ExitStatus;
 use super::failure::{Context as _, Failure, Result};
 
 const HEADING: &str = "Connection";
@@ -107,7 +109,7 @@ impl ClusterArgs {
         self.config(Words { target, database })
     }
 
-    /// The configuration for these options and words. Nothing is contacted.
+    /// The configuration for these options and words. No request is sent.
     pub(crate) fn config(&self, words: Words<'_>) -> Result<Config> {
         if let Some(name) = words.target.and_then(|target| target.strip_prefix('@')) {
             let file = ConfigFile::read()?;
@@ -261,11 +263,24 @@ fn of_target(target: &str) -> Result<Config> {
 fn of_data_directory(directory: &Path) -> Result<Config> {
     let (socket, members) = (directory.join("node.sock"), directory.join("cluster.yaml"));
     let mut config = without_hosts()?;
+    let own = Address::unix(&socket, None);
+
+    // A single node has no port, and another user could listen at the address in `cluster.yaml`.
+    if own.leads_as() == of_single_node(directory) {
+        if is_abandoned(&socket) {
+            let text = format!(
+                "the single node in {} is not running, and nothing was sent. Start the \
+                 application whose data_dir this is, and repeat the command while it runs",
+                directory.display()
+            );
+            return Err(Failure::new(ExitStatus::Unreachable, text));
+        }
+        config.hosts.push(own);
+        return Ok(config);
+    }
+
     if socket.exists() {
-        let info = fs::read_to_string(directory.join("info.yaml")).ok();
-        let own = info.and_then(|text| StoredIdentity::parse(&text).ok());
-        let advertised = own.and_then(|own| Address::parse(&own.address).ok());
-        config.hosts.push(Address::unix(socket, advertised));
+        config.hosts.push(own);
     }
     if members.exists() {
         return Ok(config.with_store(Arc::new(YamlFile::new(members, false))));
@@ -278,6 +293,14 @@ fn of_data_directory(directory: &Path) -> Result<Config> {
         return Err(Failure::usage(text));
     }
     Ok(config)
+}
+
+/// Returns true if no node listens at this socket. A node that was killed leaves the file behind.
+fn is_abandoned(socket: &Path) -> bool {
+    match UnixStream::connect(socket) {
+        Ok(_) => false,
+        Err(error) => error.kind() == ErrorKind::ConnectionRefused || !socket.exists(),
+    }
 }
 
 fn of_file(path: &Path) -> Result<Config> {
@@ -339,7 +362,6 @@ pub(crate) fn node_address(text: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::exit_status::ExitStatus;
 
     fn words(words: &[&str]) -> Vec<String> {
         words.iter().map(|word| (*word).to_owned()).collect()

@@ -53,7 +53,12 @@ pub(crate) fn run(options: &Healthcheck) -> Result<ExitStatus> {
 
 /// Checks the node over its own protocol.
 fn check_node(options: &Healthcheck) -> Result<Result<(), String>> {
-    let config = options.cluster.config_of(options.target.as_deref())?;
+    let config = match options.cluster.config_of(options.target.as_deref()) {
+        Err(stopped) if stopped.status == ExitStatus::Unreachable => {
+            return Ok(Err(stopped.to_string()));
+        }
+        other => other?,
+    };
     let [node] = config.hosts.as_slice() else {
         return Err(Failure::usage(
             "name one node: its address or its data directory",

@@ -9,8 +9,9 @@
 //! h1:9001,h2/app
 //! ```
 //!
-//! `address` is the address that the node behind a Unix socket advertises. Without it the client
-//! cannot tell that this node is the leader, and connects to the leader over TCP.
+//! `address` is the address that the node behind a Unix socket advertises. The default for a
+//! `node.sock` is that in the `info.yaml` beside it. Without either, the client cannot tell that
+//! this node is the leader, and connects to the leader over TCP.
 //!
 //! `DQLITE_SECRET` or `DQLITE_SECRET_FILE` apply to all URLs without TLS options of their own;
 //! `secret=` without a value turns them off.

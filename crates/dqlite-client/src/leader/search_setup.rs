@@ -95,12 +95,20 @@ impl Config {
         if self.is_secure() {
             return Vec::new();
         }
-        self.leader_cache.named_hosts.candidates(&self.hosts)
+        let known = self.hosts_and_members();
+        self.leader_cache.named_hosts.candidates(&known)
+    }
+
+    fn hosts_and_members(&self) -> Vec<Address> {
+        let mut known = self.servers();
+        known.retain(|server| !self.hosts.contains(server));
+        [self.hosts.clone(), known].concat()
     }
 
     /// Resolves the name of a server. Blocks as long as the system's resolver does.
     pub(crate) fn resolve(&self, server: &Address) -> io::Result<Targets> {
-        self.leader_cache.named_hosts.resolve_if_wanted(&self.hosts);
+        let known = self.hosts_and_members();
+        self.leader_cache.named_hosts.resolve_if_wanted(&known);
         socket::resolve(server)
     }
 

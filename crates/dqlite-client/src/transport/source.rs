@@ -2,7 +2,8 @@
 //!
 //! A node without TLS knows the other nodes by their addresses. But a machine may have several, and
 //! the system then takes the first: a node at 10.0.0.12 would call from 10.0.0.2, and be refused.
-//! So a node calls from its own address. So does a client that has this address among its hosts.
+//! So a node calls from its own address. So does a client that knows this node: as one of its
+//! hosts, behind its Unix socket, or from its node store.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -95,7 +96,8 @@ pub async fn connect_from(
 impl NamedHosts {
     /// The addresses of `hosts`, as far as they are known without a lookup.
     pub(crate) fn candidates(&self, hosts: &[Address]) -> Vec<IpAddr> {
-        let numeric = hosts.iter().filter_map(|it| it.host()?.parse().ok());
+        let hosts = hosts.iter().filter_map(Address::advertised_host);
+        let numeric = hosts.filter_map(|host| host.parse().ok());
         numeric.chain(self.ips().iter().copied()).collect()
     }
 
@@ -112,7 +114,7 @@ impl NamedHosts {
         }
 
         let mut ips = Vec::new();
-        for host in hosts.iter().filter_map(Address::host) {
+        for host in hosts.iter().filter_map(Address::advertised_host) {
             let found = (host, 0).to_socket_addrs().into_iter().flatten();
             ips.extend(found.map(|it| it.ip()));
         }

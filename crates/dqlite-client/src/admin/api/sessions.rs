@@ -63,7 +63,7 @@ impl Admin {
             .config
             .hosts
             .iter()
-            .map(ToString::to_string)
+            .map(|host| host.leads_as().to_owned())
             .chain(stored)
         {
             let members = self.ask_node(&host, &Request::cluster()).await;
