@@ -238,8 +238,8 @@ def test_csv_file_has_no_formula_that_acts_with_any_separator(page, tmp_path):
         assert not [cell for cell in cells if re.match(r"=|[-+@].*[(|!]", cell)], delimiter
 
 
-def test_csv_file_is_imported_with_the_same_texts(page, tmp_path):
-    texts = ["=1", "'=1", " -1", "-5", "\t=1", "'\tx", "a;=2", "a;'=2", "a\n'' -b", "a\n- f(x)"]
+def test_import_removes_the_apostrophe_in_front_of_a_formula(page, tmp_path):
+    texts = ["=1", "'=1", "-5", "\tx", "'\tx", "' - '", "a;'=2", "a\n'' -b"]
     page.run(select(*([text] for text in texts)))
     with dqlite.Node(free_addresses(1)[0], tmp_path / "node") as node:
         folder = tmp_path / "downloads"

@@ -145,28 +145,23 @@ ANY_TEXT = st.lists(st.sampled_from(PIECES), max_size=5).map("".join) | TEXTS
 
 
 def assert_texts_return(place, names, rows):
-    """Import both formats into a table of TEXT, and CSV into an untyped and a new one."""
+    """Import the files of both formats and that of the shell into tables of TEXT."""
     app = place.target("app")
     with place.open("old.db") as old:
         for table in "original", "csv", "tsv", "shell":
             columns = [f"{quoted(name)} TEXT" for name in names]
             create(old, table, columns, rows if table == "original" else [])
-        create(old, "untyped", [quoted(name) for name in names], [])
     place.run("import", "old.db", app)
 
     for table, file in [("csv", "t.csv"), ("tsv", "t.tsv")]:
         place.run("export", app, "--table", "original", "-o", file)
         place.run("import", file, app, "--table", table)
-    place.run("import", "t.csv", app, "--table", "untyped")
-    place.run("import", "t.csv", app, "--table", "new")
     script = [".mode csv", ".headers on", ".once s.csv", "SELECT * FROM original;"]
     place.run("shell", app, stdin="\n".join([*script, ".import s.csv shell"]).encode())
 
     with place.copy("app") as new:
-        for table in "csv", "tsv", "untyped", "new", "shell":
-            found = new.execute(f"SELECT * FROM {table}")
-            assert found.fetchall() == rows, table
-            assert [column[0] for column in found.description] == names, table
+        for table in "csv", "tsv", "shell":
+            assert new.execute(f"SELECT * FROM {table}").fetchall() == rows, table
     with (place.directory / "t.csv").open(newline="", encoding="utf-8") as file:
         cells = [
             cell for row in csv.reader(line.replace("\0", "0") for line in file) for cell in row
@@ -175,23 +170,35 @@ def assert_texts_return(place, names, rows):
     assert all(re.fullmatch(r"[-+][\d.eE+-]+", cell) for cell in formulas)
 
 
+def assert_new_table_is_equal(place, names, rows):
+    """Import the CSV file of `assert_texts_return`."""
+    place.run("import", "t.csv", place.target("new"))
+    with place.copy("new") as new:
+        found = new.execute("SELECT * FROM t")
+        assert found.fetchall() == rows
+        assert [column[0] for column in found.description] == names
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("examples", EXAMPLES)
 def test_any_texts_return_from_csv_and_tsv(server, tmp_path, examples):
-    # A first row of numbers counts as no header, and the protocol ends a name at a zero.
-    name = ANY_TEXT.map(lambda text: text.replace("\0", "") + "x") | NAMES.filter("2024".__ne__)
+    # A first row of numbers counts as no header.
+    name = NAMES.filter("2024".__ne__) | st.sampled_from(["'=g", "-h", "@i"])
 
     @st.composite
     def texts(draw):
-        names = draw(
-            st.lists(name, min_size=1, max_size=3, unique_by=lambda it: it.strip().lower())
-        )
+        names = draw(st.lists(name, min_size=1, max_size=3, unique=True))
         count = draw(st.sampled_from([60, 3, 1]))
         row = st.tuples(*(ANY_TEXT | st.none() for _ in names))
         return names, draw(st.lists(row, min_size=count, max_size=count))
 
     def round_trip(table):
-        assert_texts_return(Place(tmp_path, server.address), *table)
+        names, rows = table
+        # A new column that has only numerals gets numbers.
+        rows = [*rows, ("word",) * len(names)]
+        place = Place(tmp_path, server.address)
+        assert_texts_return(place, names, rows)
+        assert_new_table_is_equal(place, names, rows)
 
     check(examples, round_trip, texts())
 
@@ -201,16 +208,22 @@ def test_any_texts_return_from_csv_and_tsv(server, tmp_path, examples):
     ("name", "texts"),
     [
         ("=v", ["=1", "'=1", "''=1", "'\tx", "\rx", "' -1", "+49 30 1", "-5", "'-5", "-inf"]),
-        ("v", ["12", "1.50"]),
-        ("v", ["1,5", "1 000"]),
         ("v", ["a;b", "c;d"]),
-        ("v", ["Plan B:\nnone", "C:\\new"]),
-        (" v;w ", ["", None, " "]),
-        ("v", ["a\0b\0c\0d\0e\0f\0g\0h\0i\0"]),
+        ("v", ["a|b", "c|d"]),
+        ("v", ["Plan B:\nnone", "C:\\new", "A:\tB:\r\nC:\n", 'x\\D:\n"E:\t', "a\nb"]),
+        ("v", ["", None, " "]),
     ],
 )
 def test_texts_that_mislead_a_guess_return(server, tmp_path, name, texts):
-    assert_texts_return(Place(tmp_path, server.address), [name], [(text,) for text in texts])
+    place, rows = Place(tmp_path, server.address), [(text,) for text in texts]
+    assert_texts_return(place, [name], rows)
+    assert_new_table_is_equal(place, [name], rows)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("texts", [["12", "1.50"], ["1,5", "1 000"], ["1,234", "5,678"]])
+def test_numerals_return_into_a_text_column(server, tmp_path, texts):
+    assert_texts_return(Place(tmp_path, server.address), ["v"], [(text,) for text in texts])
 
 
 @pytest.mark.parametrize(

@@ -11,8 +11,8 @@ use crate::format::{self, Delimiters, Format, Mode, Record, Style, formulas};
 
 /// The separators that an import looks for.
 pub(crate) const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
-/// The beginning of a file that names its separator, as Excel reads it.
-pub(crate) const NAMED_SEPARATOR: &str = "sep=";
+/// What ends a field or a line of TSV.
+const BREAKS: [u8; 3] = *b"\t\n\r";
 
 /// The formats of exported files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -80,6 +80,13 @@ impl Exported {
     }
 }
 
+/// What a line of a file with separators has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Line {
+    Header,
+    Row,
+}
+
 /// Writes one file.
 pub(crate) struct RowWriter {
     /// Set for JSON; the other formats have separators.
@@ -124,16 +131,14 @@ impl RowWriter {
         if self.json.is_some() || std::mem::replace(&mut self.has_header, true) {
             return Ok(());
         }
-
-        let (separator, end) = self.delimiters();
-        let (before, mut line) = (self.exported, Vec::new());
-        for (at, name) in names.iter().enumerate() {
-            line.extend((at > 0).then_some(separator));
-            self.text(name.as_bytes(), is_odd_name(name, names.len()), &mut line);
-        }
+        let names: Vec<_> = names
+            .iter()
+            .map(|name| ValueRef::Text(name.as_bytes()))
+            .collect();
+        let before = self.exported;
+        self.line(&names, Line::Header, out)?;
         self.exported = before;
-        line.extend(end.bytes());
-        out.write_all(&line)
+        Ok(())
     }
 
     pub(crate) fn row(&mut self, record: &Record<'_>, out: &mut dyn Write) -> io::Result<()> {
@@ -150,7 +155,7 @@ impl RowWriter {
         }
         match &mut self.json {
             Some(json) => json.row(record, out),
-            None => self.line(&record.values, out),
+            None => self.line(&record.values, Line::Row, out),
         }
     }
 
@@ -162,22 +167,17 @@ impl RowWriter {
         Ok(self.exported)
     }
 
-    /// What separates values, and what ends a line.
-    const fn delimiters(&self) -> (u8, &'static str) {
-        if self.has_tabs {
+    fn line(&mut self, values: &[ValueRef<'_>], kind: Line, out: &mut dyn Write) -> io::Result<()> {
+        let (separator, end) = if self.has_tabs {
             (b'\t', "\n")
         } else {
             (b',', "\r\n")
-        }
-    }
-
-    fn line(&mut self, values: &[ValueRef<'_>], out: &mut dyn Write) -> io::Result<()> {
-        let (separator, end) = self.delimiters();
+        };
         let mut line = Vec::new();
         for (at, value) in values.iter().enumerate() {
             line.extend((at > 0).then_some(separator));
             match *value {
-                ValueRef::Text(text) | ValueRef::Iso8601(text) => self.text(text, false, &mut line),
+                ValueRef::Text(text) | ValueRef::Iso8601(text) => self.text(text, kind, &mut line),
                 ValueRef::Blob([]) => line.extend(b"\"\""),
                 ValueRef::Blob(bytes) => line.extend(format::hex(bytes).bytes()),
                 ValueRef::Float(number) if self.has_tabs => {
@@ -190,7 +190,7 @@ impl RowWriter {
         out.write_all(&line)
     }
 
-    fn text(&mut self, bytes: &[u8], forces_quotes: bool, line: &mut Vec<u8>) {
+    fn text(&mut self, bytes: &[u8], kind: Line, line: &mut Vec<u8>) {
         let text = String::from_utf8_lossy(bytes);
         let mut field = Vec::new();
         if !self.keeps_formulas && formulas::needs_escape(&text) {
@@ -198,15 +198,31 @@ impl RowWriter {
             field.push(b'\'');
         }
 
-        let has_quotes = if self.has_tabs {
-            self.exported.numerals += u64::from(text.parse::<f64>().is_ok());
-            format::tsv(bytes, &mut field);
-            has_quotes_in_tsv(&field)
-        } else {
+        let is_numeral = text.parse::<f64>().is_ok();
+        if !self.has_tabs {
+            // A column of bare `a;b` would be read as two.
+            let has_separator = kind == Line::Row && text.contains(SEPARATORS);
             field.extend_from_slice(bytes);
-            field.starts_with(b"'") || has_quotes_in_csv(&text)
-        };
-        if has_quotes || forces_quotes {
+            if is_numeral || has_separator {
+                return format::csv_quoted(&field, line);
+            }
+            return format::csv(&field, line);
+        }
+
+        self.exported.numerals += u64::from(is_numeral);
+        for (at, byte) in bytes.iter().enumerate() {
+            // `Plan B:\nnone` looks like the path `C:\new`. Then an import would read no escape of
+            // the whole file.
+            if BREAKS.contains(byte) && ends_with_drive(&bytes[..at]) {
+                field.push(*byte);
+            } else {
+                format::tsv(&[*byte], &mut field);
+            }
+        }
+
+        // Programs that split lines at tabs expect no quotes, so they appear only where needed.
+        let has_break = field.iter().any(|byte| BREAKS.contains(byte));
+        if has_break || matches!(field.first(), None | Some(b'"')) {
             format::csv_quoted(&field, line);
         } else {
             line.append(&mut field);
@@ -214,30 +230,15 @@ impl RowWriter {
     }
 }
 
-/// Returns true if a text gets quotes in CSV. They also tell it from a number.
-pub(crate) fn has_quotes_in_csv(text: &str) -> bool {
-    let is_special = |char: char| {
-        !char.is_ascii_graphic() || matches!(char, '"' | '\'') || SEPARATORS.contains(&char)
-    };
-    text.is_empty() || text.contains(is_special) || text.parse::<f64>().is_ok()
-}
-
-/// Returns true if a field, which has its escapes, gets quotes in TSV. Programs that split lines
-/// at tabs expect no quotes, so they appear only where needed.
-pub(crate) fn has_quotes_in_tsv(field: &[u8]) -> bool {
-    // The line break in `Plan B:\nnone` would pass for a path, as in `C:\new`.
-    let is_drive = |part: &[u8]| matches!(part, [b'A'..=b'Z', b':', b'\\', b't' | b'n' | b'r']);
-    matches!(field.first(), None | Some(b'"')) || field.windows(4).any(is_drive)
-}
-
-/// Returns true if an import would take the bare name for something else: for a value, a byte
-/// order mark, UTF-16, a name with padding, or several names.
-fn is_odd_name(name: &str, columns: usize) -> bool {
-    name.parse::<f64>().is_ok()
-        || name.contains(['\0', '\u{feff}'])
-        || name.trim() != name
-        || name.starts_with(NAMED_SEPARATOR)
-        || columns == 1 && name.contains(SEPARATORS)
+/// Returns true if an import takes the end of a text for a drive letter.
+const fn ends_with_drive(text: &[u8]) -> bool {
+    match text {
+        [b'A'..=b'Z', b':'] => true,
+        [.., before, b'A'..=b'Z', b':'] => {
+            matches!(before, b' ' | b'"' | b'\\' | b'\t' | b'\n' | b'\r')
+        }
+        _ => false,
+    }
 }
 
 /// Between tabs, `1.125` is also how some spreadsheets write 1125. `1.1250` is not.

@@ -108,7 +108,7 @@ fn as_text(text: &[u8], escapes_formulas: bool) -> Cow<'_, [u8]> {
 }
 
 /// Puts a value in quotes where `sqlite3` does. An empty text differs from NULL.
-fn csv(value: &[u8], line: &mut Vec<u8>) {
+pub(crate) fn csv(value: &[u8], line: &mut Vec<u8>) {
     let is_special = |byte: &u8| !byte.is_ascii_graphic() || matches!(byte, b'"' | b'\'' | b',');
     if !value.is_empty() && !value.iter().any(is_special) {
         line.extend_from_slice(value);

@@ -19,7 +19,7 @@ use clap::ValueEnum;
 use dqlite_client::Row;
 use dqlite_client::proto::ValueRef;
 
-pub(crate) use delimited::{Delimiters, csv_quoted, tsv};
+pub(crate) use delimited::{Delimiters, csv, csv_quoted, tsv};
 pub(crate) use json::object as json_object;
 pub(crate) use value::{hex, literal, quoted_name, quoted_text, real, text};
 

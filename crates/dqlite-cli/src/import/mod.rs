@@ -178,7 +178,9 @@ impl CheckedFile<'_> {
 
         let copied = self.copy(progress)?;
         let skipped = self.skipped(&copied.refused);
-        Ok(report::of_copy(input, self.config, &copied, skipped))
+        let report = report::of_copy(input, self.config, &copied, skipped);
+        let unescaped = self.loaded.as_ref().map_or(0, |loaded| loaded.unescaped);
+        Ok(report::with_unescaped(report, unescaped))
     }
 
     /// The number of the rows of a wrong length, and of those that the table has refused.

@@ -39,6 +39,18 @@ pub(super) fn left_out(skipped: u64) -> String {
     }
 }
 
+/// Adds how many apostrophes were removed, since a file of another program may have meant them.
+pub(super) fn with_unescaped(mut report: Report, unescaped: u64) -> Report {
+    if unescaped > 0 {
+        report.text = format!(
+            "{}. Removed {} in front of formulas; --keep-formulas keeps them",
+            report.text,
+            counted(unescaped, "apostrophe")
+        );
+    }
+    report
+}
+
 pub(super) fn of_copy(input: &Input, config: &Config, copied: &Copied, skipped: u64) -> Report {
     let (rows, left_out) = (copied.rows, left_out(skipped));
     let seconds = input.opened.elapsed().as_secs_f64();

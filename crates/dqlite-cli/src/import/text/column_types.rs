@@ -80,16 +80,12 @@ impl Reading {
 pub(super) struct TypeGuess {
     /// How the existing column converts values; `None` in a new table.
     affinity: Option<Affinity>,
-    /// True if each field in quotes is text, whatever it looks like.
-    quotes_only_text: bool,
     point: Reading,
     comma: Reading,
     /// The first number that contains a point or comma.
     with_sign: Example,
     /// The first number in quotes that it does not need.
     quoted_number: Example,
-    /// The first number among the fields that their quotes mark as text.
-    marked_number: Example,
     no_blob: Example,
     /// The first field of digits that is no number, such as 007.
     code: Example,
@@ -121,27 +117,19 @@ pub(super) struct Column {
 }
 
 impl TypeGuess {
-    pub(super) fn new(affinity: Option<Affinity>, quotes_only_text: bool) -> Self {
-        // A column that is declared for numbers also takes the `"1,234.50"` of a spreadsheet.
-        let wants_numbers = matches!(affinity, Some(Affinity::Numeric | Affinity::Real));
+    pub(super) fn new(affinity: Option<Affinity>) -> Self {
         Self {
             affinity,
-            quotes_only_text: quotes_only_text && !wants_numbers,
             ..Self::default()
         }
     }
 
     /// Looks at the next value.
     pub(super) fn see(&mut self, line: i64, cell: Cell<'_>) {
-        let Some(text) = cell.text() else { return };
-        let is_marked = self.quotes_only_text && matches!(cell, Cell::Quoted(_));
-        if self.affinity == Some(Affinity::Blob)
-            && (cell.blob().is_none() || is_marked && !text.is_empty())
-        {
+        // With its apostrophe, `'-5` is no number.
+        let Some(text) = cell.written() else { return };
+        if self.affinity == Some(Affinity::Blob) && cell.blob().is_none() {
             self.no_blob.see(line, text);
-        }
-        if is_marked {
-            return self.see_marked(line, text);
         }
         if matches!(cell, Cell::Text(_)) {
             self.texts += 1;
@@ -170,19 +158,6 @@ impl TypeGuess {
         }
     }
 
-    /// Looks at a text in quotes, in a file whose numbers have none.
-    fn see_marked(&mut self, line: i64, text: &str) {
-        self.texts += 1;
-        self.point.misfit.see(line, text);
-        self.comma.misfit.see(line, text);
-
-        let is_number = |decimal| numbers::read(text, decimal).is_some();
-        if !self.marked_number.exists() && (is_number(Decimal::Point) || is_number(Decimal::Comma))
-        {
-            self.marked_number.see(line, text);
-        }
-    }
-
     /// Decides how each column is stored. Only JSON has no separator.
     pub(super) fn settle(
         guesses: &[Self],
@@ -205,7 +180,7 @@ impl TypeGuess {
                 None => guess.of_fields(guess.decimal(separator, decimal)?, quotes_mark_text),
             };
             Ok(Column {
-                quotes_mark_text: quotes_mark_text || guess.quotes_only_text,
+                quotes_mark_text,
                 ..column
             })
         };
@@ -254,8 +229,6 @@ impl TypeGuess {
             }
             let in_quotes = self.quoted_number.describe().filter(|_| decimal.is_some());
             let reason = in_quotes.map(|value| format!("{value} in quotes, unlike other numbers"));
-            let marked = self.marked_number.describe();
-            let reason = reason.or(marked.map(|value| format!("{value} in quotes")));
             let reason = reason.or_else(|| self.exception());
             let is_text = matches!(self.affinity, None | Some(Affinity::None));
             let note = reason
@@ -347,7 +320,7 @@ impl Column {
                     .blob()
                     .map_or_else(|| Value::Text(text.to_owned()), Value::Blob);
             }
-            (Rule::Text, _) | (_, Cell::Text(_)) => None,
+            (Rule::Text, _) | (_, Cell::Text(_) | Cell::Escaped(_)) => None,
             (_, Cell::Number(_)) => read(Decimal::Point),
             // A declared type makes a number of it again.
             (_, Cell::Quoted(_)) if self.quotes_mark_text && is_plain_number(text) => None,
@@ -380,7 +353,7 @@ mod tests {
 
     fn settle(columns: &[&[&str]], separator: char) -> Result<Vec<Column>> {
         let guess = |values: &&[&str]| {
-            let mut guess = TypeGuess::new(None, false);
+            let mut guess = TypeGuess::new(None);
             for value in *values {
                 guess.see(
                     7,

@@ -1,8 +1,8 @@
 //! Files with separators, as spreadsheets and databases write them.
 
 use std::borrow::Cow;
-use std::fs::File;
-use std::io::Read as _;
+use std::io::{self, Read as _};
+use std::mem;
 
 use encoding_rs::{Encoding, UTF_8};
 
@@ -10,18 +10,17 @@ use super::decode::{self, TextReader};
 use super::dialect::Dialect;
 use super::escapes::{self, Backslashes};
 use super::options::{BadRows, FileFormat, Switch, TextOptions};
-use super::records::{Parser, Record};
+use super::records::{Field, Parser, Record};
 use super::rows::{Cell, OnRow, Row, RowFile};
 use super::target::TargetColumn;
 use crate::cli::failure::{Context as _, Failure, Result};
 use crate::cli::progress::{Progress, counted};
+use crate::export::row_writer::{ExportFormat, RowWriter};
 use crate::file::input::Input;
 use crate::format::formulas;
 
 /// The text that is examined for separator and header.
 const SAMPLE_BYTES: u64 = 256 << 10;
-/// A download of the web console begins with a byte order mark and a quote.
-const DOWNLOAD_START: &[u8] = b"\xef\xbb\xbf\"";
 
 /// What becomes of rows without any value. Spreadsheets write them as filler, exports for NULL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +41,7 @@ pub(super) struct CsvFile<'a> {
     /// True if `dqlite export` may have written the file.
     is_export: bool,
     empty_rows: EmptyRows,
+    unescaped_names: usize,
 }
 
 impl<'a> CsvFile<'a> {
@@ -53,17 +53,8 @@ impl<'a> CsvFile<'a> {
         existing: &[TargetColumn],
         progress: &mut Progress,
     ) -> Result<Self> {
-        let mut bytes = Vec::new();
-        File::open(&input.path)?
-            .take(SAMPLE_BYTES)
-            .read_to_end(&mut bytes)?;
-        let start = String::from_utf8_lossy(&bytes);
-        let exported = Dialect::of_export(&start, format, options, existing);
-
-        // Texts with many zero bytes would let an export pass for UTF-16.
         let encoding = match &options.encoding {
             Some(name) => decode::named(name)?,
-            None if exported.is_some() => decode::detect_narrow(input)?,
             None => decode::detect(input)?,
         };
         let mut sample = Vec::new();
@@ -72,11 +63,7 @@ impl<'a> CsvFile<'a> {
             .read_to_end(&mut sample)
             .map_err(decode::read_failure)?;
         let sample = String::from_utf8_lossy(&sample);
-
-        let (dialect, is_export) = match exported.filter(|_| encoding == UTF_8) {
-            Some(dialect) => (dialect, true),
-            None => (Dialect::find(&sample, format, options, existing)?, false),
-        };
+        let dialect = Dialect::find(&sample, format, options, existing)?;
         if encoding != UTF_8 {
             progress.note(&decode::describe(input, encoding, &sample));
         }
@@ -86,7 +73,7 @@ impl<'a> CsvFile<'a> {
         let has_escapes = match options.escapes {
             None if dialect.separator == '\t' => {
                 let text = TextReader::open(input, encoding)?;
-                let found = Backslashes::of(text, is_export).map_err(decode::read_failure)?;
+                let found = Backslashes::of(text).map_err(decode::read_failure)?;
                 if let Some(note) = found.note() {
                     progress.note(&format!("{input}: {note}"));
                 }
@@ -94,6 +81,7 @@ impl<'a> CsvFile<'a> {
             }
             chosen => chosen == Some(Switch::On),
         };
+        let is_export = starts_like_export(input, &dialect)?;
         let empty_rows = EmptyRows::of(&dialect, is_export, options, existing);
         let mut file = Self {
             input,
@@ -103,37 +91,42 @@ impl<'a> CsvFile<'a> {
             has_escapes,
             is_export,
             empty_rows,
+            unescaped_names: 0,
         };
-        let names = file
-            .dialect
-            .header
-            .iter()
-            .map(|name| file.plain(name).0.into_owned());
-        file.dialect.header = names.collect();
+
+        for written in mem::take(&mut file.dialect.header) {
+            let mut name = file.plain(&written).into_owned();
+            if file.is_escaped(&name) {
+                name.remove(0);
+                file.unescaped_names += 1;
+            }
+            file.dialect.header.push(name);
+        }
         Ok(file)
     }
 
-    /// The text without its escapes, and whether it was escaped as a formula.
-    fn plain<'t>(&self, text: &'t str) -> (Cow<'t, str>, bool) {
-        let mut text = if self.has_escapes {
+    fn plain<'t>(&self, text: &'t str) -> Cow<'t, str> {
+        if self.has_escapes {
             escapes::unescape(text)
         } else {
             text.into()
-        };
-        if self.options.keep_formulas {
-            return (text, false);
         }
+    }
 
-        if self.input.start.starts_with(DOWNLOAD_START)
-            && let Cow::Owned(inner) = formulas::unescape_inner(&text)
-        {
-            text = inner.into();
+    fn is_escaped(&self, text: &str) -> bool {
+        !self.options.keep_formulas && formulas::is_escaped(text)
+    }
+
+    fn cell<'t>(&self, field: &Field, text: &'t str) -> Cell<'t> {
+        if self.is_escaped(text) {
+            Cell::Escaped(text)
+        } else if field.is_quoted {
+            Cell::Quoted(text)
+        } else if text.is_empty() {
+            Cell::Null
+        } else {
+            Cell::Bare(text)
         }
-        let plain = formulas::unescape(&text);
-        if plain.len() == text.len() {
-            return (text, false);
-        }
-        (plain.to_owned().into(), true)
     }
 
     fn pass_on(&self, record: &Record, on_row: OnRow<'_>) -> Result<()> {
@@ -144,9 +137,7 @@ impl<'a> CsvFile<'a> {
             .map(|field| self.plain(&field.text))
             .collect();
         let fields = record.fields.iter().zip(&texts);
-        let mut cells: Vec<_> = fields
-            .map(|(field, (text, was_formula))| cell(text, field.is_quoted || *was_formula))
-            .collect();
+        let mut cells: Vec<_> = fields.map(|(field, text)| self.cell(field, text)).collect();
         let is_short = cells.len() < width && self.options.on_bad_row != BadRows::Pad;
         let fits = !is_short && record.filled() <= width;
         if fits {
@@ -191,12 +182,12 @@ impl RowFile for CsvFile<'_> {
         &self.dialect.header
     }
 
-    fn separator(&self) -> Option<char> {
-        Some(self.dialect.separator)
+    fn unescaped_names(&self) -> usize {
+        self.unescaped_names
     }
 
-    fn quotes_only_text(&self) -> bool {
-        self.is_export && self.options.decimal.is_none()
+    fn separator(&self) -> Option<char> {
+        Some(self.dialect.separator)
     }
 
     fn read(&self, progress: &mut Progress, on_row: OnRow<'_>) -> Result<Vec<String>> {
@@ -269,12 +260,15 @@ impl EmptyRows {
     }
 }
 
-const fn cell(text: &str, is_quoted: bool) -> Cell<'_> {
-    if is_quoted {
-        Cell::Quoted(text)
-    } else if text.is_empty() {
-        Cell::Null
-    } else {
-        Cell::Bare(text)
-    }
+/// Returns true if the file begins with the bytes that `dqlite export` writes for its header. That
+/// excludes a byte order mark, a title, and other separators, line ends and quotes.
+fn starts_like_export(input: &Input, dialect: &Dialect) -> io::Result<bool> {
+    let format = match dialect.separator {
+        '\t' => ExportFormat::Tsv,
+        _ => ExportFormat::Csv,
+    };
+    let mut header = Vec::new();
+    RowWriter::new(format, true).header(&dialect.header, &mut header)?;
+    header.truncate(input.start.len());
+    Ok(input.start.starts_with(&header))
 }

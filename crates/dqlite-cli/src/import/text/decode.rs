@@ -58,11 +58,6 @@ pub(super) fn detect(input: &Input) -> Result<&'static Encoding> {
     if encoding != UTF_8 || Encoding::for_bom(&input.start).is_some() {
         return Ok(encoding);
     }
-    detect_narrow(input)
-}
-
-/// The same for a file that is known not to be UTF-16, and to have no byte order mark.
-pub(super) fn detect_narrow(input: &Input) -> Result<&'static Encoding> {
     if is_plain_utf8(input)? {
         return Ok(UTF_8);
     }

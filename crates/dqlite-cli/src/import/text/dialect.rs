@@ -3,12 +3,14 @@
 use std::collections::HashMap;
 
 use super::options::{FileFormat, Switch, TextOptions};
-use super::records::{Field, Record, Syntax, records_of_sample};
+use super::records::{Field, Parser, Record, Syntax};
 use super::target::TargetColumn;
-use super::{escapes, own_export};
 use crate::cli::failure::{Failure, Result};
-use crate::export::row_writer::{NAMED_SEPARATOR, SEPARATORS};
+use crate::export::row_writer::SEPARATORS;
 use crate::format::formulas;
+
+/// The beginning of a file that names its separator, as Excel reads it.
+const NAMED_SEPARATOR: &str = "sep=";
 
 /// The result of looking at the beginning of a file.
 #[derive(Debug, PartialEq, Eq)]
@@ -26,45 +28,6 @@ pub(super) struct Dialect {
 }
 
 impl Dialect {
-    /// The dialect of a file that `dqlite export` may have written, unless an option contradicts.
-    pub(super) fn of_export(
-        sample: &str,
-        format: FileFormat,
-        options: &TextOptions,
-        existing: &[TargetColumn],
-    ) -> Option<Self> {
-        if options.quotes == Some(Switch::Off) || options.skip.is_some_and(|lines| lines > 0) {
-            return None;
-        }
-
-        let usual = usual_separator(format);
-        let of_separator = |separator: char| {
-            let records = own_export::records(sample, separator)?;
-            let header = &records[0].fields;
-
-            // With the wrong separator, any file has a single column.
-            let is_possible = match options.separator {
-                Some(chosen) => chosen == separator,
-                None => separator == usual || header.len() > 1,
-            };
-            let has_names = has_header(&records, options, existing)
-                && (names_columns(&records[0], existing) || refuse_numbers(&records[0]).is_ok());
-            (is_possible && has_names).then(|| Self {
-                separator,
-                syntax: Syntax {
-                    has_quotes: true,
-                    skips_blanks: false,
-                },
-                header: header.iter().map(|field| field.text.clone()).collect(),
-                has_header: true,
-                width: header.len(),
-                first_line: 2,
-                above: Vec::new(),
-            })
-        };
-        [',', '\t'].into_iter().find_map(of_separator)
-    }
-
     /// Examines the beginning of a file. `existing` has the columns of its table, if that exists.
     pub(super) fn find(
         sample: &str,
@@ -78,7 +41,7 @@ impl Dialect {
             .and_then(|rest| rest.chars().next());
         let separator = options.separator.or(named);
         let separator = separator.unwrap_or_else(|| detect(sample, format, has_quotes, existing));
-        let mut records = records_of_sample(sample, separator, has_quotes);
+        let mut records = records(sample, separator, has_quotes);
         let skipped = options.skip.unwrap_or(0).max(named.is_some().into()) as u64;
         records.retain(|record| record.line > skipped && !record.is_blank());
         let empty = || Failure::damaged("the file has no rows");
@@ -146,9 +109,9 @@ impl Dialect {
 
 /// The separator: the one with which the first row names the columns, else the likeliest.
 fn detect(sample: &str, format: FileFormat, has_quotes: bool, existing: &[TargetColumn]) -> char {
-    let usual = usual_separator(format);
+    let usual = if format == FileFormat::Tsv { '\t' } else { ',' };
     let gives_names = |separator: &char| {
-        let records = records_of_sample(sample, *separator, has_quotes);
+        let records = records(sample, *separator, has_quotes);
         let fits = |first: &Record| first.fields.len() == existing.len();
         records
             .first()
@@ -167,10 +130,6 @@ fn detect(sample: &str, format: FileFormat, has_quotes: bool, existing: &[Target
         .unwrap_or_else(|| likeliest(sample, has_quotes))
 }
 
-fn usual_separator(format: FileFormat) -> char {
-    if format == FileFormat::Tsv { '\t' } else { ',' }
-}
-
 fn has_header(records: &[Record], options: &TextOptions, existing: &[TargetColumn]) -> bool {
     if options.no_header || !options.detect_header || existing.is_empty() {
         return !options.no_header;
@@ -185,14 +144,10 @@ fn names_columns(record: &Record, existing: &[TargetColumn]) -> bool {
     record.fields.iter().all(|it| names_column(it, existing))
 }
 
-/// It is not known yet whether the file has escapes.
 fn names_column(field: &Field, existing: &[TargetColumn]) -> bool {
-    let unescaped = escapes::unescape(&field.text);
-    let texts = [field.text.as_str(), &*unescaped];
-    let mut names = texts
-        .into_iter()
-        .flat_map(|it| [it, formulas::unescape(it)]);
-    names.any(|name| TargetColumn::find(existing, name.trim()).is_some())
+    let name = field.text.trim();
+    let exists = |name| TargetColumn::find(existing, name).is_some();
+    exists(name) || exists(formulas::unescape(name))
 }
 
 /// pandas and R give no names to the columns of an index. So a line that names only the last
@@ -246,7 +201,7 @@ fn title(record: &Record) -> String {
 /// The separator that splits most rows into the same number of values.
 fn likeliest(sample: &str, has_quotes: bool) -> char {
     let score = |separator: &char| {
-        let records = records_of_sample(sample, *separator, has_quotes);
+        let records = records(sample, *separator, has_quotes);
         let width = usual_width(&records).unwrap_or(1);
         let alike = records
             .iter()
@@ -276,6 +231,25 @@ fn usual_width(records: &[Record]) -> Option<usize> {
         .filter(|filled| *filled <= width)
         .max();
     Some(filled.unwrap_or(width).max(1))
+}
+
+/// The records of the sample, without the last one, which may be cut off.
+fn records(sample: &str, separator: char, has_quotes: bool) -> Vec<Record> {
+    let syntax = Syntax {
+        has_quotes,
+        skips_blanks: false,
+    };
+    let (mut parser, mut records) = (Parser::new(separator, syntax), Vec::new());
+    let mut each = |record: &Record| {
+        records.push(record.clone());
+        Ok(())
+    };
+    // An open quote is reported when the whole file is read.
+    let _ = parser.push(sample, &mut each);
+    if !sample.ends_with('\n') && sample.len() < 1 << 17 {
+        let _ = parser.end(&mut each);
+    }
+    records
 }
 
 #[cfg(test)]

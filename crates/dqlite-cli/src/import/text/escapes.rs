@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::io::{self, BufRead};
 
-use memchr::{memchr, memchr2, memrchr};
+use memchr::{memchr, memchr2};
 
 /// What the backslashes of a file are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,8 +17,7 @@ pub(super) enum Backslashes {
 }
 
 impl Backslashes {
-    /// An export puts quotes around the escapes that look like a path.
-    pub(super) fn of(mut text: impl BufRead, is_export: bool) -> io::Result<Self> {
+    pub(super) fn of(mut text: impl BufRead) -> io::Result<Self> {
         let mut found = Self::Literal;
         let mut line = Vec::new();
         while read_line(&mut text, &mut line)? {
@@ -29,8 +28,6 @@ impl Backslashes {
                     before,
                     [b'A'..=b'Z', b':'] | [.., b'\t' | b' ' | b'"', b'A'..=b'Z', b':']
                 );
-                let position = line.len() - after.len();
-                let is_drive = is_drive && !(is_export && is_in_quotes(&line[..position]));
                 match after.get(1) {
                     Some(b't' | b'n' | b'r') if is_drive => found = Self::Paths,
                     Some(b't' | b'n' | b'r' | b'\\') if found == Self::Paths => {}
@@ -53,12 +50,6 @@ impl Backslashes {
             Self::Paths => Some(r"backslashes are kept; --escapes on reads \t, \n, \r and \\"),
         }
     }
-}
-
-/// Returns true if the last field of this part of a line begins with a quote.
-fn is_in_quotes(start: &[u8]) -> bool {
-    let field = memrchr(b'\t', start).map_or(0, |tab| tab + 1);
-    start.get(field) == Some(&b'"')
 }
 
 /// Replaces `line` by the next one. Returns false at the end of the text.
@@ -109,7 +100,7 @@ mod tests {
             (r"C:\temp\new", Backslashes::Paths),
         ] {
             assert_eq!(
-                Backslashes::of(text.as_bytes(), false).unwrap(),
+                Backslashes::of(text.as_bytes()).unwrap(),
                 expected,
                 "{text}"
             );

@@ -7,6 +7,9 @@ use crate::file::schema::STAGING_PREFIX;
 #[derive(Clone, Debug)]
 pub(crate) struct LoadedTable {
     pub(crate) skipped: u64,
+    /// The names and values that have lost the apostrophe in front of a formula.
+    pub(crate) unescaped: u64,
+    pub(super) keeps_formulas: bool,
     /// The names in the file.
     pub(super) names: Vec<String>,
     /// The positions in the file of the columns that are stored.

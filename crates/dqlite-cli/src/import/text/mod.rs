@@ -14,7 +14,6 @@ mod json;
 pub(crate) mod loaded;
 mod numbers;
 pub(crate) mod options;
-mod own_export;
 mod records;
 pub(crate) mod rejected;
 mod rows;

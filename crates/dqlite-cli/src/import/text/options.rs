@@ -101,7 +101,7 @@ pub(crate) struct TextOptions {
     /// Remove the apostrophe that `dqlite export` puts in front of formulas. This is the default.
     #[arg(long, conflicts_with = "keep_formulas")]
     unescape_formulas: bool,
-    /// Keep an apostrophe in front of =, +, - or @, in a file of another program.
+    /// Keep an apostrophe in front of =, +, -, @, a tab or CR, in a file of another program.
     #[arg(long)]
     pub(super) keep_formulas: bool,
 }

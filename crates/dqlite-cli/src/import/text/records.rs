@@ -275,25 +275,6 @@ impl Parser {
     }
 }
 
-/// The records of the sample, without the last one, which may be cut off.
-pub(super) fn records_of_sample(sample: &str, separator: char, has_quotes: bool) -> Vec<Record> {
-    let syntax = Syntax {
-        has_quotes,
-        skips_blanks: false,
-    };
-    let (mut parser, mut records) = (Parser::new(separator, syntax), Vec::new());
-    let mut each = |record: &Record| {
-        records.push(record.clone());
-        Ok(())
-    };
-    // An open quote is reported when the whole file is read.
-    let _ = parser.push(sample, &mut each);
-    if !sample.ends_with('\n') && sample.len() < 1 << 17 {
-        let _ = parser.end(&mut each);
-    }
-    records
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

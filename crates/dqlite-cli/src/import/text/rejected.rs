@@ -15,7 +15,7 @@ use crate::file::database::Database;
 use crate::file::partial::{self, PartialDirectory};
 use crate::file::reader::text;
 use crate::file::schema::{REJECTED, quoted};
-use crate::format::hex;
+use crate::format::{formulas, hex};
 
 /// The rows of a wrong length that a message names.
 const NAMED_ROWS: usize = 5;
@@ -57,7 +57,7 @@ impl<'d> Misfits<'d> {
         }
         if let Some(insert) = &mut self.insert {
             let reason = format!("{length} values instead of {}", self.width);
-            let values: Vec<String> = row.cells.iter().map(|cell| value(cell.text())).collect();
+            let values: Vec<String> = row.cells.iter().map(|cell| value(cell.written())).collect();
             insert.execute((line, &reason, &values.join(",")))?;
         }
         Ok(())
@@ -100,7 +100,7 @@ pub(crate) fn write(
     let directory = PartialDirectory::beside(path)?;
     let unfinished = directory.path().join("rejects");
     let mut out = BufWriter::new(platform::create_private_file(&unfinished)?);
-    let names = loaded.names.iter().map(|name| value(Some(name)));
+    let names = loaded.names.iter().map(|name| escaped(name, loaded));
     let names: Vec<String> = names.collect();
     write!(out, "line,reason,{}\r\n", names.join(","))?;
     if loaded.skipped > 0 {
@@ -120,7 +120,10 @@ pub(crate) fn write(
         let mut values = vec![String::new(); loaded.names.len()];
         query.query_row([line], |row| {
             for (column, at) in (1..).zip(&loaded.stored) {
-                values[*at] = plain(row.get_ref(column)?);
+                values[*at] = match row.get_ref(column)? {
+                    stored @ ValueRef::Text(_) => escaped(&text(stored), loaded),
+                    stored => plain(stored),
+                };
             }
             Ok(())
         })?;
@@ -144,6 +147,14 @@ fn plain(stored: ValueRef<'_>) -> String {
         ValueRef::Text(_) => value(Some(&text(stored))),
         ValueRef::Blob(bytes) => value(Some(&hex(bytes))),
     }
+}
+
+/// A text with the apostrophe that the next import removes, so that no spreadsheet runs it.
+fn escaped(text: &str, loaded: &LoadedTable) -> String {
+    if loaded.keeps_formulas || !formulas::needs_escape(text) {
+        return value(Some(text));
+    }
+    value(Some(&format!("'{text}")))
 }
 
 /// A value as `dqlite import` reads it again: an empty text has quotes, and NULL is empty.

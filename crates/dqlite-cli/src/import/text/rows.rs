@@ -14,6 +14,8 @@ pub(super) enum Cell<'t> {
     Bare(&'t str),
     /// A field in quotes. Some programs quote all fields, others only text.
     Quoted(&'t str),
+    /// A field that is text because of its first character, the apostrophe in front of a formula.
+    Escaped(&'t str),
     /// A string, array or object of JSON.
     Text(&'t str),
     /// A number of JSON.
@@ -24,9 +26,18 @@ impl<'t> Cell<'t> {
     pub(super) const fn text(self) -> Option<&'t str> {
         match self {
             Self::Null => None,
+            Self::Escaped(field) => Some(field.split_at(1).1),
             Self::Bare(text) | Self::Quoted(text) | Self::Text(text) | Self::Number(text) => {
                 Some(text)
             }
+        }
+    }
+
+    /// The same, but with the apostrophe in front of a formula.
+    pub(super) const fn written(self) -> Option<&'t str> {
+        match self {
+            Self::Escaped(field) => Some(field),
+            _ => self.text(),
         }
     }
 
@@ -42,7 +53,7 @@ impl<'t> Cell<'t> {
                 bytes.collect::<Option<_>>().filter(|_| rest.is_empty())
             }
             Self::Text(text) => STANDARD.decode(text).ok(),
-            Self::Null | Self::Number(_) => None,
+            Self::Null | Self::Escaped(_) | Self::Number(_) => None,
         }
     }
 }
@@ -70,9 +81,9 @@ pub(super) trait RowFile {
         true
     }
 
-    /// Returns true if no number and no blob of the file has quotes.
-    fn quotes_only_text(&self) -> bool {
-        false
+    /// The number of names that have lost the apostrophe in front of a formula.
+    fn unescaped_names(&self) -> usize {
+        0
     }
 
     /// The field separator, if the format has one.

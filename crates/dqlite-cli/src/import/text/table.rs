@@ -7,7 +7,7 @@ use super::column_types::{Column, TypeGuess};
 use super::loaded::{Appended, LoadedTable, staging_table};
 use super::options::{BadRows, TextOptions};
 use super::rejected::Misfits;
-use super::rows::RowFile;
+use super::rows::{Cell, RowFile};
 use super::target::{self, TargetColumn};
 use super::verify;
 use crate::cli::failure::{Failure, Result};
@@ -49,7 +49,7 @@ impl Loader<'_> {
         }
         progress.begin("reading", Unit::Bytes, self.input.bytes * PASSES);
         self.database.execute("BEGIN")?;
-        let (columns, skipped) = self.choose_types(file, &targets, progress)?;
+        let (columns, skipped, unescaped) = self.choose_types(file, &targets, progress)?;
         for (name, column) in names.iter().zip(&columns) {
             if let Some(note) = &column.note {
                 progress.note(&format!("the column {name} {note}"));
@@ -64,6 +64,8 @@ impl Loader<'_> {
         });
         let loaded = LoadedTable {
             skipped,
+            unescaped,
+            keeps_formulas: self.options.keep_formulas,
             names,
             stored,
             appended,
@@ -74,26 +76,32 @@ impl Loader<'_> {
         Ok(loaded)
     }
 
-    /// Decides how the columns are stored. Also returns the number of rows that are left out.
+    /// Decides how the columns are stored. Also returns the number of rows that are left out, and
+    /// that of the apostrophes that are removed.
     fn choose_types(
         &self,
         file: &impl RowFile,
         targets: &[&TargetColumn],
         progress: &mut Progress,
-    ) -> Result<(Vec<Column>, u64)> {
+    ) -> Result<(Vec<Column>, u64, u64)> {
         let width = file.header().len();
         let guess = |at| {
-            let target: Option<&&TargetColumn> = targets.get(at);
-            TypeGuess::new(target.map(|it| it.affinity), file.quotes_only_text())
+            TypeGuess::new(
+                targets
+                    .get(at)
+                    .map(|target: &&TargetColumn| target.affinity),
+            )
         };
         let mut guesses: Vec<TypeGuess> = (0..width).map(guess).collect();
         let mut misfits = Misfits::new(self.database, width, self.options)?;
+        let mut unescaped = file.unescaped_names() as u64;
         let notes = file.read(progress, &mut |row| {
             if !row.fits {
                 return misfits.add(row);
             }
             for (guess, cell) in guesses.iter_mut().zip(row.cells) {
                 guess.see(row.line, *cell);
+                unescaped += u64::from(matches!(cell, Cell::Escaped(_)));
             }
             Ok(())
         })?;
@@ -102,7 +110,7 @@ impl Loader<'_> {
             progress.note(&format!("{}: {note}", self.input));
         }
         let columns = TypeGuess::settle(&guesses, file.separator(), self.options.decimal);
-        Ok((columns.map_err(in_file)?, misfits.count))
+        Ok((columns.map_err(in_file)?, misfits.count, unescaped))
     }
 
     /// Creates the table and inserts the rows. Returns the query that reads them again.

@@ -147,7 +147,7 @@ function table({ columns, rows }, empty) {
 // A spreadsheet would run a text such as `=HYPERLINK(…)` as a formula, also in quotes.
 // `dqlite import` removes one apostrophe again, so a formula that has some gets one more.
 function csvText(text) {
-  const inert = /^'*(?:[\t\r]|[\s\x85"]*[=+\-@＝＋－＠])/.test(text) ? `'${text}` : text;
+  const inert = /^(?:'*[=+\-@\t\r]|[\s"]*[=+\-@＝＋－＠])/.test(text) ? `'${text}` : text;
   return `"${inert.replaceAll('"', '""')}"`;
 }
 
@@ -160,8 +160,8 @@ function csvText(text) {
 function guardInnerCells(record) {
   return record.replace(/[\r\n]?[^\r\n]+/g, line => {
     const lastCall = Math.max(...Array.from("(|!（｜！", mark => line.lastIndexOf(mark)));
-    const guard = (separator, apostrophes, first, at) => apostrophes || "=＝".includes(first) || at < lastCall ? `${separator}'` : separator;
-    return line.replace(/[;\t\r\n](?=('*)(?:[^\S\t]|[\x85"])*([=+\-@＝＋－＠]))/g, guard);
+    const guard = (separator, first, at) => "=＝".includes(first) || at < lastCall ? `${separator}'` : separator;
+    return line.replace(/[;\t\r\n](?=(?:[^\S\t]|")*([=+\-@＝＋－＠]))/g, guard);
   });
 }
 
