@@ -251,8 +251,11 @@ fn of_target(target: &str) -> Result<Config> {
         Ok(found) if found.is_dir() => of_data_directory(path),
         Ok(_) => of_file(path),
         Err(error) if file.is_some() || target.starts_with(['/', '.']) => {
-            let path = redacted(file.unwrap_or(target));
-            let text = format!("cannot read the node store {path}: {error}");
+            let name = redacted(file.unwrap_or(target));
+            let mut text = format!("cannot read the node store {name}: {error}");
+            if path.with_file_name("info.yaml").exists() {
+                text.push_str(". After a data directory, give the database as a word of its own");
+            }
             Err(Failure::usage(text))
         }
         Err(_) => Ok(Config::parse(target)?),
@@ -262,6 +265,11 @@ fn of_target(target: &str) -> Result<Config> {
 /// Connects to the Unix socket of the node in this directory, and knows the other members.
 fn of_data_directory(directory: &Path) -> Result<Config> {
     let (socket, members) = (directory.join("node.sock"), directory.join("cluster.yaml"));
+    if let Err(error) = socket.try_exists() {
+        let path = directory.display();
+        let text = format!("cannot read {path}: {error}. Run this as the user of its node");
+        return Err(Failure::usage(text));
+    }
     let mut config = without_hosts()?;
     let own = Address::unix(&socket, None);
 
