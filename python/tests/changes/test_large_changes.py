@@ -53,18 +53,33 @@ def before_gap(db):
     return cursor
 
 
-def advised_cursor(message):
-    return re.search(r"continue after the cursor ([\da-f-]+)", message)[1]
+def skipping_cursor(message):
+    return re.search(r"without reading the tables, continue after ([\da-f-]+)", message)[1]
 
 
-def test_reader_stops_at_a_large_statement_until_it_follows_the_advice(db, before_gap):
+def test_reader_that_follows_the_advice_gets_each_row_once(db, before_gap):
+    advice = r"Read all tracked tables and `change_cursor\(\)` in one transaction"
+    with pytest.raises(dqlite.ChangeCursorError, match=advice):
+        list(db.changes(before_gap))
+    db.execute("INSERT INTO other VALUES ('before the copy')")
+
+    with db.transaction(readonly=True):
+        rows = [row[0] for row in db.fetch("SELECT n FROM other")]
+        cursor = db.change_cursor()
+    db.execute("INSERT INTO other VALUES ('after the copy')")
+
+    rows += [change.new["n"] for one in db.changes(cursor) for change in one.changes]
+    assert rows == [row[0] for row in db.fetch("SELECT n FROM other")]
+
+
+def test_reader_stops_at_a_large_statement_until_it_skips_it(db, before_gap):
     with db.changes(before_gap) as feed:
         assert feed.next().changes[0].new == {"n": "before"}
         for _ in range(2):
             with pytest.raises(dqlite.ChangeCursorError, match=r'rows of \["t"\]') as caught:
                 feed.next()
 
-    (rest,) = db.changes(advised_cursor(str(caught.value)))
+    (rest,) = db.changes(skipping_cursor(str(caught.value)))
     assert rest.changes[0].new == {"n": "after"}
 
 
@@ -87,7 +102,7 @@ def test_command_stops_at_a_large_statement(node, before_gap):
 
     stopped, altered = changes("--after", before_gap)
     assert (stopped.returncode, altered) == (1, [[]])
-    assert changes("--after", advised_cursor(stopped.stderr))[1] == [[]]
+    assert changes("--after", skipping_cursor(stopped.stderr))[1] == [[]]
     assert changes("--after", before_gap, "--accept-altered")[1] == [[], ["t"], []]
 
 

@@ -103,8 +103,10 @@ pub(super) fn unknown_cursor(cursor: Cursor) -> Error {
 pub(super) fn unrecorded_rows(cursor: Cursor, tables: &[String]) -> Error {
     let text = format!(
         "the change feed lacks rows of {tables:?}: a transaction has changed too many. Read all \
-         tracked tables again, and continue after the cursor {cursor}. A reader that reads each \
-         table in `altered` again can use `accept_altered` (`--accept-altered`) instead"
+         tracked tables and `change_cursor()` in one transaction, and continue after that cursor. \
+         To skip the large transaction without reading the tables, continue after {cursor}. A \
+         reader that reads each table in `altered` again can use `accept_altered` \
+         (`--accept-altered`) instead"
     );
     Error::new(ErrorKind::ChangeCursor, text)
 }
