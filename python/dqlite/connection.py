@@ -34,7 +34,7 @@ from dqlite._core.coordination.companions import Companions
 from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.coordination.queue import QueueCore
 from dqlite._core.cursor import BatchResult
-from dqlite._core.executor import RUN
+from dqlite._core.executor import PING, RUN
 from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.script import run_script
 from dqlite._core.session.waiting import Allowed
@@ -341,6 +341,10 @@ class Connection(SharedConnection[BlockingExecutor]):
         With ``atomic=False`` they take turns with it: rows are committed every 4 to 8 MiB, and the
         ``.rows_loaded`` of an error counts those that stay.
 
+        A source that writes through another connection would wait for the load, so read it into a
+        list first. For a very large load into a tracked table, pass ``atomic=False``: the change
+        feed records at most 400 MiB of one transaction, and half of the node's memory limit.
+
         `progress` is called after about each MiB with the number of inserted rows; an exception of
         it ends the load. It may use the connection, but cannot end the transaction of an atomic
         load. `timeout` limits each MiB, and each commit.
@@ -638,7 +642,7 @@ class Connection(SharedConnection[BlockingExecutor]):
             return False
         cell, control = self._core.projections.cell(0), self._implicit()
         try:
-            return bool(finish(self._core.perform(cell, "SELECT 1", (), timeout, control)) == 1)
+            return bool(finish(self._core.perform(cell, PING, (), timeout, control)) == 1)
         except (exceptions.OperationalError, exceptions.ProtocolError):
             return False
 

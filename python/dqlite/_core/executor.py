@@ -34,7 +34,10 @@ from dqlite._query_log import Logger, QueryTimer, shown_text
 if TYPE_CHECKING:
     from dqlite._core.functions import Callee
 
-__all__ = ["DELAYED_COMMITS", "RUN", "UNSENT", "Executor", "Fate"]
+__all__ = ["DELAYED_COMMITS", "PING", "RUN", "UNSENT", "Executor", "Fate"]
+
+PING: Final = "SELECT 1 AS ping"
+"""This statement leaves the report of lost temporary objects to the next one."""
 
 _WAITED: Final = _native.Projection("value")
 _SESSION_LOST: Final = (True, "")
@@ -144,8 +147,10 @@ class Executor(ShortLock):
                     return None
                 self.check_keeps_transaction(sql)
                 self.start_statement()
+                self._is_pinging = sql == PING
                 return await self._run_steps(projection, sql, args, deadline, control, begun=begun)
             finally:
+                self._is_pinging = False
                 self.give_turn(turn)
 
     def can_send_at_once(self, *, calls_loggers: bool = False) -> bool:

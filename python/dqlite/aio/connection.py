@@ -28,7 +28,7 @@ from dqlite._core.consistency import Consistency, ReadLevel
 from dqlite._core.coordination.companions import Companions
 from dqlite._core.coordination.lease import LeaseCore
 from dqlite._core.coordination.queue import QueueCore
-from dqlite._core.executor import RUN
+from dqlite._core.executor import PING, RUN
 from dqlite._core.finalizer import skipped_at_exit
 from dqlite._core.script import run_script
 from dqlite._core.session.session_state import refuse_released
@@ -321,7 +321,8 @@ class Connection(SharedConnection[Executor]):
 
             await conn.bulk_load("orders", polars_frame)
 
-        Rows may also come from an asynchronous iterable.
+        Rows may also come from an asynchronous iterable. Its first 65,536 rows are collected before
+        the load takes the write lock.
         """
         from dqlite import bulk  # noqa: PLC0415 - few programs need it
 
@@ -631,7 +632,7 @@ class Connection(SharedConnection[Executor]):
             return False
         cell, control = self._core.projections.cell(0), self._implicit()
         try:
-            return bool(await self._core.perform(cell, "SELECT 1", (), timeout, control) == 1)
+            return bool(await self._core.perform(cell, PING, (), timeout, control) == 1)
         except (exceptions.OperationalError, exceptions.ProtocolError):
             return False
 

@@ -345,7 +345,10 @@ class DatabaseWrapper(sqlite.DatabaseWrapper):
         if self._reads_locally():
             return not self._driver.closed  # it replaces a lost session itself
         try:
-            return self._driver.ping()
+            # Django closes an unusable connection. Else the next request would fail for the
+            # temporary objects of an earlier one.
+            decider = self._driver._core.decider  # noqa: SLF001 - of this package
+            return self._driver.ping() and not decider.has_lost_objects
         except dbapi.InterfaceError:  # closed, or inherited through a fork
             return False
 

@@ -376,9 +376,12 @@ class BaseDialect(SQLiteDialect_pysqlite):
             return True  # the connection replaces a lost session itself
         try:
             with _transactions.without_write_lock(dbapi_connection):
-                return bool(dbapi_connection.ping())
+                is_alive = bool(dbapi_connection.ping())
         except exceptions.InterfaceError:  # it belongs to another process or event loop
             return False
+
+        # The next borrower must not fail for the temporary objects of an earlier one.
+        return is_alive and not executor_of(dbapi_connection).decider.has_lost_objects
 
     def do_terminate(self, dbapi_connection: Any) -> None:
         """Close the socket without waiting."""

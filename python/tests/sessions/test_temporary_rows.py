@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import pytest
+import sqlalchemy as sa
 
 import dqlite
 import dqlite.aio
+import dqlite.aio.dbapi
 
 pytestmark = pytest.mark.cluster
 
@@ -51,6 +55,7 @@ def test_lost_rows_fail_one_statement(trio, url, write):
         with pytest.raises(dqlite.ConnectionFailedError, match="rows written") as caught:
             conn.execute("INSERT INTO plain SELECT id FROM seen")
         assert not caught.value.retryable
+        assert "fill them again" in str(caught.value)
         assert conn.fetchval("SELECT count(*) FROM plain") == 0
 
         trio.flip_leader()
@@ -84,3 +89,44 @@ async def test_pool_reports_only_the_rows_after_its_init(trio, url, writes):
             with pytest.raises(dqlite.ConnectionFailedError, match="rows written"):
                 await conn.fetchval("SELECT count(*) FROM seen")
         assert await conn.fetchval("SELECT count(*) FROM seen") == 3
+
+
+@pytest.mark.parametrize("autocommit", [True, False])
+def test_ping_leaves_the_error_to_the_next_statement(trio, url, until, autocommit):
+    conn = dqlite.connect(url, on_connect=prepare, autocommit=autocommit)
+    with contextlib.closing(conn):
+        conn.execute(FILL, 7)
+        conn.commit()
+        trio.flip_leader()
+        until(conn.ping)
+        assert conn.ping()
+
+        with pytest.raises(dqlite.ConnectionFailedError, match="rows written"):
+            conn.execute("INSERT INTO plain SELECT id FROM seen")
+        assert conn.fetchval("SELECT count(*) FROM plain") == 0
+
+
+@pytest.mark.parametrize("module", [dqlite.aio, dqlite.aio.dbapi])
+async def test_ping_of_a_task_leaves_the_error_to_the_next_statement(trio, url, module):
+    async with await module.connect(url) as conn:
+        await conn.execute("CREATE TEMP TABLE plain (id)")
+        await conn.commit()
+        trio.flip_leader()
+        assert await conn.ping()
+
+        with pytest.raises(dqlite.ConnectionFailedError, match="CREATE TEMP TABLE plain"):
+            await conn.execute("DELETE FROM plain")
+
+
+@pytest.mark.usefixtures("url")
+def test_pre_ping_of_sqlalchemy_replaces_a_connection_with_lost_tables(trio, database):
+    engine = sa.create_engine(f"dqlite://{trio.leader().address}/{database}", pool_pre_ping=True)
+    with engine.begin() as conn:
+        conn.exec_driver_sql("CREATE TEMP TABLE brief (id)")
+        first = conn.connection.dbapi_connection
+    trio.flip_leader()
+
+    with engine.begin() as conn:
+        assert conn.connection.dbapi_connection is not first
+        assert conn.scalar(sa.text("SELECT count(*) FROM plain")) == 0
+    engine.dispose()

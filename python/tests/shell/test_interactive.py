@@ -218,6 +218,22 @@ def test_long_result_is_paged(start, url, database):
 
 
 @pytest.mark.cluster
+def test_completion_leaves_the_loss_of_a_table_to_the_next_statement(start, trio, database):
+    child = start(trio.url(database))
+    child.expect(prompt(database))
+    child.sendline("CREATE TABLE t AS SELECT 1 AS a; CREATE TEMP TABLE t (a); SELECT 40 + 2;")
+    child.expect_exact("| 42")
+    child.expect(prompt(database))
+    trio.flip_leader()
+
+    child.sendline(".print completion reads the tables after a command")
+    child.sendline("DELETE FROM t WHERE a = 1;")
+    assert child.expect_exact(["temporary objects", "1 row changed"]) == 0
+    child.sendline("SELECT 'rows', count(*) FROM t;")
+    child.expect(r"rows\s+\|\s+1")
+
+
+@pytest.mark.cluster
 def test_failover_costs_one_line(start, own_trio, until):
     def kill_leader():
         # A write that still reaches the dying process has an unknown outcome.

@@ -41,6 +41,9 @@ pub(crate) struct Session {
     limit: Option<Duration>,
     /// The time that a request needs on the network, by the server.
     round_trip: Option<(String, Duration)>,
+    /// The error about lost temporary objects, if a statement that the user does not see has got
+    /// it. The connection reports that only once, so the user's next statement must fail with it.
+    lost_objects: Option<Error>,
 }
 
 /// Options that do not change.
@@ -94,6 +97,7 @@ impl Session {
             options,
             limit: None,
             round_trip: None,
+            lost_objects: None,
         })
     }
 
@@ -136,17 +140,28 @@ impl Session {
             return None;
         }
         let connection = self.connection.as_mut()?;
-        let times = (0..ROUND_TRIPS).map(|_| {
+        let mut shortest = Duration::MAX;
+        for _ in 0..ROUND_TRIPS {
             let started = Instant::now();
             let answer = connection
                 .within(ROUND_TRIP_TIMEOUT)
                 .query_scalar::<i64>("SELECT 1", ());
-            self.runtime.block_on(answer).ok()?;
-            Some(started.elapsed())
-        });
-        let shortest = times.collect::<Option<Vec<_>>>()?.into_iter().min()?;
+            if let Err(error) = self.runtime.block_on(answer) {
+                if self.reports_lost_objects(&error) {
+                    self.lost_objects = Some(error);
+                }
+                return None;
+            }
+            shortest = shortest.min(started.elapsed());
+        }
         self.round_trip = Some((server, shortest));
         Some(shortest)
+    }
+
+    /// Returns true if a new session, which works, has refused to send the statement.
+    fn reports_lost_objects(&self, error: &Error) -> bool {
+        let is_refusal = error.outcome() == Outcome::NotSent && error.retry() == Retry::No;
+        error.kind() == ErrorKind::Lost && is_refusal && self.server().is_some()
     }
 
     /// Continues with another cluster or database. An open transaction must be ended before.
@@ -157,6 +172,7 @@ impl Session {
             ));
         }
         (self.config, self.connection, self.last) = (progress::with_name(config), None, None);
+        self.lost_objects = None;
         self.transaction = Transaction::None;
         Ok(())
     }
@@ -190,7 +206,7 @@ impl Session {
         Ok(rows)
     }
 
-    /// The same with a timeout.
+    /// The same with a timeout, for a statement whose errors the user does not see.
     pub(crate) fn query_within(&mut self, sql: &str, limit: Duration) -> Result<Vec<Row>> {
         self.limit = Some(limit);
         let rows = self.query(sql);
@@ -237,6 +253,14 @@ impl Session {
                 }
                 Err(Stop::Client(error)) if rows == 0 && self.may_repeat(&error, started) => {
                     std::thread::sleep(RETRY_PAUSE);
+                }
+                // Only `query_within` sets a limit for a statement.
+                Err(Stop::Client(error))
+                    if self.limit.is_some() && self.reports_lost_objects(&error) =>
+                {
+                    let text = error.to_string();
+                    self.lost_objects = Some(error);
+                    return Err(Failure::failed(text));
                 }
                 Err(stop) => return Err(self.fail(stop, Some(statement.kind))),
             }
@@ -325,6 +349,9 @@ impl Session {
         rows: &mut u64,
         on_row: OnRow<'_>,
     ) -> Result<Option<u64>, Stop> {
+        if let Some(error) = self.lost_objects.take() {
+            return Err(Stop::Client(error));
+        }
         self.connect(call.running)?;
         let Some(connection) = &mut self.connection else {
             return Err(Stop::Interrupted);

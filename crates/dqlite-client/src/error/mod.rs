@@ -300,7 +300,8 @@ impl Error {
     pub(crate) fn lost_objects(statements: &[Box<str>]) -> Self {
         let text = format!(
             "the statement was not sent: the connection has a new session, which lacks the \
-             temporary objects and attached databases of the lost one; make them again ({})",
+             temporary objects and attached databases of the lost one ({}); create those that \
+             are missing, and fill them again",
             statements.join("; ")
         );
         Self::new(ErrorKind::Lost, text)

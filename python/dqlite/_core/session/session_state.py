@@ -105,6 +105,7 @@ class SessionState:
         """Whether the last statement was a COMMIT whose failure has ended the transaction."""
         self._former_address: str | None = None
         """The node of the session before this one."""
+        self._is_pinging = False
         self.on_leader_lost: Callable[[str], None] | None = None
         self.is_near = False
         """Whether `session` is the one with the near node; see `near_reads`."""
@@ -366,14 +367,15 @@ class SessionState:
 
     def report_lost_objects(self) -> None:
         """Raise once if a lost session had any: their names could now mean other tables."""
-        if not self.decider.has_lost_objects:
+        # A ping drops its errors, so the program's next statement would run without a report.
+        if not self.decider.has_lost_objects or self._is_pinging:
             return
 
         statements = "; ".join(sql.rstrip(";") for sql in self.decider.take_lost_objects())
         text = (
             f"the session with {self._former_address} was lost, with its temporary objects and "
-            f"attached databases ({statements}); create them again. This statement had no "
-            "effect, and the next one runs on a new session"
+            f"attached databases ({statements}); create those that are missing, and fill them "
+            "again. This statement had no effect, and the next one runs on a new session"
         )
         raise exceptions.ConnectionFailedError(
             text, address=self._former_address, stage="closed", retry="no"

@@ -277,10 +277,7 @@ class Connection(ErrorAttributes, Coroutine[Any, Any, "Connection"]):
 
     async def ping(self) -> bool:
         """Return whether the node of this connection is the live leader."""
-        try:
-            return bool(await self._native.fetchval("SELECT 1") == 1)
-        except (exceptions.OperationalError, exceptions.ProtocolError):
-            return False
+        return await self._native.ping()
 
     async def close(self) -> None:  # pyright: ignore[reportIncompatibleMethodOverride] - aiosqlite
         """Close the session after earlier calls; an open transaction is rolled back. Idempotent."""
