@@ -201,6 +201,20 @@ async def test_failed_load_of_a_task_leaves_no_row(url: str, table: dqlite.Conne
     assert count(table) == 0
 
 
+async def test_first_rows_of_a_source_are_awaited_without_the_write_lock(
+    url: str, table: dqlite.Connection
+) -> None:
+    async with aio.create_pool(url, busy_timeout=0) as pool, pool.acquire() as conn:
+
+        async def rows() -> Any:
+            for number in range(1, 4):
+                await pool.execute("INSERT INTO k VALUES (?, 0)", -number)
+                yield number, 0
+
+        assert await conn.bulk_load("k", rows()) == 3
+    assert count(table) == 6
+
+
 @pytest.mark.parametrize("has_begun", [False, True])
 def test_commit_after_a_failed_load_keeps_none_of_its_rows(
     url: str, table: dqlite.Connection, has_begun: bool
