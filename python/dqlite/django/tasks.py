@@ -12,9 +12,9 @@ A worker stores the ``schedules`` of its queues at its start and every 5 s:
   as running for 35 to 50 s, so a shorter restart loses no run.
 - Workers remove a schedule when no running worker has it any more, and log a warning to
   ``django.tasks``. So to end a schedule, remove it from the settings.
-- A worker that starts with the option ``schedules`` does not wait for stopped workers, and waits
-  only 8 s for one that has been silent for 20 s. It removes the schedules that only these have,
-  with their next jobs, and those that no worker has had.
+- A starting worker does not wait for stopped workers, and waits only 8 s for one that has been
+  silent for 20 s. It removes the schedules that only these have, with their next jobs. With the
+  option ``schedules``, it also removes those that no worker has had.
 - If running workers define a schedule differently, the one that started last decides.
 - A schedule with another name or queue is another schedule. Both fire while workers of both
   releases run, so remove the old one in an earlier deployment.
@@ -45,6 +45,7 @@ from django.utils.module_loading import import_string
 
 from dqlite import _native, exceptions
 from dqlite._blocking.executor import finish
+from dqlite._core.coordination.job import follows_kill
 from dqlite._core.coordination.queue import schedule_times
 from dqlite._core.coordination.worker import exit_child
 from dqlite._job_record import JobRecord
@@ -155,10 +156,9 @@ class TaskBackend(BaseTaskBackend):
 
         For workers that start. Without the option `schedules`, the program may have made its own.
         """
-        if "schedules" not in self.options:
-            return
+        driver, queue = self._driver(database), self.queue(queue_name, database)
         wanted = self.schedules().get(queue_name, {})
-        _schedules.store(self._driver(database), self.queue(queue_name, database), wanted)
+        _schedules.store(driver, queue, wanted, removes_unlisted="schedules" in self.options)
 
     def run(self, job: Job, queue_name: str) -> None:
         """Run the task of a job, and end the attempt. For workers."""
@@ -181,7 +181,7 @@ class TaskBackend(BaseTaskBackend):
 
             failure = _error_text(error)
             retries = self.options.get("retry_on_error", False) or _is_of_cluster(error)
-            (job.fail if retries else job.reject)(failure)
+            (job.fail if retries and not follows_kill(error) else job.reject)(failure)
             if result is None:
                 raise
 

@@ -4,11 +4,14 @@
 import json
 import os
 import signal
+import subprocess
 import sys
 from contextlib import suppress
 
 import django
 from django.conf import settings
+
+import dqlite
 
 BACKEND = "dqlite.django.tasks.TaskBackend"
 SCHEDULES = json.loads(os.environ.get("SCHEDULES", "{}"))
@@ -79,6 +82,10 @@ def write(context, fate):
         with suppress(OperationalError), transaction.mark_for_rollback_on_error():
             connection.cursor().execute("SELECT 1")
         connection.cursor().execute("SELECT 1")
+    if fate == "ended by an administrator":
+        with dqlite.Client(os.environ["DQLITE_SUITE_HOST"]) as client:
+            (own,) = (it for it in client.sessions() if it.state == "idle in transaction")
+        subprocess.run([sys.executable, "-m", "dqlite", "kill", own.node, str(own.id)], check=True)
     if fate == "frozen":
         os.kill(os.getpid(), signal.SIGSTOP)
     if fate == "killed" and context.attempt == 1:

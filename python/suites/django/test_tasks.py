@@ -94,6 +94,15 @@ class Deployments(unittest.TestCase):
         with worker_of({}):
             self.wait_for({"by hand": "0 5 1 1 *"}, while_listings_age=True)
 
+    def test_worker_without_the_option_removes_former_schedules_at_its_start(self):
+        with worker_of(OLD_RELEASE):
+            self.wait_for(OLD_RELEASE)
+        self.queue.schedule("by hand", cron="0 5 1 1 *")
+
+        with worker_of({}, "--burst") as worker:
+            self.assertEqual(worker.wait(WAIT_TIMEOUT_S), 0)
+        self.assertEqual(self.stored(), {"by hand": "0 5 1 1 *"})
+
     def test_running_worker_restores_what_a_worker_of_a7e9b047_removes(self):
         with worker_of(NEW_RELEASE):
             self.wait_for(NEW_RELEASE)
@@ -296,6 +305,18 @@ class Tasks(unittest.TestCase):
 
         result.refresh()
         self.assertEqual((result.status, result.attempts), ("SUCCESSFUL", 1))
+
+    def test_killed_task_is_not_retried(self):
+        backend = task_backends["atomic"]
+        result = write.enqueue("ended by an administrator")
+        with closing(connections.create_connection("default")) as own:
+            job = backend.queue("default", own).get()
+            with mock.patch.dict(backend.options, retry_on_error=True):
+                backend.run(job, "default")
+
+        result.refresh()
+        self.assertEqual((result.status, result.attempts), ("FAILED", 1))
+        self.assertIn("SessionKilledError", result.errors[0].traceback)
 
     def test_unknown_task_waits_for_another_worker_for_a_day(self):
         queue = task_backends["default"].queue("default", connections["default"])

@@ -208,3 +208,43 @@ def test_kill_outside_a_transaction_fails_no_borrower(url, conn, kill):
         kill("idle")
         pool.execute(INSERT)
     assert count(conn) == 2
+
+
+@pytest.mark.parametrize("step", ["commit", "write", "wrapped"])
+def test_killed_job_is_a_dead_letter(victim, conn, kill, step):
+    def work(job):
+        with job, job.transaction():
+            victim.execute(INSERT)
+            kill()
+            try:
+                NEXT_STEPS.get(step, NEXT_STEPS["write"])(victim)
+            except dqlite.Error as error:
+                if step == "wrapped":
+                    raise LookupError from error
+                raise
+
+    queue = victim.queue("jobs", backoff=0)
+    number = queue.put(1)
+    with pytest.raises(LookupError if step == "wrapped" else dqlite.SessionKilledError):
+        work(queue.get())
+
+    record = queue.find(number)
+    assert (record.state, record.attempt, count(conn)) == ("dead", 1, 0)
+    assert queue.retry(number)
+    assert queue.get().id == number
+
+
+async def test_worker_of_tasks_runs_a_killed_job_once(url, conn, kill):
+    runs = []
+
+    async def work(job):
+        async with job.transaction() as transaction:
+            runs.append(await transaction.execute(INSERT))
+            if len(runs) == 1:
+                await asyncio.to_thread(kill)
+
+    async with dqlite.aio.create_pool(url, name="victim") as pool:
+        queue = pool.queue("jobs", backoff=0)
+        number = await queue.put(1)
+        await dqlite.aio.run_worker({queue: work}, burst=True)
+        assert ((await queue.find(number)).state, len(runs), count(conn)) == ("dead", 1, 0)

@@ -97,6 +97,8 @@ class JobCore:
         try:
             if self.state == "borrowing" and isinstance(error, exceptions.PoolTimeoutError):
                 ending = self._holder.release(_POOL_PAUSE_S)
+            elif follows_kill(error):
+                ending = self._holder.end("rejection", _text(error))
             elif isinstance(error, exceptions.OperationalError):
                 return await self._settle_block(error, deadline)
             else:
@@ -195,6 +197,21 @@ class JobCore:
         self._is_lost = True
         self._end()
         return exceptions.LeaseLostError(f"{self._holder.loss()}; nothing was committed")
+
+
+def follows_kill(error: BaseException) -> bool:
+    """Return whether an administrator has ended the work, which must not run again then.
+
+    Frameworks and handlers wrap that error, and their cleanup can raise another one.
+    """
+    seen: set[int] = set()
+    link: BaseException | None = error
+    while link is not None and id(link) not in seen:
+        if isinstance(link, exceptions.SessionKilledError):
+            return True
+        seen.add(id(link))
+        link = link.__cause__ or link.__context__
+    return False
 
 
 def _ending_of(error: BaseException) -> Literal["failure", "interruption"]:

@@ -55,12 +55,12 @@ _LISTINGS: Final = (
 )
 _FORGET_EXPIRED: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND {_IS_EXPIRED}"
 _STOP: Final = f"UPDATE {_TABLE} SET is_stopped = 1 WHERE queue = ? AND worker = ?"
-_FORGET_STOPPED: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND is_stopped"
+_EXPIRE_STOPPED: Final = f"UPDATE {_TABLE} SET missed = 2 WHERE queue = ? AND is_stopped"
 _OVERDUE: Final = (
     f"SELECT worker, names FROM {_TABLE} WHERE queue = ? AND NOT is_stopped"
     f" AND (missed > 0 OR due_at < {_NOW})"
 )
-_FORGET: Final = f"DELETE FROM {_TABLE} WHERE queue = ? AND worker = ?"
+_EXPIRE: Final = f"UPDATE {_TABLE} SET missed = 2 WHERE queue = ? AND worker = ?"
 _DEFINITIONS: Final = (
     "SELECT name, payload, {priority}, period_ms, offset_ms, cron, zone FROM _dqlite_schedules"
     " WHERE queue = ?"
@@ -86,8 +86,14 @@ class _Changes(NamedTuple):
     has_expired_listing: bool
 
 
-def store(conn: Connection, queue: Queue, wanted: Wanted) -> None:
-    """List and store the schedules of a starting worker, and remove all that nobody lists."""
+def store(conn: Connection, queue: Queue, wanted: Wanted, *, removes_unlisted: bool = True) -> None:
+    """List and store the schedules of a starting worker, and remove those of former workers.
+
+    With `removes_unlisted`, also remove the schedules that no listing has had.
+    """
+    if not wanted and not removes_unlisted and not _has_listings(conn, queue):
+        return
+
     # Listings age only while a worker runs, so an overdue one may be days old. This worker must not
     # run the jobs of its schedules. But after an outage or a long transaction, the owner is about
     # to renew it. So the owner gets several turns of the write lock, and not only some time.
@@ -100,12 +106,11 @@ def store(conn: Connection, queue: Queue, wanted: Wanted) -> None:
             silent = overdue if silent is None else silent & overdue
 
             if not silent or reads_left == 0:
-                # A listing goes only together with its schedules, or nobody would remove them.
-                conn.execute(_FORGET_STOPPED, [queue.name])
+                conn.execute(_EXPIRE_STOPPED, [queue.name])
                 for worker in silent:
-                    conn.execute(_FORGET, [queue.name, worker])
+                    conn.execute(_EXPIRE, [queue.name, worker])
                 _renew_listing(conn, queue, wanted)
-                removed = _apply_changes(conn, queue, wanted, is_start=True)
+                removed = _apply_changes(conn, queue, wanted, removes_unlisted=removes_unlisted)
                 break
         time.sleep(RENEWAL_INTERVAL_S / 2)
     _log_removals(queue, removed)
@@ -123,12 +128,12 @@ def renew(conn: Connection, queue: Queue, wanted: Wanted) -> None:
     _renew_listing(conn, queue, wanted)
     tombstones.install(conn)
 
-    changes = _changes(conn, queue, wanted, is_start=False)
+    changes = _changes(conn, queue, wanted, removes_unlisted=False)
     if not any(changes) and not tombstones.are_due(conn, queue.name, wanted):
         return
 
     with conn.transaction():
-        removed = _apply_changes(conn, queue, wanted, is_start=False)
+        removed = _apply_changes(conn, queue, wanted, removes_unlisted=False)
     _log_removals(queue, removed)
 
 
@@ -159,7 +164,7 @@ def _renew_listing(conn: Connection, queue: Queue, wanted: Wanted) -> None:
     conn.execute(_AGE, [queue.name])
 
 
-def _changes(conn: Connection, queue: Queue, wanted: Wanted, *, is_start: bool) -> _Changes:
+def _changes(conn: Connection, queue: Queue, wanted: Wanted, *, removes_unlisted: bool) -> _Changes:
     owners: dict[str, str] = {}
     expired: set[str] = set()
     for worker, names, is_expired in conn.fetch(_LISTINGS, [queue.name]):
@@ -175,16 +180,18 @@ def _changes(conn: Connection, queue: Queue, wanted: Wanted, *, is_start: bool) 
         if name not in stored or (is_own and stored[name] != _columns(arguments)):
             to_store.append(name)
 
-    removable = stored.keys() if is_start else stored.keys() & expired
+    removable = stored.keys() if removes_unlisted else stored.keys() & expired
     return _Changes(to_store, sorted(removable - owners.keys()), bool(expired))
 
 
-def _apply_changes(conn: Connection, queue: Queue, wanted: Wanted, *, is_start: bool) -> list[str]:
+def _apply_changes(
+    conn: Connection, queue: Queue, wanted: Wanted, *, removes_unlisted: bool
+) -> list[str]:
     """Change the schedules inside a transaction, and return the names of the removed ones."""
     # This comes first, so that other times in the settings find the former run, as in any change.
     tombstones.restore(conn, queue.name, wanted)
 
-    changes = _changes(conn, queue, wanted, is_start=is_start)
+    changes = _changes(conn, queue, wanted, removes_unlisted=removes_unlisted)
     for name in changes.to_store:
         queue.schedule(name, **wanted[name])
     for name in changes.to_remove:
@@ -192,6 +199,7 @@ def _apply_changes(conn: Connection, queue: Queue, wanted: Wanted, *, is_start: 
         tombstones.forget(conn, queue.name, name)
     tombstones.install(conn)
 
+    # A listing goes only together with its schedules, or nobody would remove them.
     conn.execute(_FORGET_EXPIRED, [queue.name])
     return changes.to_remove
 
