@@ -134,3 +134,20 @@ def test_json_stores_none_as_null_and_is_otherwise_that_of_sqlite(url: str, opti
         assert session.scalars(found).all() == [[1, "b"]]
         assert session.scalar(sa.select(Pair.id).where(Pair.ours == values[0])) == 1
     engine.dispose()
+
+
+def test_none_in_a_new_object_takes_the_default_of_its_json_column(url: str) -> None:
+    class Base(orm.DeclarativeBase):
+        pass
+
+    class Item(Base):
+        __tablename__ = "items"
+        id = sa.Column(sa.Integer, primary_key=True)
+        tags = sa.Column(dqlitepy.sqlalchemy.JSON, default=dict)
+
+    engine = sa.create_engine(url)
+    Base.metadata.create_all(engine)
+    with orm.Session(engine) as session:
+        session.add_all([Item(id=1, tags=None), Item(id=2, tags=sa.null())])
+        assert session.scalars(sa.select(Item.tags).order_by(Item.id)).all() == [{}, None]
+    engine.dispose()
