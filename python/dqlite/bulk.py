@@ -196,15 +196,14 @@ async def bulk_load_awaited(
 ) -> int:
     """Implement `dqlite.aio.Connection.bulk_load` for an asynchronous iterable.
 
-    Rows are collected outside of transactions, but with `atomic` only the first lot. `plan`
-    receives the rows and the number of rows before them.
+    Rows are collected outside of transactions, unless `atomic` is set. `plan` receives the rows and
+    the number of rows before them.
     """
     done = 0
     async with AsyncExitStack() as block:
+        if atomic:
+            await block.enter_async_context(connection.transaction(timeout=timeout))
         async for lot in await block.enter_async_context(aclosing(_lots(source))):
-            # An earlier BEGIN would block all writers for a slow source, even the source itself.
-            if atomic and done == 0:
-                await block.enter_async_context(connection.transaction(timeout=timeout))
             if atomic and not connection.is_in_transaction():
                 text = "the source has ended the transaction of this atomic load, which was stopped"
                 raise exceptions.OperationalError(text, outcome="unknown", retry="no")

@@ -572,8 +572,7 @@ class Connection(SharedConnection[Executor if ASYNC else BlockingExecutor]):
 
             await conn.bulk_load("orders", polars_frame)
 
-        Rows may also come from an asynchronous iterable. Its first 65,536 rows are collected before
-        the load takes the write lock.
+        Rows may also come from an asynchronous iterable.
         """
         from dqlite import bulk  # noqa: PLC0415 - few programs need it
 

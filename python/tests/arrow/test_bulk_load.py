@@ -201,20 +201,6 @@ async def test_failed_load_of_a_task_leaves_no_row(url: str, table: dqlite.Conne
     assert count(table) == 0
 
 
-async def test_first_rows_of_a_source_are_awaited_without_the_write_lock(
-    url: str, table: dqlite.Connection
-) -> None:
-    async with aio.create_pool(url, busy_timeout=0) as pool, pool.acquire() as conn:
-
-        async def rows() -> Any:
-            for number in range(1, 4):
-                await pool.execute("INSERT INTO k VALUES (?, 0)", -number)
-                yield number, 0
-
-        assert await conn.bulk_load("k", rows()) == 3
-    assert count(table) == 6
-
-
 @pytest.mark.parametrize("has_begun", [False, True])
 def test_commit_after_a_failed_load_keeps_none_of_its_rows(
     url: str, table: dqlite.Connection, has_begun: bool
@@ -323,3 +309,15 @@ async def test_async_iterable_as_source(url: str, table: dqlite.Connection) -> N
         assert count(table) == 0
         assert await conn.bulk_load("k", rows(0)) == 0
         assert not conn.is_in_transaction()
+
+
+async def test_failed_load_also_takes_back_what_its_source_has_written(url):
+    async def rows():
+        await connection.execute("INSERT INTO parent VALUES (1)")
+        yield (None,)
+
+    async with await dqlite.aio.connect(url) as connection:
+        await connection.executescript("CREATE TABLE parent (a); CREATE TABLE child (a NOT NULL)")
+        with pytest.raises(dqlite.IntegrityError):
+            await connection.bulk_load("child", rows())
+        assert await connection.fetchval("SELECT count(*) FROM parent") == 0
