@@ -234,8 +234,15 @@ def test_killed_job_is_a_dead_letter(victim, conn, kill, step):
     assert queue.get().id == number
 
 
-async def test_worker_of_tasks_runs_a_killed_job_once(url, conn, kill):
+@pytest.mark.parametrize("has_group", [False, True])
+async def test_worker_of_tasks_runs_a_killed_job_once(url, conn, kill, has_group):
+    if has_group and sys.version_info < (3, 11):
+        pytest.skip("needs TaskGroup")
     runs = []
+
+    async def work_in_group(job):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(work(job))
 
     async def work(job):
         async with job.transaction() as transaction:
@@ -246,5 +253,5 @@ async def test_worker_of_tasks_runs_a_killed_job_once(url, conn, kill):
     async with dqlite.aio.create_pool(url, name="victim") as pool:
         queue = pool.queue("jobs", backoff=0)
         number = await queue.put(1)
-        await dqlite.aio.run_worker({queue: work}, burst=True)
+        await dqlite.aio.run_worker({queue: work_in_group if has_group else work}, burst=True)
         assert ((await queue.find(number)).state, len(runs), count(conn)) == ("dead", 1, 0)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, cast
 
 from dqlite import _native, exceptions
 from dqlite._connect_options import deadline_after
@@ -205,12 +205,21 @@ def follows_kill(error: BaseException) -> bool:
     Frameworks and handlers wrap that error, and their cleanup can raise another one.
     """
     seen: set[int] = set()
-    link: BaseException | None = error
-    while link is not None and id(link) not in seen:
+    pending: list[BaseException | None] = [error]
+    while pending:
+        link = pending.pop()
         if isinstance(link, exceptions.SessionKilledError):
             return True
+        if link is None or id(link) in seen:
+            continue
+
         seen.add(id(link))
-        link = link.__cause__ or link.__context__
+        pending.append(link.__cause__ or link.__context__)
+
+        # Python 3.10 has no class for the groups of exceptions that a `TaskGroup` raises.
+        members: Any = getattr(link, "exceptions", None)
+        if type(members) is tuple:
+            pending += cast("tuple[BaseException, ...]", members)
     return False
 
 
