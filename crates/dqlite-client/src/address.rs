@@ -137,6 +137,18 @@ impl Address {
         }
     }
 
+    /// Returns true if this is the socket of a node that had not started when the address was made,
+    /// and whose directory now names `leader`.
+    pub(crate) fn has_become(&self, leader: &Self) -> bool {
+        match &self.endpoint {
+            Endpoint::Unix {
+                path,
+                leads_as: None,
+            } => node_behind(path).as_ref() == Some(leader),
+            Endpoint::Unix { .. } | Endpoint::Tcp { .. } => false,
+        }
+    }
+
     /// The host of [`Self::leads_as`]; `None` for a Unix socket whose node is unknown.
     pub(crate) fn advertised_host(&self) -> Option<&str> {
         match &self.endpoint {

@@ -134,6 +134,14 @@ def test_root_reaches_the_single_node_of_another_user(tmp_path):
     assert done.stdout == "7\n"
 
 
+@pytest.mark.long
+def test_pool_that_is_older_than_the_single_node_stays_on_its_socket(tmp_path):
+    data = tmp_path / "data"
+    url = f"dqlite+unix://{data}/node.sock?database=app&connect_timeout=5"
+    with dqlite.ConnectionPool(url, min_size=0) as pool, single_node(data):
+        assert pool.fetchval("SELECT a FROM t") == 7
+
+
 @pytest.mark.parametrize("framework", ["django", "sqlite+dqlite", "dqlite+aio"])
 def test_remote_members_need_a_secret(tmp_path, framework):
     data, hosts = tmp_path / "data", "h1.invalid,h2.invalid"

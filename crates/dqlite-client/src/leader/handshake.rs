@@ -134,7 +134,8 @@ impl Handshake {
     }
 
     fn leader_named(&mut self, session: &mut Session, leader: &str) -> Progress {
-        let itself = Address::advertised(leader).is_ok_and(|leader| self.address.is_named(&leader));
+        let is_own = |it: Address| self.address.is_named(&it) || self.address.has_become(&it);
+        let itself = Address::advertised(leader).is_ok_and(is_own);
         if itself && session.is_near() {
             // The first transaction of a process would otherwise move from this node to itself.
             self.config.remember(&self.address);
