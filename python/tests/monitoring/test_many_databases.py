@@ -19,8 +19,10 @@ NOW_MS = "(unixepoch() * 1000)"
 HOUR_MS = 3_600_000
 
 
-def read(admin, path):
-    with urllib.request.urlopen(f"http://{admin}/{path}", timeout=30) as page:
+def read(admin, path, key=None):
+    headers = {"Dqlite-Credential": key} if key else {}
+    request = urllib.request.Request(f"http://{admin}/{path}", headers=headers)
+    with urllib.request.urlopen(request, timeout=30) as page:
         return page.read().decode()
 
 
@@ -51,12 +53,13 @@ def watched(tmp_path, addresses):
         yield node, admin
 
 
-def test_jobs_and_leases_of_the_last_database_are_shown_until_its_drop(watched, until):
+def test_jobs_and_leases_of_the_last_database_are_shown_until_its_drop(watched, until, tmp_path):
     node, admin = watched
+    key = (tmp_path / "node" / "console.key").read_text().strip()
     create(node, TENANTS[:300])
 
     def leases():
-        lists = json.loads(read(admin, "activity"))["databases"]
+        lists = json.loads(read(admin, "activity", key))["databases"]
         return lists and [(it["database"], it["name"]) for it in lists["leases"]["rows"]]
 
     with node.connect("work") as conn, conn.lease("cron"):

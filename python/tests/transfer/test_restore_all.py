@@ -86,7 +86,9 @@ def test_archiver_uploads_again_if_a_file_of_pages_is_corrupt(cache_file, addres
     flip_bit(cache_file)
     restore = ("restore", "archive", "cache", "-o", "cache.db")
     run(*restore, status=2)
-    with dqlite.Node(addresses(1)[0], "data", archive="archive"):
+    with dqlite.Node(addresses(1)[0], "data", archive="archive") as node:
+        node.wait_ready()
+        run("archive", "claim", node.address)
         until(lambda: run(*restore, status=None).returncode == 0)
 
 
@@ -97,7 +99,9 @@ def test_archiver_uploads_again_if_a_file_is_unreadable(cache_file, addresses, u
     file.mkdir()  # each read fails, as with a bad sector
     restore = ("restore", "archive", "cache", "-o", "cache.db")
     assert "other files are readable" in run(*restore, status=2).stderr
-    with dqlite.Node(addresses(1)[0], "data", archive="archive"):
+    with dqlite.Node(addresses(1)[0], "data", archive="archive") as node:
+        node.wait_ready()
+        run("archive", "claim", node.address)
         until(lambda: run(*restore, status=None).returncode == 0)
 
 

@@ -129,10 +129,17 @@ fn lints_are_expected_not_allowed() {
 fn changed_defaults_are_in_the_changelog() {
     let read = |path| fs::read_to_string(root().join(path)).expect(path);
     let (accepted, changelog) = (read("tools/accepted-api-changes.txt"), read("CHANGELOG.md"));
+
+    // The list has each path to a method. The changelog needs only one with the same class.
+    let is_named = |function: &str| {
+        let dot = function.rmatch_indices('.').nth(1);
+        let name = dot.map_or(function, |(at, _)| &function[at + 1..]);
+        changelog.contains(&format!("{name}`"))
+    };
     let unnamed: Vec<_> = accepted
         .lines()
         .filter_map(|line| line.strip_suffix(": Parameter default was changed"))
-        .filter(|function| !changelog.contains(&format!("`{function}`")))
+        .filter(|function| !is_named(function))
         .map(str::to_owned)
         .collect();
     assert_none("changed defaults that the changelog lacks", &unnamed);
