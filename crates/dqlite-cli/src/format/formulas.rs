@@ -4,8 +4,6 @@
 //! begins with an apostrophe as text. The escape can be undone: it adds one apostrophe to every
 //! text that is a formula after any number of apostrophes.
 
-use std::borrow::Cow;
-
 /// Returns true if the text needs an apostrophe in front. A number is no formula.
 pub(crate) fn needs_escape(text: &str) -> bool {
     is_formula(text) && !text.parse().is_ok_and(f64::is_finite)
