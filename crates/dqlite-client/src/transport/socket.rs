@@ -7,7 +7,7 @@ use std::mem::MaybeUninit;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
+use socket2::{SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
 use super::source::{self, is_own_address};
 use crate::address::{Address, Endpoint};
@@ -40,8 +40,9 @@ pub(crate) struct Target {
 
 impl Target {
     /// Returns true for a Unix socket.
+    #[cfg(feature = "tokio")]
     pub(crate) fn is_unix(&self) -> bool {
-        self.address.domain() == Domain::UNIX
+        self.address.domain() == socket2::Domain::UNIX
     }
 
     /// Returns true for a Unix socket, and for an address of this machine.
