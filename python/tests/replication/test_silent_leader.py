@@ -47,6 +47,16 @@ def test_read_continues_at_next_leader(cluster):
         assert connection.fetchval("SELECT count(*) FROM t") == 0
 
 
+@pytest.mark.long
+def test_next_leader_may_be_behind_a_socket(cluster):
+    leader = cluster.leader()
+    hosts = [it.socket_path for it in cluster.nodes if it is not leader]
+    with dqlite.connect([*hosts, leader.address], database="app", timeout=None) as connection:
+        connection.execute("INSERT INTO t VALUES (1)")
+        freeze(cluster)
+        assert connection.fetchval("SELECT count(*) FROM t") == 1
+
+
 def test_write_has_unknown_outcome_without_reconnection(cluster):
     with dqlite.connect(cluster.url("app"), timeout=None, reconnect=False) as connection:
         freeze(cluster)

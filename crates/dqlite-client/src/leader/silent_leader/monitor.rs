@@ -230,8 +230,7 @@ fn ask(
 
     for server in servers {
         // An attempt that ends at once has not reached its server, and so has no report.
-        let probe = Probe::single(config.way_to(&server).clone(), until);
-        attempts.start(&config, probe, goal.clone());
+        attempts.start(&config, Probe::single(server, until), goal.clone());
     }
 
     let mut reports = Vec::new();
