@@ -242,6 +242,25 @@ def test_damaged_snapshot_is_refused_until_its_salvage(tmp_path, addresses, forc
         assert count(node) == ORDERS
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can choose a foreign group")
+@pytest.mark.parametrize("mode_of_parent", [0o555, 0o755])
+def test_owner_recovers_without_the_rights_of_root(tmp_path, addresses, mode_of_parent):
+    directory, (address,) = tmp_path / "lib" / "app", addresses(1)
+    with dqlite.Node(address, directory) as node:
+        fill(node)
+    os.chown(directory, 0, 43210)
+    directory.parent.chmod(mode_of_parent)
+
+    without_rights = ["setpriv", "--bounding-set=-all", "--inh-caps=-all", sys.executable]
+    words = ["-m", "dqlite", "recover", directory, "--salvage", "--force", "--apply"]
+    done = subprocess.run([*without_rights, *words], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert list(directory.parent.rglob("*before-recover-*"))
+
+    with dqlite.Node(address, directory) as node:
+        assert count(node) == ORDERS
+
+
 def test_damaged_node_with_a_new_address_gives_the_same_advice(tmp_path, addresses):
     directory, (old, new) = tmp_path / "data", addresses(2)
     with dqlite.Node(old, directory) as node:

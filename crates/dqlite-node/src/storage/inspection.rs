@@ -396,10 +396,17 @@ pub(crate) fn used_bytes(file: &fs::Metadata) -> u64 {
 pub(crate) fn give_to_owner(new: &Path, directory: &Path) -> io::Result<()> {
     let owner = fs::metadata(directory)?;
     for entry in fs::read_dir(new)? {
-        chown(entry?.path(), Some(owner.uid()), Some(owner.gid()))?;
+        take_owner(&entry?.path(), &owner)?;
     }
-    chown(new, Some(owner.uid()), Some(owner.gid()))?;
+    take_owner(new, &owner)?;
     fs::set_permissions(new, owner.permissions())
+}
+
+/// Gives a file the owner of `model`, and its group if this user may. After `install -d -o app`,
+/// the owner is not in the group of its directory.
+pub(crate) fn take_owner(path: &Path, model: &fs::Metadata) -> io::Result<()> {
+    chown(path, Some(model.uid()), Some(model.gid()))
+        .or_else(|_| chown(path, Some(model.uid()), None))
 }
 
 fn size(path: &Path) -> io::Result<u64> {

@@ -13,7 +13,9 @@ use dqlite_log::names::PAGES;
 use dqlite_log::{Directory, SystemDirectory};
 use dqlite_proto::{NodeInfo, Role};
 use dqlite_store::{INTERNAL_DATABASE, PAGE_BYTES, PageFile, is_draft};
-use rustix::fs::{AtFlags, CWD, SeekFrom, StatxAttributes, StatxFlags, seek, statx};
+use rustix::fs::{
+    Access, AtFlags, CWD, SeekFrom, StatxAttributes, StatxFlags, access, seek, statx,
+};
 use rustix::io::Errno;
 
 use super::{exchange, trial};
@@ -118,9 +120,9 @@ fn replace(
             path: directory.to_owned(),
             by,
         })?;
-    let is_mounted = is_mount_point(directory).map_err(fail)?;
+    let stays = is_mount_point(directory).map_err(fail)? || !has_writable_parent(directory);
     let place = |name: &str| {
-        if is_mounted {
+        if stays {
             directory.join(name)
         } else {
             exchange::beside(directory, &format!(".{name}"))
@@ -138,7 +140,7 @@ fn replace(
         return Err(reason);
     }
     let aside = place(&format!("before-recover-{}", unix_ms()));
-    if is_mounted {
+    if stays {
         exchange::files(&copy, directory, &aside)
     } else {
         exchange::directories(&copy, directory, &aside)
@@ -161,6 +163,11 @@ fn is_mount_point(directory: &Path) -> io::Result<bool> {
     let status = statx(CWD, directory, AtFlags::empty(), StatxFlags::empty());
     let is_root = status.is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT));
     Ok(is_root || fs::metadata(directory)?.dev() != fs::metadata(parent)?.dev())
+}
+
+/// The owner of `/var/lib/app` can neither rename that directory nor create one beside it.
+fn has_writable_parent(directory: &Path) -> bool {
+    access(directory.join(".."), Access::WRITE_OK).is_ok()
 }
 
 /// Copies what a node needs.

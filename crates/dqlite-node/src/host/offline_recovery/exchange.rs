@@ -3,12 +3,13 @@
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, chown};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use serde_json::json;
+
+use crate::storage::inspection::take_owner;
 
 /// A node does not start while this file exists.
 const MARK: &str = "left";
@@ -53,7 +54,7 @@ pub(super) fn files(new: &Path, directory: &Path, aside: &Path) -> io::Result<()
     let owner = fs::metadata(directory)?;
     fs::create_dir(aside)?;
     fs::set_permissions(aside, owner.permissions())?;
-    chown(aside, Some(owner.uid()), Some(owner.gid()))?;
+    take_owner(aside, &owner)?;
     if mark.exists() {
         fs::copy(&mark, aside.join(MARK))?;
     }
