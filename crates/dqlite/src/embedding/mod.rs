@@ -146,9 +146,10 @@ impl Embedding {
             "is needed, because others could read and change the traffic to {remote}. Run `dqlite \
              secret new FILE`, copy that file to each machine, and name it in secret_file or \
              DQLITE_SECRET_FILE. If you trust the network, or the cluster already runs without a \
-             secret, give the node its option trusted_networks instead, as in [\"10.0.0.0/24\"]. \
-             The variable DQLITE_TRUSTED_NETWORKS does the same, but a reload of a server does \
-             not bring new variables"
+             secret, give the node its option trusted_networks instead: in Django's OPTIONS as \
+             \"node\": {{\"trusted_networks\": [\"10.0.0.0/24\"]}}, in a URL as \
+             node.trusted_networks=[\"10.0.0.0/24\"]. The variable DQLITE_TRUSTED_NETWORKS does \
+             the same, but a reload of a server does not bring new variables"
         );
         Err(NodeError::Config(vec![Complaint {
             option: "secret_file".to_owned(),
