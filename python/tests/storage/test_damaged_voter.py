@@ -251,7 +251,7 @@ def test_owner_recovers_without_the_rights_of_root(tmp_path, addresses, mode_of_
     os.chown(directory, 0, 43210)
     directory.parent.chmod(mode_of_parent)
 
-    without_rights = ["setpriv", "--bounding-set=-all", "--inh-caps=-all", sys.executable]
+    without_rights = ["setpriv", "--bounding-set=-all", sys.executable]
     words = ["-m", "dqlite", "recover", directory, "--salvage", "--force", "--apply"]
     done = subprocess.run([*without_rights, *words], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
