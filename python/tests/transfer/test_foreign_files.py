@@ -38,6 +38,10 @@ FILES = {
     "decimal comma": (b'day,v\r\n2026-01-01,"12,5"\r\n2026-01-02,4', [12.5, 4.0]),
     "quoted rows": (b'id,name,v\r\n"1","Ann Lee","2.5"\r\n"2","Bo Ek","3.5"\r\n', [2.5, 3.5]),
     "lines with semicolons": (b"id,v\r\n" + b'1,"a;b\nc;d\ne;f"\r\n' * 3, ["a;b\nc;d\ne;f"] * 3),
+    "stray quotes": (
+        b'a, b;v\n1;Stand,"Pro\n2;x\n3;Screen 24"\n',
+        ['Stand,"Pro', "x", 'Screen 24"'],
+    ),
     "PowerShell": (
         b'\xef\xbb\xbf"id","v"\r\n"1","args:\r\n\'-v\' verbose;\'=\' sign"\r\n',
         ["args:\r\n'-v' verbose;'=' sign"],

@@ -198,26 +198,21 @@ fn title(record: &Record) -> String {
     texts.filter(|text| !text.is_empty()).collect()
 }
 
-/// The separator that splits most lines into rows with the same number of values. Rows would be the
-/// wrong measure: a semicolon makes three of `1,"a;b⏎c;d⏎e;f"`.
+/// The separator that splits all rows into the same number of values, or else most rows. The number
+/// of rows alone would mislead, because a semicolon makes three of `1,"a;b⏎c;d⏎e;f"`.
 fn likeliest(sample: &str, has_quotes: bool) -> char {
     let score = |separator: &char| {
         let records = records(sample, *separator, has_quotes);
         let width = usual_width(&records).unwrap_or(1);
         let alike = records.iter().filter(|it| it.fields.len() == width);
-        let lines: usize = alike.map(count_lines).sum();
-        if width > 1 { (lines, width) } else { (0, 0) }
+        let rows = alike.count();
+        (width > 1).then_some((rows == records.len(), rows, width))
     };
     let best = SEPARATORS
         .iter()
         .rev()
         .max_by_key(|separator| score(separator));
     best.copied().unwrap_or(',')
-}
-
-fn count_lines(record: &Record) -> usize {
-    let breaks = record.fields.iter().map(|it| it.text.matches('\n').count());
-    1 + breaks.sum::<usize>()
 }
 
 /// The most frequent number of values, without those that are empty in all rows.
