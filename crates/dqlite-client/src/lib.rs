@@ -207,6 +207,7 @@ pub use transport::security::answered_in_tls;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::support::duration;
+    pub use crate::transport::retransmission::Retransmissions;
     #[cfg(feature = "tokio")]
     pub use crate::transport::source::connect_from;
     pub use crate::transport::source::is_own_address;

@@ -9,6 +9,8 @@ use std::time::Duration;
 use rustix::fd::OwnedFd;
 use socket2::{SockAddr, Socket};
 
+use super::SendQueue;
+
 /// The address of a Unix socket. A long path is an error.
 pub(crate) fn unix_address(path: &Path) -> io::Result<(SockAddr, Option<File>)> {
     Ok((SockAddr::unix(path)?, None))
@@ -18,6 +20,11 @@ pub(crate) fn unix_address(path: &Path) -> io::Result<(SockAddr, Option<File>)> 
 #[expect(clippy::unnecessary_wraps, reason = "it can fail on Linux")]
 pub(crate) const fn set_user_timeout(_: &Socket, _: Duration) -> io::Result<()> {
     Ok(())
+}
+
+/// Returns `None`: only Linux is asked.
+pub(crate) const fn send_queue(_: &Socket) -> Option<SendQueue> {
+    None
 }
 
 /// Does nothing: the system decides when it acknowledges data.
@@ -45,6 +52,7 @@ mod tests {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         set_quick_ack(&socket);
         assert!(set_user_timeout(&socket, Duration::from_secs(1)).is_ok());
+        assert!(send_queue(&socket).is_none());
     }
 
     #[test]

@@ -4,6 +4,7 @@
 pub mod dialer;
 pub(crate) mod exchange;
 pub(crate) mod nonblocking;
+pub(crate) mod retransmission;
 pub(crate) mod security;
 pub(crate) mod silence;
 pub(crate) mod socket;

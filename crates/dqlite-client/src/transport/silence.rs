@@ -3,7 +3,8 @@
 //! A frozen leader, or one without a network, closes no connection. So a call that gets no byte for
 //! [`SILENCE_TIMEOUT`] reports its connection to a [`SilenceObserver`], which finds out whether
 //! an answer can still come. If not, the observer ends the connection, and the call returns like
-//! after any other loss. Until then the call continues to wait.
+//! after any other loss. Until then the call continues to wait, and TCP
+//! [repeats a lost request](super::retransmission) about once a second.
 
 use std::fmt;
 use std::net::{Shutdown, SocketAddr};
@@ -12,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use socket2::Socket;
 
+use super::retransmission::OverdueSocket;
 use crate::address::Address;
 use crate::error::Loss;
 
@@ -125,6 +127,8 @@ impl SilentConnection {
 pub(crate) struct SilenceReporter {
     observer: Option<Arc<dyn SilenceObserver>>,
     reported: Mutex<Option<Arc<SilentConnection>>>,
+    /// It outlasts the reports of one silence, because it knows the age of a lost request.
+    overdue: Mutex<Option<Arc<OverdueSocket>>>,
 }
 
 impl SilenceReporter {
@@ -132,6 +136,7 @@ impl SilenceReporter {
         Self {
             observer: Some(observer),
             reported: Mutex::default(),
+            overdue: Mutex::default(),
         }
     }
 
@@ -163,6 +168,8 @@ impl SilenceReporter {
         let Some(socket) = socket() else {
             return;
         };
+        self.hasten(&socket);
+
         let connection = Arc::new(SilentConnection {
             server: server.clone(),
             socket,
@@ -175,12 +182,23 @@ impl SilenceReporter {
         *reported = Some(connection);
     }
 
+    fn hasten(&self, socket: &Arc<Socket>) {
+        let mut overdue = self.overdue.lock().unwrap_or_else(PoisonError::into_inner);
+        if overdue.is_none() {
+            *overdue = OverdueSocket::new(socket);
+        }
+        if let Some(overdue) = &*overdue {
+            overdue.hasten();
+        }
+    }
+
     /// Ends the observation: the server has answered, or the connection is closed. A connection
     /// that the observer has ended keeps its reason, because the next call meets that end.
     pub(crate) fn stop(&mut self) {
         let reported = self.reported.get_mut();
         let reported = reported.unwrap_or_else(PoisonError::into_inner);
         reported.take_if(|connection| connection.note_answer());
+        self.overdue = Mutex::default();
     }
 
     /// The reason of the loss if the observer has ended the connection.

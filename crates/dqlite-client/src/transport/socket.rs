@@ -20,7 +20,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_PROBES: u32 = 3;
 /// The time until a dead peer is detected, with and without unacknowledged data. If this option is
 /// set, the kernel ignores the number of keep-alive probes, so it must follow from them.
-const USER_TIMEOUT: Duration = Duration::from_secs(
+pub(super) const USER_TIMEOUT: Duration = Duration::from_secs(
     KEEPALIVE_IDLE.as_secs() + KEEPALIVE_INTERVAL.as_secs() * KEEPALIVE_PROBES as u64,
 );
 

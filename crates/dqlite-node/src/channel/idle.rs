@@ -3,6 +3,7 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use super::lost_reply::LastReply;
 use super::{ClientState, Closed, State, Wait, blocks_writers, timeout, would_block};
 use crate::status::counters::RefusalReason;
 
@@ -26,6 +27,7 @@ impl State {
         } else {
             usize::MAX
         };
+        let mut reply = LastReply::sent_at(begun);
         let mut now = begun;
         loop {
             let limit = self.limit(client, is_between, begun);
@@ -38,6 +40,7 @@ impl State {
                 .map(|it| it.deadline)
                 .into_iter()
                 .chain(look_again)
+                .chain(reply.next_look())
                 .min();
             let wait = end.map_or(Wait::Forever, Wait::Until);
             let read = if is_between && now == begun {
@@ -46,12 +49,16 @@ impl State {
                 self.read(most, wait)
             };
             match read {
-                Ok(1..) => return Ok(()),
+                Ok(1..) => {
+                    self.stop_hastening(&mut reply);
+                    return Ok(());
+                }
                 Ok(0) if self.settings.is_draining() => return Err(self.stop(client)),
                 _ if would_block(&read) => {
                     self.check_reader(begun)?;
                     self.probe_for_lock(begun);
                     now = Instant::now();
+                    self.hasten(&mut reply, now);
                 }
                 _ => {
                     if let Err(error) = &read {

@@ -11,6 +11,7 @@ mod idle;
 mod input;
 mod keepalive;
 mod line;
+mod lost_reply;
 mod reader;
 mod sleep;
 mod slots;

@@ -74,26 +74,27 @@ impl TcpOptions {
         self.set_probing(&SockRef::from(stream), Probing::Usual)
     }
 
-    fn set_probing(&self, socket: &Socket, probing: Probing) -> io::Result<()> {
+    pub(super) fn user_timeout(&self, probing: Probing) -> Option<Duration> {
         let usual = self.usual_timeout;
-        let (timeout, user_timeout) = match probing {
-            Probing::Usual => {
-                socket.set_tcp_user_timeout(self.user_timeout)?;
-                return socket.set_tcp_keepalive(&self.keepalive);
-            }
-            Probing::Frequent => (usual, self.user_timeout),
-            Probing::Urgent => {
-                let timeout = (usual / 4).max(MIN_URGENT_TIMEOUT).min(usual);
-                (timeout, Some(timeout))
-            }
-        };
+        match probing {
+            Probing::Usual | Probing::Frequent => self.user_timeout,
+            Probing::Urgent => Some((usual / 4).max(MIN_URGENT_TIMEOUT).min(usual)),
+        }
+    }
 
+    fn set_probing(&self, socket: &Socket, probing: Probing) -> io::Result<()> {
+        let user_timeout = self.user_timeout(probing);
+        socket.set_tcp_user_timeout(user_timeout)?;
+        if probing == Probing::Usual {
+            return socket.set_tcp_keepalive(&self.keepalive);
+        }
+
+        let timeout = user_timeout.unwrap_or(self.usual_timeout);
         let probes = timeout.as_secs().clamp(1, MAX_PROBES.into());
         let each_second = TcpKeepalive::new()
             .with_time(Duration::from_secs(1))
             .with_interval(Duration::from_secs(1))
             .with_retries(u32::try_from(probes).unwrap_or(MAX_PROBES));
-        socket.set_tcp_user_timeout(user_timeout)?;
         socket.set_tcp_keepalive(&each_second)
     }
 }

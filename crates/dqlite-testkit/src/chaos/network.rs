@@ -9,7 +9,7 @@
 //! All of it is in anonymous network namespaces of this process: nothing is connected to the
 //! machine's network, and the kernel removes it when the process ends, however it ends.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::process::Command;
@@ -87,21 +87,52 @@ impl Network {
 
     /// Drops everything between these nodes and the others. Clients still reach all of them.
     pub fn separate(&self, nodes: &[usize]) -> io::Result<()> {
-        let lost = |other| format!("neighbour replace {other} lladdr {NOBODY} dev eth0");
-        self.between(nodes, |other| lost(other) + " nud permanent")
+        self.between(nodes, Self::drop_packets)
     }
 
     /// Ends a separation.
     pub fn reunite(&self, nodes: &[usize]) -> io::Result<()> {
-        self.between(nodes, |other| format!("neighbour delete {other} dev eth0"))
+        self.between(nodes, Self::deliver_packets)
     }
 
-    fn between(&self, nodes: &[usize], command: impl Fn(String) -> String) -> io::Result<()> {
+    /// Drops everything that one node sends to another.
+    pub fn drop_packets(&self, from: usize, to: usize) -> io::Result<()> {
+        let to = host(to);
+        let command = format!("neighbour replace {to} lladdr {NOBODY} dev eth0 nud permanent");
+        self.within(from, || ip(&command))?
+    }
+
+    /// Ends that loss.
+    pub fn deliver_packets(&self, from: usize, to: usize) -> io::Result<()> {
+        let command = format!("neighbour delete {} dev eth0", host(to));
+        self.within(from, || ip(&command))?
+    }
+
+    /// The most retransmissions in a row of any open connection of a node.
+    pub fn retransmissions(&self, index: usize) -> io::Result<u32> {
+        const ESTABLISHED: &str = "01";
+
+        let table = self.within(index, || fs::read_to_string("/proc/thread-self/net/tcp"))??;
+        let mut most = 0;
+        for line in table.lines() {
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            if let [_, _, _, ESTABLISHED, _, _, count, ..] = fields[..] {
+                most = most.max(u32::from_str_radix(count, 16).map_err(io::Error::other)?);
+            }
+        }
+        Ok(most)
+    }
+
+    fn between(
+        &self,
+        nodes: &[usize],
+        change: fn(&Self, usize, usize) -> io::Result<()>,
+    ) -> io::Result<()> {
         let others = (0..self.nodes.len()).filter(|other| !nodes.contains(other));
         for other in others {
             for node in nodes {
-                self.within(*node, || ip(&command(host(other))))??;
-                self.within(other, || ip(&command(host(*node))))??;
+                change(self, *node, other)?;
+                change(self, other, *node)?;
             }
         }
         Ok(())

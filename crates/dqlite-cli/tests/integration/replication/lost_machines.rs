@@ -115,3 +115,46 @@ fn as_root_client_that_is_cut_off_leaves_its_leader_before_the_kernel_does() {
     assert_ne!(error.outcome(), Outcome::NotSent);
     assert!(error.to_string().contains("cannot be reached"), "{error}");
 }
+
+/// Runs a write of an open transaction while the packets of one machine are lost.
+///
+/// The loss ends after the sixth retransmission. With TCP's own pauses, that one would come after
+/// the 12 s for which the node keeps the session.
+fn write_survives_loss(sender_and_receiver: fn(usize) -> (usize, usize)) {
+    needs::root();
+    let network = Network::create(NODES + 1).unwrap();
+    let (cluster, mut config) = start(&network, |node| {
+        node.option("idle_in_transaction_timeout", 0)
+    });
+    config.connect_timeout = Duration::from_hours(1);
+    let mut connection = connect_from(&network, CLIENTS, &config);
+    connection.execute("BEGIN IMMEDIATE", ()).unwrap();
+
+    let (from, to) = sender_and_receiver(cluster.wait_for_leader().unwrap());
+    network.drop_packets(from, to).unwrap();
+    let write = move || connection.execute(INSERT, ()).map(|_| connection);
+    let writer = network.within(CLIENTS, || thread::spawn(write)).unwrap();
+    await_that("six retransmissions", || {
+        let count = network.retransmissions(from).unwrap();
+        (count >= 6).then_some(()).ok_or(count)
+    })
+    .unwrap();
+    network.deliver_packets(from, to).unwrap();
+
+    let mut connection = writer.join().unwrap().unwrap();
+    connection.execute("COMMIT", ()).unwrap();
+    let rows = connection.query_scalar::<i64>("SELECT count(*) FROM t", ());
+    assert_eq!(rows.unwrap(), 1);
+}
+
+#[test]
+#[ignore = "needs root, for network namespaces"]
+fn as_root_lost_request_is_repeated_without_growing_pauses() {
+    write_survives_loss(|leader| (CLIENTS, leader));
+}
+
+#[test]
+#[ignore = "needs root, for network namespaces"]
+fn as_root_lost_reply_is_repeated_without_growing_pauses() {
+    write_survives_loss(|leader| (leader, CLIENTS));
+}
