@@ -115,6 +115,13 @@ def test_transaction_stays_open_after_or_rollback(stream):
     assert stream.column("SELECT x FROM t") == []
 
 
+def test_refusals_name_the_error_that_has_rolled_back(stream):
+    results = stream.send("BEGIN", ONE, "INSERT OR ROLLBACK INTO t VALUES (1)", TWO, TWO, "COMMIT")
+    for result in results[2:]:
+        assert "UNIQUE constraint failed: t.x" in result["error"]["message"]
+    assert stream.column("SELECT x FROM t") == []
+
+
 def test_statements_after_a_failed_begin_do_not_commit_alone(stream):
     codes = stream.codes("BEGIN NONSENSE", ONE, "COMMIT", TWO)
     assert codes == ["SQLITE_ERROR", "SQLITE_ABORT", "SQLITE_ABORT", "ok"]

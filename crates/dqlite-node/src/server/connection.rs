@@ -4,6 +4,7 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
@@ -11,6 +12,7 @@ use std::time::Instant;
 use dqlite_proto::activity::{SessionInfo, application_in};
 use dqlite_proto::encoding::Reader;
 use dqlite_proto::framing::{HANDSHAKE, HANDSHAKE_LEGACY};
+use dqlite_proto::message::RequestEffect;
 use dqlite_proto::transaction_status::TransactionReport;
 use dqlite_proto::{
     Code, FRESH_SESSION, Failure, LOCAL_SESSION, NAME_LOCK_HOLDER, RequestKind, Response,
@@ -138,6 +140,7 @@ impl Client<'_> {
         remote: Option<IpAddr>,
     ) -> Result<peer_streams::Introduction, Closed> {
         let (request, mut state) = (&mut Request::default(), ClientState::New);
+        let mut for_next_statement = None;
         while !place.is(Origin::Dismissed) {
             self.channel.receive(request, state)?;
             if let Some(ip) = remote
@@ -173,12 +176,17 @@ impl Client<'_> {
                     let sessions = &self.shared.trust.sessions;
                     let _listed =
                         remote.map(|ip| sessions.add(place.number, ip, self.channel.controls()));
-                    self.open(place, request)?;
+                    for_next_statement = self.open(place, request)?;
                 }
                 RequestKind::PIPELINE => self.answer_relay(place, request)?,
                 RequestKind::CLIENT if request.body == SIZED_TEXT_CLIENT.to_le_bytes() => {
                     self.channel.allow_sized_text();
                     self.answer(request)?;
+                }
+                kind if kind.effect() == Some(RequestEffect::Statement)
+                    && let Some(failure) = for_next_statement.take() =>
+                {
+                    self.fail(failure);
                 }
                 kind if Session::answers(kind) => {
                     place.while_busy(|| self.answer_without_database(request));
@@ -237,7 +245,15 @@ impl Client<'_> {
     }
 
     /// Opens a database, and answers all requests until its session is over.
-    fn open(&self, place: &ConnectionPermit, request: &mut Request) -> Result<(), Closed> {
+    ///
+    /// Returns the failure of a PREPARE that has ended the session for good. The client may drop
+    /// it, so the next statement must get it too. "No database opened" would make the client
+    /// repeat that statement, in a new database if its own was dropped.
+    fn open(
+        &self,
+        place: &ConnectionPermit,
+        request: &mut Request,
+    ) -> Result<Option<Failure>, Closed> {
         let Opening {
             name,
             access,
@@ -247,7 +263,7 @@ impl Client<'_> {
             Ok(opening) => opening,
             Err((reason, why)) => {
                 self.channel.refuse(reason, why);
-                return Ok(());
+                return Ok(None);
             }
         };
         let settings = &self.shared.sessions;
@@ -255,7 +271,7 @@ impl Client<'_> {
         let opened =
             replica.and_then(|it| Ok((settings.connect(&it, &self.channel, &name, access)?, it)));
         let Ok((connection, replica)) = opened.map_err(|why| self.fail(why)) else {
-            return Ok(());
+            return Ok(None);
         };
         self.channel
             .reply_with_report(&Response::Db { id: 0 }, TransactionReport::IDLE);
@@ -281,22 +297,26 @@ impl Client<'_> {
                 live_query = self.shared.registry.admit_live_query();
                 if live_query.is_none() {
                     self.turn_away_live_query(place);
-                    return Ok(());
+                    return Ok(None);
                 }
             }
 
             match request.kind() {
                 RequestKind::OPEN if connection.has_lost_leadership() => {
                     self.fail(not_leader());
-                    return Ok(());
+                    return Ok(None);
                 }
                 RequestKind::OPEN => {
                     let why = failure(Code::BUSY, outcome::ALREADY_OPEN);
                     self.channel.refuse(RefusalReason::SecondOpen, why);
                 }
                 kind if !Session::answers(kind) => self.answer(request)?,
-                _ if session.answer(request) => {}
-                _ => return Ok(()),
+                kind => {
+                    if let ControlFlow::Break(failure) = session.answer(request) {
+                        let is_kept = kind == RequestKind::PREPARE && failure.has_ended_session();
+                        return Ok(is_kept.then_some(failure));
+                    }
+                }
             }
         }
     }

@@ -116,10 +116,6 @@ pub(super) fn dropped() -> Failure {
     }
 }
 
-pub(super) fn aborted() -> Failure {
-    refused("an earlier error has rolled back the transaction; end it with ROLLBACK")
-}
-
 /// `sql` is the statement whose result has changed, if the node knows it.
 pub(super) fn conflict(sql: Option<&str>) -> Failure {
     let changed = match sql {

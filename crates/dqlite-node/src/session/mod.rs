@@ -5,6 +5,7 @@
 //!            lease, or position                       frees the write lock, waits for the commit
 //! ```
 
+mod abort;
 mod batch;
 mod bind;
 mod consistency;
@@ -30,6 +31,7 @@ mod vacuum;
 mod verbs;
 mod wait;
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -138,8 +140,6 @@ pub(crate) struct Session<'a> {
     statements: Statements<'a>,
     log: StatementLog<'a>,
     holder_detail: HolderDetail,
-    /// Why the last REPEAT has failed, until a statement has reported it.
-    failed_repeat: Option<Failure>,
     /// At the level `fresh`: the times and random values that the open transaction has got.
     near_inputs: Inputs,
 }
@@ -170,7 +170,6 @@ impl<'a> Session<'a> {
             statements: Statements::default(),
             log: StatementLog::new(&settings.live, settings.in_flight.as_deref(), listed),
             holder_detail,
-            failed_repeat: None,
             near_inputs: Inputs::default(),
         }
     }
@@ -210,10 +209,10 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Answers a request. Returns false if the session is over.
+    /// Answers a request. Breaks with the failure that has ended the session.
     // `tools/count-instructions` finds this function by its name.
     #[inline(never)]
-    pub(crate) fn answer(&mut self, request: &Request) -> bool {
+    pub(crate) fn answer(&mut self, request: &Request) -> ControlFlow<Failure> {
         let is_statement = request.kind().effect() == Some(RequestEffect::Statement);
         if is_statement {
             self.executor.begin_request();
@@ -232,7 +231,9 @@ impl<'a> Session<'a> {
         self.record_statistics(result.is_err(), status);
 
         // A request that succeeds has sent its own reply.
-        let Err(failure) = result else { return true };
+        let Err(failure) = result else {
+            return ControlFlow::Continue(());
+        };
         let is_over = failures::ends_session(&failure);
         let failure = if is_statement || request.kind() == RequestKind::PREPARE {
             failures::blame_kill(failure, self.executor.channel)
@@ -242,11 +243,13 @@ impl<'a> Session<'a> {
         let failure = failures::blame_disk(self.name_lock_holder(failure), self.executor.replica);
 
         // The counters of a lost session may be those of a write that never commits.
-        if !is_over {
-            self.executor.report_state();
+        if is_over {
+            self.executor.reply(&Response::Failure(failure.clone()));
+            return ControlFlow::Break(failure);
         }
+        self.executor.report_state();
         self.executor.reply(&Response::Failure(failure));
-        !is_over
+        ControlFlow::Continue(())
     }
 
     fn name_lock_holder(&self, mut failure: Failure) -> Failure {
@@ -353,10 +356,6 @@ impl<'a> Session<'a> {
 
     fn prepare(&mut self, sql: &str, schema: u8) -> Result<(), Failure> {
         self.log.begin(RequestKind::PREPARE, sql);
-        // The statement itself may follow, and must get the same failure.
-        if let Some(failure) = &self.failed_repeat {
-            return Err(failure.clone());
-        }
         if self.statements.is_full() {
             return Err(self.refusal(RefusalReason::Sql, refused("too many prepared statements")));
         }
@@ -364,11 +363,11 @@ impl<'a> Session<'a> {
         self.confirm_for(Subject::Preparation)?;
 
         let (first, tail) = first_statement(sql);
-        let mut prepared = self.executor.prepare(first);
+        let mut prepared = self.executor.prepare_ahead(first);
         // An error is an answer, too: this node may lack a table that the leader has.
         if prepared.is_err() && self.consistency.is_fresh() && !self.executor.in_transaction() {
             self.confirm()?;
-            prepared = self.executor.prepare(first);
+            prepared = self.executor.prepare_ahead(first);
         }
         let Some(statement) = prepared? else {
             return Err(failures::empty_statement());
@@ -396,7 +395,6 @@ impl<'a> Session<'a> {
         if kind == RequestKind::EXEC {
             self.refuse_if_local()?;
         }
-        self.report_failed_repeat("")?;
         let trial = self.confirm_query()?;
 
         let Some(prepared) = self.statements.get(id) else {
@@ -420,7 +418,6 @@ impl<'a> Session<'a> {
     fn exec_sql(&mut self, mut sql: &str, mut params: ParamsRef<'_>) -> Result<(), Failure> {
         let subject = self.consistency.subject_of_exec(sql)?;
         self.log.begin(RequestKind::EXEC_SQL, sql);
-        self.report_failed_repeat(sql)?;
         self.confirm_for(subject)?;
 
         // Each statement is prepared after the one before it has run, which may create its table.
@@ -450,7 +447,6 @@ impl<'a> Session<'a> {
 
     fn query_sql(&mut self, sql: &str, params: ParamsRef<'_>) -> Result<(), Failure> {
         self.log.begin(RequestKind::QUERY_SQL, sql);
-        self.report_failed_repeat(sql)?;
         let trial = self.confirm_query()?;
 
         let output = trial.as_ref().map_or(Output::Client, Output::Trial);
@@ -486,10 +482,7 @@ impl<'a> Session<'a> {
     fn batch(&mut self, tuple: ParamsRef<'_>) -> Result<(), Failure> {
         self.refuse_if_local()?;
         self.confirm()?;
-        // The BEGIN of the batch would end the aborted transaction, and the batch would commit.
-        if self.executor.transaction_status() == TransactionStatus::Aborted {
-            return Err(failures::aborted());
-        }
+        self.executor.admit_batch()?;
 
         // After an empty reply, the client sends the statements one by one.
         let functions = &self.executor.functions;

@@ -47,20 +47,9 @@ impl Session<'_> {
         match self.run_steps(request) {
             Ok(()) => {}
             Err(failure) if failures::ends_leadership(&failure) => return Err(failure),
-            Err(failure) => {
-                let rolled_back = self.executor.abort_transaction();
-                self.failed_repeat = Some(rolled_back.err().unwrap_or(failure));
-            }
+            Err(failure) => self.executor.abort_transaction(failure),
         }
         self.reply(&Response::Empty)
-    }
-
-    /// Gives the first statement after a failed REPEAT that failure, unless it is a ROLLBACK.
-    pub(super) fn report_failed_repeat(&mut self, sql: &str) -> Result<(), Failure> {
-        match self.failed_repeat.take() {
-            Some(failure) if kind(sql) != StatementKind::Rollback => Err(failure),
-            _ => Ok(()),
-        }
     }
 
     fn run_steps(&mut self, request: &Request) -> Result<(), Failure> {

@@ -17,16 +17,17 @@
 //! get the lock in time, or violates a deferred foreign key, leaves the transaction open.
 //!
 //! In `Aborted`, every statement fails, also one that the client had already sent. A new BEGIN ends
-//! that state too; the Python client requires a rollback or a commit first.
+//! that state too; the Python client requires a rollback or a commit first. [`Abort`] decides what
+//! these statements are told.
 
 use std::mem;
 
 use dqlite_proto::sql::{self, StatementKind};
 use dqlite_proto::transaction_status::WriteLock;
-use dqlite_proto::{Code, Failure, TransactionStatus};
+use dqlite_proto::{Failure, TransactionStatus};
 use dqlite_store::{ConcurrentRegistration, Counts};
 
-use super::failures::{aborted, failure};
+use super::abort::{Abort, Reported};
 use super::history::{History, Reads, Reply, Run};
 
 #[derive(Default)]
@@ -52,7 +53,7 @@ pub(super) enum Transaction {
     /// have noticed the rollback. Of `BEGIN; debit; credit; COMMIT`, the credit would then commit
     /// alone. So the session refuses statements until the client ends the transaction, as
     /// PostgreSQL does.
-    Aborted,
+    Aborted(Abort),
 }
 
 pub(super) struct Concurrent {
@@ -84,11 +85,16 @@ pub(super) struct SessionValues {
 }
 
 impl Transaction {
+    /// The state after a statement has failed with `cause`, and has rolled the transaction back.
+    pub(super) fn aborted_by(cause: &Failure) -> Self {
+        Self::Aborted(Abort::new(cause.clone(), Reported::ToStatement))
+    }
+
     /// The state as the client knows it.
     pub(super) const fn status(&self) -> TransactionStatus {
         match self {
             Self::Idle => TransactionStatus::Idle,
-            Self::Aborted => TransactionStatus::Aborted,
+            Self::Aborted(_) => TransactionStatus::Aborted,
             Self::Deferred(_) | Self::Concurrent(_) | Self::Unrepeatable { .. } | Self::Locked => {
                 TransactionStatus::Open
             }
@@ -119,26 +125,19 @@ impl Transaction {
         matches!(self, Self::Concurrent(_) | Self::Unrepeatable { .. })
     }
 
-    /// Refuses a statement of an aborted transaction, unless the statement ends the transaction.
-    ///
-    /// BEGIN is such a statement: a client that has noticed the rollback need not send ROLLBACK.
-    pub(super) fn admit(&self, sql: &str) -> Result<(), Failure> {
-        use StatementKind::{Begin, Commit, Rollback};
-
-        if matches!(self, Self::Aborted)
-            && !matches!(kind(sql), None | Some(Begin | Commit | Rollback))
-        {
-            return Err(aborted());
+    /// Records which reply has carried the failure, if the transaction is aborted.
+    pub(super) const fn set_reported(&mut self, reported: Reported) {
+        if let Self::Aborted(abort) = self {
+            abort.set_reported(reported);
         }
-        Ok(())
     }
 
     /// Returns true if the statement is the ROLLBACK of an aborted transaction, which SQLite must
     /// not run. The COMMIT of an aborted transaction fails. Both end the transaction.
     pub(super) fn end_aborted(&mut self, sql: &str) -> Result<bool, Failure> {
-        if !matches!(self, Self::Aborted) {
+        let Self::Aborted(abort) = self else {
             return Ok(false);
-        }
+        };
 
         match kind(sql) {
             Some(StatementKind::Rollback) => {
@@ -146,10 +145,9 @@ impl Transaction {
                 Ok(true)
             }
             Some(StatementKind::Commit) => {
+                let failure = abort.failed_commit();
                 *self = Self::Idle;
-                // Clients recognize SQLite's text.
-                let text = "cannot commit - no transaction is active";
-                Err(failure(Code::ERROR, text))
+                Err(failure)
             }
             _ => Ok(false),
         }
@@ -191,19 +189,29 @@ impl Transaction {
         &mut self,
         before: TransactionStatus,
         sql: &str,
-        has_succeeded: bool,
+        failure: Option<&Failure>,
         is_open: bool,
     ) {
-        if !is_open {
-            *self = if is_aborted_after(before, sql, has_succeeded) {
-                Self::Aborted
-            } else {
-                Self::Idle
-            };
-        } else if self.status() != TransactionStatus::Open {
-            // A failed statement has left a transaction open, and no history has its BEGIN.
-            *self = Self::Deferred(Reads::Unknown);
+        use StatementKind::{Commit, Rollback};
+
+        if is_open {
+            if self.status() != TransactionStatus::Open {
+                // A failed statement has left a transaction open, and no history has its BEGIN.
+                *self = Self::Deferred(Reads::Unknown);
+            }
+            return;
         }
+
+        *self = match (before, failure) {
+            // The first failure stays the cause, also after a failed BEGIN.
+            (TransactionStatus::Aborted, _) if matches!(self, Self::Aborted(_)) => return,
+            (TransactionStatus::Idle, _) | (_, None) => Self::Idle,
+            // No statement of the transaction can follow its end, even if the end has failed.
+            (TransactionStatus::Open, _) if matches!(kind(sql), Some(Commit | Rollback)) => {
+                Self::Idle
+            }
+            (_, Some(failure)) => Self::aborted_by(failure),
+        };
     }
 
     fn change_reads(&mut self, change: impl FnOnce(Reads) -> Reads) {
@@ -217,7 +225,7 @@ impl Transaction {
                 reads: change(reads),
                 registration,
             },
-            without_reads @ (Self::Idle | Self::Locked | Self::Aborted) => without_reads,
+            without_reads @ (Self::Idle | Self::Locked | Self::Aborted(_)) => without_reads,
         };
     }
 }
@@ -237,20 +245,6 @@ impl Concurrent {
     }
 }
 
-/// Decides whether the client must still end a transaction, after a statement that has left SQLite
-/// in autocommit mode.
-fn is_aborted_after(before: TransactionStatus, sql: &str, has_succeeded: bool) -> bool {
-    use StatementKind::{Commit, Rollback};
-
-    match before {
-        TransactionStatus::Idle => false,
-        TransactionStatus::Open if has_succeeded => false,
-        // No statement of the transaction can follow its end, even if the end has failed.
-        TransactionStatus::Open => !matches!(kind(sql), Some(Commit | Rollback)),
-        TransactionStatus::Aborted => true,
-    }
-}
-
 fn kind(sql: &str) -> Option<StatementKind> {
     sql::statements(sql).next().map(|first| first.kind)
 }
@@ -258,6 +252,7 @@ fn kind(sql: &str) -> Option<StatementKind> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::session::failures::refused;
 
     #[test]
     fn only_a_failure_inside_a_transaction_aborts_it() {
@@ -274,7 +269,8 @@ mod tests {
             (Aborted, "COMMIT nonsense", false, Aborted),
         ] {
             let mut transaction = Transaction::Locked;
-            transaction.end_statement(before, sql, has_succeeded, false);
+            let failure = (!has_succeeded).then(|| refused("a test"));
+            transaction.end_statement(before, sql, failure.as_ref(), false);
             assert_eq!(transaction.status(), expected, "{before:?}, {sql}");
         }
     }

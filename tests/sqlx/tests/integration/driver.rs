@@ -172,6 +172,30 @@ async fn concurrent_transactions_write_at_once_and_report_a_conflict() {
 }
 
 #[tokio::test]
+async fn conflict_is_reported_at_each_use_of_a_statement_that_cannot_be_prepared() {
+    let (node, pool) = start().await;
+    let visit = || query("INSERT INTO visits VALUES (?)").bind("Ada");
+    for earlier_uses in 0..3 {
+        let mut connection = DqliteConnection::connect(&url(&node)).await.unwrap();
+        pool.execute("CREATE TABLE visits (name)").await.unwrap();
+        for _ in 0..earlier_uses {
+            visit().execute(&mut connection).await.unwrap();
+        }
+        pool.execute("DROP TABLE visits").await.unwrap();
+
+        let mut order = connection.begin_with("BEGIN CONCURRENT").await.unwrap();
+        names(&mut *order).await;
+        insert(&mut *order, "lost").await.unwrap();
+        insert(&pool, &earlier_uses.to_string()).await.unwrap();
+
+        let error = visit().execute(&mut *order).await.unwrap_err();
+        let code = error.as_database_error().unwrap().code();
+        assert_eq!(code.as_deref(), Some("517"), "{error}");
+    }
+    assert_eq!(names(&pool).await, ["0", "1", "2"]);
+}
+
+#[tokio::test]
 async fn dropped_calls_leave_no_write_lock() {
     let (node, pool) = start().await;
     let mut idle = DqliteConnection::connect(&url(&node)).await.unwrap();

@@ -4,9 +4,9 @@
 
 use dqlite::blocking::Connection;
 use dqlite::{Batch, Config, Error, Outcome, Policy};
-use dqlite_proto::{Code, ParamsRef, Request};
+use dqlite_proto::{AnyRequest, Code, Failure, ParamsRef, Request};
 use dqlite_testkit::Cluster;
-use dqlite_testkit::raw_client::RawClient;
+use dqlite_testkit::raw_client::{Answer, RawClient};
 use dqlite_testkit::stock_cluster::{StockNode, StockOptions};
 
 const EXECUTABLE: &str = env!("CARGO_BIN_EXE_dqlite");
@@ -245,5 +245,107 @@ fn node_runs_nothing_of_an_aborted_transaction_until_its_client_ends_it() {
             script
         );
         assert_eq!(take_rows(&mut connection), [1, 4]);
+    }
+}
+
+#[test]
+fn conflict_is_retried_at_each_use_of_a_statement_that_cannot_be_prepared() {
+    const VISIT: &str = "INSERT INTO visits VALUES (?)";
+    let cluster = Cluster::start(EXECUTABLE.as_ref(), 1).unwrap();
+    let mut other = open(&cluster.address(0));
+    let config = Config::parse(&cluster.address(0)).unwrap();
+    let config = config.with_database("app");
+
+    for earlier_uses in 0..3 {
+        let mut connection = Connection::open(&config).unwrap();
+        other.execute("CREATE TABLE visits (name)", ()).unwrap();
+        for _ in 0..earlier_uses {
+            connection.execute(VISIT, ("Ada",)).unwrap();
+        }
+        other.execute("DROP TABLE visits", ()).unwrap();
+
+        let mut codes = Vec::new();
+        let policy = Policy::concurrent();
+        let committed = connection.with_transaction_as(&policy, None, |transaction| {
+            transaction.query("SELECT id FROM t", ())?;
+            transaction.execute(INSERT, (2, ""))?;
+            if codes.is_empty() {
+                other.execute(INSERT, (1, ""))?;
+            }
+            codes.push(transaction.execute(VISIT, ("Ada",)).unwrap_err().code());
+            Ok::<_, Error>(())
+        });
+
+        assert_eq!(codes, [Code::BUSY_SNAPSHOT, Code::ERROR].map(Some));
+        committed.unwrap();
+        assert_eq!(take_rows(&mut other), [1, 2]);
+    }
+}
+
+/// Lets a PREPARE of `client` find a conflict, and returns that failure.
+fn abort_by_prepare(client: &mut RawClient, other: &mut Connection) -> Failure {
+    assert!(client.exec("BEGIN CONCURRENT").is_success());
+    assert!(client.query("SELECT id FROM t").is_success());
+    assert!(client.exec("INSERT INTO t VALUES (2, '')").is_success());
+    other.execute(INSERT, (1, "")).unwrap();
+
+    let conflict = failure_of(client.prepare("SELECT * FROM missing"));
+    assert_eq!(conflict.code, Code::BUSY_SNAPSHOT);
+    conflict
+}
+
+fn failure_of(answer: Answer) -> Failure {
+    match answer {
+        Answer::Failure(failure) => failure,
+        other => panic!("no failure: {other}"),
+    }
+}
+
+#[test]
+fn statement_after_a_failed_prepare_gets_its_failure_and_later_ones_its_text() {
+    let cluster = Cluster::start(EXECUTABLE.as_ref(), 1).unwrap();
+    let mut other = open(&cluster.address(0));
+    let mut client = RawClient::open(&cluster.address(0), "app").unwrap();
+    let requests: [fn(&mut RawClient) -> Answer; 3] = [
+        |client| client.exec("INSERT INTO t VALUES (3, '')"),
+        |client| client.query("SELECT 1"),
+        |client| {
+            let statements = ParamsRef::NONE;
+            client.send_any(&AnyRequest::Batch { statements }).unwrap();
+            client.answer()
+        },
+    ];
+
+    for first in requests {
+        let conflict = abort_by_prepare(&mut client, &mut other);
+        assert_eq!(failure_of(client.prepare("SELECT 1")), conflict);
+        assert_eq!(failure_of(first(&mut client)), conflict);
+
+        let mut later = requests.map(|request| request(&mut client)).to_vec();
+        later.push(client.prepare("SELECT 1"));
+        later.push(client.exec("COMMIT"));
+        for refusal in later.into_iter().map(failure_of) {
+            assert_eq!(refusal.code, Code::ERROR);
+            assert!(refusal.message.contains(&conflict.to_string()), "{refusal}");
+        }
+        assert_eq!(take_rows(&mut other), [1]);
+    }
+}
+
+#[test]
+fn transaction_ends_directly_after_its_failed_prepare() {
+    let cluster = Cluster::start(EXECUTABLE.as_ref(), 1).unwrap();
+    let mut other = open(&cluster.address(0));
+    let mut client = RawClient::open(&cluster.address(0), "app").unwrap();
+
+    for end in ["ROLLBACK", "COMMIT", "BEGIN; COMMIT"] {
+        let conflict = abort_by_prepare(&mut client, &mut other);
+        // Some clients prepare each statement.
+        assert!(client.prepare("ROLLBACK").is_success());
+
+        let expected = (end == "COMMIT").then_some(conflict.code.0);
+        assert_eq!(client.exec(end).code(), expected, "{end}");
+        assert!(client.exec("INSERT INTO t VALUES (4, '')").is_success());
+        assert_eq!(take_rows(&mut other), [1, 4]);
     }
 }

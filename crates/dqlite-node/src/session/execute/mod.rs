@@ -51,6 +51,7 @@ use self::http::Http;
 pub(super) use self::receipts::ExpectedReply;
 use self::receipts::Receipts;
 use self::step::Call;
+use super::abort::Reported;
 use super::failures;
 use super::feed::Feed;
 use super::functions::Functions;
@@ -256,7 +257,7 @@ impl<'a> Executor<'a> {
             (Err(_), None) => {}
         }
 
-        transaction.end_statement(before, sql, result.is_ok(), self.in_transaction());
+        transaction.end_statement(before, sql, result.as_ref().err(), self.in_transaction());
         if !transaction.is_optimistic() {
             let ending = ending_without_conflict(self.connection.take_lock_outcome());
             self.learning.end_transaction(ending);
@@ -271,14 +272,42 @@ impl<'a> Executor<'a> {
         self.roll_back()
     }
 
-    /// Refuses a statement of an aborted transaction. A cancelled one fails as cancelled.
-    fn admit(&self, transaction: &Transaction, sql: &str) -> Result<(), Failure> {
-        let Err(aborted) = transaction.admit(sql) else {
+    /// Refuses a batch in an aborted transaction. Its BEGIN would end that transaction, and the
+    /// batch would commit.
+    pub(super) fn admit_batch(&self) -> Result<(), Failure> {
+        match &mut *self.transaction.borrow_mut() {
+            Transaction::Aborted(abort) => {
+                let refusal = abort.refusal();
+                abort.set_reported(Reported::ToStatement);
+                Err(refusal)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a statement of an aborted transaction, whose program then knows of the rollback.
+    fn admit(&self, transaction: &mut Transaction, sql: &str) -> Result<(), Failure> {
+        let checked = self.check_aborted(transaction, sql);
+        if checked.is_err() {
+            transaction.set_reported(Reported::ToStatement);
+        }
+        checked
+    }
+
+    /// Fails if an aborted transaction refuses this statement. A cancelled one fails as cancelled,
+    /// unless the program has yet to learn the cause: a timeout or an administrator that ends a
+    /// PREPARE also cancels the text behind it, and a client repeats a plain interrupt.
+    fn check_aborted(&self, transaction: &Transaction, sql: &str) -> Result<(), Failure> {
+        let Transaction::Aborted(abort) = transaction else {
             return Ok(());
         };
+        if abort.admits(sql) {
+            return Ok(());
+        }
+
         match self.channel.cancellation() {
-            Some(why) => Err(failures::cancelled(why)),
-            None => Err(aborted),
+            Some(why) if abort.is_known() => Err(failures::cancelled(why)),
+            _ => Err(abort.refusal()),
         }
     }
 
@@ -363,7 +392,7 @@ impl<'a> Executor<'a> {
         }
 
         match transaction {
-            Transaction::Idle | Transaction::Aborted => {
+            Transaction::Idle | Transaction::Aborted(_) => {
                 if call.write == Write::Nothing
                     && statement.column_count() == 0
                     && sql::is_begin_yielding(call.sql)

@@ -4,10 +4,11 @@
 //! something about the schema. So preparing can change the state of the transaction.
 
 use dqlite_proto::sql::{self, StatementKind};
-use dqlite_proto::{Code, Failure};
+use dqlite_proto::{Code, Failure, TransactionStatus};
 use dqlite_store::rusqlite::{self, Statement};
 
 use super::Executor;
+use crate::session::abort::Reported;
 use crate::session::failures;
 use crate::session::history::{Reply, Run};
 use crate::session::transaction::{Phase, Transaction};
@@ -21,6 +22,20 @@ impl<'a> Executor<'a> {
     pub(in crate::session) fn prepare(&self, sql: &str) -> Preparation<'a> {
         let transaction = &mut *self.transaction.borrow_mut();
         self.with_reserve_for(sql, || self.prepare_in(transaction, sql))
+    }
+
+    /// The same for a PREPARE request. Its client may drop the failure, so a failure that has
+    /// aborted the transaction stays for the next statement.
+    pub(in crate::session) fn prepare_ahead(&self, sql: &str) -> Preparation<'a> {
+        let before = self.transaction_status();
+        self.check_aborted(&self.transaction.borrow(), sql)?;
+
+        let prepared = self.prepare(sql);
+        if before == TransactionStatus::Open {
+            let mut transaction = self.transaction.borrow_mut();
+            transaction.set_reported(Reported::ToPrepare);
+        }
+        prepared
     }
 
     fn prepare_in(&self, transaction: &mut Transaction, sql: &str) -> Preparation<'a> {
@@ -56,8 +71,8 @@ impl<'a> Executor<'a> {
 
         // SQLite cannot tell whether a statement that it has not understood would write.
         let finished = self.finish(prepared, true);
-        if finished.is_err() {
-            transaction.end_statement(before, sql, false, self.in_transaction());
+        if let Err(failure) = &finished {
+            transaction.end_statement(before, sql, Some(failure), self.in_transaction());
         }
         finished
     }

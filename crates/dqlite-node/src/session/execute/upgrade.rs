@@ -19,6 +19,7 @@ use dqlite_store::{Access, Error, ReservedRowids, Restart};
 use super::concurrent::statement_conflicts::Ending;
 use super::step::Call;
 use super::{Executor, Output};
+use crate::session::abort::{Abort, Reported};
 use crate::session::evidence::ReadPages;
 use crate::session::failures;
 use crate::session::history::{Basis, History, Observed, Reads, Reply, Step};
@@ -336,7 +337,7 @@ impl Executor<'_> {
         match &*self.transaction.borrow() {
             Transaction::Concurrent(concurrent) => concurrent.phase == Phase::Reading,
             Transaction::Deferred(_) | Transaction::Unrepeatable { .. } => true,
-            Transaction::Idle | Transaction::Locked | Transaction::Aborted => false,
+            Transaction::Idle | Transaction::Locked | Transaction::Aborted(_) => false,
         }
     }
 
@@ -378,10 +379,12 @@ impl Executor<'_> {
         conflict
     }
 
-    /// Rolls back, and refuses all statements until the client ends its transaction.
-    pub(in crate::session) fn abort_transaction(&self) -> Result<(), Failure> {
-        self.transaction.replace(Transaction::Aborted);
-        self.roll_back()
+    /// Rolls back, and refuses all statements until the client ends its transaction. The first one
+    /// gets `cause`.
+    pub(in crate::session) fn abort_transaction(&self, cause: Failure) {
+        let cause = self.abandon_transaction().err().unwrap_or(cause);
+        let abort = Abort::new(cause, Reported::Never);
+        self.transaction.replace(Transaction::Aborted(abort));
     }
 }
 

@@ -185,8 +185,8 @@ impl Executor<'_> {
             && self.connection.is_outdated()
         {
             let moved = self.move_to_committed(concurrent);
-            if moved.is_err() {
-                *transaction = Transaction::Aborted;
+            if let Err(failure) = &moved {
+                *transaction = Transaction::aborted_by(failure);
             }
             return moved;
         }
@@ -236,9 +236,11 @@ impl Executor<'_> {
         if locked.is_ok() {
             debug_assert!(self.connection.is_writing(), "the second run has no lock");
             *transaction = Transaction::Locked;
-        } else if !self.in_transaction() {
+        } else if let Err(failure) = &locked
+            && !self.in_transaction()
+        {
             // The history must go at once. Another call would open the transaction again from it.
-            *transaction = Transaction::Aborted;
+            *transaction = Transaction::aborted_by(failure);
         }
         locked
     }
