@@ -112,7 +112,10 @@ class SessionInfo(NamedTuple):
     holds_lock: bool
     """Whether the session holds the write lock of its database."""
     waits_for: int | None
-    """The session that holds the write lock for which this one waits; 0 if no session holds it."""
+    """The session that holds the write lock for which this one waits; 0 if no session holds it.
+
+    None if it does not wait, or only renews a lease or a job.
+    """
 
 
 class LeaderAddress(str):

@@ -201,6 +201,13 @@ pub trait Interrupt: Send + Sync + 'static {
         None
     }
 
+    /// Returns true if the statement only shows that a client is alive, as the renewal of a lease
+    /// does. Its wait for the write lock is not reported: no program waits for the statement, and
+    /// the lock's holder is often that same client, as during a migration.
+    fn is_renewal(&self) -> bool {
+        false
+    }
+
     /// The statement has waited for the write lock for this time.
     fn waited_for_lock(&self, _time: Duration) {}
 

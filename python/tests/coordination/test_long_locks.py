@@ -17,11 +17,12 @@ RENEWAL_TIMEOUT = 1.0
 
 @pytest.fixture
 def waiting_writers(server, database):
-    """Return how many sessions wait for the write lock."""
+    """Return how many sessions write without the write lock. A renewal has no `waits_for`."""
 
     def count():
         sessions = dqlite.Client(server.address).sessions()
-        return sum(it.database == database and it.waits_for is not None for it in sessions)
+        active = [it for it in sessions if it.database == database and it.state == "active"]
+        return sum(it.statement.startswith("UPDATE") and not it.holds_lock for it in active)
 
     return count
 

@@ -11,6 +11,7 @@ import signal
 import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import alembic.command
@@ -274,6 +275,33 @@ def test_later_runs_wait_for_a_long_migration_and_plan_anew(project, conn):
     assert price(conn) == 20
     assert project.is_complete(conn)
     assert is_free(conn)
+
+
+@both
+def test_lone_run_is_not_reported_as_blocking_writers(project, server, conn, database, until):
+    def blocked():
+        return [it for it in server.status()["blocked"] if it["holder"]["database"] == database]
+
+    def is_renewing():
+        sessions = dqlite.Client(server.address).sessions()
+        return any(it.database == database and it.state == "active" for it in sessions)
+
+    # The renewals of the run wait for longer than the 3 s after which a writer is reported.
+    run = project.start_paused("after", TTL=TTL)
+    until(is_renewing)
+    with pytest.raises(subprocess.TimeoutExpired):
+        run.process.wait(4)
+    assert blocked() == []
+
+    with ThreadPoolExecutor() as threads:
+        conn.execute("PRAGMA busy_timeout = 50000")
+        write = threads.submit(conn.execute, "CREATE TABLE other (x)")
+        try:
+            until(blocked)
+        finally:
+            project.resume()
+        write.result()
+    run.succeed()
 
 
 @projects("django", ASYNC)

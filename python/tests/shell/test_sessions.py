@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import socket
 import threading
@@ -15,9 +16,11 @@ import pytest
 import dqlite
 import dqlite.aio
 from dqlite import wire
+from dqlite.django import _schedules
 from dqlite.testing import free_addresses
 
 ENDLESS = "WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c) SELECT count(*) FROM c"
+TICK = {"payload": None, "every": 3600, "offset": 0, "cron": None, "zone": None}
 
 
 @pytest.fixture
@@ -85,6 +88,51 @@ def test_blocked_cluster_names_the_holder_until_it_is_killed(node, session, run,
         assert writer.fetchval("SELECT group_concat(x) FROM t") == "2"
         assert run("cluster", "status", node.address).returncode == 0
         assert "has a session" in run("kill", node.address, str(held.id)).stderr
+
+
+def test_renewals_are_no_blocked_writers(node, run, threads, until):
+    def are_renewing():
+        sessions = dqlite.Client(node.address).sessions()
+        active = [it for it in sessions if it.state == "active"]
+        return {it.database for it in active} == {"guarded", "lease", "job", "listing"}
+
+    with contextlib.ExitStack() as stack:
+
+        def connect(database):
+            return stack.enter_context(node.connect(database, busy_timeout=50))
+
+        # Each of these has the write lock for which its own renewals wait.
+        lease = stack.enter_context(connect("guarded").lease("l", ttl=0.4))
+        stack.enter_context(lease.transaction())
+
+        conn = connect("lease")
+        stack.enter_context(conn.lease("l", ttl=0.4))
+        stack.enter_context(conn.transaction())
+
+        conn = connect("job")
+        conn.queue("q").put("x")
+        stack.enter_context(conn.queue("q", ttl=0.4).get())
+        stack.enter_context(conn.transaction())
+
+        worker, wanted = connect("listing"), {"tick": TICK}
+        queue = worker.queue("q")
+        _schedules.store(worker, queue, wanted)
+        _schedules.renew(worker, queue, wanted)
+        stack.enter_context(connect("listing").transaction())
+        threads.submit(_schedules.renew, worker, queue, wanted)
+
+        # This writer begins to wait after the renewals, so it would be reported after them.
+        until(are_renewing)
+        writer = connect("app")
+        with connect("app").transaction():
+            write = threads.submit(writer.execute, "INSERT INTO t VALUES (1)")
+            until(lambda: "writers_blocked" in page(node, "events"))
+
+            assert [it["holder"]["database"] for it in node.status()["blocked"]] == ["app"]
+            assert page(node, "events").count("writers_blocked") == 1
+            assert page(node, "metrics").count("dqlite_writers_blocked_seconds{") == 1
+            assert run("sessions", node.address).stdout.count("waits for") == 1
+        write.result()
 
 
 def test_sessions_show_what_the_open_transaction_has_written(node, run):

@@ -87,6 +87,10 @@ impl dqlite_store::Interrupt for Channel {
         self.statement_timeout()
     }
 
+    fn is_renewal(&self) -> bool {
+        self.is_renewing()
+    }
+
     fn waited_for_lock(&self, time: Duration) {
         let nanos = time.as_nanos().try_into().unwrap_or(u64::MAX);
         self.lock_wait_ns.fetch_add(nanos, Ordering::Relaxed);

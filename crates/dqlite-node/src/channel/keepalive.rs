@@ -89,7 +89,15 @@ impl Channel {
         renewals.running.retain(|it| it.strong_count() > 0);
         renewals.running.push(Arc::downgrade(&ids));
         drop(renewals);
+
+        self.state.lock().renewal = Some(Arc::downgrade(&ids));
         Some(Renewal { ids, settings })
+    }
+
+    /// Returns true while the result of [`Self::note_renewal`] is kept.
+    pub(super) fn is_renewing(&self) -> bool {
+        let renewal = &self.state.lock().renewal;
+        renewal.as_ref().is_some_and(|it| it.strong_count() > 0)
     }
 
     /// Refuses to end the hold of a holder whom only the write lock keeps from renewing.

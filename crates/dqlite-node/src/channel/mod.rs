@@ -18,8 +18,8 @@ mod socket;
 mod tcp_options;
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use dqlite_http::MAX_PIPELINE_BYTES;
@@ -174,6 +174,8 @@ struct State {
     /// What the client had open when the current request arrived.
     client: ClientState,
     guard: Option<Guard>,
+    /// The holders in the running statement, if that is a renewal.
+    renewal: Option<Weak<[i64]>>,
     /// The bytes that were written since the last request.
     replied_bytes: usize,
     reader: Option<SlowReader>,
@@ -221,6 +223,7 @@ impl Channel {
             has_sized_text: false,
             client: ClientState::New,
             guard: None,
+            renewal: None,
             replied_bytes: 0,
             reader: None,
             lock: None,
@@ -495,7 +498,7 @@ impl State {
 }
 
 fn blocks_writers(lock: Option<&LockProbe>) -> bool {
-    lock.is_some_and(|it| it.blocked_for().is_some())
+    lock.is_some_and(LockProbe::is_in_the_way)
 }
 
 fn would_block<T>(result: &io::Result<T>) -> bool {

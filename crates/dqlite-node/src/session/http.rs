@@ -101,7 +101,7 @@ impl dqlite_http::Session for Session<'_> {
 
 impl dqlite_http::LockProbe for LockProbe {
     fn blocks_writers(&self) -> bool {
-        self.0.blocked_for().is_some()
+        self.0.is_in_the_way()
     }
 
     fn holds_lock(&self) -> bool {

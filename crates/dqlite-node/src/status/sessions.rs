@@ -275,9 +275,9 @@ impl Session {
         }
         (info.age, info.state_age) = (self.begun.elapsed(), work.since.elapsed());
         info.transaction_age = work.transaction_since.map(|it| it.elapsed());
-        let position = self.handles.lock.as_ref().and_then(LockProbe::position);
-        info.holds_lock = position == Some(0);
-        info.waits_for = (position > Some(0)).then_some(0);
+        let lock = self.handles.lock.as_ref();
+        info.holds_lock = lock.and_then(LockProbe::position) == Some(0);
+        info.waits_for = lock.is_some_and(LockProbe::is_blocked).then_some(0);
 
         let progress = self.handles.progress.get();
         info.written_bytes = progress.written_bytes;

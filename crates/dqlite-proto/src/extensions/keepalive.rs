@@ -2,8 +2,9 @@
 //!
 //! A holder that freezes inside its transaction would keep the write lock. So the transaction
 //! begins with a *guard*, and the holder sends *renewals* on another connection. The node ends the
-//! transaction when no renewal arrives for some time. A hint is an SQL comment after `UPDATE`, so
-//! other servers run the same statements, and ignore it.
+//! transaction when no renewal arrives for some time. A hint is an SQL comment after the verb, so
+//! other servers run the same statements, and ignore it. The node does not report a renewal as a
+//! blocked writer.
 //!
 //! A *takeover* ends the hold of a silent holder. Its hint is a comment at its end. The node
 //! refuses it while the renewals of that holder arrive, but do not get the write lock.
@@ -13,7 +14,10 @@ use std::time::Duration;
 use crate::{ParamsRef, ValueRef};
 
 const GUARD: &str = "UPDATE /* dqlite guard */";
-const RENEWAL: &str = "UPDATE /* dqlite renewal */";
+const RENEWALS: [&str; 2] = [
+    "UPDATE /* dqlite renewal */",
+    "REPLACE /* dqlite renewal */",
+];
 const TAKEOVER: [&str; 2] = [" /* dqlite takeover ", " */"];
 
 /// Marks a statement that ends the hold of the holder with this id.
@@ -43,8 +47,8 @@ pub fn renewal<'a>(
     sql: &str,
     params: ParamsRef<'a>,
 ) -> Option<impl Iterator<Item = i64> + use<'a>> {
-    sql.starts_with(RENEWAL)
-        .then(|| params.values().filter_map(integer))
+    let is_renewal = RENEWALS.iter().any(|it| sql.starts_with(it));
+    is_renewal.then(|| params.values().filter_map(integer))
 }
 
 const fn integer(value: ValueRef<'_>) -> Option<i64> {

@@ -58,6 +58,8 @@ struct Queue {
     held_since: Option<Instant>,
     /// From the first to the last time at which a writer has waited for the present holder.
     waits: Option<Range<Instant>>,
+    /// The same without the [renewals](Interrupt::is_renewal).
+    reported_waits: Option<Range<Instant>>,
 }
 
 struct Writer {
@@ -65,6 +67,7 @@ struct Writer {
     number: u64,
     thread: Thread,
     kind: Kind,
+    is_renewal: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -130,7 +133,7 @@ impl WriteLock {
         drain: Drain<'_>,
     ) -> Option<WriteGuard> {
         // A writer that finds the lock free reports no wait.
-        let guard = self.enqueue(kind);
+        let guard = self.enqueue(kind, interrupt.is_renewal());
         if !self.is_closed() && guard.is_first() {
             return Some(guard);
         }
@@ -269,13 +272,13 @@ impl WriteLock {
     /// Takes a guard out of the queue. If it was the first, the lock passes on.
     fn remove(&self, mut queue: MutexGuard<'_, Queue>, position: usize) {
         let removed = queue.writers.remove(position);
-        if removed.is_some_and(|writer| writer.kind == Kind::Learned) {
+        if removed.as_ref().is_some_and(|it| it.kind == Kind::Learned) {
             queue.learned -= 1;
         }
 
         // A waiter has given up, and the holder stays the same.
         if position > 0 {
-            queue.note_wait();
+            queue.note_wait(removed.is_some_and(|it| it.is_renewal));
             return;
         }
 
@@ -285,9 +288,10 @@ impl WriteLock {
 
         // The remaining waiters wait for a new holder from now on.
         queue.held_since = queue.writers.front().map(|_| Instant::now());
-        queue.waits = None;
+        (queue.waits, queue.reported_waits) = (None, None);
         if queue.writers.len() > 1 {
-            queue.note_wait();
+            let are_renewals = queue.has_only_renewals_waiting();
+            queue.note_wait(are_renewals);
         }
 
         // The next writer wakes after the unlock, because its first step is to lock the queue.
@@ -335,7 +339,7 @@ impl WriteLock {
         lock(&self.queue).position(guard.number).is_some()
     }
 
-    fn enqueue(self: &Arc<Self>, kind: Kind) -> WriteGuard {
+    fn enqueue(self: &Arc<Self>, kind: Kind, is_renewal: bool) -> WriteGuard {
         let mut queue = lock(&self.queue);
         queue.last_number += 1;
         let number = queue.last_number;
@@ -344,11 +348,12 @@ impl WriteLock {
             number,
             thread,
             kind,
+            is_renewal,
         });
         queue.learned += usize::from(kind == Kind::Learned);
 
         if queue.writers.len() > 1 {
-            queue.note_wait();
+            queue.note_wait(is_renewal);
         } else {
             queue.held_since = Some(Instant::now());
         }
@@ -378,10 +383,17 @@ impl Queue {
         })
     }
 
-    fn note_wait(&mut self) {
+    /// Also true if nobody waits.
+    fn has_only_renewals_waiting(&self) -> bool {
+        self.writers.iter().skip(1).all(|it| it.is_renewal)
+    }
+
+    fn note_wait(&mut self, is_renewal: bool) {
         let now = Instant::now();
-        let waits = self.waits.get_or_insert(now..now);
-        waits.end = now;
+        self.waits.get_or_insert(now..now).end = now;
+        if !is_renewal {
+            self.reported_waits.get_or_insert(now..now).end = now;
+        }
     }
 }
 
@@ -412,15 +424,33 @@ impl LockProbe {
         Some(since.elapsed())
     }
 
-    /// For how long writers have waited for this connection, if it holds the lock.
+    /// Returns true if this connection holds the lock, and a writer or a renewal wants it.
+    pub fn is_in_the_way(&self) -> bool {
+        let Some(queue) = self.queue_while_holding() else {
+            return false;
+        };
+        let may_return = |waits: &Range<Instant>| waits.end.elapsed() < RETRY_TIME;
+        queue.writers.len() > 1 || queue.waits.as_ref().is_some_and(may_return)
+    }
+
+    /// Returns true if this connection waits for the lock, and runs no renewal.
+    pub fn is_blocked(&self) -> bool {
+        let queue = lock(&self.write_lock.queue);
+        let mut waiters = queue.writers.iter().skip(1);
+        !self.write_lock.is_closed()
+            && waiters.any(|it| it.thread.id() == self.thread && !it.is_renewal)
+    }
+
+    /// For how long writers have waited for this connection, if it holds the lock. Renewals do not
+    /// count.
     pub fn blocked_for(&self) -> Option<Duration> {
         let queue = self.queue_while_holding()?;
-        let waits = queue.waits.as_ref()?;
-        if queue.writers.len() > 1 {
+        let waits = queue.reported_waits.as_ref()?;
+        if !queue.has_only_renewals_waiting() {
             return Some(waits.start.elapsed());
         }
 
-        // All waiters have given up.
+        // All writers have given up.
         let may_return = waits.end.elapsed() < RETRY_TIME;
         may_return.then(|| waits.end - waits.start)
     }

@@ -40,13 +40,16 @@ _CREATE: Final = (
     " PRIMARY KEY (queue, worker)) WITHOUT ROWID"
 )
 _NEXT_START: Final = f"SELECT max({_NOW}, coalesce(max(start), 0) + 1) FROM {_TABLE}"
+_RENEWAL: Final = "/* dqlite renewal */"
+"""Keeps the node from warning of a worker that waits for the transaction of its own task."""
 _RENEW: Final = (
-    f"REPLACE INTO {_TABLE} (queue, worker, start, names, due_at)"
+    f"REPLACE {_RENEWAL} INTO {_TABLE} (queue, worker, start, names, due_at)"
     f" VALUES (?, ?, ?, ?, {_NOW} + {_GRACE_S})"
 )
 _IS_EXPIRED: Final = "missed >= 2"
 _AGE: Final = (
-    f"UPDATE {_TABLE} SET missed = (missed + 1) * (due_at < {_NOW}), due_at = {_NOW} + {_GRACE_S}"
+    f"UPDATE {_RENEWAL} {_TABLE}"
+    f" SET missed = (missed + 1) * (due_at < {_NOW}), due_at = {_NOW} + {_GRACE_S}"
     f" WHERE queue = ? AND NOT {_IS_EXPIRED} AND due_at NOT BETWEEN {_NOW} AND {_NOW} + {_GRACE_S}"
 )
 """Counts a missed deadline, or starts one again that was set before the clock went back."""
