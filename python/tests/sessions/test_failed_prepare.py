@@ -102,7 +102,7 @@ async def test_statement_timeout_is_not_retried(server, conn, client, use):
 
 @pytest.mark.parametrize("command", ["cancel", "kill"])
 async def test_order_of_an_administrator_is_not_retried(
-    server, database, conn, client, until, use, command
+    *, server, database, conn, client, until, use, command
 ):
     def waiting():
         sessions = dqlite.Client(server.address).sessions()
